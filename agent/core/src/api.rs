@@ -4,7 +4,6 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
-    time::{Duration, UNIX_EPOCH},
 };
 
 use placement::{
@@ -13,40 +12,31 @@ use placement::{
     job::{Kind, document::difference},
     ledger::{JobRecord, Ledger, Member, VersionRecord},
     node::IndexVolumes,
-    plan::{Effect, TaskEffect},
     resources::Resources,
     shared_map::SharedMap,
     task::State,
     time::Now,
     view::NodeStatus,
-    why::Why,
+    why::{Fix, Why},
 };
 use wire::{
     ReadVersion,
     documents::{
         Coverage, List,
-        diff::{JobDiff, TaskChange, TaskDiff},
         job::{
             HistoryItem, JobDetails, JobSummary, JobUpdate, JobVersion, Settled, SettledState, VersionState,
         },
-        node::{AdminState, Allocatable, BlockedTask, Drain, Node, NodeState, NodeVolumes},
+        node::{AdminState, Allocatable, Node, NodeState, NodeVolumes},
         task::Task,
         why,
     },
 };
 
 use crate::{
-    place::{DrainStatus, JobPreview, JobRow, NodeRow, RolloutStatus, TaskRow, UpdateStatus},
+    place::{JobRow, NodeRow, RolloutStatus, TaskRow, UpdateStatus},
+    text::rfc3339,
     usage_summary,
 };
-
-/// The end of the year 9999. RFC 3339 has no later times.
-const MAX_WALL_MS: u64 = 253_402_300_799_999;
-
-/// Formats milliseconds since 1970.
-pub(crate) fn rfc3339(wall_ms: u64) -> String {
-    humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(wall_ms.min(MAX_WALL_MS))).to_string()
-}
 
 /// None: the cell is not frozen.
 pub fn frozen(ledger: &Ledger) -> Option<Box<wire::documents::freeze::Frozen>> {
@@ -144,7 +134,7 @@ pub fn node(row: &NodeRow, about: &About<'_>) -> Node {
         limits: row.limits.clone(),
         reserved: row.reserved.clone(),
         usage: row.usage.clone(),
-        drain: row.drain.as_ref().map(drain),
+        drain: row.drain.clone(),
         predicted: predicted.map(|predicted| predicted.peak.clone()),
         confidence_permille: predicted.map(|predicted| predicted.confidence_permille.clone()),
         available: allocatable(&row.allocatable),
@@ -153,14 +143,6 @@ pub fn node(row: &NodeRow, about: &About<'_>) -> Node {
         tasks: row.tasks,
         volumes: info.map(|i| volumes(&i.volumes)).unwrap_or_default(),
     }
-}
-
-/// The state of a drain.
-pub fn drain(status: &DrainStatus) -> Drain {
-    let blocked = status.blocked.iter().cloned();
-    let blocked =
-        blocked.map(|(job, index, text)| BlockedTask { job: job.name, owner: job.owner, index, text });
-    Drain { deadline: status.deadline_ms.map(rfc3339), blocked: blocked.collect() }
 }
 
 /// What tasks may still ask for.
@@ -215,24 +197,18 @@ pub fn task(row: &TaskRow) -> Task {
 }
 
 /// The obstacles that prevent a task from running, and possible fixes.
-pub fn why(row: &TaskRow, why: Option<&Why>) -> why::Why {
-    let obstacles = why.map(|w| w.obstacles.as_slice()).unwrap_or_default();
-    let fixes = why.map(|w| w.fixes.as_slice()).unwrap_or_default();
+pub fn why(row: &TaskRow, why: &Why) -> why::Why {
+    let obstacles = why.obstacles.iter().map(|o| why::Obstacle { text: o.text(), nodes: o.nodes.clone() });
+    let fix = |f: &Fix| why::Fix { command: f.command.clone(), text: f.text.clone(), cost: f.cost };
     why::Why {
         job: row.job.name.clone(),
         owner: row.job.owner.clone(),
         index: row.key.index,
         state: row.state.into(),
         reason: row.reason.clone(),
-        obstacles: obstacles
-            .iter()
-            .map(|o| why::Obstacle { text: o.text(), nodes: o.nodes.clone() })
-            .collect(),
-        timed_out: why.is_some_and(|why| why.timed_out),
-        fixes: fixes
-            .iter()
-            .map(|f| why::Fix { command: f.command.clone(), text: f.text.clone(), cost: f.cost })
-            .collect(),
+        obstacles: obstacles.collect(),
+        timed_out: why.timed_out,
+        fixes: why.fixes.iter().map(fix).collect(),
     }
 }
 
@@ -302,15 +278,12 @@ pub fn whole_job(
 }
 
 fn version(record: &VersionRecord) -> JobVersion {
+    let images = record.images.iter().map(|(name, image)| (name.clone(), Pinned(image).digest().into()));
     JobVersion {
         version: record.version.number,
         time: rfc3339(record.at_ms),
         by: record.by.clone(),
-        images: record
-            .images
-            .iter()
-            .map(|(name, image)| (name.clone(), Pinned(image).digest().into()))
-            .collect(),
+        images: images.collect(),
         document: record.document.value(),
         origin: record.origin.clone(),
     }
@@ -365,42 +338,8 @@ fn changed(old: &VersionRecord, new: &VersionRecord) -> String {
         return text;
     }
     let other = |(name, digest): &(&String, &String)| old.images.get(*name) != Some(*digest);
-    let images: Vec<String> = new
-        .images
-        .iter()
-        .filter(other)
-        .map(|(name, _)| format!("another image has the name {name}"))
-        .collect();
-    images.join(", ")
-}
-
-/// What a submission would change of one job.
-pub fn diff(preview: &JobPreview) -> JobDiff {
-    let task = |task: &TaskEffect| TaskDiff {
-        index: task.index,
-        change: match task.effect {
-            Effect::None => TaskChange::None,
-            Effect::InPlace => TaskChange::InPlace,
-            Effect::Restart => TaskChange::Restart,
-            Effect::Move => TaskChange::Move,
-            Effect::Create => TaskChange::Create,
-            Effect::Stop => TaskChange::Stop,
-        }
-        .into(),
-        node: task.node.clone(),
-        to: task.to.clone(),
-        evicts: task.evicts.iter().map(|(job, index)| format!("{job}/{index}")).collect(),
-        text: task.obstacle.clone().unwrap_or_default(),
-    };
-    JobDiff {
-        job: preview.job.name.clone(),
-        owner: preview.job.owner.clone(),
-        from: preview.from.map(|version| version.number),
-        to: Some(preview.to.number),
-        changed: preview.changed.clone(),
-        stages: preview.stages.clone(),
-        tasks: preview.tasks.iter().map(task).collect(),
-    }
+    let names = new.images.iter().filter(other).map(|(name, _)| name);
+    names.map(|name| format!("another image has the name {name}")).collect::<Vec<_>>().join(", ")
 }
 
 fn settled_document(settled: Option<&RolloutStatus>) -> Settled {

@@ -98,11 +98,8 @@ pub fn check_leave(ledger: &Ledger, me: NodeId, alive: &BTreeSet<NodeId>) -> Res
     let mut others = ledger.full_nodes().map(|(node, _)| node).filter(|node| **node != me).peekable();
     if others.peek().is_none() && ledger.roster.len() > 1 {
         let message = format_args!("{name} is the only full node of its cell, and workers cannot take over");
-        return Err(Refusal::new(
-            "conflict",
-            message,
-            Some("first add a node, or run `covey node promote NODE`"),
-        ));
+        let hint = "first add a node, or run `covey node promote NODE`";
+        return Err(Refusal::new("conflict", message, Some(hint)));
     }
     if others.peek().is_none() {
         let message = format_args!("{name} is the only node of its cell");

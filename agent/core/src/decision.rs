@@ -154,11 +154,8 @@ fn orders_of(plan: &Plan) -> Vec<Order> {
         copies.iter().for_each(|(node, key, of)| add(kind, (*node, *key), json!({"generation": of})));
     }
     for it in &plan.restarts {
-        add(
-            "restart",
-            (it.node, it.key),
-            json!({"generation": it.generation, "at": it.at, "if_down": it.if_down}),
-        );
+        let detail = json!({"generation": it.generation, "at": it.at, "if_down": it.if_down});
+        add("restart", (it.node, it.key), detail);
     }
     for it in &plan.updates {
         let spec = hash(&it.spec);

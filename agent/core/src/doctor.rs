@@ -41,6 +41,7 @@ pub use self::own::SelfCheck;
 pub(crate) use self::quota::unmet_promise;
 pub(crate) use self::reported::notes_of_cell;
 pub use self::rotation::rotation_findings;
+pub use self::services::name_findings;
 
 const MAX_LISTED_NAMES: usize = 12;
 
@@ -131,7 +132,7 @@ pub fn diagnose(facts: &CellFacts) -> Vec<Finding> {
         network::clocks(facts, &mut found);
     }
     facts.examined.values().for_each(|node| node::node_findings(facts, node, &mut found));
-    facts.examined.values().for_each(|node| services::services(node, &mut found));
+    found.extend(facts.examined.values().flat_map(name_findings));
     found.extend(node::versions(facts.examined.values().map(|node| (&*node.name, &*node.version))));
     node::warnings(facts, &mut found);
     brake::brake(facts, &mut found);
@@ -140,19 +141,12 @@ pub fn diagnose(facts: &CellFacts) -> Vec<Finding> {
     memory::killed(facts, &mut found);
     found.extend(facts.examined.values().filter_map(|node| backups::missed(node, facts.now_ms)));
     found.extend(backups::no_store(&facts.without_store));
-    quota::promised(facts, &mut found);
-    domains::domains(&facts.domains, facts.now_ms, &mut found);
+    found.extend(unmet_promise(&facts.promised, &facts.examined.values().map(|node| &node.capacity).sum()));
+    found.extend(domains::domains(&facts.domains, facts.now_ms));
     found.extend(facts.alerts.iter().chain(&facts.about_workers).cloned());
     found.extend(open_ports::of_old_jobs(&facts.open_jobs));
     node::disks(facts, &mut found);
     found.sort();
-    found
-}
-
-/// What keeps names of jobs from working on a node.
-pub fn name_findings(node: &NodeDiagnosis) -> Vec<Finding> {
-    let mut found = Vec::new();
-    services::services(node, &mut found);
     found
 }
 

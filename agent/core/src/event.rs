@@ -37,6 +37,12 @@ impl RunId {
     }
 }
 
+impl CopyId {
+    pub(crate) fn run(self, run: u32) -> RunId {
+        RunId { key: self.key, generation: self.generation, run }
+    }
+}
+
 impl fmt::Display for RunId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}-{}-{}", self.key, self.generation, self.run)
@@ -47,23 +53,11 @@ impl FromStr for RunId {
     type Err = BadId;
     fn from_str(s: &str) -> Result<Self, BadId> {
         let bad = || BadId { text: s.to_string(), wanted: "a run KEY-GENERATION-RUN" };
-        let mut parts = s.split('-');
-        let (Some(key), Some(generation), Some(run), None) =
-            (parts.next(), parts.next(), parts.next(), parts.next())
-        else {
-            return Err(bad());
-        };
-        let mut numbers = generation.split('.').map(str::parse);
-        let (Some(Ok(cell)), Some(Ok(activation)), Some(Ok(seq)), None) =
-            (numbers.next(), numbers.next(), numbers.next(), numbers.next())
-        else {
-            return Err(bad());
-        };
-        Ok(RunId {
-            key: key.parse()?,
-            generation: Generation { cell, activation, seq },
-            run: run.parse().map_err(|_| bad())?,
-        })
+        let [key, generation, run] = s.splitn(4, '-').collect::<Vec<_>>()[..] else { return Err(bad()) };
+        let numbers: Vec<_> = generation.splitn(4, '.').map(str::parse).collect();
+        let [Ok(cell), Ok(activation), Ok(seq)] = numbers[..] else { return Err(bad()) };
+        let generation = Generation { cell, activation, seq };
+        Ok(RunId { key: key.parse()?, generation, run: run.parse().map_err(|_| bad())? })
     }
 }
 
@@ -110,15 +104,7 @@ pub enum Event {
     CapacityChanged(Resources),
     /// All devices that the node has now.
     DevicesChanged(Vec<Device>),
-    /// Evict a batch or free run because production needs the resource. `immediate`: without its grace period; this may follow
-    /// an eviction with grace. `resource`: memory or disk, of which the run used `used_bytes`.
-    Evict {
-        run: RunId,
-        immediate: bool,
-        resource: &'static str,
-        used_bytes: u64,
-        reason: String,
-    },
+    Evict(Eviction),
     /// Memory that is available without an eviction. Sent when it has changed.
     FreeMemory {
         bytes: u64,
@@ -134,6 +120,19 @@ pub enum Event {
     },
     /// The time of the last `SetTimer` has come.
     TimerFired,
+}
+
+/// A batch or free run must end because production needs the resource.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Eviction {
+    pub run: RunId,
+    /// Without its grace period. This may follow an eviction with grace.
+    pub immediate: bool,
+    /// The resource that is short, memory or disk, and how much of it the run used.
+    pub resource: &'static str,
+    pub used_bytes: u64,
+    /// For users.
+    pub reason: String,
 }
 
 /// What has to change before a task that failed can run.
@@ -394,6 +393,12 @@ pub struct TaskEvent {
     pub by: Option<String>,
     /// Parts of the text as values, for programs.
     pub detail: Vec<(&'static str, serde_json::Value)>,
+}
+
+impl TaskEvent {
+    pub(crate) fn new(kind: &'static str, text: String) -> TaskEvent {
+        TaskEvent { kind, text, ..TaskEvent::default() }
+    }
 }
 
 /// The copy of a task that an event is about.

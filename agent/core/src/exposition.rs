@@ -124,9 +124,8 @@ fn bands(page: &mut Page, node: &Labels, own: &NodeSnapshot) {
     let count = Band::ALL.map(|band| (labels(band), of(band).count() as f64));
     page.add("band_tasks", "Tasks that hold resources on the node.", count);
     let sums = Band::ALL.map(|band| {
-        let mut usage = Resources::default();
         // Their alloc counts for its tasks.
-        of(band).filter(|task| task.alloc.is_none()).for_each(|task| usage.add(&task.usage));
+        let usage = of(band).filter(|task| task.alloc.is_none()).map(|task| &task.usage).sum();
         let held = own.allocations.bands.get(&band).cloned().unwrap_or_default();
         (labels(band), [usage, held.reservation, held.limit])
     });
@@ -134,10 +133,8 @@ fn bands(page: &mut Page, node: &Labels, own: &NodeSnapshot) {
         let items: Vec<_> = sums.iter().map(|(labels, all)| (labels.clone(), &all[at])).collect();
         page.add_resources(("band", what), "The sum over the tasks of the band.", &items);
     }
-    page.add_pressure(
-        "band",
-        &own.pressure.iter().map(|(band, it)| (labels(*band), *it)).collect::<Vec<_>>(),
-    );
+    let pressure: Vec<_> = own.pressure.iter().map(|(band, it)| (labels(*band), *it)).collect();
+    page.add_pressure("band", &pressure);
     let ended = own.ended.iter().map(|ended| {
         let cause = json!(ended.cause);
         (with(&labels(ended.band), "cause", cause.as_str().unwrap_or_default()), ended.hour.into())
@@ -161,16 +158,13 @@ fn tasks(page: &mut Page, node: &Labels, own: &NodeSnapshot) {
     page.add("task_running", "1 if the task runs.", each(|task| flag(task.state == State::Running)));
     page.add("task_ready", "1 if it runs, and its checks succeed.", each(|task| flag(task.ready)));
     page.add("task_restarts_total", "Restarts on this node.", each(|task| task.restarts.into()));
-    let amounts = |of: fn(&Report) -> &Resources| -> Vec<(Labels, &Resources)> {
-        tasks.iter().map(|(labels, task)| (labels.clone(), of(task))).collect()
+    let mut add_amounts = |what, help, of: fn(&Report) -> &Resources| {
+        let amounts: Vec<_> = tasks.iter().map(|(labels, task)| (labels.clone(), of(task))).collect();
+        page.add_resources(("task", what), help, &amounts);
     };
-    page.add_resources(("task", "usage"), "What the task uses.", &amounts(|task| &task.usage));
-    page.add_resources(
-        ("task", "reservation"),
-        "What it is expected to need.",
-        &amounts(|task| &task.reservation),
-    );
-    page.add_resources(("task", "limit"), "What it may use.", &amounts(|task| &task.limit));
+    add_amounts("usage", "What the task uses.", |task| &task.usage);
+    add_amounts("reservation", "What it is expected to need.", |task| &task.reservation);
+    add_amounts("limit", "What it may use.", |task| &task.limit);
     let pressure: Vec<_> =
         tasks.iter().filter_map(|(labels, task)| Some((labels.clone(), task.pressure?))).collect();
     page.add_pressure("task", &pressure);
@@ -189,29 +183,19 @@ fn of_placer(page: &mut Page, ledger: &Ledger, summary: &CellSummary, problems: 
     let jobs = summary.job_counts.bands.iter().map(|(band, count)| (one("band", band), f64::from(*count)));
     page.add("cell_jobs", "Jobs in the ledger.", jobs);
     let counts = [("broken", summary.problem_counts.broken), ("waiting", summary.problem_counts.waiting)];
-    page.add(
-        "cell_problems",
-        "What covey why lists.",
-        counts.map(|(name, n)| (one("severity", name), n.into())),
-    );
+    let counts = counts.map(|(name, n)| (one("severity", name), n.into()));
+    page.add("cell_problems", "What covey why lists.", counts);
     let mut kinds: BTreeMap<String, f64> = BTreeMap::new();
     problems.iter().for_each(|problem| *kinds.entry(problem.kind.to_string()).or_default() += 1.0);
-    page.add(
-        "cell_problems_by_kind",
-        "The same by kind.",
-        kinds.iter().map(|(kind, n)| (one("kind", kind), *n)),
-    );
+    let kinds = kinds.iter().map(|(kind, n)| (one("kind", kind), *n));
+    page.add("cell_problems_by_kind", "The same by kind.", kinds);
     let firing = ledger.alerts.alerts.values().filter(|alert| alert.is_firing()).count();
-    page.add("cell_alerts_firing", "Alerts that fire.", [(Labels::new(), firing as f64)]);
-    let failing = ledger.alerts.failures.len() as f64;
-    page.add(
-        "cell_receivers_failing",
-        "Receivers of alerts whose last request has failed.",
-        [(Labels::new(), failing)],
-    );
-    page.add(
-        "cell_open_updates",
-        "Updates that have not ended.",
-        [(Labels::new(), summary.open_updates.into())],
-    );
+    let failing = ledger.alerts.failures.len();
+    for (name, help, value) in [
+        ("cell_alerts_firing", "Alerts that fire.", firing as f64),
+        ("cell_receivers_failing", "Receivers of alerts whose last request has failed.", failing as f64),
+        ("cell_open_updates", "Updates that have not ended.", summary.open_updates.into()),
+    ] {
+        page.add(name, help, [(Labels::new(), value)]);
+    }
 }

@@ -12,6 +12,8 @@ use crate::metrics::{Matcher, is_counter, series};
 /// The most series of a counter that one selector of an alert may match.
 const MAX_SMALL_SERIES: usize = 5_000;
 
+type Compile = fn(&str) -> Result<Matcher, String>;
+
 /// The readings of one run.
 #[derive(Debug)]
 pub struct Meter {
@@ -54,7 +56,7 @@ impl Meter {
     /// # Errors
     /// Why the gate cannot be used.
     pub fn new(gate: &Gate, from_start: bool) -> Result<Meter, String> {
-        Meter::with(gate, |selector| Ok(Sum::new(selector, Matcher::new(selector)?, from_start, usize::MAX)))
+        Meter::with(gate, Matcher::new, from_start, usize::MAX)
     }
 
     /// The same with less memory, for the rule of an alert. What counters show at its first reading does not count.
@@ -62,12 +64,14 @@ impl Meter {
     /// # Errors
     /// Why the rule cannot be used.
     pub fn small(gate: &Gate) -> Result<Meter, String> {
-        Meter::with(gate, |selector| {
-            Ok(Sum::new(selector, Matcher::small(selector)?, false, MAX_SMALL_SERIES))
-        })
+        Meter::with(gate, Matcher::small, false, MAX_SMALL_SERIES)
     }
 
-    fn with(gate: &Gate, sum: impl Fn(&str) -> Result<Sum, String>) -> Result<Meter, String> {
+    fn with(gate: &Gate, compile: Compile, from_start: bool, max_series: usize) -> Result<Meter, String> {
+        let sum = |selector: &str| -> Result<Sum, String> {
+            let (matcher, last) = (compile(selector)?, from_start.then(Vec::new));
+            Ok(Sum { selector: selector.to_string(), matcher, last, max_series, increase: 0.0 })
+        };
         Ok(Meter {
             metric: sum(&gate.metric)?,
             of: gate.of.as_deref().map(sum).transpose()?,
@@ -136,16 +140,6 @@ struct Sum {
 }
 
 impl Sum {
-    fn new(selector: &str, matcher: Matcher, from_start: bool, max_series: usize) -> Sum {
-        Sum {
-            selector: selector.to_string(),
-            matcher,
-            last: from_start.then(Vec::new),
-            max_series,
-            increase: 0.0,
-        }
-    }
-
     fn read(&mut self, text: &str) -> Result<Total, String> {
         let metric = &self.matcher.metric;
         let counts = is_counter(text, metric);

@@ -5,7 +5,7 @@
 //! node is the placer, [`eviction`] which tasks are evicted when memory or disk is short. [`metrics`] and [`gate`] read what tasks
 //! say about themselves.
 //!
-//! A module uses only modules further up in this list: `metrics`, `gate`, `scraped`, `exposition`,
+//! A module uses only modules further up in this list: `text`, `metrics`, `gate`, `scraped`, `exposition`,
 //! `record`, `event`, `eviction`, `history`, `usage_summary`, `refusal`,
 //! `services`, `standby`, `node`, `decision`, `place`, `api`, `alerts`, `recovery`, `domains`, `doctor`, `upgrade`, `problems`, `summary`, `replay`.
 
@@ -36,6 +36,7 @@ pub mod services;
 pub mod slowness;
 pub mod standby;
 pub mod summary;
+mod text;
 pub mod upgrade;
 pub mod usage_summary;
 pub mod workers;

@@ -114,21 +114,21 @@ impl Matcher {
             labels.iter().filter(|label| matches!(label.op, MatchOp::Matches | MatchOp::NotMatches));
         let bytes = max_bytes / regexes.count().max(1);
         let compile = |label: LabelMatcher| {
-            let regex = match label.op {
-                MatchOp::Equal | MatchOp::NotEqual => None,
-                // As in Prometheus, it must match the whole value.
-                MatchOp::Matches | MatchOp::NotMatches => Some(format!("^(?s:{})$", label.value)),
-            };
-            let compile = |regex: String| {
-                RegexBuilder::new(&regex).unicode(unicode).size_limit(bytes).dfa_size_limit(bytes).build()
-            };
-            let regex = regex.map(compile).transpose();
-            let regex = regex.map_err(|error| {
-                let why =
-                    if matches!(error, regex::Error::CompiledTooBig(_)) { "too large" } else { "invalid" };
-                format!("the regular expression `{}` is {why}", label.value)
-            })?;
-            Ok((label, regex))
+            if matches!(label.op, MatchOp::Equal | MatchOp::NotEqual) {
+                return Ok((label, None));
+            }
+            // As in Prometheus, it must match the whole value.
+            let mut regex = RegexBuilder::new(&format!("^(?s:{})$", label.value));
+            let regex =
+                regex.unicode(unicode).size_limit(bytes).dfa_size_limit(bytes).build().map_err(|error| {
+                    let why = if matches!(error, regex::Error::CompiledTooBig(_)) {
+                        "too large"
+                    } else {
+                        "invalid"
+                    };
+                    format!("the regular expression `{}` is {why}", label.value)
+                })?;
+            Ok((label, Some(regex)))
         };
         Ok(Matcher { metric, labels: labels.into_iter().map(compile).collect::<Result<_, String>>()? })
     }

@@ -54,7 +54,7 @@ use self::{
     estimate::Estimation,
     ports::Ports,
     session::{Opening, Session},
-    task::{Stored, Task, Writing},
+    task::{Run, Stored, Task, Writing},
 };
 use crate::{
     device::Device,
@@ -199,27 +199,15 @@ impl NodeCore {
             Event::PressureMeasured(strain) => self.on_strained(strain),
             Event::GateRead { run, figure } => self.on_gate_read(run, figure),
             Event::BandPressureMeasured(strain) => self.band_pressure = strain,
-            Event::ImagesChanged(images) => {
-                self.node_changed |= self.config.node.images != images;
-                self.config.node.images = images;
-            }
-            Event::VolumesChanged(volumes) => {
-                self.node_changed |= self.config.node.volumes != volumes;
-                self.config.node.volumes = volumes;
-            }
-            Event::FindingsChanged(findings) => {
-                self.node_changed |= self.config.node.findings != findings;
-                self.config.node.findings = findings;
-            }
+            Event::ImagesChanged(images) => self.set_info(|node| &mut node.images, images),
+            Event::VolumesChanged(volumes) => self.set_info(|node| &mut node.volumes, volumes),
+            Event::FindingsChanged(findings) => self.set_info(|node| &mut node.findings, findings),
             Event::DevicesChanged(devices) => self.on_devices_changed(devices),
             Event::CapacityChanged(mut capacity) => {
                 capacity.0.extend(self.device_counts());
-                self.node_changed |= self.config.node.capacity != capacity;
-                self.config.node.capacity = capacity;
+                self.set_info(|node| &mut node.capacity, capacity);
             }
-            Event::Evict { run, immediate, resource, used_bytes, reason } => {
-                self.on_evict(run, immediate, (resource, used_bytes), reason)
-            }
+            Event::Evict(eviction) => self.on_evict(eviction),
             Event::FreeMemory { bytes: memory } => self.on_free(memory),
             Event::DiskPressure(kept) => self.on_disk_short(kept),
             Event::NodeRemoved => self.on_node_removed(),
@@ -232,6 +220,20 @@ impl NodeCore {
             }
         }
         self.finish()
+    }
+
+    fn set_info<T: PartialEq>(&mut self, field: fn(&mut NodeInfo) -> &mut T, value: T) {
+        self.node_changed |= *field(&mut self.config.node) != value;
+        *field(&mut self.config.node) = value;
+    }
+
+    /// In the order of their ids.
+    fn copies_where(&self, selects: impl Fn(&Task) -> bool) -> Vec<CopyId> {
+        self.tasks.iter().filter(|(_, task)| selects(task)).map(|(copy, _)| *copy).collect()
+    }
+
+    fn run_mut(&mut self, copy: CopyId) -> Option<&mut Run> {
+        self.tasks.get_mut(&copy)?.run.as_mut()
     }
 
     fn on_command(&mut self, to: ToAgent) {
@@ -308,27 +310,22 @@ impl NodeCore {
 
     /// Writes the records of a task's copies as they are now.
     fn save(&mut self, key: TaskKey) -> Ticket {
-        let change = self.stored_copies(key);
-        self.store(vec![change])
+        self.store(vec![self.stored_copies(key)])
     }
 
     fn on_stored(&mut self, ticket: Ticket, result: Result<(), String>) {
         if self.opening.as_ref().is_some_and(|o| o.ticket == ticket) {
             return self.on_promise_stored(result);
         }
-        if let Some(copy) =
-            self.tasks.iter().find_map(|(copy, t)| (t.update_write == Some(ticket)).then_some(*copy))
-        {
+        if let Some((&copy, _)) = self.tasks.iter().find(|(_, task)| task.update_write == Some(ticket)) {
             return self.on_next_stored(copy, result);
         }
-        let found = self.tasks.iter().find_map(|(copy, t)| match t.writing {
-            Some((mine, what)) if mine == ticket => Some((*copy, what)),
-            _ => None,
+        let found = self.tasks.iter_mut().find_map(|(copy, task)| {
+            let (_, what) = task.writing.take_if(|(own, _)| *own == ticket)?;
+            Some((*copy, task, what))
         });
         // Otherwise it was a write that nothing waits for: if a stop's mark is lost, the placer repeats the stop.
-        let Some((copy, what)) = found else { return };
-        let Some(task) = self.tasks.get_mut(&copy) else { return };
-        task.writing = None;
+        let Some((copy, task, what)) = found else { return };
         let trouble = task.write_error.take();
         if trouble.is_some() {
             self.dirty.insert(copy.key);

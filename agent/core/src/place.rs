@@ -47,12 +47,11 @@ use placement::{
 };
 use wire::{FromAgent, SessionId, ToAgent};
 
-pub use drain_status::DrainStatus;
 pub use jobs::JobRow;
 pub use leaderless::self_report;
 use link::Link;
 pub use link::{MAX_OPENING_SESSIONS, MIN_SUSPICION_MS};
-pub use preview::{JobPreview, preview_jobs};
+pub use preview::preview_jobs;
 pub use rollout_status::RolloutStatus;
 pub use rows::{NodeRow, TaskRow};
 pub use update_status::UpdateStatus;
@@ -184,6 +183,8 @@ struct Active {
     singletons: strict::Singletons,
     recording: recording::Recording,
     workers: workers::Workers,
+    /// The actions of the events that are being handled.
+    out: Vec<PlacerAction>,
 }
 
 /// A proposed completion of a task. A lost proposal cannot be detected, so it is kept and proposed again until the ledger shows
@@ -250,31 +251,33 @@ impl PlacerCore {
                     self.active = None;
                     actions.push(PlacerAction::ViewChanged);
                 }
-                (other, Some(active)) => effect = effect.max(active.apply(now, other, &mut actions)),
+                (other, Some(active)) => {
+                    effect = effect.max(active.apply(now, other));
+                    actions.append(&mut active.out);
+                }
                 (_, None) => {}
             }
         }
-        if let Some(active) = &mut self.active {
-            (active.view.now_ms, active.view.wall_ms) = (now.mono_ms, now.wall_ms);
-            let is_due = active.expire(now, &mut actions) | active.update_leases(now, &mut actions);
-            let is_due =
-                active.review_workers(now, is_due || effect == Effect::Replan, &mut actions) | is_due;
-            let effect = if is_due { Effect::Replan } else { effect };
-            if effect == Effect::Replan {
-                active.replan(now, &mut actions);
-                active.services_may_have_changed();
-            }
-            active.grant_leases(now, &mut actions);
-            active.propose_timed(now, &mut actions);
-            active.mark_rebalancing(now, &mut actions);
-            active.share_services(now, &mut actions);
-            active.entrust(now, &mut actions);
-            if effect != Effect::Nothing {
-                actions.push(PlacerAction::ViewChanged);
-            }
-            active.ask_to_wake(now, &mut actions);
+        let Some(active) = &mut self.active else { return actions };
+        active.out = actions;
+        (active.view.now_ms, active.view.wall_ms) = (now.mono_ms, now.wall_ms);
+        let is_due = active.expire(now) | active.update_leases(now);
+        let is_due = active.review_workers(now, is_due || effect == Effect::Replan) | is_due;
+        let effect = if is_due { Effect::Replan } else { effect };
+        if effect == Effect::Replan {
+            active.replan(now);
+            active.services.changed = true;
         }
-        actions
+        active.grant_leases(now);
+        active.propose_timed(now);
+        active.mark_rebalancing(now);
+        active.share_services(now);
+        active.entrust(now);
+        if effect != Effect::Nothing {
+            active.out.push(PlacerAction::ViewChanged);
+        }
+        active.ask_to_wake(now);
+        std::mem::take(&mut active.out)
     }
 }
 
@@ -288,13 +291,13 @@ impl Active {
         active
     }
 
-    fn apply(&mut self, now: Now, event: PlacerEvent, actions: &mut Vec<PlacerAction>) -> Effect {
+    fn apply(&mut self, now: Now, event: PlacerEvent) -> Effect {
         match event {
             PlacerEvent::Ledger(ledger) => self.apply_ledger(ledger, now),
             PlacerEvent::SessionOpened { node, session } => {
-                return self.on_session_opened(node, session, now, actions);
+                return self.on_session_opened(node, session, now);
             }
-            PlacerEvent::Report { node, message: from } => return self.on_report(node, *from, now, actions),
+            PlacerEvent::Report { node, message: from } => return self.on_report(node, *from, now),
             PlacerEvent::SessionClosed { node, session } => {
                 return self.on_session_closed(node, session, now);
             }

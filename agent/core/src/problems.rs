@@ -24,9 +24,10 @@ use wire::{
 
 pub(crate) use self::jobs::of_job;
 use crate::{
-    api::{Seen, rfc3339},
+    api::Seen,
     event::RunId,
     place::{PlacerCore, census::Census},
+    text::{counted, rfc3339},
 };
 
 /// More problems than this with the same cause become one.
@@ -78,13 +79,8 @@ impl Found {
     /// Worst first: nodes that do not answer, then jobs by their band, then the rest.
     pub(crate) fn rank(&self) -> impl Ord + use<> {
         let is_silence = self.kind <= ProblemKind::NodesSuspect;
-        (
-            self.severity,
-            !is_silence,
-            Reverse(self.band),
-            self.kind,
-            Reverse((self.problem.tasks, self.nodes.len())),
-        )
+        let size = (self.problem.tasks, self.nodes.len());
+        (self.severity, !is_silence, Reverse(self.band), self.kind, Reverse(size))
     }
 
     /// Without `last_line`.
@@ -178,9 +174,4 @@ fn names<'v>(view: &'v View, nodes: &BTreeSet<NodeId>) -> Vec<&'v str> {
         nodes.iter().filter_map(|id| Some(view.nodes.get(id)?.name.as_str())).collect();
     names.sort_unstable();
     names
-}
-
-/// `1 task`, `2 tasks`.
-fn counted(count: usize, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }

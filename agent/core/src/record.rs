@@ -11,6 +11,7 @@ use placement::{
 };
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use serde_with::skip_serializing_none;
 
 /// One copy of a task on a node. A node can have two copies of a task: the second is the successor of the first
 /// (PROTOCOL 50).
@@ -20,6 +21,7 @@ pub struct CopyId {
     pub generation: Generation,
 }
 
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct TaskRecord {
     pub key: TaskKey,
@@ -45,32 +47,23 @@ pub struct TaskRecord {
     #[serde(default)]
     pub failures: u32,
     /// How the last run ended.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub exit: Option<Exit>,
     /// Succeeded or failed. Final; the record stays until the placer sends `Forget` (or, after a failure, `Stop`).
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outcome: Option<State>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
     /// A note for the owner that is shown as long as this copy exists.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub remark: Option<String>,
     /// Wall time of the last stored change of state, milliseconds since 1970.
     pub since_ms: u64,
     /// The task is to end for good. Stored, so that a stop survives a restart of the agent.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stopping: Option<Stopping>,
     /// Set until its victims have left the node (PROTOCOL 76).
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub preemption: Option<Box<Preemption>>,
     /// An update in place that is not yet in force.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pending_update: Option<Box<PendingUpdate>>,
     /// Health check results of the newest run.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub check_results: Option<CheckResults>,
     /// The first run that has not opened its ports yet. None: readiness does not depend on that, or an older agent wrote the record.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub awaited_run: Option<u32>,
     /// One of its runs has passed its watch.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
@@ -79,13 +72,10 @@ pub struct TaskRecord {
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub machine_lost: bool,
     /// Set if it was started beside an older copy (PROTOCOL 50).
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trial: Option<Trial>,
     /// How the last successor of this copy failed (PROTOCOL 52).
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failed_successor: Option<Box<Successor>>,
     /// On disk, the record of a task's older copy contains that of the newer one, so that both are always written together.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub newer: Option<Box<TaskRecord>>,
     /// Fields that a newer agent wrote and this one does not know.
     #[serde(flatten)]
@@ -124,13 +114,12 @@ pub enum Trial {
     Passed,
 }
 
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Stopping {
     pub reason: String,
     /// Wall time of the first SIGTERM; a success before it is a success (PROTOCOL 25).
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sigterm_ms: Option<u64>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub preempted_by: Option<JobKey>,
     /// The node has decided it. The record stays until a placer has seen it (PROTOCOL 126).
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
@@ -138,25 +127,23 @@ pub struct Stopping {
 }
 
 /// For whom an accepted task waits, and why.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Preemption {
     pub victims: Vec<Victim>,
     /// What was short when it was accepted, and what else the placer considered. For the victims' events.
     pub shortage: String,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub alternatives: Option<String>,
 }
 
 /// Health check results of a run, without those that are still undecided. An agent that finds the run running continues from
 /// them.
+#[skip_serializing_none]
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CheckResults {
     pub run: u32,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub startup: Option<bool>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub health: Option<bool>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ready: Option<bool>,
 }
 

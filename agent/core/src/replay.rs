@@ -18,8 +18,8 @@ use placement::{
 use wire::documents::replay::{Difference, Replayed, ShownOrder};
 
 use crate::{
-    api::rfc3339,
     decision::{Inputs, NodeChange, Order, Outcome},
+    text::rfc3339,
 };
 
 /// Of a difference, on each side.
@@ -160,10 +160,8 @@ impl Replay {
             };
             if own || as_victim() {
                 self.listed_count += 1;
-                self.listed.insert(
-                    (view.wall_ms, self.listed_count),
-                    show::order(order, &self.placer.0, intent, view),
-                );
+                let shown = self.show(order);
+                self.listed.insert((view.wall_ms, self.listed_count), shown);
             }
             if self.listed.len() > MAX_LISTED_ORDERS {
                 self.listed.pop_first();

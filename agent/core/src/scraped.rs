@@ -30,7 +30,7 @@ const MAX_TEXT_BYTES: usize = 600;
 const MAX_IDLE_MS: u64 = 300_000;
 
 /// The readings of one run.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Scraped {
     keep: Vec<String>,
     /// Those of `keep`. None: not compiled yet.
@@ -120,16 +120,7 @@ pub fn select(text: &str, selector: &str) -> Result<TaskMetrics, String> {
 impl Scraped {
     /// `keep`: the selectors of the series that are kept.
     pub fn new(keep: Vec<String>) -> Scraped {
-        Scraped {
-            keep,
-            matchers: None,
-            times_ms: VecDeque::new(),
-            kept: Vec::new(),
-            series: 0,
-            is_truncated: false,
-            error: Some("its metrics were not read yet".into()),
-            judges: BTreeMap::new(),
-        }
+        Scraped { keep, error: Some("its metrics were not read yet".into()), ..Scraped::default() }
     }
 
     /// Takes an answer of the task, or why there is none. `rules`: those about the metrics of its job.

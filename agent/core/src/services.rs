@@ -105,13 +105,10 @@ impl ServiceList {
                 || self.0.iter().filter(|(job, _)| part(job) == number).map(|(_, service)| service);
             // A part is in one message if it fits, so that none of its services is missing in between.
             let whole: usize = services().map(|service| entries_of(service)).sum();
-            let mut last = match messages.pop_if(|_| entries + whole <= MAX_ENTRIES) {
-                Some(last) => last,
-                None => {
-                    entries = 0;
-                    ServiceChanges::default()
-                }
-            };
+            let mut last = messages.pop_if(|_| entries + whole <= MAX_ENTRIES).unwrap_or_else(|| {
+                entries = 0;
+                ServiceChanges::default()
+            });
             last.complete.push(number);
             for service in services() {
                 if entries > 0 && entries + entries_of(service) > MAX_ENTRIES {
@@ -151,14 +148,9 @@ pub struct LocalServices {
 
 /// Where a task listens. None: it is not ready, or has no ports.
 pub fn endpoint(node: NodeId, report: &Report) -> Option<Endpoint> {
+    let Report { generation, version, since_ms, .. } = *report;
     let serves = report.ready && !report.ports.is_empty();
-    serves.then(|| Endpoint {
-        node,
-        generation: report.generation,
-        version: report.version,
-        ports: report.ports.clone(),
-        since_ms: report.since_ms,
-    })
+    serves.then(|| Endpoint { node, generation, version, ports: report.ports.clone(), since_ms })
 }
 
 /// How far a task has come, for those that depend on its job.

@@ -15,15 +15,16 @@ use placement::{
 };
 use wire::{
     problems::{Problem, ProblemSeverity, Problems},
-    summary::{CellSummary, Condition, FoundJobs, JobFilter, JobOverview, NodeOverview, TaskLine},
+    summary::{CellSummary, Condition, FoundJobs, JobFilter, JobOverview, NodeOverview},
 };
 
 use self::jobs::Tally;
 use crate::{
     alerts::observe::Affected,
-    api::{self, Seen, rfc3339},
+    api::{self, Seen},
     place::{PlacerCore, census::Census},
     problems::{self, FailedRun, Found},
+    text::rfc3339,
 };
 
 /// Lengths of lists: in the summary, and in the other answers.
@@ -98,16 +99,8 @@ impl Survey {
         summary.job_counts.troubled = jobs.iter().filter(|job| job.troubled).count() as u32;
         summary.jobs = jobs::lines(view, jobs.iter().take(MAX_SUMMARY_ITEMS));
         let (problems, activation) = (with_documents(found, view), core.activation());
-        Some(Survey {
-            seen,
-            activation,
-            reuse_ms,
-            summary,
-            problems,
-            not_running,
-            jobs,
-            last_lines: BTreeMap::new(),
-        })
+        let last_lines = BTreeMap::new();
+        Some(Survey { seen, activation, reuse_ms, summary, problems, not_running, jobs, last_lines })
     }
 
     /// Sets for how long it is reused, from the time that [`Survey::new`] took.
@@ -134,14 +127,10 @@ impl Survey {
         may_read: MayRead<'_>,
     ) -> Vec<Problem> {
         let show = |(found, problem): &(Found, Problem)| {
-            let task = found
-                .failed
-                .filter(|_| problem.owner.as_deref().is_some_and(may_read))
-                .map(|failed| failed.run.key);
-            let line = self
-                .last_lines
-                .iter()
-                .find(|(failed, line)| Some(failed.run.key) == task && !line.is_empty());
+            let is_readable = problem.owner.as_deref().is_some_and(may_read);
+            let task = found.failed.filter(|_| is_readable).map(|failed| failed.run.key);
+            let mut lines = self.last_lines.iter().filter(|(_, line)| !line.is_empty());
+            let line = lines.find(|(failed, _)| Some(failed.run.key) == task);
             Problem { last_line: line.map(|(_, line)| line.clone()), ..problem.clone() }
         };
         problems.take(MAX_PROBLEMS).map(show).collect()
@@ -150,19 +139,9 @@ impl Survey {
     /// The answer to `ReadCall::Problems`.
     pub fn problems(&self, may_read: MayRead<'_>) -> Problems {
         let (as_of, coverage) = (self.summary.as_of.clone(), self.summary.coverage.clone());
-        Problems {
-            as_of,
-            coverage,
-            counts: self.summary.problem_counts,
-            items: self.shown(self.problems.iter(), may_read),
-            notes: self
-                .not_running
-                .iter()
-                .chain(&self.summary.notes)
-                .take(MAX_SUMMARY_ITEMS)
-                .cloned()
-                .collect(),
-        }
+        let items = self.shown(self.problems.iter(), may_read);
+        let notes = self.not_running.iter().chain(&self.summary.notes).take(MAX_SUMMARY_ITEMS).cloned();
+        Problems { as_of, coverage, counts: self.summary.problem_counts, items, notes: notes.collect() }
     }
 
     /// All problems, worst first, with all that they affect.
@@ -269,10 +248,6 @@ impl Survey {
         tasks.sort_by_key(|(condition, row)| {
             (*condition, Reverse(row.report.as_ref().map(|copy| copy.usage.get(MEMORY))))
         });
-        let line = |(condition, row): &(Condition, _)| TaskLine {
-            task: api::task(row),
-            condition: (*condition).into(),
-        };
         Some(NodeOverview {
             as_of: rfc3339(seen.now.wall_ms),
             refresh_ms: reuse_ms(seen.ledger.roster.len() * NODE_COST).max(MIN_REFRESH_MS),
@@ -282,7 +257,11 @@ impl Survey {
             problems: self
                 .shown(self.problems.iter().filter(|(found, _)| found.nodes.contains(&id)), may_read),
             conditions: jobs::by_name(&jobs::count(tasks.iter().map(|(condition, _)| (*condition, 1)))),
-            tasks: tasks.iter().take(MAX_TASKS).map(line).collect(),
+            tasks: tasks
+                .iter()
+                .take(MAX_TASKS)
+                .map(|(condition, row)| jobs::task_line(row, *condition))
+                .collect(),
         })
     }
 }
@@ -303,11 +282,8 @@ fn with_documents(found: Vec<Found>, view: &View) -> Vec<(Found, Problem)> {
 
 /// Sorts jobs by their worst problem, then by their worst task, then by priority.
 fn worst_first(mut jobs: Vec<Tally>, problems: &[Found]) -> Vec<Tally> {
-    let affected = problems
-        .iter()
-        .enumerate()
-        .rev()
-        .flat_map(|(at, found)| found.jobs.iter().map(move |uid| (*uid, at)));
+    let worst_last = problems.iter().enumerate().rev();
+    let affected = worst_last.flat_map(|(at, found)| found.jobs.iter().map(move |uid| (*uid, at)));
     let rank: BTreeMap<Uid, usize> = affected.collect();
     jobs.iter_mut().for_each(|job| job.troubled = rank.contains_key(&job.row.uid));
     jobs.sort_by_cached_key(|Tally { row, worst, .. }| {

@@ -71,8 +71,7 @@ pub fn nodes(ledger: &Ledger, view: &View, voters: &BTreeSet<NodeId>) -> Vec<Nod
     let holders: BTreeSet<NodeId> = view.leases.values().map(|holder| holder.node).collect();
     let node = |(id, node): (&NodeId, &NodeView)| {
         let info = node.info.as_ref();
-        let label =
-            |key: &str| node.labels.get(key).or_else(|| info?.labels.get(key)).cloned().unwrap_or_default();
+        let label = |key| node.label(key).unwrap_or_default().to_owned();
         Node {
             id: *id,
             name: node.name.clone(),
@@ -149,18 +148,13 @@ pub fn plan(ledger: &Ledger, nodes: &[Node], release: &Release) -> Result<Vec<Tu
         return refuse("invalid", message, "name one binary for each kind of processor in the cell");
     }
     let (mut turns, mut done) = (Vec::new(), BTreeSet::new());
-    loop {
-        match next_turn(nodes, release, &done) {
-            Ok(Some(turn)) => {
-                done.extend(&turn.nodes);
-                turns.push(turn);
-            }
-            Ok(None) => return Ok(turns),
-            Err(why) => {
-                return refuse("conflict", why, "start the missing nodes, or remove them: covey node rm");
-            }
-        }
+    let hint = "start the missing nodes, or remove them: covey node rm";
+    let no_majority = |why| Refusal::new("conflict", why, Some(hint));
+    while let Some(turn) = next_turn(nodes, release, &done).map_err(no_majority)? {
+        done.extend(&turn.nodes);
+        turns.push(turn);
     }
+    Ok(turns)
 }
 
 /// A warning about the strict singletons that an upgrade may interrupt. No lease is extended for it.
@@ -236,11 +230,8 @@ pub fn finished_level(ledger: &Ledger, nodes: &[Node]) -> Result<u32, Refusal> {
     if let Some(away) = names(nodes, |node| node.voter && !node.is_live()) {
         let message =
             format_args!("the versions of all voters must be known, and there is no report from {away}");
-        return Err(Refusal::new(
-            "conflict",
-            message,
-            Some("start each such node, or remove it: covey node rm"),
-        ));
+        let hint = "start each such node, or remove it: covey node rm";
+        return Err(Refusal::new("conflict", message, Some(hint)));
     }
     Ok(newest)
 }

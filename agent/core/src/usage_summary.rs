@@ -126,13 +126,10 @@ pub fn sum_exit_counts(parts: &[NodeSnapshot]) -> Vec<EndedRuns> {
     for ended in parts.iter().flat_map(|part| &part.ended) {
         let none = EndedRuns { hour: 0, day: 0, told: 0, notified: 0, ..*ended };
         let sum = sums.entry((ended.band, ended.cause)).or_insert(none);
-        let more = [
-            (&mut sum.hour, ended.hour),
-            (&mut sum.day, ended.day),
-            (&mut sum.told, ended.told),
-            (&mut sum.notified, ended.notified),
-        ];
-        more.into_iter().for_each(|(sum, more)| *sum = sum.saturating_add(more));
+        sum.hour = sum.hour.saturating_add(ended.hour);
+        sum.day = sum.day.saturating_add(ended.day);
+        sum.told = sum.told.saturating_add(ended.told);
+        sum.notified = sum.notified.saturating_add(ended.notified);
     }
     sums.into_values().collect()
 }

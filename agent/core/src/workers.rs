@@ -41,11 +41,8 @@ pub struct Belief {
 impl Belief {
     /// Nothing is entrusted to a node that the ledger does not know.
     pub fn new(ledger: &Ledger, id: NodeId) -> Belief {
-        let member = ledger
-            .roster
-            .get(&id)
-            .cloned()
-            .unwrap_or_else(|| Member { name: id.to_string(), ..Member::default() });
+        let unknown = || Member { name: id.to_string(), ..Member::default() };
+        let member = ledger.roster.get(&id).cloned().unwrap_or_else(unknown);
         Belief { id, member, entrusted: ledger.entrusted_to(id), applied: ledger.applied }
     }
 

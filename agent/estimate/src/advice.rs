@@ -121,43 +121,32 @@ fn memory(
     now_ms: u64,
 ) -> LimitAdvice {
     let most = profile.memory.most();
-    let peaks = Peaks {
-        profile,
-        most,
-        spread: profile.memory.spread().max(MIN_SPREAD),
-        windows: profile.memory.total(now_ms),
-    };
-    let risk_now = peaks.killed_in_a_day(limit as f64);
+    let killed_in_a_day = kill_probability(profile, now_ms);
+    let risk_now = killed_in_a_day(limit as f64);
     let mut safe = most;
-    while peaks.killed_in_a_day(safe) > risk && safe < 64.0 * most {
+    while killed_in_a_day(safe) > risk && safe < 64.0 * most {
         safe *= 1.01;
     }
     let wanted = round_memory(safe.max(most * margin));
     let advised = choose_limit(limit, wanted, risk_now > risk, enough && most > 0.0);
-    let risk = (most > 0.0).then(|| peaks.killed_in_a_day(advised as f64));
+    let risk = (most > 0.0).then(|| killed_in_a_day(advised as f64));
     let risk_now = (most > 0.0).then_some(risk_now);
     LimitAdvice { limit, advised, used: most as u64, current_risk: risk_now, advised_risk: risk }
 }
 
-/// The distribution of a task's memory peaks per window.
-struct Peaks<'a> {
-    profile: &'a JobProfile,
-    most: f64,
-    spread: f64,
-    /// Number of windows; older ones count less.
-    windows: f64,
-}
-
-impl Peaks<'_> {
-    /// The probability that one of a day's peaks is above the limit. In addition to the measured peaks, half a peak counts as
-    /// above all of them; its height is distributed exponentially, according to the spread of the others.
-    fn killed_in_a_day(&self, limit: f64) -> f64 {
-        if self.most <= 0.0 || limit <= 0.0 {
+/// The probability that one of a day's peaks is above a limit. In addition to the measured peaks, half a peak counts as
+/// above all of them; its height is distributed exponentially, according to the spread of the others.
+fn kill_probability(profile: &JobProfile, now_ms: u64) -> impl Fn(f64) -> f64 {
+    // Older windows count less.
+    let (most, windows) = (profile.memory.most(), profile.memory.total(now_ms));
+    let spread = profile.memory.spread().max(MIN_SPREAD);
+    move |limit| {
+        if most <= 0.0 || limit <= 0.0 {
             return 0.0;
         }
-        let seen = self.profile.memory.share_above(limit) * self.windows;
-        let beyond = (limit / self.most).ln().max(0.0) / self.spread;
-        let share = (seen + 0.5 * (-beyond).exp()) / (self.windows + 1.0);
+        let seen = profile.memory.share_above(limit) * windows;
+        let beyond = (limit / most).ln().max(0.0) / spread;
+        let share = (seen + 0.5 * (-beyond).exp()) / (windows + 1.0);
         1.0 - (1.0 - share.min(1.0)).powf(HALF_LIFE_MS as f64 / MEMORY_WINDOW_MS as f64)
     }
 }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use super::{Amounts, CPU, MEMORY};
 
 /// Samples per task: 2 h of five-minute samples.
-pub const WINDOW_SAMPLES: usize = 24;
+const WINDOW_SAMPLES: usize = 24;
 /// The percentile of a task's samples that `rc-like` takes.
 const PERCENTILE: f64 = 0.99;
 /// Standard deviations above the mean that `n-sigma` takes.
@@ -16,7 +16,7 @@ const BORG_SHARE: f64 = 0.9;
 
 /// The predicted peaks of one node and resource.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub struct Baselines {
+pub(super) struct Baselines {
     pub limit: f64,
     pub borg_default: f64,
     pub rc_like: f64,
@@ -26,7 +26,7 @@ pub struct Baselines {
 }
 
 /// A ring of a task's last samples. Once it is full, the oldest is at `next`.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 struct Ring {
     samples: [[f32; WINDOW_SAMPLES]; 2],
     next: usize,
@@ -34,8 +34,6 @@ struct Ring {
 }
 
 impl Ring {
-    const EMPTY: Ring = Ring { samples: [[0.0; WINDOW_SAMPLES]; 2], next: 0, full: false };
-
     fn push(&mut self, usage: Amounts) {
         for resource in [CPU, MEMORY] {
             self.samples[resource][self.next] = usage[resource] as f32;
@@ -47,36 +45,33 @@ impl Ring {
 
 /// The last samples of a node's tasks.
 #[derive(Debug, Clone, Default)]
-pub struct UsageWindows {
+pub(super) struct UsageWindows {
     rings: BTreeMap<u32, Ring>,
 }
 
 impl UsageWindows {
     /// Adds a sample of a task.
-    pub fn observe(&mut self, task: u32, usage: Amounts) {
-        self.rings.entry(task).or_insert(Ring::EMPTY).push(usage);
+    pub(super) fn observe(&mut self, task: u32, usage: Amounts) {
+        self.rings.entry(task).or_default().push(usage);
     }
 
     /// Predicts the peak of these tasks, given with their limits, from the samples so far.
-    pub fn predict(&self, resource: usize, tasks: impl Iterator<Item = (u32, f64)>) -> Baselines {
+    pub(super) fn predict(&self, resource: usize, tasks: impl Iterator<Item = (u32, f64)>) -> Baselines {
         let (mut limit, mut cold, mut percentiles) = (0.0, 0.0, 0.0);
         let mut sums = [0.0; WINDOW_SAMPLES];
-        let mut warm = false;
         for (task, of) in tasks {
             limit += of;
             let Some(ring) = self.rings.get(&task).filter(|ring| ring.full) else {
                 cold += of;
                 continue;
             };
-            warm = true;
             let samples = &ring.samples[resource];
             percentiles += percentile(samples);
             for (age, sum) in sums.iter_mut().enumerate() {
                 *sum += f64::from(samples[(ring.next + age) % WINDOW_SAMPLES]);
             }
         }
-        let spread = if warm { mean_and_sigmas(&sums) } else { 0.0 };
-        let (rc_like, n_sigma) = (limit.min(cold + percentiles), limit.min(cold + spread));
+        let (rc_like, n_sigma) = (limit.min(cold + percentiles), limit.min(cold + mean_and_sigmas(&sums)));
         Baselines { limit, borg_default: BORG_SHARE * limit, rc_like, n_sigma, max: rc_like.max(n_sigma) }
     }
 }

@@ -12,16 +12,16 @@ const REBASE_HALF_LIVES: f64 = 20.0;
 
 /// The bucket boundaries: each is the previous one times `ratio`.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Scale {
+struct Scale {
     /// The upper end of the first bucket.
     first: f64,
     ratio: f64,
 }
 
 /// Thousandths of a core, with an error of at most 10 %, over a range of 1:250.
-pub(super) const CPU: Scale = Scale { first: 1.0, ratio: 1.1 };
+const CPU: Scale = Scale { first: 1.0, ratio: 1.1 };
 /// Bytes, with an error of at most 5 %, over a range of 1:17.
-pub(super) const MEMORY: Scale = Scale { first: 1048576.0, ratio: 1.05 };
+const MEMORY: Scale = Scale { first: 1048576.0, ratio: 1.05 };
 
 impl Scale {
     fn bucket(self, amount: f64) -> u16 {
@@ -37,9 +37,10 @@ impl Scale {
     }
 }
 
+/// A histogram of CPU or memory usage. They have different buckets.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(from = "StoredHistogram", into = "StoredHistogram")]
-pub(super) struct Histogram {
+pub struct Histogram<const IS_MEMORY: bool> {
     /// The reference time of the weights.
     at_ms: u64,
     /// The first bucket that is held.
@@ -47,8 +48,10 @@ pub(super) struct Histogram {
     weights: Vec<f32>,
 }
 
-impl Histogram {
-    pub(super) fn add(&mut self, scale: Scale, amount: f64, weight: f64, now_ms: u64) {
+impl<const IS_MEMORY: bool> Histogram<IS_MEMORY> {
+    const SCALE: Scale = if IS_MEMORY { MEMORY } else { CPU };
+
+    pub fn add(&mut self, amount: f64, weight: f64, now_ms: u64) {
         if self.weights.is_empty() || now_ms + HALF_LIFE_MS < self.at_ms {
             // The clock was set back: the old weights count as new.
             self.at_ms = now_ms;
@@ -56,9 +59,9 @@ impl Histogram {
         let age = (now_ms as f64 - self.at_ms as f64) / HALF_LIFE_MS as f64;
         if age > REBASE_HALF_LIVES {
             self.rebase(now_ms);
-            return self.add(scale, amount, weight, now_ms);
+            return self.add(amount, weight, now_ms);
         }
-        self.put(scale.bucket(amount), (weight * age.exp2()) as f32);
+        self.put(Self::SCALE.bucket(amount), (weight * age.exp2()) as f32);
     }
 
     fn put(&mut self, bucket: u16, weight: f32) {
@@ -103,7 +106,7 @@ impl Histogram {
     }
 
     /// Adds the other's weights.
-    pub(super) fn merge(&mut self, other: &Histogram) {
+    pub(super) fn merge(&mut self, other: &Self) {
         let mut other = other.clone();
         if other.weights.is_empty() {
             return;
@@ -121,7 +124,7 @@ impl Histogram {
     }
 
     /// Sum of the weights, as of now.
-    pub(super) fn total(&self, now_ms: u64) -> f64 {
+    pub fn total(&self, now_ms: u64) -> f64 {
         let age = (now_ms as f64 - self.at_ms as f64) / HALF_LIFE_MS as f64;
         self.sum() * (-age).exp2()
     }
@@ -131,12 +134,12 @@ impl Histogram {
     }
 
     /// The share of the weight above an amount. Within a bucket the amounts are assumed to be spread evenly.
-    pub(super) fn share_above(&self, scale: Scale, amount: f64) -> f64 {
+    pub fn share_above(&self, amount: f64) -> f64 {
         let sum = self.sum();
         if sum <= 0.0 {
             return 0.0;
         }
-        let above = self.buckets(scale).map(|(from, to, weight)| {
+        let above = self.buckets().map(|(from, to, weight)| {
             if amount <= from {
                 weight
             } else if amount < to {
@@ -148,31 +151,42 @@ impl Histogram {
         (above.sum::<f64>() / sum).clamp(0.0, 1.0)
     }
 
-    /// The largest amount, rounded up to the end of its bucket; 0 if there is none.
-    pub(super) fn max(&self, scale: Scale) -> f64 {
-        self.buckets(scale).filter(|(.., weight)| *weight > 0.0).map(|(_, to, _)| to).last().unwrap_or(0.0)
+    /// The smallest amount that was exceeded for at most this share of the time, within a thousandth of the highest.
+    pub fn exceeded_for(&self, share: f64) -> f64 {
+        let most = self.most();
+        let (mut low, mut high) = (0.0, most);
+        while high - low > (most / 1000.0).max(0.5) {
+            let middle = (low + high) / 2.0;
+            if self.share_above(middle) <= share { high = middle } else { low = middle }
+        }
+        high
     }
 
-    pub(super) fn mean(&self, scale: Scale) -> f64 {
+    /// The largest amount, rounded up to the end of its bucket; 0 if there is none.
+    pub fn most(&self) -> f64 {
+        self.buckets().filter(|(.., weight)| *weight > 0.0).map(|(_, to, _)| to).last().unwrap_or(0.0)
+    }
+
+    pub fn mean(&self) -> f64 {
         let sum = self.sum();
-        let total: f64 = self.buckets(scale).map(|(from, to, weight)| (from + to) / 2.0 * weight).sum();
+        let total: f64 = self.buckets().map(|(from, to, weight)| (from + to) / 2.0 * weight).sum();
         if sum > 0.0 { total / sum } else { 0.0 }
     }
 
     /// The standard deviation of the amounts' logarithms.
-    pub(super) fn spread(&self, scale: Scale) -> f64 {
+    pub fn spread(&self) -> f64 {
         let sum = self.sum().max(f64::MIN_POSITIVE);
-        let logs = || self.buckets(scale).map(|(_, to, weight)| (to.max(1.0).ln(), weight / sum));
+        let logs = || self.buckets().map(|(_, to, weight)| (to.max(1.0).ln(), weight / sum));
         let mean: f64 = logs().map(|(log, weight)| log * weight).sum();
         logs().map(|(log, weight)| (log - mean).powi(2) * weight).sum::<f64>().sqrt()
     }
 
     /// From, to, weight.
-    fn buckets(&self, scale: Scale) -> impl Iterator<Item = (f64, f64, f64)> {
+    fn buckets(&self) -> impl Iterator<Item = (f64, f64, f64)> {
         self.weights.iter().enumerate().map(move |(n, weight)| {
             let bucket = self.lowest + n as u16;
-            let from = if bucket == 0 { 0.0 } else { scale.end(bucket - 1) };
-            (from, scale.end(bucket), f64::from(*weight))
+            let from = if bucket == 0 { 0.0 } else { Self::SCALE.end(bucket - 1) };
+            (from, Self::SCALE.end(bucket), f64::from(*weight))
         })
     }
 }
@@ -189,21 +203,17 @@ struct StoredHistogram {
 /// The largest weight is written as this number.
 const STORED_MAX: f32 = 50_000.0;
 
-impl From<Histogram> for StoredHistogram {
-    fn from(held: Histogram) -> StoredHistogram {
+impl<const IS_MEMORY: bool> From<Histogram<IS_MEMORY>> for StoredHistogram {
+    fn from(held: Histogram<IS_MEMORY>) -> StoredHistogram {
         let most = held.weights.iter().copied().fold(0.0, f32::max);
         let part = |weight: &f32| if most > 0.0 { (weight / most * STORED_MAX).round() as u16 } else { 0 };
-        StoredHistogram {
-            at_ms: held.at_ms,
-            lowest: held.lowest,
-            most,
-            weights: held.weights.iter().map(part).collect(),
-        }
+        let weights = held.weights.iter().map(part).collect();
+        StoredHistogram { at_ms: held.at_ms, lowest: held.lowest, most, weights }
     }
 }
 
-impl From<StoredHistogram> for Histogram {
-    fn from(kept: StoredHistogram) -> Histogram {
+impl<const IS_MEMORY: bool> From<StoredHistogram> for Histogram<IS_MEMORY> {
+    fn from(kept: StoredHistogram) -> Self {
         let most = if kept.most.is_finite() { kept.most.max(0.0) } else { 0.0 };
         let weights =
             kept.weights.iter().take(MAX_BUCKETS).map(|part| f32::from(*part) / STORED_MAX * most).collect();
@@ -217,30 +227,30 @@ mod tests {
 
     const NOW: u64 = 1_700_000_000_000;
 
-    fn of(amounts: &[(f64, f64)]) -> Histogram {
+    fn of(amounts: &[(f64, f64)]) -> Histogram<false> {
         let mut held = Histogram::default();
-        amounts.iter().for_each(|(amount, weight)| held.add(CPU, *amount, *weight, NOW));
+        amounts.iter().for_each(|(amount, weight)| held.add(*amount, *weight, NOW));
         held
     }
 
     #[test]
     fn shares_are_exact_within_a_bucket() {
         let held = of(&[(10.0, 90.0), (1000.0, 10.0)]);
-        assert!((held.share_above(CPU, 500.0) - 0.1).abs() < 1e-6);
-        assert_eq!((held.share_above(CPU, 5.0), held.share_above(CPU, 1200.0)), (1.0, 0.0));
-        assert!(held.max(CPU) >= 1000.0 && held.max(CPU) < 1100.0);
-        assert!(of(&[(0.0, 1.0)]).max(CPU) == 1.0 && of(&[]).max(CPU) == 0.0);
+        assert!((held.share_above(500.0) - 0.1).abs() < 1e-6);
+        assert_eq!((held.share_above(5.0), held.share_above(1200.0)), (1.0, 0.0));
+        assert!(held.most() >= 1000.0 && held.most() < 1100.0);
+        assert!(of(&[(0.0, 1.0)]).most() == 1.0 && of(&[]).most() == 0.0);
     }
 
     #[test]
     fn weights_halve_each_day() {
         let mut held = of(&[(10.0, 100.0)]);
-        held.add(CPU, 1000.0, 100.0, NOW + HALF_LIFE_MS);
-        assert!((held.share_above(CPU, 500.0) - 2.0 / 3.0).abs() < 1e-6);
+        held.add(1000.0, 100.0, NOW + HALF_LIFE_MS);
+        assert!((held.share_above(500.0) - 2.0 / 3.0).abs() < 1e-6);
         assert!((held.total(NOW + HALF_LIFE_MS) - 150.0).abs() < 1e-3);
         // However long it goes on, nothing overflows.
         for day in 2..100 {
-            held.add(CPU, 10.0, 100.0, NOW + day * HALF_LIFE_MS);
+            held.add(10.0, 100.0, NOW + day * HALF_LIFE_MS);
         }
         assert!((held.total(NOW + 99 * HALF_LIFE_MS) - 200.0).abs() < 0.1);
     }
@@ -251,8 +261,8 @@ mod tests {
         let down = of(&[(1e6, 1.0), (1e5, 1.0), (20.0, 3.0), (1.0, 5.0)]);
         for held in [up, down] {
             assert_eq!(held.weights.len(), MAX_BUCKETS);
-            assert!((held.share_above(CPU, 5e5) - 0.1).abs() < 1e-6, "{held:?}");
-            assert!((held.share_above(CPU, 5e4) - 0.2).abs() < 1e-6, "{held:?}");
+            assert!((held.share_above(5e5) - 0.1).abs() < 1e-6, "{held:?}");
+            assert!((held.share_above(5e4) - 0.2).abs() < 1e-6, "{held:?}");
             assert!((held.total(NOW) - 10.0).abs() < 1e-4);
         }
     }
@@ -261,12 +271,12 @@ mod tests {
     fn two_together_are_as_one_that_saw_both() {
         let mut one = of(&[(10.0, 1.0), (700.0, 2.0)]);
         let mut other = Histogram::default();
-        other.add(CPU, 300.0, 6.0, NOW + HALF_LIFE_MS);
+        other.add(300.0, 6.0, NOW + HALF_LIFE_MS);
         one.merge(&other);
         let mut both = of(&[(10.0, 1.0), (700.0, 2.0)]);
-        both.add(CPU, 300.0, 6.0, NOW + HALF_LIFE_MS);
+        both.add(300.0, 6.0, NOW + HALF_LIFE_MS);
         for amount in [5.0, 200.0, 500.0] {
-            assert!((one.share_above(CPU, amount) - both.share_above(CPU, amount)).abs() < 1e-5);
+            assert!((one.share_above(amount) - both.share_above(amount)).abs() < 1e-5);
         }
         one.merge(&Histogram::default());
         let mut none = Histogram::default();

@@ -22,12 +22,11 @@ mod tests;
 mod trace;
 
 pub use self::{
-    baseline::{Baselines, UsageWindows, WINDOW_SAMPLES},
     estimator::{Estimator, EstimatorState, PresentTask},
-    histogram::HALF_LIFE_MS,
+    histogram::{HALF_LIFE_MS, Histogram},
     need::{Need, Settings},
     policy::{Policy, Preset, UnknownPolicy},
-    profile::{JobProfile, MEMORY_WINDOW_MS, Measured, UsualUsage},
+    profile::{JobProfile, MEMORY_WINDOW_MS, UsualUsage},
     replay::{MAX_VIOLATION_RATE, PolicyScore, Replay, replay},
     saved_state::{EstimatorClock, ReadStateError, SavedState},
     trace::{Trace, TraceError, TraceRow},

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Amounts,
-    histogram::{self, HALF_LIFE_MS, Histogram, Scale},
+    histogram::{HALF_LIFE_MS, Histogram},
 };
 
 /// A task's memory counts by its peak in each window of this length.
@@ -13,13 +13,13 @@ pub const MEMORY_WINDOW_MS: u64 = 600_000;
 /// A new task starts with the 95th percentile of its job's usage, as in the upper bound of Google's VPA recommender.
 const PEAK_SHARE: f64 = 0.05;
 
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct JobProfile {
     /// Weighted by time: a second has weight 1.
-    pub cpu: Measured<false>,
+    pub cpu: Histogram<false>,
     /// Peaks of windows: each has weight 1.
-    pub memory: Measured<true>,
+    pub memory: Histogram<true>,
     /// How long at least one of its tasks was measured.
     observed_ms: u64,
     last_seen_ms: u64,
@@ -27,63 +27,6 @@ pub struct JobProfile {
     kills: f64,
     /// Seconds in which a task was throttled at its CPU limit. Halves in the same way.
     throttled_s: f64,
-}
-
-impl Default for JobProfile {
-    fn default() -> Self {
-        JobProfile {
-            cpu: Measured(Histogram::default()),
-            memory: Measured(Histogram::default()),
-            observed_ms: 0,
-            last_seen_ms: 0,
-            kills: 0.0,
-            throttled_s: 0.0,
-        }
-    }
-}
-
-/// A histogram of CPU or memory usage. They have different buckets.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[serde(transparent)]
-pub struct Measured<const MEMORY: bool>(Histogram);
-
-impl<const MEMORY: bool> Measured<MEMORY> {
-    const SCALE: Scale = if MEMORY { histogram::MEMORY } else { histogram::CPU };
-
-    pub fn add(&mut self, amount: f64, weight: f64, now_ms: u64) {
-        self.0.add(Self::SCALE, amount, weight, now_ms);
-    }
-
-    pub fn share_above(&self, amount: f64) -> f64 {
-        self.0.share_above(Self::SCALE, amount)
-    }
-
-    /// The smallest amount that was exceeded for at most this share of the time, within a thousandth of the highest.
-    pub fn exceeded_for(&self, share: f64) -> f64 {
-        let most = self.most();
-        let (mut low, mut high) = (0.0, most);
-        while high - low > (most / 1000.0).max(0.5) {
-            let middle = (low + high) / 2.0;
-            if self.share_above(middle) <= share { high = middle } else { low = middle }
-        }
-        high
-    }
-
-    pub fn most(&self) -> f64 {
-        self.0.max(Self::SCALE)
-    }
-
-    pub fn mean(&self) -> f64 {
-        self.0.mean(Self::SCALE)
-    }
-
-    pub fn spread(&self) -> f64 {
-        self.0.spread(Self::SCALE)
-    }
-
-    pub fn total(&self, now_ms: u64) -> f64 {
-        self.0.total(now_ms)
-    }
 }
 
 /// What a task of a job usually uses.
@@ -114,8 +57,8 @@ impl JobProfile {
 
     /// Shifts all times after the wall clock was set.
     pub fn shift(&mut self, by_ms: i64) {
-        self.cpu.0.shift(by_ms);
-        self.memory.0.shift(by_ms);
+        self.cpu.shift(by_ms);
+        self.memory.shift(by_ms);
         // 0 means never.
         if self.last_seen_ms > 0 {
             self.last_seen_ms = self.last_seen_ms.saturating_add_signed(by_ms).max(1);
@@ -171,8 +114,8 @@ impl JobProfile {
         self.age(newest);
         self.kills += other.kills(newest);
         self.throttled_s += other.throttled_s * other.left(newest);
-        self.cpu.0.merge(&other.cpu.0);
-        self.memory.0.merge(&other.memory.0);
+        self.cpu.merge(&other.cpu);
+        self.memory.merge(&other.memory);
         // The nodes measured mostly at the same time.
         self.observed_ms = self.observed_ms.max(other.observed_ms);
         self.last_seen_ms = newest;

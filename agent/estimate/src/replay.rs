@@ -73,27 +73,17 @@ pub fn replay<'a>(
     replay
 }
 
-/// All nodes under one of covey's presets.
-struct CoveyReplay {
-    policy: Policy,
-    nodes: Vec<Estimator>,
-}
-
 impl Replay<'_> {
     /// Makes the predictions of all policies, on all nodes in the order of time.
     fn predict(&self, horizon_ms: u64, to: &mut BTreeMap<Policy, Vec<Peaks>>, mut step: impl FnMut()) {
         let nodes = &self.trace.nodes;
-        let mut own: Vec<CoveyReplay> = to
-            .keys()
-            .filter_map(|policy| match policy {
-                Policy::Covey(preset) => {
-                    let node =
-                        Estimator::new(Settings::for_preset(*preset, horizon_ms), EstimatorState::default());
-                    Some(CoveyReplay { policy: *policy, nodes: vec![node; nodes.len()] })
-                }
-                _ => None,
-            })
-            .collect();
+        // All nodes under each of covey's presets.
+        let estimators = |policy: &Policy| {
+            let Policy::Covey(preset) = policy else { return None };
+            let node = Estimator::new(Settings::for_preset(*preset, horizon_ms), EstimatorState::default());
+            Some((*policy, vec![node; nodes.len()]))
+        };
+        let mut own: Vec<_> = to.keys().filter_map(estimators).collect();
         let mut windows = vec![UsageWindows::default(); nodes.len()];
         let ids: Vec<Vec<Arc<str>>> =
             nodes.iter().map(|node| node.tasks.iter().map(|task| task.as_str().into()).collect()).collect();
@@ -110,17 +100,14 @@ impl Replay<'_> {
             let limits = |resource| samples.iter().map(move |s| (s.task, f64::from(s.limit[resource])));
             let baselines = [CPU, MEMORY].map(|resource| windows[place].predict(resource, limits(resource)));
             for (policy, peaks) in to.iter_mut() {
-                let peak = baselines.map(|baselines| match policy {
-                    Policy::Limit => Some(baselines.limit),
-                    Policy::BorgDefault => Some(baselines.borg_default),
-                    Policy::RcLike => Some(baselines.rc_like),
-                    Policy::NSigma => Some(baselines.n_sigma),
-                    Policy::Max => Some(baselines.max),
-                    Policy::Covey(_) | Policy::Const | Policy::Oracle => None,
+                peaks[place].push(match policy {
+                    Policy::Limit => baselines.map(|of| of.limit),
+                    Policy::BorgDefault => baselines.map(|of| of.borg_default),
+                    Policy::RcLike => baselines.map(|of| of.rc_like),
+                    Policy::NSigma => baselines.map(|of| of.n_sigma),
+                    Policy::Max => baselines.map(|of| of.max),
+                    Policy::Covey(_) | Policy::Const | Policy::Oracle => continue,
                 });
-                if let [Some(cpu), Some(memory)] = peak {
-                    peaks[place].push([cpu, memory]);
-                }
             }
             if !own.is_empty() {
                 present.clear();
@@ -133,7 +120,7 @@ impl Replay<'_> {
                     PresentTask { task, limit: sample.limit.map(f64::from), usual }
                 }));
             }
-            for CoveyReplay { policy, nodes } in &mut own {
+            for (policy, nodes) in &mut own {
                 let estimator = &mut nodes[place];
                 estimator.set_tasks(now_ms, &present);
                 let peak = estimator.forecast().map(|need| need.total());
@@ -158,14 +145,8 @@ impl Replay<'_> {
     /// The smallest constant share of the limits with at most [`MAX_VIOLATION_RATE`] violations, in hindsight.
     fn constant(&self) -> Vec<Peaks> {
         let share = [CPU, MEMORY].map(|resource| {
-            let mut shares: Vec<f64> = self
-                .moments()
-                .map(|(node, at)| self.truth[node][at][resource] / self.limits[node][at][resource])
-                .filter(|share| share.is_finite())
-                .collect();
-            shares.sort_unstable_by(f64::total_cmp);
-            let above = (MAX_VIOLATION_RATE[resource] * shares.len() as f64) as usize;
-            shares.len().checked_sub(above + 1).map_or(1.0, |place| shares[place].min(1.0))
+            let shares = self.figures(&self.truth, resource).map(|(limit, _, truth)| truth / limit);
+            tolerated(shares.filter(|share| share.is_finite()).collect(), resource).min(1.0)
         });
         let of = |limits: &Amounts| [CPU, MEMORY].map(|resource| share[resource] * limits[resource]);
         self.limits.iter().map(|limits| limits.iter().map(of).collect()).collect()
@@ -174,6 +155,13 @@ impl Replay<'_> {
     fn moments(&self) -> impl Iterator<Item = (usize, usize)> {
         let times = |(node, limits): (usize, &Peaks)| (0..limits.len()).map(move |at| (node, at));
         self.limits.iter().enumerate().flat_map(times)
+    }
+
+    /// For each node and time: the sum of the limits, the predicted peak, and the real one.
+    fn figures(&self, peaks: &[Peaks], resource: usize) -> impl Iterator<Item = (f64, f64, f64)> {
+        self.moments().map(move |(node, at)| {
+            (self.limits[node][at][resource], peaks[node][at][resource], self.truth[node][at][resource])
+        })
     }
 
     /// The results of all policies, CPU first.
@@ -187,9 +175,7 @@ impl Replay<'_> {
 
     fn score(&self, policy: Policy, peaks: &[Peaks], resource: usize) -> PolicyScore {
         let (mut savings, mut violations, mut severity, mut samples) = (0.0, 0, 0.0, 0);
-        for (node, at) in self.moments() {
-            let limit = self.limits[node][at][resource];
-            let (peak, truth) = (peaks[node][at][resource], self.truth[node][at][resource]);
+        for (limit, peak, truth) in self.figures(peaks, resource) {
             samples += 1;
             savings += if limit > 0.0 { (limit - peak.min(limit)) / limit } else { 0.0 };
             if peak < truth {
@@ -218,6 +204,28 @@ impl Replay<'_> {
             self.predicted.iter().map(of)
         })
     }
+
+    /// What a policy would save if all its predictions were moved towards the limits, by the same share of the distance, until
+    /// it had at most [`MAX_VIOLATION_RATE`] violations. So policies can be compared at equal risk, in hindsight.
+    pub fn savings_at_max_violations(&self, policy: Policy, resource: usize) -> f64 {
+        let Some((_, peaks)) = self.predicted.iter().find(|(of, _)| *of == policy) else { return 0.0 };
+        let way = |(limit, peak, truth): (f64, f64, f64)| {
+            let (room, missing) = (limit - peak, truth - peak);
+            if missing <= 0.0 || room <= 0.0 { 0.0 } else { (missing / room).min(1.0) }
+        };
+        let way = tolerated(self.figures(peaks, resource).map(way).collect(), resource);
+        let saved = |(limit, peak, _): (f64, f64, f64)| {
+            if limit > 0.0 { (limit - peak.min(limit)) * (1.0 - way) / limit } else { 0.0 }
+        };
+        self.figures(peaks, resource).map(saved).sum::<f64>() / self.trace.moments().max(1) as f64
+    }
+}
+
+/// The lowest of the shares that at most [`MAX_VIOLATION_RATE`] of them exceed. 1 if there is none.
+fn tolerated(mut shares: Vec<f64>, resource: usize) -> f64 {
+    shares.sort_unstable_by(f64::total_cmp);
+    let above = (MAX_VIOLATION_RATE[resource] * shares.len() as f64) as usize;
+    shares.len().checked_sub(above + 1).map_or(1.0, |place| shares[place])
 }
 
 fn job(task: &str) -> &str {
@@ -225,38 +233,6 @@ fn job(task: &str) -> &str {
 }
 
 fn limits(node: &NodeTrace) -> Peaks {
-    let sum = |at: usize| {
-        let mut sum = [0.0; 2];
-        for sample in node.at(at) {
-            for (sum, limit) in sum.iter_mut().zip(sample.limit) {
-                *sum += f64::from(limit);
-            }
-        }
-        sum
-    };
-    (0..node.times_ms.len()).map(sum).collect()
-}
-
-impl Replay<'_> {
-    /// What a policy would save if all its predictions were moved towards the limits, by the same share of the distance, until
-    /// it had at most [`MAX_VIOLATION_RATE`] violations. So policies can be compared at equal risk, in hindsight.
-    pub fn savings_at_max_violations(&self, policy: Policy, resource: usize) -> f64 {
-        let Some((_, peaks)) = self.predicted.iter().find(|(of, _)| *of == policy) else { return 0.0 };
-        let of = |(node, at): (usize, usize)| {
-            (self.limits[node][at][resource], peaks[node][at][resource], self.truth[node][at][resource])
-        };
-        let way = |(limit, peak, truth): (f64, f64, f64)| {
-            let (room, missing) = (limit - peak, truth - peak);
-            if missing <= 0.0 || room <= 0.0 { 0.0 } else { (missing / room).min(1.0) }
-        };
-        let mut ways: Vec<f64> = self.moments().map(of).map(way).collect();
-        ways.sort_unstable_by(f64::total_cmp);
-        let above = (MAX_VIOLATION_RATE[resource] * ways.len() as f64) as usize;
-        let way = ways.len().checked_sub(above + 1).map_or(1.0, |place| ways[place]);
-        let saved = |(limit, peak, _): (f64, f64, f64)| {
-            if limit > 0.0 { (limit - peak.min(limit)) * (1.0 - way) / limit } else { 0.0 }
-        };
-        let total: f64 = self.moments().map(of).map(saved).sum();
-        total / ways.len().max(1) as f64
-    }
+    let sum = |at, resource: usize| node.at(at).iter().map(|sample| f64::from(sample.limit[resource])).sum();
+    (0..node.times_ms.len()).map(|at| [sum(at, CPU), sum(at, MEMORY)]).collect()
 }

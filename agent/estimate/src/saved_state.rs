@@ -34,10 +34,6 @@ impl EstimatorClock {
         self.at_ms = self.at_ms.saturating_add(since_ms.min(MAX_STEP_MS));
         self.at_ms
     }
-
-    pub fn now_ms(&self) -> u64 {
-        self.at_ms
-    }
 }
 
 /// The saved state, as JSON.
@@ -61,7 +57,7 @@ pub enum ReadStateError {
 
 impl SavedState {
     pub fn new(time: EstimatorClock, horizon_ms: u64, state: EstimatorState) -> Self {
-        SavedState { version: FORMAT_VERSION, at_ms: time.now_ms(), horizon_ms, state }
+        SavedState { version: FORMAT_VERSION, at_ms: time.at_ms, horizon_ms, state }
     }
 
     pub fn read(bytes: &[u8]) -> Result<Self, ReadStateError> {
@@ -99,8 +95,8 @@ mod tests {
         // The machine was started again: its clock begins anew, and time goes on.
         let kept = SavedState::new(time, 7, EstimatorState::default());
         let (mut later, _) = kept.into_parts(7);
-        assert_eq!(later.advance(100), time.now_ms());
-        assert_eq!(later.advance(10_100), time.now_ms() + 10_000);
+        assert_eq!(later.advance(100), time.at_ms);
+        assert_eq!(later.advance(10_100), time.at_ms + 10_000);
     }
 
     #[test]

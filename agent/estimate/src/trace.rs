@@ -34,7 +34,7 @@ pub(super) struct Sample {
 }
 
 /// A node's samples: one group for each time at which it has any.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct NodeTrace {
     pub(super) name: String,
     /// Names, without doubles.
@@ -49,18 +49,6 @@ pub(super) struct NodeTrace {
 }
 
 impl NodeTrace {
-    fn new(name: &str) -> Self {
-        Self {
-            name: name.to_owned(),
-            tasks: Vec::new(),
-            places: BTreeMap::new(),
-            times_ms: Vec::new(),
-            begins: Vec::new(),
-            samples: Vec::new(),
-            seen_ms: Vec::new(),
-        }
-    }
-
     /// The samples of the node's `at`-th time.
     pub(super) fn at(&self, at: usize) -> &[Sample] {
         let end = self.begins.get(at + 1).copied().unwrap_or(self.samples.len());
@@ -117,7 +105,7 @@ impl Trace {
             return self.nodes[place].push(row);
         }
         self.places.insert(row.node.to_owned(), self.nodes.len());
-        let mut node = NodeTrace::new(row.node);
+        let mut node = NodeTrace { name: row.node.to_owned(), ..NodeTrace::default() };
         let pushed = node.push(row);
         self.nodes.push(node);
         pushed

@@ -134,7 +134,7 @@ impl DiskEvictor {
             if let Some(candidate) = candidates.iter().find(|candidate| candidate.run == eviction.run) {
                 self.evicted.insert(eviction.run, candidate.clone());
             }
-            self.node.tell(eviction.into_event());
+            self.node.tell(Event::Evict(eviction));
         }
     }
 }

@@ -165,7 +165,7 @@ impl MemoryEvictor {
             let tasks = self.parts.tasks.borrow().clone();
             let candidates = by_memory(&self.parts.tree, tasks.preemptible.iter());
             for eviction in self.victims.select(now, shortage, &candidates) {
-                self.parts.node.tell(eviction.into_event());
+                self.parts.node.tell(Event::Evict(eviction));
             }
         }
         let change = self.about.capacity / REPORT_FRACTION;

@@ -4,7 +4,7 @@
 use std::{collections::BTreeMap, mem::replace, net::SocketAddr, time::Duration};
 
 use agent_core::{
-    event::RunId,
+    event::{Event, RunId},
     eviction::{
         cpu_throttle::CpuThrottle,
         snapshot::{Preemptible, SignalSource},
@@ -154,7 +154,7 @@ impl Signals {
         let candidates = by_memory(&self.tree, running.iter());
         let shortage = Shortage { resource: MEMORY, needed_bytes: 1, urgent: false, reason: why.to_string() };
         for eviction in victims.select(clock::now().mono_ms, &shortage, &candidates) {
-            self.node.tell(eviction.into_event());
+            self.node.tell(Event::Evict(eviction));
         }
     }
 }

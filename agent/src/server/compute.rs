@@ -26,7 +26,7 @@ use wire::{
     JobVerb, WhatIfCall,
     documents::{
         Coverage,
-        diff::Diff,
+        diff::{Diff, JobDiff},
         whatif::{TaskOutcome, WhatIf},
         why::Fit,
     },
@@ -91,7 +91,7 @@ impl Question {
                 rows.retain(|row| index.is_none_or(|index| index == row.key.index));
                 let asked = (rows.iter().map(|row| row.key.index), index.is_none());
                 let whys = why::why_each(&cell, job, asked, &self.stamp.principal.0, has_time);
-                let mut items = rows.iter().zip(&whys).map(|(row, why)| api::why(row, Some(why)));
+                let mut items = rows.iter().zip(&whys).map(|(row, why)| api::why(row, why));
                 if let Some(index) = index {
                     let why = items.next().ok_or_else(|| no_such_task(&seen.ledger, job, *index))?;
                     return Ok(one(coverage, why));
@@ -126,7 +126,7 @@ impl Question {
                 let mut bytes = 0;
                 let diff = |preview: Result<_, Refusal>| {
                     has_time().then_some(()).ok_or_else(out_of_time)?;
-                    let diff = api::diff(&preview?);
+                    let diff: JobDiff = preview?;
                     bytes += diff.tasks.iter().map(|task| TASK_DIFF_BYTES + task.text.len()).sum::<usize>();
                     (bytes <= MAX_FRAME_BYTES).then_some(diff).ok_or_else(too_many_tasks)
                 };

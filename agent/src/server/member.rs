@@ -90,7 +90,6 @@ pub(super) async fn drain(
     let next_loss = next_loss.map(|means| format!("while {name} is off, {means}"));
     super::gather::catch_up(cx.services).await;
     let drain = cx.services.placer.read(move |core| core.drain_status(id)).await.flatten();
-    let drain = drain.as_ref().map(crate::api::drain);
     Ok(json!(Drained { id, name, draining: on, changed, next_loss, drain }))
 }
 

@@ -11,7 +11,7 @@ use wire::{
 };
 
 use super::is_untold;
-use crate::api::rfc3339;
+use crate::text::rfc3339;
 
 /// An Alertmanager resolves an alert that it has not got again within this time, in milliseconds.
 const VALID_FOR_MS: u64 = 15 * 60_000;

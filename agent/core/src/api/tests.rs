@@ -228,7 +228,7 @@ fn documents_keep_their_form() {
         let update = Some(&update).filter(|_| kind == Kind::Service);
         json!(whole_job(&job_row(kind), &record(), &tasks, (settled, update), covered.clone()))
     };
-    let why = json!(why(&tasks[1], Some(&reasons())));
+    let why = json!(why(&tasks[1], &reasons()));
     let documents = json!({
         "nodes": list(3000, covered.clone(), vec![node(&nodes[0], &about), node(&nodes[1], &About::default())]),
         "tasks": list(3000, Coverage::default(), tasks.iter().map(task).collect()),

@@ -10,12 +10,12 @@ const MEANS: &str = "the last good copy stays in the store; what was written sin
 /// What has a schedule, although the cell has no store.
 pub fn without_store(ledger: &Ledger) -> Vec<String> {
     let backups = &ledger.settings.backups;
-    let jobs = ledger
-        .jobs
-        .iter()
-        .filter(|(_, record)| backups.store.is_none() && !record.is_ended() && record.run.is_none());
+    if backups.store.is_some() {
+        return Vec::new();
+    }
+    let jobs = ledger.jobs.iter().filter(|(_, record)| !record.is_ended() && record.run.is_none());
     let jobs = jobs.filter(|(_, record)| record.document["backup"].get("schedule").is_some());
-    let cell = (backups.store.is_none() && backups.snapshots.is_some()).then(|| "the cell".to_owned());
+    let cell = backups.snapshots.is_some().then(|| "the cell".to_owned());
     cell.into_iter().chain(jobs.map(|(job, _)| job.to_string())).collect()
 }
 
@@ -41,10 +41,8 @@ pub(super) fn missed(node: &NodeDiagnosis, now_ms: u64) -> Option<Finding> {
         .as_ref()
         .map_or_else(|| "is more than an hour late".into(), |why| format!("has failed: {why}"));
     let mut text = format!("the scheduled {what} on {} {how}", node.name);
-    text.extend(
-        last_ms
-            .map(|ms| format!("; the last one is {} old", approximate_duration(now_ms.saturating_sub(ms)))),
-    );
+    let age = last_ms.map(|ms| approximate_duration(now_ms.saturating_sub(ms)));
+    text.extend(age.map(|age| format!("; the last one is {age} old")));
     text.extend((!others.is_empty()).then(|| format!(" (and so for {} more)", others.len())));
     Some(finding("backup", vec![node.name.clone()], text, MEANS, &hint))
 }

@@ -18,29 +18,20 @@ pub(crate) fn failing_domains(ledger: &Ledger, now_ms: u64) -> Vec<Finding> {
         ready_proxies: u32::MAX,
         ..Domains::default()
     };
-    let mut found = Vec::new();
-    domains(&known, now_ms, &mut found);
-    found.retain(|finding| finding.severity.is_problem());
-    found
+    domains(&known, now_ms).into_iter().filter(|finding| finding.severity.is_problem()).collect()
 }
 
-pub(super) fn domains(domains: &Domains, now_ms: u64, found: &mut Vec<Finding>) {
+pub(super) fn domains(domains: &Domains, now_ms: u64) -> Vec<Finding> {
     let names = domains.names();
-    if !names.is_empty() {
-        found.extend(of_proxy(domains));
-    }
+    let mut found = if names.is_empty() { Vec::new() } else { Vec::from_iter(of_proxy(domains)) };
     found.extend(names.values().filter_map(|route| of_name(domains, route, now_ms)));
     for JobRoute { route, job, .. } in domains.routes.iter().filter(|it| !it.is_stopped && it.port.is_none())
     {
         let text = format!("{route} leads to a port that {job} does not have in its present version");
-        found.push(finding(
-            "domain",
-            Vec::new(),
-            text,
-            "its clients get the status 502",
-            "run the job's file again",
-        ));
+        let hint = "run the job's file again";
+        found.push(finding("domain", Vec::new(), text, "its clients get the status 502", hint));
     }
+    found
 }
 
 fn of_proxy(domains: &Domains) -> Option<Finding> {
@@ -97,11 +88,6 @@ fn of_name(domains: &Domains, route: &JobRoute, now_ms: u64) -> Option<Finding> 
         false => ("certificate", "gets no certificate", format!("check the ACME server {}", order.server)),
     };
     let text = format!("{name} of {job} {cause}; order {} has failed: {}", order.attempts, failure.text);
-    Some(finding(
-        kind,
-        Vec::new(),
-        text,
-        &means,
-        &format!("{hint}; {next}, or sooner after covey restart {job}"),
-    ))
+    let hint = format!("{hint}; {next}, or sooner after covey restart {job}");
+    Some(finding(kind, Vec::new(), text, &means, &hint))
 }

@@ -21,13 +21,9 @@ pub(super) fn own_clock(facts: &CellFacts, found: &mut Vec<Finding>) -> bool {
         return false;
     }
     let name = facts.name(facts.this_node);
-    found.push(finding(
-        "clock",
-        vec![name.clone()],
-        format!("the clock of {name} is wrong: it differs from those of all other nodes"),
-        "the nodes refuse each other's certificates as expired or not valid yet; the tasks of this node continue",
-        SET_CLOCK,
-    ));
+    let text = format!("the clock of {name} is wrong: it differs from those of all other nodes");
+    let means = "the nodes refuse each other's certificates as expired or not valid yet; the tasks of this node continue";
+    found.push(finding("clock", vec![name.clone()], text, means, SET_CLOCK));
     true
 }
 
@@ -39,45 +35,32 @@ pub(super) fn unresponsive_nodes(facts: &CellFacts, found: &mut Vec<Finding>) {
     for (node, why) in facts.unresponsive.iter().filter(|(node, _)| !facts.missed_rotation.contains(node)) {
         let name = facts.name(*node);
         // Another node may reach it.
-        let reached: Vec<NodeId> = facts
-            .examined
-            .values()
-            .filter(|other| other.peers.iter().any(|reach| reach.node == *node && reach.rtt_us.is_some()))
-            .map(|other| other.node)
-            .collect();
+        let is_reached = |reach: &Reachability| reach.node == *node && reach.rtt_us.is_some();
+        let reached = facts.examined.values().filter(|other| other.peers.iter().any(is_reached));
+        let reached = facts.names(reached.map(|other| other.node));
         found.push(if facts.clock_conflicts.contains(node) {
             clock_conflict(&name, moves)
         } else if facts.other_authorities.contains(node) {
             super::recovery::other_authority(facts, name)
         } else if facts.other_cells.contains(node) {
-            finding(
-                "other_cell",
-                vec![name.clone()],
-                format!("a node of another cell answers at the address of {name}"),
-                &format!("the two cells refuse each other's certificates; {moves}"),
-                &format!("start the agent of {name} with its data directory; if that is lost: covey node rm {name}, then join with an empty one"),
-            )
+            let text = format!("a node of another cell answers at the address of {name}");
+            let means = format!("the two cells refuse each other's certificates; {moves}");
+            let hint = format!("start the agent of {name} with its data directory; if that is lost: covey node rm {name}, then join with an empty one");
+            finding("other_cell", vec![name.clone()], text, &means, &hint)
         } else if !reached.is_empty() {
             let text = format!(
                 "{name} answers {}, but not {}: {why}",
-                list(&facts.names(reached)),
+                list(&reached),
                 facts.name(facts.this_node)
             );
-            finding(
-                "unreachable",
-                vec![name],
-                text,
-                "requests about it that are sent to this node are slow or fail",
-                "let UDP through between the two, both ways (port 7411 unless --listen says otherwise)",
-            )
+            let means = "requests about it that are sent to this node are slow or fail";
+            let hint = "let UDP through between the two, both ways (port 7411 unless --listen says otherwise)";
+            finding("unreachable", vec![name], text, means, hint)
         } else if facts.alive.contains(node) {
-            finding(
-                "not_answering",
-                vec![name.clone()],
-                format!("{name} is up but answers no requests: {why}"),
-                "its agent hangs or gets no CPU; its tasks continue, and no new ones are placed there",
-                "check its agent's log and restart the agent: containers are not affected",
-            )
+            let text = format!("{name} is up but answers no requests: {why}");
+            let means = "its agent hangs or gets no CPU; its tasks continue, and no new ones are placed there";
+            let hint = "check its agent's log and restart the agent: containers are not affected";
+            finding("not_answering", vec![name.clone()], text, means, hint)
         } else {
             let hint = format!(
                 "start its agent or repair its network; if it never comes back: covey node rm {name}"
@@ -89,15 +72,11 @@ pub(super) fn unresponsive_nodes(facts: &CellFacts, found: &mut Vec<Finding>) {
 
 /// `moves`: what happens to the node's tasks.
 pub(super) fn clock_conflict(name: &str, moves: &str) -> Finding {
-    finding(
-        "clock",
-        vec![name.to_owned()],
-        format!(
-            "the clock of {name} is probably wrong: a certificate was refused as expired or not valid yet"
-        ),
-        &format!("no node reaches its agent; {moves}"),
-        SET_CLOCK,
-    )
+    let text = format!(
+        "the clock of {name} is probably wrong: a certificate was refused as expired or not valid yet"
+    );
+    let means = format!("no node reaches its agent; {moves}");
+    finding("clock", vec![name.to_owned()], text, &means, SET_CLOCK)
 }
 
 /// Broken connections between two nodes that both answer.
@@ -112,27 +91,22 @@ pub(super) fn broken_connections(facts: &CellFacts, found: &mut Vec<Finding>) {
 
 pub(super) fn no_connection(facts: &CellFacts, from: NodeId, to: NodeId, why: &str) -> Finding {
     let (a, b) = (facts.name(from), facts.name(to));
-    finding(
-        "no_connection",
-        vec![a.clone(), b.clone()],
-        format!("{a} does not reach {b}: {why}"),
-        "if one of them is the placer, it cannot manage the other's tasks; images are not fetched between them",
-        "let UDP through from the first to the second (port 7411 unless --listen or --advertise say otherwise)",
-    )
+    let text = format!("{a} does not reach {b}: {why}");
+    let means = "if one of them is the placer, it cannot manage the other's tasks; images are not fetched between them";
+    let hint = "let UDP through from the first to the second (port 7411 unless --listen or --advertise say otherwise)";
+    finding("no_connection", vec![a.clone(), b.clone()], text, means, hint)
 }
 
 pub(super) fn clocks(facts: &CellFacts, found: &mut Vec<Finding>) {
     for (node, ahead) in facts.clock_offsets_ms() {
         if ahead.abs() > MAX_CLOCK_OFFSET_MS {
             let name = facts.name(node);
+            let offset = approximate_duration(ahead.unsigned_abs());
             let which = if ahead > 0 { "ahead of" } else { "behind" };
-            found.push(finding(
-                "clock",
-                vec![name.clone()],
-                format!("the clock of {name} is {} {which} the others'", approximate_duration(ahead.unsigned_abs())),
-                "times of events are wrong, tokens expire early or late, and beyond an hour certificates are refused",
-                "synchronise it: timedatectl set-ntp true, or chrony",
-            ));
+            let text = format!("the clock of {name} is {offset} {which} the others'");
+            let means = "times of events are wrong, tokens expire early or late, and beyond an hour certificates are refused";
+            let hint = "synchronise it: timedatectl set-ntp true, or chrony";
+            found.push(finding("clock", vec![name.clone()], text, means, hint));
         }
     }
 }

@@ -20,96 +20,74 @@ fn slow(name: &str, part: SlowPart) -> Finding {
         }
         SlowPart::Disk => ("disk", "look for programs that keep its disk busy, and for errors of the disk"),
     };
-    finding(
-        SLOW_NODE,
-        vec![name.to_owned()],
-        format!(
-            "{name} is slow: for five minutes, waits for its {what} made tasks at least 2.5 times slower"
-        ),
-        "latency-sensitive tasks move to other nodes, and avoid it until 30 minutes after the last such wait",
-        hint,
-    )
+    let text = format!(
+        "{name} is slow: for five minutes, waits for its {what} made tasks at least 2.5 times slower"
+    );
+    let means =
+        "latency-sensitive tasks move to other nodes, and avoid it until 30 minutes after the last such wait";
+    finding(SLOW_NODE, vec![name.to_owned()], text, means, hint)
 }
 
 /// Findings about one node.
 pub(super) fn node_findings(facts: &CellFacts, node: &NodeDiagnosis, found: &mut Vec<Finding>) {
-    let name = || vec![node.name.clone()];
-    found.extend(node.slow.map(|part| slow(&node.name, part)));
+    let name = &node.name;
+    found.extend(node.slow.map(|part| slow(name, part)));
     if node.removed {
-        found.push(finding(
-            "removed",
-            name(),
-            format!("{} was removed from its cell", node.name),
-            "the cell runs its tasks on other nodes; on this one they are stopped, and no others start",
-            "run covey leave on it: it then can join this or another cell as a new node",
-        ));
+        let text = format!("{name} was removed from its cell");
+        let means =
+            "the cell runs its tasks on other nodes; on this one they are stopped, and no others start";
+        let hint = "run covey leave on it: it then can join this or another cell as a new node";
+        found.push(finding("removed", vec![name.clone()], text, means, hint));
     }
     for orphan in &node.orphans {
-        found.push(finding(
-            "orphans",
-            name(),
-            format!("on the host of {} run {}", node.name, orphan),
-            "no agent manages them, and the resources that they use count as free",
-            &format!("covey node prune {}", node.name),
-        ));
+        let text = format!("on the host of {name} run {orphan}");
+        let means = "no agent manages them, and the resources that they use count as free";
+        let hint = format!("covey node prune {name}");
+        found.push(finding("orphans", vec![name.clone()], text, means, &hint));
     }
     if node.ledger_failed {
-        found.push(finding(
-            "ledger_broken",
-            name(),
-            format!("{} cannot write its ledger", node.name),
-            "it does not vote until it can; nothing that was acknowledged is lost",
-            "check its agent's log; free disk space, mount the disk writable, or repair it if it hangs: the node then continues by itself",
-        ));
+        let text = format!("{name} cannot write its ledger");
+        let means = "it does not vote until it can; nothing that was acknowledged is lost";
+        let hint = "check its agent's log; free disk space, mount the disk writable, or repair it if it hangs: the node then continues by itself";
+        found.push(finding("ledger_broken", vec![name.clone()], text, means, hint));
     }
     if node.duplicate {
-        found.push(finding(
-            "duplicate_node",
-            name(),
-            format!("another agent runs with the key of {}, from a copy of its data directory", node.name),
-            "the agent that started later is rejected or ends, with its tasks; the node itself continues",
-            "start the copy with an empty data directory; `covey events` says where it is",
-        ));
+        let text = format!("another agent runs with the key of {name}, from a copy of its data directory");
+        let means =
+            "the agent that started later is rejected or ends, with its tasks; the node itself continues";
+        let hint = "start the copy with an empty data directory; `covey events` says where it is";
+        found.push(finding("duplicate_node", vec![name.clone()], text, means, hint));
     }
     if let Some(disk) = node.disk
         && (node.min_free_disk.is_some()
             || DiskSpace { free: disk.free_bytes, size: disk.size_bytes }.is_short())
     {
         let free = format_amount(DISK, disk.free_bytes);
-        found.push(finding(
-            "disk",
-            name(),
-            format!("the disk of {} has {free} left", node.name),
-            "batch and free tasks are refused and evicted there; when the disk is full, all tasks are refused, and a voter cannot vote",
-            "free space on the file system with its data directory: delete files of other programs; covey image prune; covey volume ls shows large volumes",
-        ));
+        let text = format!("the disk of {name} has {free} left");
+        let means = "batch and free tasks are refused and evicted there; when the disk is full, all tasks are refused, and a voter cannot vote";
+        let hint = "free space on the file system with its data directory: delete files of other programs; covey image prune; covey volume ls shows large volumes";
+        found.push(finding("disk", vec![name.clone()], text, means, hint));
     }
     let behind = facts.newest_ledger_index().saturating_sub(node.applied);
     if behind > MAX_LEDGER_LAG {
-        found.push(finding(
-            "ledger_behind",
-            name(),
-            format!("the ledger of {} is {behind} entries behind", node.name),
-            "it shows old data while there is no placer, and would lose entries if the cell had to be recovered from it",
-            "if it does not catch up, check its agent's log",
-        ));
+        let text = format!("the ledger of {name} is {behind} entries behind");
+        let means = "it shows old data while there is no placer, and would lose entries if the cell had to be recovered from it";
+        let hint = "if it does not catch up, check its agent's log";
+        found.push(finding("ledger_behind", vec![name.clone()], text, means, hint));
     }
     if let Some(ends) = node.certificate_ends_ms
         && ends < facts.now_ms.saturating_add(MIN_CERTIFICATE_MS)
     {
         let text = match ends.checked_sub(facts.now_ms) {
             Some(left) => {
-                format!("the certificate of {} expires in {}", node.name, approximate_duration(left))
+                format!("the certificate of {name} expires in {}", approximate_duration(left))
             }
-            None => format!("the certificate of {} has expired", node.name),
+            None => format!("the certificate of {name} has expired"),
         };
-        found.push(finding(
-            "certificate",
-            name(),
-            text,
-            "it should have been renewed by now; once it has expired, the other nodes reject the node",
-            "check its agent's log: it must reach a voter, and the clocks must agree",
-        ));
+        let means =
+            "it should have been renewed by now; once it has expired, the other nodes reject the node";
+        let hint = "check its agent's log: it must reach a voter, and the clocks must agree";
+        found.push(finding("certificate", vec![name.clone()], text, means, hint));
     }
 }
 
@@ -153,12 +131,8 @@ pub(super) fn disks(facts: &CellFacts, found: &mut Vec<Finding>) {
         return;
     }
     let (disk, is) = if nodes.len() == 1 { ("disk", "is") } else { ("disks", "are") };
-    found.push(Finding {
-        severity: Severity::Hint,
-        kind: "no_io_weights",
-        text: format!("the {disk} of {} {is} not shared by weight", list(&nodes)),
-        nodes,
-        means: "IO of batch and free tasks may slow down production".to_owned(),
-        hint: "use the IO scheduler bfq, or io.cost on cgroup v2".to_owned(),
-    });
+    let text = format!("the {disk} of {} {is} not shared by weight", list(&nodes));
+    let means = "IO of batch and free tasks may slow down production";
+    let hint = "use the IO scheduler bfq, or io.cost on cgroup v2";
+    found.push(Finding { severity: Severity::Hint, ..finding("no_io_weights", nodes, text, means, hint) });
 }

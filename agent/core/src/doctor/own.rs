@@ -56,15 +56,9 @@ impl SelfCheck {
         let known_index = std::mem::replace(&mut self.seen_index, seen_index);
         self.was_behind = seen_index.saturating_sub(own.applied) > node::MAX_LEDGER_LAG;
         self.checks += 1;
-        let examined = [(own.node, own.clone())].into();
-        let facts = CellFacts {
-            this_node: own.node,
-            now_ms,
-            roster: alive,
-            examined,
-            known_index,
-            ..CellFacts::default()
-        };
+        let (this_node, examined) = (own.node, [(own.node, own.clone())].into());
+        let facts =
+            CellFacts { this_node, now_ms, roster: alive, examined, known_index, ..CellFacts::default() };
         let unreached = own.peers.iter().filter_map(|peer| {
             Some((network::no_connection(&facts, own.node, peer.node, peer.error.as_ref()?), Some(peer.node)))
         });
@@ -90,7 +84,7 @@ fn about_itself(facts: &CellFacts, own: &NodeDiagnosis) -> impl Iterator<Item = 
         network::clocks(facts, &mut found);
     }
     node::node_findings(facts, own, &mut found);
-    services::services(own, &mut found);
+    found.extend(services::name_findings(own));
     memory::killed(facts, &mut found);
     found.extend(backups::missed(own, facts.now_ms));
     node::warnings(facts, &mut found);

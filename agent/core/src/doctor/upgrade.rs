@@ -7,13 +7,11 @@ use super::{CellFacts, Finding, note};
 /// All nodes that answer know a higher level than the ledger has.
 pub(super) fn unfinished(facts: &CellFacts) -> Option<Finding> {
     let known = facts.examined.values().map(|node| node.ledger_level).min()?;
-    let finding = note(
-        "upgrade_unfinished",
-        Vec::new(),
-        format!("the ledger has level {}, and the nodes know {known}", facts.ledger_level),
-        "a downgrade is still possible; features of the new version that change the ledger are refused",
-        "covey upgrade --finish; or wait: the level rises a day after the last node was upgraded",
-    );
+    let text = format!("the ledger has level {}, and the nodes know {known}", facts.ledger_level);
+    let means =
+        "a downgrade is still possible; features of the new version that change the ledger are refused";
+    let hint = "covey upgrade --finish; or wait: the level rises a day after the last node was upgraded";
+    let finding = note("upgrade_unfinished", Vec::new(), text, means, hint);
     // A node without a copy of the ledger has no roster.
     (known > facts.ledger_level && !facts.roster.is_empty()).then_some(finding)
 }
@@ -21,11 +19,8 @@ pub(super) fn unfinished(facts: &CellFacts) -> Option<Finding> {
 pub(super) fn failed(upgrade: Option<&Upgrade>) -> Option<Finding> {
     let upgrade = upgrade.filter(|upgrade| upgrade.state == UpgradeState::Failed)?;
     let why = upgrade.reason.as_deref().unwrap_or_default();
-    Some(note(
-        "upgrade_failed",
-        Vec::new(),
-        format!("the upgrade to covey {} has failed: {why}", upgrade.release.version),
-        "nodes that had their turn before run the new version, the others their previous one",
-        "read the agent's log on that node; then upgrade again, or give it up: covey upgrade --abort",
-    ))
+    let text = format!("the upgrade to covey {} has failed: {why}", upgrade.release.version);
+    let means = "nodes that had their turn before run the new version, the others their previous one";
+    let hint = "read the agent's log on that node; then upgrade again, or give it up: covey upgrade --abort";
+    Some(note("upgrade_failed", Vec::new(), text, means, hint))
 }

@@ -19,36 +19,25 @@ pub(super) fn quorum(facts: &CellFacts, found: &mut Vec<Finding>) {
     let full_nodes = facts.examined_full_nodes().len();
     let majority = here.len() * 2 > voters.len();
     let has_placer = facts.examined.values().any(|node| node.is_placer);
+    let (missing, target) = (list(&facts.names(away.iter().copied())), voters::target_size(full_nodes));
     if !majority {
-        let missing = list(&facts.names(away.iter().copied()));
         let text = match voters.len() {
             // A node that never voted does not know the voters.
             0 => "no voter answers".to_owned(),
             all => format!("{} of {all} voters answer; missing: {missing}", here.len()),
         };
-        found.push(finding(
-            "no_majority",
-            facts.names(away),
-            text,
-            "the cell takes no changes and places no tasks; running tasks continue, and displayed data may be old",
-            "bring back voters until a majority answers; if they are lost: covey recover",
-        ));
+        let means = "the cell takes no changes and places no tasks; running tasks continue, and displayed data may be old";
+        let hint = "bring back voters until a majority answers; if they are lost: covey recover";
+        found.push(finding("no_majority", facts.names(away), text, means, hint));
     } else if !has_placer {
-        found.push(finding(
-            "no_placer",
-            Vec::new(),
-            "no node acts as the placer".to_owned(),
-            "the cell takes no changes and places no tasks; after a failure this lasts a second or two",
-            "check again in a moment; if it persists, check the voters' logs",
-        ));
+        let text = "no node acts as the placer".to_owned();
+        let means =
+            "the cell takes no changes and places no tasks; after a failure this lasts a second or two";
+        let hint = "check again in a moment; if it persists, check the voters' logs";
+        found.push(finding("no_placer", Vec::new(), text, means, hint));
     } else if !away.is_empty() {
-        let text = format!(
-            "{} of {} voters {} not answer: {}",
-            away.len(),
-            voters.len(),
-            if away.len() == 1 { "does" } else { "do" },
-            list(&facts.names(away.iter().copied()))
-        );
+        let does = if away.len() == 1 { "does" } else { "do" };
+        let text = format!("{} of {} voters {does} not answer: {missing}", away.len(), voters.len());
         let means = voter_loss::consequence(here.len(), voters.len()).unwrap_or_else(|| {
             "the cell tolerates fewer further failures until another node has the vote".into()
         });
@@ -60,13 +49,8 @@ pub(super) fn quorum(facts: &CellFacts, found: &mut Vec<Finding>) {
             false => "start its agent again, or add a node; if it never comes back: covey node rm NAME",
         };
         found.push(note("voter_away", facts.names(away), text, &means, hint));
-    } else if voters.len() < voters::target_size(full_nodes) {
-        let text = format!(
-            "{} of {} nodes vote, and {} should",
-            voters.len(),
-            full_nodes,
-            voters::target_size(full_nodes)
-        );
+    } else if voters.len() < target {
+        let text = format!("{} of {full_nodes} nodes vote, and {target} should", voters.len());
         let means = "the ledger tolerates fewer failures than it could";
         let hint = "nothing: more nodes get a vote within seconds; check again then";
         found.push(note("voters_settling", Vec::new(), text, means, hint));
@@ -75,27 +59,21 @@ pub(super) fn quorum(facts: &CellFacts, found: &mut Vec<Finding>) {
 
 /// Several placers, and nodes that do not report to the placer.
 pub(super) fn placer(facts: &CellFacts, found: &mut Vec<Finding>) {
-    let placers: Vec<NodeId> = facts.examined.values().filter(|n| n.is_placer).map(|n| n.node).collect();
+    let placers = facts.names(facts.examined.values().filter(|n| n.is_placer).map(|n| n.node));
     if placers.len() > 1 {
-        found.push(finding(
-            "placers",
-            facts.names(placers.iter().copied()),
-            format!("{} act as the placer at the same time", list(&facts.names(placers))),
-            "nodes obey only the newest; an old one steps down within a second",
-            "check again in a moment; if it persists, check their logs",
-        ));
+        let text = format!("{} act as the placer at the same time", list(&placers));
+        let means = "nodes obey only the newest; an old one steps down within a second";
+        let hint = "check again in a moment; if it persists, check their logs";
+        found.push(finding("placers", placers, text, means, hint));
     }
     for placer in facts.examined.values().filter(|node| node.is_placer) {
         let silent = placer.not_reporting.iter().filter(|node| !facts.unresponsive.contains_key(node));
         for node in silent {
             let name = facts.name(*node);
-            found.push(finding(
-                "not_reporting",
-                vec![name.clone()],
-                format!("{name} is up but does not report to the placer {}", placer.name),
-                "after a while it counts as gone, and its tasks are also started on other nodes",
-                "after the start of an agent, check again in a moment; else check its agent's log and whether the placer reaches it; then restart its agent",
-            ));
+            let text = format!("{name} is up but does not report to the placer {}", placer.name);
+            let means = "after a while it counts as gone, and its tasks are also started on other nodes";
+            let hint = "after the start of an agent, check again in a moment; else check its agent's log and whether the placer reaches it; then restart its agent";
+            found.push(finding("not_reporting", vec![name.clone()], text, means, hint));
         }
     }
 }
@@ -112,10 +90,8 @@ pub(super) fn votes_at_risk(facts: &CellFacts, found: &mut Vec<Finding>) {
         let hint = "add a node before it is switched off; to remove it for good, run covey leave on it";
         found.push(note("drained_voter", vec![name], text, &means, hint));
     }
-    if facts.roster.keys().filter(|node| !facts.workers.contains(node)).count() == 2
-        && voters.len() == 1
-        && voters.is_subset(&here)
-    {
+    let full_nodes = facts.roster.keys().filter(|node| !facts.workers.contains(node)).count();
+    if full_nodes == 2 && voters.len() == 1 && voters.is_subset(&here) {
         let names = facts.names(voters);
         let text = format!("of two nodes, only {} votes", list(&names));
         let means = "if it fails, the cell takes no changes until it is back, or until covey recover";
@@ -134,11 +110,8 @@ pub(super) fn ledger_level(facts: &CellFacts, found: &mut Vec<Finding>) {
         return;
     }
     let names = facts.names(older);
-    found.push(note(
-        "ledger_level",
-        names.clone(),
-        format!("the ledger has level {}, other voters know {newest}", facts.ledger_level),
-        "features of the newer version that change the ledger are refused until then",
-        &format!("install the newer version on {}", list(&names)),
-    ));
+    let text = format!("the ledger has level {}, other voters know {newest}", facts.ledger_level);
+    let means = "features of the newer version that change the ledger are refused until then";
+    let hint = format!("install the newer version on {}", list(&names));
+    found.push(note("ledger_level", names, text, means, &hint));
 }

@@ -1,6 +1,6 @@
 //! Findings about workers.
 
-use placement::ledger::Ledger;
+use placement::ledger::{JobRecord, Ledger};
 
 use super::{Finding, Severity, finding, list};
 
@@ -26,24 +26,14 @@ pub fn on_worker(name: &str, has_full_node: bool, hint: &str) -> Finding {
 pub fn misplaced(ledger: &Ledger) -> Vec<Finding> {
     let of_worker = |(node, entrusted): (_, &std::sync::Arc<placement::ledger::Entrusted>)| {
         let jobs: std::collections::BTreeSet<_> = entrusted.tasks.values().map(|task| &task.job).collect();
-        let is_barred = |job| {
-            ledger
-                .jobs
-                .get(job)
-                .is_some_and(|it| !it.is_ended() && it.job().is_ok_and(|it| !it.allows_workers()))
-        };
-        let jobs: Vec<String> =
-            jobs.into_iter().filter(|job| is_barred(*job)).map(ToString::to_string).collect();
+        let is_barred = |it: &JobRecord| !it.is_ended() && it.job().is_ok_and(|job| !job.allows_workers());
+        let jobs = jobs.into_iter().filter(|job| ledger.jobs.get(job).is_some_and(|it| is_barred(it)));
+        let jobs: Vec<String> = jobs.map(ToString::to_string).collect();
         let name = &ledger.roster.get(node).filter(|_| !jobs.is_empty())?.name;
         let text = format!("the worker {name} still runs tasks that now need a full node: {}", list(&jobs));
         let means = "it has their secrets, and their volumes are not backed up";
-        Some(finding(
-            "on_worker",
-            vec![name.clone()],
-            text,
-            means,
-            &format!("covey drain {name}, or covey node promote {name}"),
-        ))
+        let hint = format!("covey drain {name}, or covey node promote {name}");
+        Some(finding("on_worker", vec![name.clone()], text, means, &hint))
     };
     ledger.entrusted.iter().filter_map(of_worker).collect()
 }

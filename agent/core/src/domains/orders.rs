@@ -34,10 +34,8 @@ pub fn next(domains: &Domains, now_ms: u64) -> Option<(String, DomainStep)> {
     let (name, route) =
         due.min_by_key(|(name, _)| (domains.certificate(name).is_none(), order(name).map(|it| it.attempts)))?;
     let (owner, server) = (route.job.owner.clone(), domains.settings.acme().to_owned());
-    Some((
-        name.into(),
-        DomainStep::Order { owner, server, after_ms: order(name).map_or(0, |it| it.began_ms) },
-    ))
+    let after_ms = order(name).map_or(0, |it| it.began_ms);
+    Some((name.into(), DomainStep::Order { owner, server, after_ms }))
 }
 
 /// The oldest record that no route needs, if its time is over. Each stays for an hour, since it counts as a new name of its owner.

@@ -64,11 +64,8 @@ impl DiskPressure {
         let full_ms = disk.free.saturating_mul(1000).checked_div(per_second).unwrap_or(u64::MAX);
         let (kept, enough) = (disk.min_free(), disk.min_free() / 4 * 5);
         // The pressure ends at a higher threshold than it begins, so that it does not flap.
-        if disk.is_short() || disk.free < enough {
-            self.enough_since = None;
-        } else if self.enough_since.is_none() {
-            self.enough_since = Some(at_ms);
-        }
+        let has_enough = !disk.is_short() && disk.free >= enough;
+        self.enough_since = has_enough.then(|| self.enough_since.unwrap_or(at_ms));
         let calm = self.enough_since.is_some_and(|since| at_ms >= since + RECOVERY_MS);
         self.short = disk.is_short() || self.short && !calm;
         let shortage = (disk.is_short() || full_ms < FULL_SOON_MS).then(|| {
@@ -81,11 +78,8 @@ impl DiskPressure {
             }
         });
         let close = self.short || disk.free < 4 * kept || full_ms < URGENT_MS;
-        DiskDecision {
-            shortage,
-            is_short: self.short,
-            next_check_ms: if close { PRESSURE_INTERVAL_MS } else { RELAXED_INTERVAL_MS },
-        }
+        let next_check_ms = if close { PRESSURE_INTERVAL_MS } else { RELAXED_INTERVAL_MS };
+        DiskDecision { shortage, is_short: self.short, next_check_ms }
     }
 }
 

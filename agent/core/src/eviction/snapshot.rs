@@ -67,15 +67,8 @@ pub struct Preemptible {
 impl Preemptible {
     /// The candidate for a shortage of memory. `used`: the task's memory now, in bytes.
     pub fn memory_candidate(&self, used: u64) -> Candidate {
-        let since_ms = self.since_ms.unwrap_or(u64::MAX);
-        Candidate {
-            run: self.run,
-            band: self.band,
-            priority: self.priority,
-            used,
-            reserved: self.reserved,
-            since_ms,
-        }
+        let Preemptible { run, band, priority, reserved, since_ms, .. } = *self;
+        Candidate { run, band, priority, used, reserved, since_ms: since_ms.unwrap_or(u64::MAX) }
     }
 
     /// The candidate for a shortage of disk, for which there are no reservations.

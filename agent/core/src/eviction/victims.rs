@@ -10,7 +10,7 @@ use placement::{
     resources::{DISK, MEMORY},
 };
 
-use crate::event::{Event, RunId};
+use crate::event::{Eviction, RunId};
 
 /// A killed task should have released its memory within this time, and its disk space, which is deleted file by file, within
 /// the second. After that others are evicted too.
@@ -49,31 +49,6 @@ impl Candidate {
     }
 }
 
-/// A task that must be evicted.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Eviction {
-    pub run: RunId,
-    /// Without its grace period.
-    pub immediate: bool,
-    /// The resource that is short, and how much of it the task used.
-    pub resource: &'static str,
-    pub used_bytes: u64,
-    /// For users.
-    pub reason: String,
-}
-
-impl Eviction {
-    pub fn into_event(self) -> Event {
-        Event::Evict {
-            run: self.run,
-            immediate: self.immediate,
-            resource: self.resource,
-            used_bytes: self.used_bytes,
-            reason: self.reason,
-        }
-    }
-}
-
 #[derive(Debug)]
 struct PendingEviction {
     bytes: u64,
@@ -91,22 +66,16 @@ impl VictimSelector {
     /// The tasks to evict now. What earlier evictions will release counts until their timeout.
     pub fn select(&mut self, at_ms: u64, shortage: &Shortage, candidates: &[Candidate]) -> Vec<Eviction> {
         self.going.retain(|run, _| candidates.iter().any(|candidate| candidate.run == *run));
-        let gone_ms =
-            if shortage.resource == DISK { DISK_RELEASE_TIMEOUT_MS } else { MEMORY_RELEASE_TIMEOUT_MS };
+        let Shortage { resource, urgent, .. } = *shortage;
+        let gone_ms = if resource == DISK { DISK_RELEASE_TIMEOUT_MS } else { MEMORY_RELEASE_TIMEOUT_MS };
         let mut need = shortage.needed_bytes;
         let mut out = Vec::new();
         for (run, going) in &mut self.going {
             let late = going.hard && at_ms >= going.since_ms + gone_ms;
-            if shortage.urgent && !going.hard {
+            if urgent && !going.hard {
                 (going.hard, going.since_ms) = (true, at_ms);
-                let why = format!("{}: no time left for its grace period", shortage.reason);
-                out.push(Eviction {
-                    run: *run,
-                    immediate: true,
-                    resource: shortage.resource,
-                    used_bytes: going.bytes,
-                    reason: why,
-                });
+                let reason = format!("{}: no time left for its grace period", shortage.reason);
+                out.push(Eviction { run: *run, immediate: true, resource, used_bytes: going.bytes, reason });
             }
             if !late {
                 need = need.saturating_sub(going.bytes);
@@ -121,22 +90,19 @@ impl VictimSelector {
             let here = candidates.iter().filter(|t| (t.band, t.priority) == (band, priority) && t.used > 0);
             let mut order: Vec<&Candidate> = here.filter(|t| !self.going.contains_key(&t.run)).collect();
             order.sort_by_key(|t| std::cmp::Reverse((t.excess(), t.since_ms, t.run)));
-            let chosen = fewest(need, order);
-            for candidate in chosen {
+            for candidate in fewest(need, order) {
                 need = need.saturating_sub(candidate.used);
-                let bytes = candidate.used;
-                self.going
-                    .insert(candidate.run, PendingEviction { bytes, since_ms: at_ms, hard: shortage.urgent });
-                let used = format_amount(shortage.resource, candidate.used);
+                let (run, bytes) = (candidate.run, candidate.used);
+                self.going.insert(run, PendingEviction { bytes, since_ms: at_ms, hard: urgent });
+                let used = format_amount(resource, candidate.used);
                 let over = match candidate.excess() {
-                    above if above > 0 && shortage.resource == MEMORY => {
+                    above if above > 0 && resource == MEMORY => {
                         format!(", {} above its reservation", format_amount(MEMORY, above))
                     }
                     _ => String::new(),
                 };
-                let why = format!("{}; it used {used}{over}, in band {band}", shortage.reason);
-                let (run, hard, what) = (candidate.run, shortage.urgent, shortage.resource);
-                out.push(Eviction { run, immediate: hard, resource: what, used_bytes: bytes, reason: why });
+                let reason = format!("{}; it used {used}{over}, in band {band}", shortage.reason);
+                out.push(Eviction { run, immediate: urgent, resource, used_bytes: bytes, reason });
             }
         }
         out

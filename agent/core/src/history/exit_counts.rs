@@ -25,10 +25,12 @@ pub struct RunExit {
 #[serde(from = "Vec<StoredCount>", into = "Vec<StoredCount>")]
 pub(super) struct ExitCounts(BTreeMap<(u64, Band, Cause), Count>);
 
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Count {
     all: u32,
+    #[serde(default)]
     told: u32,
+    #[serde(default)]
     notified: u32,
 }
 
@@ -46,34 +48,20 @@ struct StoredCount {
     slot: u64,
     band: Band,
     cause: Cause,
-    all: u32,
-    #[serde(default)]
-    told: u32,
-    #[serde(default)]
-    notified: u32,
+    #[serde(flatten)]
+    count: Count,
 }
 
 impl From<ExitCounts> for Vec<StoredCount> {
     fn from(endings: ExitCounts) -> Vec<StoredCount> {
-        let kept = |((slot, band, cause), Count { all, told, notified })| StoredCount {
-            slot,
-            band,
-            cause,
-            all,
-            told,
-            notified,
-        };
+        let kept = |((slot, band, cause), count)| StoredCount { slot, band, cause, count };
         endings.0.into_iter().map(kept).collect()
     }
 }
 
 impl From<Vec<StoredCount>> for ExitCounts {
     fn from(kept: Vec<StoredCount>) -> ExitCounts {
-        let count = |of: StoredCount| {
-            let StoredCount { slot, band, cause, all, told, notified } = of;
-            ((slot, band, cause), Count { all, told, notified })
-        };
-        ExitCounts(kept.into_iter().map(count).collect())
+        ExitCounts(kept.into_iter().map(|of| ((of.slot, of.band, of.cause), of.count)).collect())
     }
 }
 
@@ -94,11 +82,9 @@ impl ExitCounts {
     /// Shifts all times after the wall clock was set.
     pub(super) fn shift(&mut self, by_ms: i64) {
         let slots = by_ms / SLOT_MS.cast_signed();
-        let shifted = |((slot, band, cause), count): (_, Count)| {
-            let slot: u64 = slot;
-            ((slot.saturating_add_signed(slots), band, cause), count)
-        };
-        self.0 = std::mem::take(&mut self.0).into_iter().map(shifted).collect();
+        let all = std::mem::take(&mut self.0).into_iter();
+        self.0 =
+            all.map(|((at, band, cause), n)| ((at.saturating_add_signed(slots), band, cause), n)).collect();
     }
 
     pub(super) fn merge(&mut self, other: ExitCounts) {

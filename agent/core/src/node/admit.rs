@@ -2,7 +2,7 @@
 
 use placement::{
     feasible::{TASKS, max_tasks_per_node},
-    ids::Generation,
+    ids::{Activation, Generation},
     task::{Cause, Exit, State, TaskSpec},
 };
 use wire::{AgentReport, Offer, OfferRefusal};
@@ -38,12 +38,9 @@ impl NodeCore {
             Ok(room) => room,
             Err(refused) => {
                 let task = TaskRef { job: spec.job, index: key.index, generation };
-                self.out.push(Action::RecordEvent(TaskEvent {
-                    kind: "refused",
-                    task: Some(task),
-                    text: offer_refusal(&refused),
-                    ..TaskEvent::default()
-                }));
+                let event =
+                    TaskEvent { task: Some(task), ..TaskEvent::new("refused", offer_refusal(&refused)) };
+                self.out.push(Action::RecordEvent(event));
                 return self.refuse(copy, refused);
             }
         };
@@ -93,10 +90,7 @@ impl NodeCore {
                 ("from", moved.split([' ', ',', ':']).nth(1).into()),
                 ("to", self.config.node.name.clone().into()),
             ];
-            self.record(
-                copy,
-                TaskEvent { kind: "moved", text: format!("moved {moved}"), detail, ..TaskEvent::default() },
-            );
+            self.record(copy, TaskEvent { detail, ..TaskEvent::new("moved", format!("moved {moved}")) });
         }
     }
 
@@ -135,7 +129,9 @@ impl NodeCore {
     fn admit(&self, copy: CopyId, beside: Option<Generation>, spec: &TaskSpec) -> Result<(), OfferRefusal> {
         let CopyId { key, generation } = copy;
         if generation.placer() < self.promise {
-            return Err(OfferRefusal::Stale { seen: self.promised() });
+            // The lower bound of the promised placer's generations.
+            let Activation { cell, index } = self.promise;
+            return Err(OfferRefusal::Stale { seen: Generation { cell, activation: index, seq: 0 } });
         }
         if let Some(older) = beside {
             self.admit_successor(copy, older, spec)?;

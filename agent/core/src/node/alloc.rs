@@ -85,31 +85,23 @@ impl NodeCore {
                 && (&own.job.owner, own.band) == (&spec.job.owner, spec.band)
         };
         self.tasks.get(&alloc).filter(takes_it).ok_or(OfferRefusal::NoAlloc)?;
-        match self.free_in(alloc).first_shortage(&spec.limit) {
-            Some((resource, wanted, free)) => {
-                Err(OfferRefusal::Short { resource: resource.into(), wanted, free })
-            }
-            None => Ok(()),
-        }
+        let shortage = self.free_in(alloc).first_shortage(&spec.limit);
+        let Some((resource, wanted, free)) = shortage else { return Ok(()) };
+        Err(OfferRefusal::Short { resource: resource.into(), wanted, free })
     }
 
     /// Ends the tasks of allocs that end, and removes those allocs once they are empty. Called after every event.
     pub(crate) fn end_allocs(&mut self) {
-        let ending =
-            self.tasks.iter().filter(|(_, task)| task.record.outcome.is_none()).filter_map(|(copy, task)| {
-                let set = &task.record.spec.alloc.as_ref()?.set;
-                let name = || format!("its alloc {set}/{}", copy.key.index);
-                let Some(alloc) = self.tasks.get(&task.alloc()?) else {
-                    return Some((*copy, format!("{} has no record", name()), None, false));
-                };
-                let stop = alloc.record.stopping.as_ref()?;
-                Some((
-                    *copy,
-                    format!("{} ends: {}", name(), stop.reason),
-                    stop.preempted_by.clone(),
-                    alloc.awaited,
-                ))
-            });
+        let open = self.tasks.iter().filter(|(_, task)| task.record.outcome.is_none());
+        let ending = open.filter_map(|(copy, task)| {
+            let set = &task.record.spec.alloc.as_ref()?.set;
+            let name = || format!("its alloc {set}/{}", copy.key.index);
+            let Some(alloc) = self.tasks.get(&task.alloc()?) else {
+                return Some((*copy, format!("{} has no record", name()), None, false));
+            };
+            let Stopping { reason, preempted_by, .. } = alloc.record.stopping.as_ref()?;
+            Some((*copy, format!("{} ends: {reason}", name()), preempted_by.clone(), alloc.awaited))
+        });
         for (copy, reason, preempted_by, is_awaited) in ending.collect::<Vec<_>>() {
             if preempted_by.is_some() && self.tasks.get(&copy).is_some_and(|task| task.goal != Goal::Remove) {
                 self.record_event(copy, "preempted", reason.clone());
@@ -120,8 +112,7 @@ impl NodeCore {
             }
         }
         let ends = |task: &Task| task.is_alloc() && task.goal == Goal::Remove && task.writing.is_none();
-        let mut empty: BTreeSet<CopyId> =
-            self.tasks.iter().filter(|(_, task)| ends(task)).map(|(copy, _)| *copy).collect();
+        let mut empty = BTreeSet::from_iter(self.copies_where(ends));
         for alloc in self.tasks.values().filter(|task| task.holds_resources()).filter_map(Task::alloc) {
             empty.remove(&alloc);
         }

@@ -40,12 +40,8 @@ impl Contact {
 }
 
 impl Task {
-    fn is_open(&self) -> bool {
-        self.goal != Goal::Remove && self.record.outcome.is_none()
-    }
-
     fn stop_after_ms(&self) -> Option<u64> {
-        self.record.spec.stop_after_ms.filter(|_| self.is_open())
+        self.record.spec.stop_after_ms.filter(|_| !self.is_leaving())
     }
 
     pub(crate) fn is_given_up(&self) -> bool {
@@ -57,10 +53,8 @@ impl NodeCore {
     /// The copies of a job, or of one of its indexes, that run here or will.
     pub fn open_copies(&self, job: &JobKey, index: Option<u32>) -> Vec<CopyId> {
         let of_job = |task: &Task| task.record.spec.job == *job || task.record.spec.job.base() == *job;
-        let named = self.tasks.iter().filter(|(copy, task)| {
-            of_job(task) && index.is_none_or(|index| index == copy.key.index) && task.holds_resources()
-        });
-        named.map(|(copy, _)| *copy).collect()
+        let of_index = |task: &Task| index.is_none_or(|index| index == task.record.key.index);
+        self.copies_where(|task| of_job(task) && of_index(task) && task.holds_resources())
     }
 
     /// Stops the copies, the newest first: a successor that is to end too does not take over.
@@ -69,7 +63,7 @@ impl NodeCore {
     }
 
     pub(crate) fn give_up(&mut self, copy: CopyId, reason: String) {
-        let Some(task) = self.tasks.get(&copy).filter(|task| task.is_open()) else { return };
+        let Some(task) = self.tasks.get(&copy).filter(|task| !task.is_leaving()) else { return };
         // The older copy is the one that the placer sees.
         let by_node = !task.is_on_trial();
         self.begin_removal(copy, Stopping { reason, by_node, ..Stopping::default() });
@@ -100,10 +94,8 @@ impl NodeCore {
             pings |= self.contact.ping_at(after_ms) <= now;
         }
         for (copy, after_ms) in ended {
-            self.give_up(
-                copy,
-                format!("no placer has answered for {} (`stop_after`)", format_duration(after_ms)),
-            );
+            let reason = format!("no placer has answered for {} (`stop_after`)", format_duration(after_ms));
+            self.give_up(copy, reason);
         }
         if pings {
             self.contact.pinged_ms = now;

@@ -32,9 +32,7 @@ impl NodeCore {
 
     /// Looks again at the tasks that wait.
     pub(crate) fn follow_dependencies(&mut self) {
-        let waiting =
-            self.tasks.iter().filter(|(_, task)| task.depends_since.is_some() && task.run.is_none());
-        for copy in waiting.map(|(copy, _)| *copy).collect::<Vec<_>>() {
+        for copy in self.copies_where(|task| task.depends_since.is_some() && task.run.is_none()) {
             self.reconcile(copy);
         }
     }

@@ -80,12 +80,8 @@ impl NodeCore {
         let Some(task) = self.tasks.get(&copy).filter(|task| task.record.devices.is_empty()) else {
             return Ok(());
         };
-        let is_free = |device: &&Device| {
-            !self
-                .tasks
-                .values()
-                .any(|other| other.holds_resources() && other.record.devices.contains(&device.path))
-        };
+        let holders = || self.tasks.values().filter(|other| other.holds_resources());
+        let is_free = |device: &&Device| !holders().any(|other| other.record.devices.contains(&device.path));
         let mut paths = Vec::new();
         for (name, wanted) in
             task.record.spec.limit.countable().filter(|(name, _)| self.device_resources.contains(*name))

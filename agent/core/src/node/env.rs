@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::NodeCore;
+use super::{NodeCore, task::Task};
 use crate::{
     event::{Action, StartRun},
     record::CopyId,
@@ -12,21 +12,18 @@ impl NodeCore {
     /// The action that starts a task's current run.
     pub(crate) fn start_run(&self, copy: CopyId) -> Option<Action> {
         let task = self.tasks.get(&copy)?;
-        let run = task.run_id(task.run.as_ref()?.number);
+        let run = task.run_id()?;
         let spec = &task.record.spec;
+        let default_hostname = || format!("{}-{}", spec.job.name.replace('.', "-"), copy.key.index);
         Some(Action::Start(Box::new(StartRun {
             run,
             owner: spec.job.owner.clone(),
             job_name: spec.job.name.clone(),
             image: spec.image.clone(),
-            hostname: spec
-                .container
-                .hostname
-                .clone()
-                .unwrap_or_else(|| format!("{}-{}", spec.job.name.replace('.', "-"), copy.key.index)),
+            hostname: spec.container.hostname.clone().unwrap_or_else(default_hostname),
             pinned: spec.pinned().0.into(),
             command: spec.command.clone(),
-            env: self.environment(copy),
+            env: self.environment(task),
             grace_ms: spec.grace_ms,
             band: spec.band,
             limit: spec.limit.clone(),
@@ -39,17 +36,13 @@ impl NodeCore {
     }
 
     /// The task's variables, overridden by covey's, so that a task cannot pretend to be another.
-    fn environment(&self, copy: CopyId) -> BTreeMap<String, String> {
-        let Some(task) = self.tasks.get(&copy) else { return BTreeMap::new() };
+    fn environment(&self, task: &Task) -> BTreeMap<String, String> {
         let spec = &task.record.spec;
         let mut env: BTreeMap<_, _> = self.devices_of(task).flat_map(|device| device.env.clone()).collect();
         env.extend(spec.env.clone());
         for (name, _) in spec.limit.countable() {
-            let paths: Vec<&str> = self
-                .devices_of(task)
-                .filter(|device| device.resource == name)
-                .map(|device| &*device.path)
-                .collect();
+            let devices = self.devices_of(task).filter(|device| device.resource == name);
+            let paths: Vec<&str> = devices.map(|device| &*device.path).collect();
             env.extend(
                 (!paths.is_empty()).then(|| (format!("DEVICE_{}", name.replace('-', "_")), paths.join(","))),
             );
@@ -61,7 +54,7 @@ impl NodeCore {
             ("COVEY_CELL", self.config.cell.clone()),
             ("COVEY_OWNER", spec.job.owner.clone()),
             ("COVEY_JOB", spec.job.name.clone()),
-            ("COVEY_INDEX", copy.key.index.to_string()),
+            ("COVEY_INDEX", task.record.key.index.to_string()),
             ("COVEY_GENERATION", task.record.generation.to_string()),
             ("COVEY_NODE", self.config.node.name.clone()),
             ("COVEY_GRACE_MS", spec.grace_ms.to_string()),

@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 
 use estimate::{self, Amounts, Estimator, EstimatorClock, EstimatorState, PresentTask, SavedState, Settings};
 use placement::{
-    ids::{JobKey, TaskKey},
+    ids::JobKey,
     node::PredictedUsage,
     resources::{CPU, MEMORY, Resources},
 };
 use wire::profile::JobProfile;
 
-use super::{NodeCore, profiles};
+use super::{NodeCore, profiles, task::Task};
 use crate::eviction::memory_pressure;
 
 /// Interval of the estimator's samples. One is taken at once if a task uses more than its reservation.
@@ -197,7 +197,7 @@ impl NodeCore {
     pub(crate) fn sample_usage(&mut self) {
         let now_ms = self.now.mono_ms;
         let Some(own) = self.estimation.active.as_mut() else { return };
-        let short = |task: &super::task::Task| task.need.is_exceeded(amounts(&task.held()));
+        let short = |task: &Task| task.need.is_exceeded(amounts(&task.held()));
         if now_ms < own.sampled_ms + SAMPLE_INTERVAL_MS && !self.tasks.values().any(short) {
             return;
         }
@@ -218,20 +218,14 @@ impl NodeCore {
     /// Updates the estimator's list of tasks if tasks have started or ended or limits have changed. Must be called before the
     /// allocations are read.
     pub(crate) fn update_task_list(&mut self) {
-        let Some(own) = self.estimation.active.as_ref() else { return };
-        let held = self.tasks.values().filter(|task| task.is_allocated());
-        let (mut listed, mut same) = (0, true);
-        for task in held {
-            listed += 1;
-            same &= task.need.listed == Some(amounts(&task.held()));
-        }
-        if same && listed == own.task_count {
+        let Some(own) = self.estimation.active.as_mut() else { return };
+        let held = || self.tasks.values().filter(|task| task.is_allocated());
+        let is_listed = |task: &Task| task.need.listed == Some(amounts(&task.held()));
+        if held().count() == own.task_count && held().all(is_listed) {
             return;
         }
+        own.tasks_changed = true;
         self.list_tasks();
-        if let Some(own) = self.estimation.active.as_mut() {
-            own.tasks_changed = true;
-        }
         self.update_forecast(true);
     }
 
@@ -248,10 +242,8 @@ impl NodeCore {
             let limit = amounts(&task.held());
             let is_new = task.need.listed.replace(limit).is_none();
             if task.is_estimated() {
-                let (measured, limit) = (
-                    self.history.jobs().get(&task.record.spec.job.base()),
-                    limit.map(|amount| amount as f64),
-                );
+                let measured = self.history.jobs().get(&task.record.spec.job.base());
+                let limit = limit.map(|amount| amount as f64);
                 let usual = is_new.then(|| profiles::usual(measured, task.need.profile.as_deref(), limit));
                 present.push(PresentTask { task: task.id.clone(), limit, usual: usual.flatten() });
             }
@@ -267,11 +259,7 @@ impl NodeCore {
         let forecast = own.estimator.forecast();
         let (mut peak, mut measured) = (forecast.map(|need| need.total()), forecast.map(|need| need.seen));
         let (mut used, mut present_cpu) = (0, 0.0);
-        let mut changed: Vec<TaskKey> = Vec::new();
-        for (copy, task) in &mut self.tasks {
-            if !task.is_allocated() {
-                continue;
-            }
+        for (copy, task) in self.tasks.iter_mut().filter(|(_, task)| task.is_allocated()) {
             let limit = amounts(&task.held());
             let known = if task.is_estimated() { own.estimator.reservation(&task.id) } else { None };
             // Prod takes its CPU back at once. The others compete with each other, so they count with their peaks.
@@ -284,7 +272,7 @@ impl NodeCore {
                 Some(estimate) => {
                     used += task.need.now[estimate::MEMORY].min(limit[estimate::MEMORY]);
                     if task.need.change(estimate, limit, now_ms) {
-                        changed.push(copy.key);
+                        self.dirty.insert(copy.key);
                     }
                 }
                 None => {
@@ -296,7 +284,6 @@ impl NodeCore {
                 }
             }
         }
-        self.dirty.extend(changed);
         // Memory that is in use now is never available, whatever the forecast says.
         peak[estimate::MEMORY] = peak[estimate::MEMORY].max(used as f64);
         let confidence = |at: usize| (1000.0 * own.estimator.confidence()[at]) as u64;

@@ -14,7 +14,7 @@ use super::{
     task::{EvictedFor, Goal, Stage, Task, WaitsFor},
 };
 use crate::{
-    event::{Action, RunId, TaskEvent},
+    event::Eviction,
     eviction::snapshot::{Preemptible, Protected, SignalSource, Snapshot},
     record::CopyId,
 };
@@ -28,13 +28,8 @@ const AVOID_NODE_MS: u64 = 60_000;
 const CAPACITY_CHECK_INTERVAL_MS: u64 = 1_000;
 
 impl NodeCore {
-    pub(crate) fn on_evict(
-        &mut self,
-        id: RunId,
-        immediate: bool,
-        resource: (&'static str, u64),
-        why: String,
-    ) {
+    pub(crate) fn on_evict(&mut self, eviction: Eviction) {
+        let Eviction { run: id, immediate, resource, used_bytes, reason: why } = eviction;
         let copy = id.copy();
         let Some(task) = self.tasks.get_mut(&copy) else { return };
         // Production is never evicted.
@@ -42,8 +37,8 @@ impl NodeCore {
             return;
         }
         let evicted_for = match resource {
-            (DISK, _) => EvictedFor::Disk,
-            (_, used) => EvictedFor::Memory(used.max(task.usage.get(MEMORY))),
+            DISK => EvictedFor::Disk,
+            _ => EvictedFor::Memory(used_bytes.max(task.usage.get(MEMORY))),
         };
         let Some(run) = task.run.as_mut().filter(|r| r.number == id.run) else { return };
         if matches!(run.stage, Stage::Ended { .. }) {
@@ -73,21 +68,13 @@ impl NodeCore {
 
     pub(crate) fn on_disk_short(&mut self, kept: Option<u64>) {
         let before = std::mem::replace(&mut self.min_free_disk, kept);
-        if before.is_some() != kept.is_some() {
-            let (kind, text) = match kept {
-                Some(kept) => {
-                    let kept = format_amount(DISK, kept);
-                    (
-                        "disk_short",
-                        format!("disk pressure: under {kept} free; only production tasks are accepted"),
-                    )
-                }
-                None => (
-                    "disk_well",
-                    "disk pressure is over: batch and free tasks are accepted again".to_string(),
-                ),
-            };
-            self.out.push(Action::RecordEvent(TaskEvent { kind, task: None, text, ..TaskEvent::default() }));
+        if let (None, Some(kept)) = (before, kept) {
+            let kept = format_amount(DISK, kept);
+            let text = format!("disk pressure: under {kept} free; only production tasks are accepted");
+            self.record_node_event("disk_short", text);
+        } else if before.is_some() && kept.is_none() {
+            let text = "disk pressure is over: batch and free tasks are accepted again";
+            self.record_node_event("disk_well", text.to_string());
         }
         // The allocations contain it.
         self.node_changed |= before != kept;
@@ -96,14 +83,10 @@ impl NodeCore {
 
     /// Checks again, without a pause, whether the waiting tasks can start.
     fn retry_waiting(&mut self, waits_for: WaitsFor) {
-        let waiting = self.tasks.values_mut().filter(|t| t.waits_for == Some(waits_for));
-        let waiting: Vec<CopyId> = waiting
-            .map(|task| {
-                task.not_before = self.now.mono_ms;
-                task.record.copy_id()
-            })
-            .collect();
-        waiting.into_iter().for_each(|copy| self.reconcile(copy));
+        for copy in self.copies_where(|task| task.waits_for == Some(waits_for)) {
+            self.tasks.entry(copy).and_modify(|task| task.not_before = self.now.mono_ms);
+            self.reconcile(copy);
+        }
     }
 
     /// Reports the eviction, so that the placer moves the task to another node; if there is none, it restarts here later. It
@@ -114,29 +97,11 @@ impl NodeCore {
             return;
         }
         let Some(task) = self.tasks.get_mut(&copy) else { return };
-        task.goal = Goal::Run;
-        // As after a failure: a cancelled start was not a run.
-        if task.run.is_some() {
-            task.record.run += 1;
-            task.record.restarts += 1;
-            task.unsaved = true;
-        }
         let pause = (MIN_PAUSE_MS << task.evictions.min(16)).min(MAX_PAUSE_MS);
         task.evictions = task.evictions.saturating_add(1);
-        task.not_before = now.mono_ms + pause;
-        let record = &task.record;
-        let bad = FailureRecord {
-            key: copy.key,
-            generation: record.generation,
-            version: record.version,
-            restart_at: record.restart_at,
-            count: task.evictions,
-            reason: why.to_string(),
-            until_ms: now.wall_ms + AVOID_NODE_MS,
-            reclaimed: true,
-            external: false,
-            everywhere: false,
-        };
+        task.schedule_restart(now.mono_ms + pause);
+        let failure = task.failure_record(why, now.wall_ms + AVOID_NODE_MS);
+        let bad = FailureRecord { count: task.evictions, reclaimed: true, ..failure };
         self.add_failure(bad, AVOID_NODE_MS);
         // Not stored: it expires in a minute.
         self.node_changed = true;
@@ -181,7 +146,7 @@ impl NodeCore {
                 Stage::Starting => None,
                 Stage::Ended { .. } => continue,
             };
-            let (id, spec) = (task.run_id(run.number), &task.record.spec);
+            let (id, spec) = (task.record.copy_id().run(run.number), &task.record.spec);
             let reserved = task.reservation().get(MEMORY);
             if spec.band.is_prod() {
                 let limit = spec.limit.0.get(MEMORY).copied();
@@ -208,7 +173,6 @@ impl NodeCore {
         let signal = task.record.spec.container.signal.clone().filter(|_| task.goal == Goal::Run)?;
         let (run, _) = task.running_container()?;
         let port = signal.port().and_then(|name| task.record.port_inside(name));
-        let name = format!("{}/{}", task.record.spec.job, task.record.key.index);
-        Some(SignalSource { run, band: task.record.spec.band, name, signal, port })
+        Some(SignalSource { run, band: task.record.spec.band, name: task.name(), signal, port })
     }
 }

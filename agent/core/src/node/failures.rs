@@ -9,7 +9,7 @@ use placement::{
     node::FailureRecord,
 };
 
-use super::NodeCore;
+use super::{NodeCore, task::Task};
 use crate::{
     event::{Fault, StoreChange},
     record::CopyId,
@@ -23,33 +23,35 @@ const FAILURE_EXPIRY_MS: u64 = 600_000;
 const MAX_RECORDS: usize = 200;
 const MAX_REASON_BYTES: usize = 500;
 
+impl Task {
+    pub(crate) fn failure_record(&self, why: &str, until_ms: u64) -> FailureRecord {
+        FailureRecord {
+            key: self.record.key,
+            generation: self.record.generation,
+            version: self.record.version,
+            restart_at: self.record.restart_at,
+            count: self.failures,
+            reason: why.to_string(),
+            until_ms,
+            reclaimed: false,
+            external: false,
+            everywhere: false,
+        }
+    }
+}
+
 impl NodeCore {
     /// Called after each failure of a service. A batch task's failures count against its retries instead, on any node; those
     /// of a successor on trial are reported with the older copy.
     ///
     /// A start that cannot succeed is reported at once, since nobody should wait for more.
     pub(crate) fn remember_failure(&mut self, copy: CopyId, fault: Fault, why: &str) {
-        let key = copy.key;
-        let now = self.now;
-        let everywhere = fault == Fault::Job;
-        let counts = |failures: u32| everywhere || failures >= MIN_FAILURES;
-        let Some(task) =
-            self.tasks.get(&copy).filter(|t| !t.is_batch() && !t.is_on_trial() && counts(t.failures))
-        else {
-            return;
-        };
-        let bad = FailureRecord {
-            key,
-            generation: task.record.generation,
-            version: task.record.version,
-            restart_at: task.record.restart_at,
-            count: task.failures,
-            reason: why.to_string(),
-            until_ms: now.wall_ms + FAILURE_EXPIRY_MS,
-            reclaimed: false,
-            external: fault == Fault::External,
-            everywhere,
-        };
+        let (key, everywhere) = (copy.key, fault == Fault::Job);
+        let counts =
+            |t: &&Task| !t.is_batch() && !t.is_on_trial() && (everywhere || t.failures >= MIN_FAILURES);
+        let Some(task) = self.tasks.get(&copy).filter(counts) else { return };
+        let failure = task.failure_record(why, self.now.wall_ms + FAILURE_EXPIRY_MS);
+        let bad = FailureRecord { external: fault == Fault::External, everywhere, ..failure };
         let (times, until) = (bad.count, bad.until_text());
         let before = self.config.node.failures.iter().any(|b| b.key == key && b.generation == bad.generation);
         self.add_failure(bad, FAILURE_EXPIRY_MS);

@@ -6,12 +6,12 @@
 
 use placement::{
     job::update::Gate,
-    task::{GateReport, GateVerdict, State},
+    task::{GateReport, GateVerdict},
 };
 
 use super::{
     NodeCore,
-    task::{Goal, Stage, Task},
+    task::{Stage, Task},
 };
 use crate::{
     event::RunId,
@@ -23,7 +23,7 @@ use crate::{
 #[derive(Debug, Clone)]
 pub(crate) struct GateState {
     /// Its metrics were not read yet, and this agent has started it.
-    from_start: bool,
+    pub(crate) from_start: bool,
     /// Monotonic time since which the figure has been above the limit.
     above_since: Option<u64>,
     /// Monotonic time at which the last step of the report's figures began.
@@ -49,27 +49,14 @@ impl GateState {
 impl Default for GateState {
     fn default() -> Self {
         let text = "its metrics were not read yet".to_string();
-        GateState {
-            from_start: false,
-            above_since: None,
-            step_since: 0,
-            report: GateReport { text, ..GateReport::default() },
-        }
+        let report = GateReport { text, ..GateReport::default() };
+        GateState { from_start: false, above_since: None, step_since: 0, report }
     }
 }
 
 impl Task {
     fn gate(&self) -> Option<&Gate> {
-        let judged = self.goal == Goal::Run && self.state_now() == State::Running && !self.is_on_trial();
-        self.record.spec.gate.as_ref().filter(|_| judged)
-    }
-
-    /// Called when the main process of a run has started.
-    pub(crate) fn begin_gate(&mut self) {
-        let from_start = self.record.spec.gate.is_some();
-        if let Some(run) = self.run.as_mut() {
-            run.gate.from_start = from_start;
-        }
+        self.record.spec.gate.as_ref().filter(|_| self.is_running() && !self.is_on_trial())
     }
 
     /// From where its metrics are to be read. None: it has no gate, or cannot answer.
@@ -84,14 +71,9 @@ impl Task {
     pub(crate) fn metrics_source(&self) -> Option<MetricsSource> {
         let spec = &self.record.spec;
         let metrics = spec.container.metrics.clone()?;
-        let serves = self.goal == Goal::Run && self.state_now() == State::Running && !self.is_on_trial();
-        let (run, _) = self.running_container().filter(|_| serves)?;
-        Some(MetricsSource {
-            run,
-            job: spec.job.clone(),
-            port: self.record.port_inside(&metrics.port)?,
-            metrics,
-        })
+        let (run, _) = self.running_container().filter(|_| self.is_running() && !self.is_on_trial())?;
+        let port = self.record.port_inside(&metrics.port)?;
+        Some(MetricsSource { run, job: spec.job.clone(), port, metrics })
     }
 
     pub(crate) fn gate_report(&self) -> Option<GateReport> {

@@ -50,11 +50,6 @@ impl Checks {
         [self.startup.good, self.live.good].contains(&Some(false))
     }
 
-    /// Returns whether they were running.
-    pub(crate) fn stop(&mut self) -> bool {
-        std::mem::take(&mut self.on)
-    }
-
     fn state_mut(&mut self, check: Check) -> &mut CheckState {
         match check {
             Check::Startup => &mut self.startup,
@@ -102,23 +97,23 @@ impl NodeCore {
         let Some(run) = task.run.as_mut() else { return };
         let up = record.spec.startup.is_none() || run.checks.startup.good == Some(true);
         let checks: &[Check] = if up { &[Check::Live, Check::Ready] } else { &[Check::Startup] };
-        let id = RunId { key: copy.key, generation: copy.generation, run: run.number };
-        for check in checks {
-            let Some(health) = record.spec.check(*check).cloned() else { continue };
+        for &check in checks {
+            let Some(health) = record.spec.check(check).cloned() else { continue };
             let port = health.port().map(|name| record.port_inside(name));
             // An unknown port. Validation refuses such a job, so this should not happen.
             if port == Some(None) {
                 continue;
             }
             run.checks.on = true;
-            let good = run.checks.state_mut(*check).good == Some(true);
-            self.out.push(Action::StartProbe {
-                run: id,
-                check: *check,
-                health,
-                port: port.flatten(),
-                known_healthy: good,
-            });
+            let known_healthy = run.checks.state_mut(check).good == Some(true);
+            let (run, port) = (copy.run(run.number), port.flatten());
+            self.out.push(Action::StartProbe { run, check, health, port, known_healthy });
+        }
+    }
+
+    pub(crate) fn stop_probes(&mut self, run: RunId) {
+        if self.run_mut(run.copy()).is_some_and(|run| std::mem::take(&mut run.checks.on)) {
+            self.out.push(Action::StopProbes { run });
         }
     }
 
@@ -126,18 +121,15 @@ impl NodeCore {
     /// restarted.
     pub(crate) fn resume_checks(&mut self, copy: CopyId) {
         let Some(task) = self.tasks.get_mut(&copy) else { return };
-        let remark = task.record.remark.clone();
         let Some(run) = task.run.as_mut() else { return };
-        run.checks = match task.record.check_results {
-            Some(checked) if checked.run == run.number => Checks::resume(checked),
-            _ => Checks::default(),
-        };
+        let checked = task.record.check_results.filter(|checked| checked.run == run.number);
+        run.checks = checked.map(Checks::resume).unwrap_or_default();
         if run.checks.has_failed() {
             let why = task.record.reason.clone().unwrap_or_default();
             return self.end_and_restart(copy, Cause::Unhealthy, &why);
         }
         if run.checks.ready.good != Some(false) {
-            task.record.reason = remark;
+            task.record.reason = task.record.remark.clone();
         }
         self.start_probes(copy);
     }
@@ -152,12 +144,8 @@ impl NodeCore {
 
     pub(crate) fn on_health(&mut self, copy: CopyId, check: Check, ok: bool, text: &str) {
         let now = self.now.mono_ms;
-        let Some(task) = self.tasks.get_mut(&copy) else { return };
-        let (Some(health), Some(run), Goal::Run) =
-            (task.record.spec.check(check), task.run.as_mut(), task.goal)
-        else {
-            return;
-        };
+        let Some(task) = self.tasks.get_mut(&copy).filter(|task| task.goal == Goal::Run) else { return };
+        let (Some(health), Some(run)) = (task.record.spec.check(check), task.run.as_mut()) else { return };
         let Stage::Running { since, ran_ms, .. } = run.stage else { return };
         let came_up = run.checks.startup.good == Some(true);
         let said = run.checks.state_mut(check);

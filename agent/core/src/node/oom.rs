@@ -47,13 +47,11 @@ impl NodeCore {
         let mut all: Vec<OomKilled> = Vec::new();
         for task in self.tasks.values() {
             let spec = &task.record.spec;
-            let Some(killed) = task.run.as_ref().and_then(|run| run.oom_kills) else { continue };
-            if killed.kills.may_recur(&spec.limit) && self.now.mono_ms < killed.at_ms + MAX_KILL_AGE_MS {
-                all.push(OomKilled {
-                    job: spec.job.clone(),
-                    index: task.record.key.index,
-                    kills: killed.kills,
-                });
+            let Some(Killed { kills, at_ms, .. }) = task.run.as_ref().and_then(|run| run.oom_kills) else {
+                continue;
+            };
+            if kills.may_recur(&spec.limit) && self.now.mono_ms < at_ms + MAX_KILL_AGE_MS {
+                all.push(OomKilled { job: spec.job.clone(), index: task.record.key.index, kills });
             }
         }
         all.sort_by_key(|killed| std::cmp::Reverse(killed.kills.count));

@@ -57,7 +57,7 @@ impl Task {
     }
 
     /// It will release its resources without a further order.
-    fn is_leaving(&self) -> bool {
+    pub(crate) fn is_leaving(&self) -> bool {
         self.goal == Goal::Remove || self.record.outcome.is_some()
     }
 
@@ -66,7 +66,7 @@ impl Task {
     }
 
     /// `OWNER/JOB/INDEX`.
-    fn name(&self) -> String {
+    pub(crate) fn name(&self) -> String {
         format!("{}/{}", self.record.spec.job, self.record.key.index)
     }
 }
@@ -289,13 +289,10 @@ impl NodeCore {
         let reason = format!("preempted by {} (priority {high} over {low})", by.name());
         let alternatives = alternatives.as_ref().map(|text| format!("; {text}")).unwrap_or_default();
         let text = format!("{reason}, which is short of {shortage}{alternatives}");
-        let preempted_by = by.record.spec.job.clone();
-        let by = Some(preempted_by.to_string());
+        let preempted_by = Some(by.record.spec.job.clone());
+        let by = preempted_by.as_ref().map(JobKey::to_string);
         self.record(copy, TaskEvent { kind: "preempted", text, by, ..TaskEvent::default() });
-        self.begin_removal(
-            copy,
-            Stopping { reason, preempted_by: Some(preempted_by), ..Stopping::default() },
-        );
+        self.begin_removal(copy, Stopping { reason, preempted_by, ..Stopping::default() });
         self.cap_grace(copy);
         // A successor on trial takes over.
         self.reconcile_task(copy.key);

@@ -100,7 +100,6 @@ impl NodeCore {
                 WithdrawalStep::Done => {}
             }
         }
-        let probing = run.checks.stop();
         let signal = match &mut run.termination {
             None if at_once => {
                 run.termination =
@@ -136,17 +135,12 @@ impl NodeCore {
             }
             _ => false,
         };
-        let run = task.run_id(number);
-        if probing {
-            self.out.push(Action::StopProbes { run });
-        }
+        let run = copy.run(number);
+        self.stop_probes(run);
         self.out.extend(signal.map(|signal| Action::Signal { run, signal }));
         if signal == Some(Signal::Kill) && !at_once {
-            self.record_event(
-                copy,
-                "killed",
-                format!("did not end within its grace period of {}", format_duration(grace_ms)),
-            );
+            let text = format!("did not end within its grace period of {}", format_duration(grace_ms));
+            self.record_event(copy, "killed", text);
         }
         // Nothing waits for this write.
         if mark {
@@ -156,13 +150,9 @@ impl NodeCore {
 
     /// Cancels a start, which may take long while the image is fetched. Sends the action once.
     fn abandon_start(&mut self, copy: CopyId) {
-        let Some(task) = self.tasks.get_mut(&copy) else { return };
-        let Some(run) = task.run.as_mut() else { return };
-        if std::mem::replace(&mut run.abandoned, true) {
-            return;
-        }
-        let number = run.number;
-        let run = task.run_id(number);
+        let Some(run) = self.run_mut(copy).filter(|run| !run.abandoned) else { return };
+        run.abandoned = true;
+        let run = copy.run(run.number);
         self.out.push(Action::CancelStart { run });
     }
 
@@ -170,10 +160,9 @@ impl NodeCore {
         let Some(task) = self.tasks.get_mut(&copy) else { return };
         let Some(run) = task.run.as_mut() else { return };
         run.stage = Stage::Ended { removing: true };
-        let number = run.number;
         // After an eviction for disk space, its volumes must go too.
-        let (run, own) = (task.run_id(number), task.evicted_for == Some(EvictedFor::Disk));
-        self.out.push(Action::Remove { run, own_volumes: own });
+        let own_volumes = task.evicted_for == Some(EvictedFor::Disk);
+        self.out.push(Action::Remove { run: copy.run(run.number), own_volumes });
     }
 
     /// Starts a run if nothing prevents it. The run's number is written first.
@@ -214,8 +203,7 @@ impl NodeCore {
             self.dirty.insert(copy.key);
         }
         task.run = Some(Run::new(task.record.run, Stage::Starting));
-        let start = self.start_run(copy);
-        self.out.extend(start);
+        self.out.extend(self.start_run(copy));
     }
 
     /// A service may restart at any time. A batch task, every task after a restore from a backup, and one whose version may have

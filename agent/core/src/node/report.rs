@@ -17,7 +17,7 @@ use wire::usage::EndedRuns;
 
 use super::{
     NodeCore,
-    task::{Stage, Task, WaitsFor},
+    task::{Task, WaitsFor},
 };
 use crate::{
     event::{Action, RunId, TaskEvent, TaskRef},
@@ -47,11 +47,7 @@ impl NodeCore {
 
     /// The runs of a task that are being started or are running.
     pub fn open_runs(&self, key: TaskKey) -> Vec<RunId> {
-        let open = |task: &Task| {
-            let run = task.run.as_ref().filter(|run| !matches!(run.stage, Stage::Ended { .. }))?;
-            Some(task.run_id(run.number))
-        };
-        self.tasks.values().filter(|task| task.record.key == key).filter_map(open).collect()
+        self.copies(key).filter(|task| task.has_processes()).filter_map(Task::run_id).collect()
     }
 
     /// The state of the copy of an index that uses this volume (None: any volume), from its acceptance until its container is
@@ -126,9 +122,7 @@ impl NodeCore {
 
     /// Current usage of all tasks.
     pub fn usage(&self) -> Resources {
-        let mut usage = Resources::default();
-        self.tasks.values().filter(|t| !t.is_alloc()).for_each(|t| usage.add(&t.usage));
-        usage
+        self.tasks.values().filter(|task| !task.is_alloc()).map(|task| &task.usage).sum()
     }
 
     /// Usage profiles by job.
@@ -136,7 +130,7 @@ impl NodeCore {
         let jobs = self.history.jobs().keys().filter(|job| only.is_none_or(|only| *job == only));
         let profile = |job: &JobKey| {
             let tasks = self.tasks.values().filter(|task| task.record.spec.job.base() == *job);
-            let runs = tasks.filter_map(|task| Some(task.run_id(task.run.as_ref()?.number)));
+            let runs = tasks.filter_map(Task::run_id);
             Some((job.clone(), self.history.profile_now(job, runs, self.now.wall_ms)?))
         };
         jobs.filter_map(profile).collect()
@@ -183,17 +177,11 @@ impl NodeCore {
     }
 
     pub(crate) fn record_event(&mut self, copy: CopyId, kind: &'static str, text: String) {
-        self.record_timed_event(copy, kind, text, None);
+        self.record(copy, TaskEvent::new(kind, text));
     }
 
-    pub(crate) fn record_timed_event(
-        &mut self,
-        copy: CopyId,
-        kind: &'static str,
-        text: String,
-        ms: Option<u64>,
-    ) {
-        self.record(copy, TaskEvent { kind, text, duration_ms: ms, ..TaskEvent::default() });
+    pub(crate) fn record_node_event(&mut self, kind: &'static str, text: String) {
+        self.out.push(Action::RecordEvent(TaskEvent::new(kind, text)));
     }
 
     pub(crate) fn record(&mut self, copy: CopyId, mut event: TaskEvent) {
@@ -224,10 +212,7 @@ impl Task {
     /// Without the other copy of the task.
     pub(crate) fn report(&self) -> Report {
         let record = &self.record;
-        let pid = match self.run.as_ref().map(|r| r.stage) {
-            Some(Stage::Running { pid, .. }) => Some(pid),
-            _ => None,
-        };
+        let is_settling = self.state == State::Running && self.settles_at().is_some();
         Report {
             key: record.key,
             job: record.spec.job.clone(),
@@ -239,17 +224,14 @@ impl Task {
             state: self.state,
             image: record.spec.image.clone(),
             digest: record.spec.pinned().digest().into(),
-            pid,
+            pid: self.running_container().map(|(_, pid)| pid),
             ports: record.ports.clone(),
             address: self.run.as_ref().and_then(|r| r.address).map(|address| address.to_string()),
             restarts: record.restarts,
             restart_at: record.restart_at,
             healthy: self.healthy(),
             ready: self.ready(),
-            settling_ms: self
-                .settles_at()
-                .map(|_| record.spec.settle_ms)
-                .filter(|_| self.state == State::Running),
+            settling_ms: is_settling.then_some(record.spec.settle_ms),
             since_ms: record.since_ms,
             reason: self.write_error.clone().or_else(|| record.reason.clone()),
             exit: record.exit.clone(),

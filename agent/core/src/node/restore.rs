@@ -10,7 +10,7 @@ use super::{
     task::{Goal, Run, Stage, Task},
 };
 use crate::{
-    event::{Action, FoundRun, RunId, TaskEvent},
+    event::{Action, FoundRun, RunId},
     record::{CopyId, TaskRecord, Trial},
 };
 
@@ -39,7 +39,7 @@ impl NodeCore {
         core.ports.resume(&used);
         let (ours, strays): (BTreeMap<_, _>, BTreeMap<_, _>) = found.into_iter().partition(|(id, found)| {
             let task = core.tasks.get(&id.copy());
-            *found != FoundRun::NeverStarted && task.is_some_and(|t| t.run_id(t.record.run) == *id)
+            *found != FoundRun::NeverStarted && task.is_some_and(|t| t.record.run == id.run)
         });
         for id in strays.into_keys() {
             core.remove_orphan(id);
@@ -62,12 +62,7 @@ impl NodeCore {
         self.out.push(Action::Remove { run: id, own_volumes: false });
         if self.copies(id.key).next().is_none() {
             let text = format!("removing container {id}: it has no record");
-            self.out.push(Action::RecordEvent(TaskEvent {
-                kind: "unknown_container",
-                task: None,
-                text,
-                ..TaskEvent::default()
-            }));
+            self.record_node_event("unknown_container", text);
         }
     }
 

@@ -13,7 +13,7 @@ use super::{
     task::{Goal, Stage},
 };
 use crate::{
-    event::{Action, ContainerExit, Fault, RunEvent, RunId, TaskEvent},
+    event::{ContainerExit, Fault, RunEvent, RunId, TaskEvent},
     history::RunExit,
     record::CopyId,
 };
@@ -39,7 +39,7 @@ impl NodeCore {
                 self.set_reason(copy, &text)
             }
             (RunEvent::PhaseDone { kind, text, duration_ms: ms }, Stage::Starting) => {
-                self.record_timed_event(copy, kind, text, Some(ms));
+                self.record(copy, TaskEvent { duration_ms: Some(ms), ..TaskEvent::new(kind, text) });
             }
             (RunEvent::Address(address), _) => {
                 run.address = Some(address);
@@ -50,13 +50,11 @@ impl NodeCore {
                 run.initializing = true;
                 self.on_initializing(copy);
             }
-            (RunEvent::Started { pid }, Stage::Running { .. }) if run.initializing => {
+            (RunEvent::Started { pid }, Stage::Starting | Stage::Running { .. })
+                if run.stage == Stage::Starting || run.initializing =>
+            {
                 run.stage = Stage::Running { pid, since: self.now.mono_ms, ran_ms: 0 };
                 run.initializing = false;
-                self.on_started(copy, pid);
-            }
-            (RunEvent::Started { pid }, Stage::Starting) => {
-                run.stage = Stage::Running { pid, since: self.now.mono_ms, ran_ms: 0 };
                 self.on_started(copy, pid);
             }
             (RunEvent::StartFailed { reason: why, fault }, Stage::Starting) => {
@@ -105,7 +103,7 @@ impl NodeCore {
         if let Some(task) = self.tasks.get_mut(&copy)
             && task.goal == Goal::Run
         {
-            task.begin_gate();
+            task.run.iter_mut().for_each(|run| run.gate.from_start = task.record.spec.gate.is_some());
             task.record.reason = task.record.remark.clone();
             self.start_probes(copy);
             self.await_ports(copy);
@@ -126,32 +124,22 @@ impl NodeCore {
 
     fn on_port_busy(&mut self, copy: CopyId, port: u16) {
         self.ports.mark_busy(port, self.now.mono_ms);
-        self.record_event(
-            copy,
-            "port_busy",
-            format!("port {port} is in use by another process; using another port"),
-        );
+        let text = format!("port {port} is in use by another process; using another port");
+        self.record_event(copy, "port_busy", text);
+        let used = self.ports_used();
         let Some(task) = self.tasks.get_mut(&copy) else { return };
         task.run = None;
         let names: Vec<String> =
             task.record.ports.iter().filter(|(_, p)| **p == port).map(|(name, _)| name.clone()).collect();
-        match self.ports.allot(&names, &self.ports_used(), self.now.mono_ms) {
-            Ok(others) => {
-                if let Some(task) = self.tasks.get_mut(&copy) {
-                    task.record.ports.extend(others);
-                    if let Goal::Restart(_) = task.goal {
-                        task.goal = Goal::Run;
-                    }
-                }
-                self.dirty.insert(copy.key);
-            }
-            Err(_) => self.after_failure(
-                copy,
-                Fault::External,
-                0,
-                &format!("port {port} is in use, and no other port is free"),
-            ),
+        let Ok(others) = self.ports.allot(&names, &used, self.now.mono_ms) else {
+            let why = format!("port {port} is in use, and no other port is free");
+            return self.after_failure(copy, Fault::External, 0, &why);
+        };
+        task.record.ports.extend(others);
+        if let Goal::Restart(_) = task.goal {
+            task.goal = Goal::Run;
         }
+        self.dirty.insert(copy.key);
     }
 
     pub(crate) fn on_exited(&mut self, copy: CopyId, ended: ContainerExit) {
@@ -169,7 +157,6 @@ impl NodeCore {
         let unannounced = exit.signal == Some(9) && run.termination.is_none();
         let grace_ms = task.record.spec.grace_ms;
         let number = run.number;
-        let probing = run.checks.stop();
         let over = run.limit_exceeded.take();
         let spec = &task.record.spec;
         let (band, job, limit) = (spec.band, spec.job.clone(), spec.limit.clone());
@@ -178,10 +165,8 @@ impl NodeCore {
         task.need.ended();
         task.pressure = None;
         task.record.exit = Some(exit.clone());
-        let (batch, goal, run) = (task.is_batch(), task.goal, task.run_id(number));
-        if probing {
-            self.out.push(Action::StopProbes { run });
-        }
+        let (batch, goal, run) = (task.is_batch(), task.goal, copy.run(number));
+        self.stop_probes(run);
         let how = match (ended.reason, over) {
             (Some(why), _) if matches!(cause, Cause::Exited | Cause::ShimLost) => {
                 truncate(why, MAX_REASON_BYTES)
@@ -213,13 +198,7 @@ impl NodeCore {
             Goal::Remove => {}
             _ if cause == Cause::NodeLost => self.give_up(copy, LEASE_ENDED_REASON.to_string()),
             Goal::Restart(Cause::Stopped) if cause == Cause::Stopped => {
-                if let Some(task) = self.tasks.get_mut(&copy) {
-                    task.record.run += 1;
-                    task.record.restarts += 1;
-                    task.unsaved = true;
-                    task.goal = Goal::Run;
-                    task.not_before = now.mono_ms;
-                }
+                self.tasks.entry(copy).and_modify(|task| task.schedule_restart(now.mono_ms));
             }
             Goal::Restart(Cause::Reclaimed) if cause == Cause::Reclaimed => self.after_eviction(copy, &how),
             // Not the task's own failure: a lost shim (mostly after a power failure), or a node out of memory.
@@ -248,13 +227,10 @@ impl NodeCore {
             return;
         }
         let Some(task) = self.tasks.get_mut(&copy) else { return };
-        task.goal = Goal::Run;
         task.record.failures = task.record.failures.saturating_add(u32::from(counts));
         self.dirty.insert(copy.key);
-        if counts
-            && task.is_batch()
-            && (fault == Fault::Job || task.record.failures > task.record.spec.retries)
-        {
+        let is_hopeless = fault == Fault::Job || task.record.failures > task.record.spec.retries;
+        if counts && task.is_batch() && is_hopeless {
             let times = task.record.failures;
             let reason = match times {
                 1 => why.to_string(),
@@ -263,13 +239,7 @@ impl NodeCore {
             return self.end_with(copy, State::Failed, Some(reason));
         }
         let pause = task.back_off(ran_ms, fault);
-        task.not_before = now.mono_ms + pause;
-        // With a bundle, the run did start: the next one needs a new number.
-        if task.run.is_some() {
-            task.record.run += 1;
-            task.record.restarts += 1;
-            task.unsaved = true;
-        }
+        task.schedule_restart(now.mono_ms + pause);
         let times = task.failures;
         self.remember_failure(copy, fault, why);
         let text = match times {

@@ -120,7 +120,7 @@ impl NodeCore {
             Some(_) if public.is_empty() => (all, PortsNeeded::OneThenNone),
             Some(_) => (public, PortsNeeded::One),
         };
-        self.out.push(Action::AwaitPorts { run: task.run_id(run.number), ports, needed });
+        self.out.push(Action::AwaitPorts { run: copy.run(run.number), ports, needed });
     }
 
     /// Changes the list of services. A task may have started before the node knew which of its ports are published.
@@ -130,10 +130,8 @@ impl NodeCore {
             new.stack.is_some() && old.unwrap_or_default() != public_ports(new)
         };
         let jobs: BTreeSet<_> = changes.changed.iter().filter(publishes_others).map(|new| &new.job).collect();
-        let waiting = self.tasks.iter().filter(|(_, task)| {
-            jobs.contains(&task.record.spec.job) && task.state_now() == State::Running && !task.ready()
-        });
-        let waiting: Vec<CopyId> = waiting.map(|(copy, _)| *copy).collect();
+        let waiting = self
+            .copies_where(|task| jobs.contains(&task.record.spec.job) && task.is_running() && !task.ready());
         Arc::make_mut(&mut self.services).apply(changes);
         waiting.into_iter().for_each(|copy| self.await_ports(copy));
     }
@@ -149,14 +147,11 @@ impl NodeCore {
     }
 
     pub(crate) fn withdraw(&mut self, copy: CopyId) {
-        let Some(task) = self.tasks.get_mut(&copy) else { return };
+        let Some(task) = self.tasks.get(&copy) else { return };
         debug_assert!(task.goal != Goal::Run);
-        let Some(run) = task.run.as_mut() else { return };
-        let (probing, number) = (run.checks.stop(), run.number);
-        let (run, ports) = (task.run_id(number), ports_inside(&task.record));
-        if probing {
-            self.out.push(Action::StopProbes { run });
-        }
+        let Some(run) = task.run_id() else { return };
+        let ports = ports_inside(&task.record);
+        self.stop_probes(run);
         self.out.push(Action::Withdraw { run, ports });
     }
 }

@@ -6,7 +6,7 @@ use std::{
 };
 
 use placement::{
-    ids::{Activation, Generation, TaskKey},
+    ids::{Generation, TaskKey},
     task::{Cause, State},
 };
 use wire::{AgentReport, Delta, FromAgent, Hello, OfferRefusal, SessionId, Welcome};
@@ -16,7 +16,7 @@ use super::{
     task::{Goal, Stored},
 };
 use crate::{
-    event::{Action, StoreChange, TaskEvent, Ticket},
+    event::{Action, StoreChange, Ticket},
     record::CopyId,
 };
 
@@ -102,18 +102,12 @@ impl NodeCore {
 
     pub(crate) fn on_promise_stored(&mut self, result: Result<(), String>) {
         let Err(why) = result else { return self.open_session() };
-        let retry_at = self.now.mono_ms + WRITE_RETRY_INTERVAL_MS;
         if let Some(opening) = self.opening.as_mut() {
-            opening.retry_at = Some(retry_at);
+            opening.retry_at = Some(self.now.mono_ms + WRITE_RETRY_INTERVAL_MS);
         }
         let text =
             format!("cannot answer the placer: cannot write the promise: {why}; retrying every second");
-        self.out.push(Action::RecordEvent(TaskEvent {
-            kind: "store_failed",
-            task: None,
-            text,
-            ..TaskEvent::default()
-        }));
+        self.record_node_event("store_failed", text);
     }
 
     pub(crate) fn write_promise_again(&mut self) {
@@ -158,18 +152,11 @@ impl NodeCore {
         };
         self.send(news);
         let text = format!("the placer {} opened a session", hello.placer);
-        self.out.push(Action::RecordEvent(TaskEvent {
-            kind: "session",
-            task: None,
-            text,
-            ..TaskEvent::default()
-        }));
+        self.record_node_event("session", text);
     }
 
     pub(crate) fn on_closed(&mut self, id: SessionId) {
-        if self.session.as_ref().is_some_and(|s| s.id == id) {
-            self.session = None;
-        }
+        self.session.take_if(|session| session.id == id);
     }
 
     pub(crate) fn send(&mut self, news: AgentReport) {
@@ -318,11 +305,5 @@ impl NodeCore {
         if answers {
             self.accept(copy);
         }
-    }
-
-    /// The lower bound of the promised placer's generations, for the refusal of an older placer's offer.
-    pub(crate) fn promised(&self) -> Generation {
-        let Activation { cell, index } = self.promise;
-        Generation { cell, activation: index, seq: 0 }
     }
 }

@@ -55,7 +55,7 @@ impl Task {
         self.record.spec.lease_ms.is_some()
     }
 
-    fn has_processes(&self) -> bool {
+    pub(crate) fn has_processes(&self) -> bool {
         self.run.as_ref().is_some_and(|run| !matches!(run.stage, Stage::Ended { .. }))
     }
 
@@ -91,7 +91,7 @@ impl NodeCore {
         }
         task.lease.granted = Some((token, kill_at_ms));
         if let Some(run) = &task.run {
-            return self.out.push(Action::SetLease { run: task.run_id(run.number), kill_at_ms });
+            return self.out.push(Action::SetLease { run: copy.run(run.number), kill_at_ms });
         }
         let (text, detail) =
             (format!("got its lease, with fencing token {token}"), vec![("token", token.into())]);
@@ -135,14 +135,12 @@ impl NodeCore {
     }
 
     fn end_leases(&mut self, ends: impl Fn(&Task) -> bool, reason: &str) {
-        let copies: Vec<CopyId> = self.tasks.iter().filter(|(_, t)| ends(t)).map(|(copy, _)| *copy).collect();
-        for copy in copies {
+        for copy in self.copies_where(ends) {
             let Some(task) = self.tasks.get_mut(&copy) else { continue };
             task.lease.has_ended = true;
             if let Some(run) = task.run.as_mut() {
                 run.kill_now = true;
-                let number = run.number;
-                self.out.push(Action::SetLease { run: task.run_id(number), kill_at_ms: 0 });
+                self.out.push(Action::SetLease { run: copy.run(run.number), kill_at_ms: 0 });
             }
             self.give_up(copy, reason.to_string());
             self.reconcile(copy);
@@ -152,8 +150,7 @@ impl NodeCore {
     /// Instead of a restart in place the copy leaves the node, and the placer offers a new one.
     pub(crate) fn leave_for_new_copy(&mut self, copy: CopyId) {
         let left_ms = self.now.mono_ms;
-        let Some(task) = self.tasks.get(&copy) else { return };
-        let (record, Task { failures, evictions, .. }) = (&task.record, task);
+        let Some(Task { record, failures, evictions, .. }) = self.tasks.get(&copy) else { return };
         let earlier = EarlierCopy {
             version: record.version,
             restart_at: record.restart_at,

@@ -12,7 +12,7 @@ use wire::OfferRefusal;
 
 use super::{
     NodeCore,
-    task::{Goal, Stage, Task, backoff_ms},
+    task::{Goal, Task, backoff_ms},
 };
 use crate::{
     event::StoreChange,
@@ -28,7 +28,7 @@ impl Task {
         self.record.trial == Some(Trial::On)
     }
 
-    fn is_running(&self) -> bool {
+    pub(crate) fn is_running(&self) -> bool {
         self.state_now() == State::Running
     }
 
@@ -207,12 +207,9 @@ impl NodeCore {
     /// A new successor was accepted: failures of earlier ones count only if they were like it.
     pub(crate) fn forget_unlike(&mut self, copy: CopyId) {
         let Some(next) = self.tasks.get(&copy).filter(|task| task.is_on_trial()) else { return };
-        let Some(older) = self.other(copy).filter(|older| older.record.failures_of(&next.record) == 0) else {
-            return;
-        };
-        let older = older.record.copy_id();
-        if let Some(older) = self.tasks.get_mut(&older) {
-            older.record.failed_successor = None;
+        if let Some(older) = self.other(copy).filter(|older| older.record.failures_of(&next.record) == 0) {
+            let older = older.record.copy_id();
+            self.tasks.entry(older).and_modify(|older| older.record.failed_successor = None);
         }
     }
 
@@ -229,17 +226,9 @@ impl NodeCore {
     /// After the agent's start. If neither copy runs, the machine was off, most likely: then only the older one starts, because
     /// the successor may have been the reason (PROTOCOL 52).
     pub(crate) fn restore_trials(&mut self) {
-        let runs =
-            |task: &Task| task.run.as_ref().is_some_and(|run| !matches!(run.stage, Stage::Ended { .. }));
-        let off = |task: &&Task| {
-            let older = self.other(task.record.copy_id());
-            task.is_on_trial()
-                && task.goal == Goal::Run
-                && !runs(task)
-                && older.is_some_and(|older| older.goal == Goal::Run && !runs(older))
-        };
-        let off: Vec<CopyId> = self.tasks.values().filter(off).map(|task| task.record.copy_id()).collect();
-        for copy in off {
+        let is_down = |task: &Task| task.goal == Goal::Run && !task.has_processes();
+        let are_down = |task: &Task| is_down(task) && self.other(task.record.copy_id()).is_some_and(is_down);
+        for copy in self.copies_where(|task| task.is_on_trial() && are_down(task)) {
             self.fail_trial(copy, false, "neither it nor the older copy was running when the agent started");
         }
     }

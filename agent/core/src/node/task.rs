@@ -1,8 +1,6 @@
 //! A task on this node: its record, its goal and its run, and the state that is derived from them.
 
-use std::sync::Arc;
-
-use std::{fmt, net::Ipv4Addr};
+use std::{fmt, net::Ipv4Addr, sync::Arc};
 
 use placement::{
     change::growth,
@@ -261,8 +259,8 @@ impl Task {
         }
     }
 
-    pub(crate) fn run_id(&self, run: u32) -> RunId {
-        RunId { key: self.record.key, generation: self.record.generation, run }
+    pub(crate) fn run_id(&self) -> Option<RunId> {
+        Some(self.record.copy_id().run(self.run.as_ref()?.number))
     }
 
     pub(crate) fn is_batch(&self) -> bool {
@@ -271,11 +269,8 @@ impl Task {
 
     /// The run whose container exists now, and the pid of its init.
     pub(crate) fn running_container(&self) -> Option<(RunId, u32)> {
-        let run = self.run.as_ref()?;
-        match run.stage {
-            Stage::Running { pid, .. } => Some((self.run_id(run.number), pid)),
-            _ => None,
-        }
+        let Stage::Running { pid, .. } = self.run.as_ref()?.stage else { return None };
+        Some((self.run_id()?, pid))
     }
 
     /// The state, derived from record, goal and run.
@@ -392,6 +387,16 @@ impl Task {
                 let told_ms = self.record.stopping.as_ref()?.sigterm_ms?;
                 Some(!killed || ended.at_ms >= told_ms.saturating_add(self.record.spec.grace_ms))
             }
+        }
+    }
+
+    /// Lets it start again at this monotonic time. With a bundle, the run did start: the next one needs a new number.
+    pub(crate) fn schedule_restart(&mut self, at_ms: u64) {
+        (self.goal, self.not_before) = (Goal::Run, at_ms);
+        if self.run.is_some() {
+            self.record.run += 1;
+            self.record.restarts += 1;
+            self.unsaved = true;
         }
     }
 

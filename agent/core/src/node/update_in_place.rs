@@ -38,8 +38,7 @@ impl NodeCore {
             return;
         };
         let record = &task.record;
-        let over = task.goal == Goal::Remove || record.outcome.is_some();
-        if over || record.version == version {
+        if task.is_leaving() || record.version == version {
             // The next report is the answer.
             self.dirty.insert(copy.key);
             return;
@@ -54,10 +53,8 @@ impl NodeCore {
         }
         let Some(task) = self.tasks.get_mut(&copy) else { return };
         task.record.pending_update = Some(Box::new(PendingUpdate { version, spec }));
-        let ticket = self.save(key);
-        if let Some(task) = self.tasks.get_mut(&copy) {
-            task.update_write = Some(ticket);
-        }
+        task.update_write = Some(self.next_ticket);
+        self.save(key);
     }
 
     fn may_update(&self, copy: CopyId, spec: &TaskSpec) -> Result<(), UpdateRefusal> {
@@ -79,12 +76,8 @@ impl NodeCore {
             // An alloc does not shrink below the limits of its tasks.
             None => room.first_shortage(spec.band, &more).or(spec.limit.first_shortage(&inside)),
         };
-        match shortage {
-            Some((resource, wanted, free)) => {
-                Err(UpdateRefusal::Short { resource: resource.to_string(), wanted, free })
-            }
-            None => Ok(()),
-        }
+        let Some((resource, wanted, free)) = shortage else { return Ok(()) };
+        Err(UpdateRefusal::Short { resource: resource.to_string(), wanted, free })
     }
 
     pub(crate) fn on_next_stored(&mut self, copy: CopyId, result: Result<(), String>) {
@@ -126,8 +119,7 @@ impl NodeCore {
         }
         run.updating_to = Some(next.version);
         let (version, from, to) = (next.version, task.record.spec.clone(), next.spec.clone());
-        let number = run.number;
-        let run = task.run_id(number);
+        let run = copy.run(run.number);
         self.out.push(Action::Update(Box::new(UpdateRun { run, version, from, to })));
     }
 
@@ -154,7 +146,7 @@ impl NodeCore {
         spec.restart_at = task.record.spec.restart_at;
         spec.alloc.clone_from(&task.record.spec.alloc);
         if task.is_alloc() {
-            let (run, from, to) = (task.run_id(0), task.record.spec.clone(), spec.clone());
+            let (run, from, to) = (copy.run(0), task.record.spec.clone(), spec.clone());
             self.out.push(Action::Update(Box::new(UpdateRun { run, version, from, to })));
         }
         let words = describe(&task.record.spec, &spec);
@@ -176,20 +168,13 @@ impl NodeCore {
             self.clear_failure(copy.key);
         }
         self.dirty.insert(copy.key);
-        self.record_event(
-            copy,
-            "changed",
-            format!("updated in place to version {}: {words}", version.number),
-        );
+        let text = format!("updated in place to version {}: {words}", version.number);
+        self.record_event(copy, "changed", text);
     }
 
     fn refuse_update(&mut self, copy: CopyId, version: Version, why: UpdateRefusal) {
-        let text = update_refusal(&why);
-        self.record_event(
-            copy,
-            "not_changed",
-            format!("not updated in place to version {}: {text}", version.number),
-        );
+        let text = format!("not updated in place to version {}: {}", version.number, update_refusal(&why));
+        self.record_event(copy, "not_changed", text);
         self.dirty.insert(copy.key);
         let delta = self.delta();
         let CopyId { key, generation } = copy;

@@ -29,8 +29,7 @@ const MIN_PRESSURE_CHANGE_PERMILLE: u64 = 200;
 impl NodeCore {
     pub(crate) fn on_measured(&mut self, usage: BTreeMap<RunId, Resources>) {
         for (id, usage) in usage {
-            let Some(task) = self.tasks.get_mut(&id.copy()) else { continue };
-            if task.run.as_ref().is_some_and(|r| r.number == id.run) {
+            if let Some(task) = self.tasks.get_mut(&id.copy()).filter(|task| task.run_id() == Some(id)) {
                 if usage_changed(&task.reported_usage, &usage, &task.record.spec.limit) {
                     self.dirty.insert(id.key);
                 }
@@ -54,8 +53,7 @@ impl NodeCore {
     /// Placement does not use it, so a small change waits for the next report.
     pub(crate) fn on_strained(&mut self, strains: BTreeMap<RunId, ResourcePressure>) {
         for (id, strain) in strains {
-            let task = self.tasks.get_mut(&id.copy());
-            if let Some(task) = task.filter(|t| t.run.as_ref().is_some_and(|r| r.number == id.run)) {
+            if let Some(task) = self.tasks.get_mut(&id.copy()).filter(|task| task.run_id() == Some(id)) {
                 if task.pressure.replace(strain).is_none_or(|before| pressure_changed(&before, &strain)) {
                     self.dirty.insert(id.key);
                 }
@@ -79,25 +77,12 @@ impl NodeCore {
             let spec = &task.record.spec;
             let reservation = task.need.reservation(&spec.limit);
             let [cpu, memory] = [CPU, MEMORY].map(|name| {
-                let usage = task.usage.get(name);
-                Figures {
-                    usage,
-                    peak: usage,
-                    reservation: reservation.get(name),
-                    limit: spec.limit.get(name),
-                }
+                let (usage, limit) = (task.usage.get(name), spec.limit.get(name));
+                Figures { usage, peak: usage, reservation: reservation.get(name), limit }
             });
-            let (owner, job) = (spec.job.owner.clone(), spec.job.name.clone());
-            (
-                Subject {
-                    owner,
-                    job,
-                    index: task.record.key.index,
-                    band: spec.band,
-                    in_alloc: spec.alloc.is_some(),
-                },
-                Measured { slots: 1, cpu, memory },
-            )
+            let (owner, job, index) = (spec.job.owner.clone(), spec.job.name.clone(), task.record.key.index);
+            let subject = Subject { owner, job, index, band: spec.band, in_alloc: spec.alloc.is_some() };
+            (subject, Measured { slots: 1, cpu, memory })
         };
         let is_measured = |task: &&Task| {
             (task.is_alloc() || task.running_container().is_some()) && !task.usage.0.is_empty()

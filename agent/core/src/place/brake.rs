@@ -66,10 +66,7 @@ impl PlacerCore {
         let waiting = self.plan()?.pending.ranges().filter(|(.., pending)| {
             pending.obstacles.iter().any(|why| matches!(why.reason, Infeasible::Brake { .. }))
         });
-        Some(BrakeState {
-            lost_nodes: nodes,
-            rate,
-            waiting_tasks: waiting.map(|(_, indexes, _)| indexes.len()).sum(),
-        })
+        let waiting_tasks = waiting.map(|(_, indexes, _)| indexes.len()).sum();
+        Some(BrakeState { lost_nodes: nodes, rate, waiting_tasks })
     }
 }

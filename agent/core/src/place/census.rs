@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use placement::{
-    change::Change,
     ids::{JobKey, NodeId, TaskKey, Uid},
     intent::{DesiredJob, Verdict},
     node::FailureRecord,
@@ -14,7 +13,7 @@ use placement::{
 };
 use wire::{documents::job::JobState, summary::Condition};
 
-use super::{Active, JobRow, PlacerCore, TaskRow, UpdateStatus};
+use super::{Active, JobRow, PlacerCore, TaskRow, UpdateStatus, jobs::is_outdated};
 
 /// The tasks of one job.
 pub(crate) struct Census<'a> {
@@ -105,18 +104,15 @@ impl Active {
             let range = ranges.peek().filter(|(indexes, _)| indexes.start <= index);
             let (pending, failure) = (range.map(|(_, pending)| *pending), failures.get(&index).copied());
             let copy = copies.next_if(|copy| copy.report.key.index == index);
-            if record.nodes.is_inactive(index) && !copy.is_some_and(Located::holds_resources) {
+            let is_absent = !copy.is_some_and(Located::holds_resources);
+            if record.nodes.is_inactive(index) && is_absent {
                 index += 1;
                 continue;
             }
             let condition = match (record.finished.get(&index), copy) {
                 (Some(done), _) if done.success => Condition::Succeeded,
                 (Some(_), _) => Condition::Failed,
-                _ if record.stopped_indexes.contains(&index)
-                    && !copy.is_some_and(Located::holds_resources) =>
-                {
-                    Condition::Stopped
-                }
+                _ if record.stopped_indexes.contains(&index) && is_absent => Condition::Stopped,
                 (None, Some(copy)) => copy.condition(failure),
                 (None, None) if pending.is_some_and(|pending| pending.unknown) => Condition::Unknown,
                 (None, None) => Condition::Pending,
@@ -228,11 +224,8 @@ impl<'a> Census<'a> {
     pub(crate) fn status(&self) -> (JobRow, Option<UpdateStatus>) {
         let Census { active, wanted, tasks } = self;
         let desired = || tasks.iter().filter(|task| wanted.verdict(task.index) == Verdict::Wanted);
-        let is_outdated = |task: &&Counted<'_>| {
-            self.last_report(task).is_some_and(|(_, report)| {
-                !report.state.is_final() && wanted.change(report.version, task.index) != Change::None
-            })
-        };
+        let is_outdated =
+            |task: &&Counted<'_>| self.last_report(task).is_some_and(|(_, copy)| is_outdated(wanted, copy));
         let row = |task: &Counted<'_>| self.row(task, task.index);
         let is_open = wanted.record.open_update().is_some();
         let rows: Vec<TaskRow> = if is_open {

@@ -1,27 +1,18 @@
 //! How the drain of a node stands.
 
-use placement::{
-    ids::{JobKey, NodeId},
-    obstacle::Obstacle,
-};
+use placement::{ids::NodeId, obstacle::Obstacle};
+use wire::documents::node::{BlockedTask, Drain};
 
 use super::PlacerCore;
+use crate::text::rfc3339;
 
 /// Jobs that are named for one node.
 const MAX_BLOCKERS: usize = 10;
 
-/// The state of a drain.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct DrainStatus {
-    /// Milliseconds since 1970.
-    pub deadline_ms: Option<u64>,
-    /// For each job whose tasks cannot leave now: one of them, and why. Those that only wait for their turn come last.
-    pub blocked: Vec<(JobKey, u32, String)>,
-}
-
 impl PlacerCore {
+    /// For each job whose tasks cannot leave now it has one of them, and why. Those that only wait for their turn come last.
     /// None: the node is not being drained, or this node is not the placer.
-    pub fn drain_status(&self, id: NodeId) -> Option<DrainStatus> {
+    pub fn drain_status(&self, id: NodeId) -> Option<Drain> {
         let node = self.view()?.1.nodes.get(&id).filter(|node| node.draining)?;
         let blocked = &self.plan()?.blocked;
         let mut copies: Vec<_> =
@@ -34,8 +25,9 @@ impl PlacerCore {
                 obstacles.len() == 1 || obstacle.reason != placement::obstacle::Infeasible::Draining
             };
             let texts: Vec<String> = obstacles.iter().filter(is_news).map(Obstacle::text).collect();
-            (copy.job.clone(), copy.key.index, texts.join("; "))
+            let (job, owner) = (copy.job.name.clone(), copy.job.owner.clone());
+            BlockedTask { job, owner, index: copy.key.index, text: texts.join("; ") }
         });
-        Some(DrainStatus { deadline_ms: node.drain_deadline_ms, blocked: blocked.collect() })
+        Some(Drain { deadline: node.drain_deadline_ms.map(rfc3339), blocked: blocked.collect() })
     }
 }

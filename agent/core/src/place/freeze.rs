@@ -25,12 +25,12 @@ pub(crate) struct WaitingForThaw {
 
 impl Active {
     /// Returns the monotonic time at which to look again.
-    pub(super) fn end_freeze(&self, now: Now, actions: &mut Vec<PlacerAction>) -> Option<u64> {
+    pub(super) fn end_freeze(&mut self, now: Now) -> Option<u64> {
         let until_ms = self.intent.freeze.as_ref()?.until_ms?;
         if now.wall_ms < until_ms {
             return Some(now.mono_ms + (until_ms - now.wall_ms).min(CLOCK_CHECK_INTERVAL_MS));
         }
-        actions.push(PlacerAction::Propose(Command::Thaw { until_ms: Some(until_ms) }));
+        self.out.push(PlacerAction::Propose(Command::Thaw { until_ms: Some(until_ms) }));
         Some(now.mono_ms + THAW_RETRY_INTERVAL_MS)
     }
 }

@@ -17,8 +17,8 @@ use super::{Active, Completing, PlacerAction, timeouts::PROPOSAL_RETRY_INTERVAL_
 
 impl Active {
     /// Plans and sends commands until a plan is empty. That is the second one, unless a command released capacity for another.
-    pub(super) fn replan(&mut self, now: Now, actions: &mut Vec<PlacerAction>) {
-        self.repeat_stops(actions);
+    pub(super) fn replan(&mut self, now: Now) {
+        self.repeat_stops();
         for _ in 0..4 {
             self.note_changed_nodes();
             self.plan = self.planner.plan(&self.intent, &self.view);
@@ -34,11 +34,11 @@ impl Active {
                 break;
             }
             let plan = std::mem::take(&mut self.plan);
-            self.send_plan(plan, now, actions);
+            self.send_plan(plan, now);
         }
     }
 
-    fn send_plan(&mut self, plan: Plan, now: Now, actions: &mut Vec<PlacerAction>) {
+    fn send_plan(&mut self, plan: Plan, now: Now) {
         self.view.destinations.extend(plan.destinations);
         // Stops first, so that a node releases resources before it gets offers.
         for stop in plan.stops {
@@ -57,54 +57,42 @@ impl Active {
                 self.move_reasons.insert(stop.key, stop.reason.clone());
             }
             let PlannedStop { node, key, generation, reason, if_down } = stop;
-            self.send(node, PlacerCommand::Stop { key, generation, reason, if_down }, actions);
+            self.send(node, PlacerCommand::Stop { key, generation, reason, if_down });
         }
         for (id, key) in plan.forgets {
-            self.forget(id, key, actions);
+            self.forget(id, key);
         }
         for keep in plan.keeps {
-            self.update_view(keep.node, |node| {
-                node.sent_keeps.insert(keep.key, keep.generation);
-            });
-            self.send(keep.node, PlacerCommand::Keep { key: keep.key, generation: keep.generation }, actions);
+            self.update_view(keep.node, |node| node.sent_keeps.insert(keep.key, keep.generation));
+            self.send(keep.node, PlacerCommand::Keep { key: keep.key, generation: keep.generation });
         }
         for (node, key, generation) in plan.cancels {
-            self.update_view(node, |node| {
-                node.sent_cancels.insert(key, generation);
-            });
-            self.send(node, PlacerCommand::CancelSuccessor { key, generation }, actions);
+            self.update_view(node, |node| node.sent_cancels.insert(key, generation));
+            self.send(node, PlacerCommand::CancelSuccessor { key, generation });
         }
         for (node, key, generation) in plan.ended_gates {
             // Until the node says that it still reads them.
-            self.update_view(node, |node| {
-                node.tasks.entry(key).and_modify(|report| report.gate = None);
-            });
+            self.update_view(node, |node| node.tasks.get_mut(&key)?.gate.take());
             self.recording.note_task(node, key);
-            self.send(node, PlacerCommand::EndGate { key, generation }, actions);
+            self.send(node, PlacerCommand::EndGate { key, generation });
         }
-        for restart in plan.restarts {
-            self.update_view(restart.node, |node| {
-                node.sent_restarts.insert(restart.key, restart.at);
-            });
-            let PlannedRestart { node, key, generation, at, if_down } = restart;
-            self.send(node, PlacerCommand::Restart { key, generation, at, if_down }, actions);
+        for PlannedRestart { node, key, generation, at, if_down } in plan.restarts {
+            self.update_view(node, |node| node.sent_restarts.insert(key, at));
+            self.send(node, PlacerCommand::Restart { key, generation, at, if_down });
         }
-        for update in plan.updates {
-            let PlannedUpdate { node, key, generation, version, spec, added } = update;
+        for PlannedUpdate { node, key, generation, version, spec, added } in plan.updates {
             let open = OpenUpdate { generation, version, band: spec.band, added };
-            self.update_view(node, |node| {
-                node.sent_updates.insert(key, open);
-            });
+            self.update_view(node, |node| node.sent_updates.insert(key, open));
             let offer = Offer::new(key, generation, version, spec);
-            self.send(node, PlacerCommand::UpdateInPlace(Box::new(offer)), actions);
+            self.send(node, PlacerCommand::UpdateInPlace(Box::new(offer)));
         }
         for planned in plan.offers {
-            self.send_offer(planned, now, actions);
+            self.send_offer(planned, now);
         }
         for PlannedStep { uid, update, seq, step } in plan.steps {
             let again_ms = now.mono_ms + PROPOSAL_RETRY_INTERVAL_MS;
             self.view.sent_steps.insert(uid, SentStep { update, seq, again_ms });
-            actions.push(PlacerAction::Propose(Command::StepUpdate { uid, update, seq, step }));
+            self.out.push(PlacerAction::Propose(Command::StepUpdate { uid, update, seq, step }));
         }
         if !plan.complete.is_empty() {
             for done in &plan.complete {
@@ -113,17 +101,17 @@ impl Active {
                 self.completing.insert(key, Completing { done: done.clone(), again_ms });
                 self.view.completing.insert(key);
             }
-            actions.push(PlacerAction::Propose(Command::Complete { done: plan.complete }));
+            self.out.push(PlacerAction::Propose(Command::Complete { done: plan.complete }));
         }
     }
 
-    fn send_offer(&mut self, planned: PlannedOffer, now: Now, actions: &mut Vec<PlacerAction>) {
-        let generation = self.next_generation();
+    fn send_offer(&mut self, planned: PlannedOffer, now: Now) {
+        let generation =
+            Generation { cell: self.activation.cell, activation: self.activation.index, seq: self.seq };
+        self.seq += 1;
         let open = planned.open(generation);
         self.view.destinations.remove(&planned.key);
-        self.update_view(planned.node, |node| {
-            node.offers.insert(planned.key, open);
-        });
+        self.update_view(planned.node, |node| node.offers.insert(planned.key, open));
         if let Some(link) = self.links.get_mut(&planned.node) {
             link.offered_ms.get_or_insert(now.mono_ms);
         }
@@ -133,7 +121,7 @@ impl Active {
         let spec = Arc::unwrap_or_clone(spec);
         let offer =
             Offer { key, generation, version, spec, remark, moved, beside, profile, victims, alternatives };
-        self.send(node, PlacerCommand::Offer(Box::new(offer)), actions);
+        self.send(node, PlacerCommand::Offer(Box::new(offer)));
     }
 
     /// From where a task moves to this node, and why. None if it was nowhere else before.
@@ -154,7 +142,7 @@ impl Active {
     }
 
     /// Repeats in each new session the stops that no report has confirmed (PROTOCOL 16).
-    fn repeat_stops(&mut self, actions: &mut Vec<PlacerAction>) {
+    fn repeat_stops(&mut self) {
         let mut again = Vec::new();
         let watched = self.watched.iter().filter_map(|id| self.view.nodes.get_key_value(id));
         for (id, node) in watched.filter(|(_, n)| n.status == NodeStatus::Live) {
@@ -166,26 +154,19 @@ impl Active {
         }
         for (id, key, generation) in again {
             let reason = "it was stopped earlier".to_string();
-            self.send(id, PlacerCommand::Stop { key, generation, reason, if_down: false }, actions);
+            self.send(id, PlacerCommand::Stop { key, generation, reason, if_down: false });
         }
     }
 
-    fn next_generation(&mut self) -> Generation {
-        let generation =
-            Generation { cell: self.activation.cell, activation: self.activation.index, seq: self.seq };
-        self.seq += 1;
-        generation
-    }
-
-    fn update_view(&mut self, id: NodeId, f: impl FnOnce(&mut NodeView)) {
+    fn update_view<T>(&mut self, id: NodeId, change: impl FnOnce(&mut NodeView) -> T) {
         if let Some(node) = self.view.nodes.get_mut(&id) {
-            f(node);
+            change(node);
             self.node_changed(id);
         }
     }
 
     /// A node keeps the record of a success until its own copy of the ledger has the completion (PROTOCOL 30).
-    fn forget(&mut self, node: NodeId, key: TaskKey, actions: &mut Vec<PlacerAction>) {
+    fn forget(&mut self, node: NodeId, key: TaskKey) {
         let mut has_succeeded = false;
         self.update_view(node, |node| {
             node.sent_forgets.insert(key);
@@ -194,14 +175,14 @@ impl Active {
         if let Some(session) = self.links.get(&node).and_then(|l| l.session) {
             let needs_entry = if has_succeeded { self.ledger.applied } else { 0 };
             let message = ToAgent { needs_entry, ..ToAgent::new(session, PlacerCommand::Forget { key }) };
-            actions.push(PlacerAction::Send { node, message });
+            self.out.push(PlacerAction::Send { node, message });
         }
     }
 
     /// Plans contain commands for live nodes only, so there is a session.
-    pub(super) fn send(&self, node: NodeId, order: PlacerCommand, actions: &mut Vec<PlacerAction>) {
+    pub(super) fn send(&mut self, node: NodeId, order: PlacerCommand) {
         if let Some(session) = self.links.get(&node).and_then(|l| l.session) {
-            actions.push(PlacerAction::Send { node, message: ToAgent::new(session, order) });
+            self.out.push(PlacerAction::Send { node, message: ToAgent::new(session, order) });
         }
     }
 }

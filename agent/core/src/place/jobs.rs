@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use placement::{
     change::Change,
     ids::{JobKey, Uid, Version},
-    intent::{DesiredJob, Verdict},
+    intent::DesiredJob,
     job::{Band, Kind},
     ledger::{UpdateState, truncate},
     plan::system,
-    task::State,
+    task::{Report, State},
 };
 use wire::documents::job::JobState;
 
@@ -65,11 +65,15 @@ impl PlacerCore {
     }
 }
 
+/// Whether a copy that has not ended has yet to get its job's version.
+pub(super) fn is_outdated(wanted: &DesiredJob, copy: &Report) -> bool {
+    !copy.state.is_final() && wanted.change(copy.version, copy.key.index) != Change::None
+}
+
 impl Active {
     pub(super) fn job_row(&self, wanted: &DesiredJob, rows: &[TaskRow]) -> JobRow {
         let own = || rows.iter().filter(|r| r.key.uid == wanted.uid());
         let waits = |r: &&TaskRow| matches!(r.state, State::Pending | State::Unknown | State::Lost);
-        let desired = |r: &&TaskRow| wanted.verdict(r.key.index) == Verdict::Wanted;
         let (state, reason) = self.job_state(wanted, rows);
         let job = wanted.job.as_ref().ok();
         JobRow {
@@ -81,7 +85,7 @@ impl Active {
             kind: job.map_or(Kind::Service, |j| j.kind),
             count: wanted.record.last_count(),
             running: own().filter(|r| r.state == State::Running).count() as u32,
-            pending: own().filter(waits).filter(desired).map(|row| 1 + row.unlisted).sum(),
+            pending: own().filter(waits).filter(|r| r.is_wanted_by(wanted)).map(|row| 1 + row.unlisted).sum(),
             stopped: wanted.record.stopped_tasks().count() as u32,
             state,
             reason,
@@ -125,15 +129,8 @@ impl Active {
         if let Some(why) = self.lacks_nodes(wanted) {
             return (JobState::Blocked, Some(why));
         }
-        let own = || {
-            rows.iter()
-                .filter(|r| r.key.uid == wanted.uid() && wanted.verdict(r.key.index) == Verdict::Wanted)
-        };
-        let outdated = own().find(|r| {
-            r.report
-                .as_ref()
-                .is_some_and(|c| !c.state.is_final() && wanted.change(c.version, r.key.index) != Change::None)
-        });
+        let own = || rows.iter().filter(|row| row.is_wanted_by(wanted));
+        let outdated = own().find(|row| row.report.as_ref().is_some_and(|copy| is_outdated(wanted, copy)));
         if let Some(status) = self.update_status(wanted, rows).filter(|status| status.state.is_open()) {
             let state = match status.state {
                 UpdateState::Paused => JobState::Paused,
@@ -147,14 +144,11 @@ impl Active {
         if let Some(row) = outdated {
             return (JobState::Updating, row.reason.clone());
         }
-        let pending = own().find_map(|r| self.plan.pending.get(&r.key)).map(|p| &p.obstacles);
-        match pending {
-            Some(obstacles) => {
-                let reason = obstacles.first().map(|o| o.text());
-                let for_good = obstacles.iter().all(|o| o.reason.is_permanent());
-                (if for_good { JobState::Blocked } else { JobState::Waiting }, reason)
-            }
-            None => (JobState::Running, None),
-        }
+        let Some(pending) = own().find_map(|row| self.plan.pending.get(&row.key)) else {
+            return (JobState::Running, None);
+        };
+        let reason = pending.obstacles.first().map(|o| o.text());
+        let for_good = pending.obstacles.iter().all(|o| o.reason.is_permanent());
+        (if for_good { JobState::Blocked } else { JobState::Waiting }, reason)
     }
 }

@@ -35,15 +35,12 @@ impl LastReports {
 
     /// Notes a report that is in the view of `node`, unless a newer generation is known. Returns whether the task is new here.
     pub(super) fn note(&mut self, node: NodeId, report: &Report) -> bool {
-        let (mut is_new, generation) = (false, report.generation);
-        let last = self.0.entry(report.key).or_insert_with(|| {
-            is_new = true;
-            Last { node, generation, report: None }
-        });
+        let (before, generation) = (self.0.len(), report.generation);
+        let last = self.0.entry(report.key).or_insert(Last { node, generation, report: None });
         if last.generation <= generation {
             *last = Last { node, generation, report: None };
         }
-        is_new
+        self.0.len() > before
     }
 
     /// Must be called before a task is removed from the view of a node, or replaced by another generation.

@@ -27,12 +27,6 @@ struct Verdict {
     was_here: bool,
 }
 
-impl Verdict {
-    fn dead(self) -> bool {
-        self.was_here && !self.alive
-    }
-}
-
 impl NodeLiveness {
     /// Takes the current roster and the live members, including this node. Returns events for the placer's core, which ignores
     /// them while this node is not the placer.
@@ -50,7 +44,7 @@ impl NodeLiveness {
             let same = known.filter(|known| known.alive == alive);
             let was_here = alive || known.is_some_and(|known| known.was_here);
             let now = same.unwrap_or(Verdict { alive, since_ms: mono_ms, was_here });
-            if known.is_none_or(|known| known.dead() != now.dead() || known.alive != alive) {
+            if same.is_none() {
                 news.extend(verdict(id, now));
             }
             self.seen.insert(id, now);
@@ -83,7 +77,7 @@ impl NodeLiveness {
 }
 
 fn verdict(id: NodeId, known: Verdict) -> Option<PlacerEvent> {
-    match (known.alive, known.dead()) {
+    match (known.alive, known.was_here) {
         (true, _) => Some(PlacerEvent::MemberAlive(id)),
         (_, true) => Some(PlacerEvent::MemberDead(id)),
         _ => None,

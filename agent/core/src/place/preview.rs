@@ -4,29 +4,16 @@ use std::sync::Arc;
 
 use placement::{
     forecast::Forecast,
-    ids::{JobKey, Version},
+    ids::JobKey,
     intent::{DesiredJob, Intent},
     job::{document::difference, update::Stage},
     ledger::{Answer, Command, Entry, Ledger, Refusal, Submission},
-    plan::{TaskEffect, preview},
+    plan::{Effect, TaskEffect, preview},
     view::View,
 };
+use wire::documents::diff::{JobDiff, TaskChange, TaskDiff};
 
 use super::PlacerCore;
-
-/// The effects of a submission.
-#[derive(Debug, Clone, PartialEq)]
-pub struct JobPreview {
-    pub job: JobKey,
-    /// The present version, and the one that the submission would create or return to.
-    pub from: Option<Version>,
-    pub to: Version,
-    /// The keys of the document that differ.
-    pub changed: String,
-    /// The stages of the update. Empty: all tasks get it within the job's limit.
-    pub stages: Vec<String>,
-    pub tasks: Vec<TaskEffect>,
-}
 
 impl PlacerCore {
     /// A copy of the state, for computations outside of the placer's loop. None: this node is not the placer.
@@ -43,7 +30,7 @@ impl PlacerCore {
 pub fn preview_jobs(
     cell: &Forecast,
     jobs: Vec<Submission>,
-) -> Result<impl Iterator<Item = Result<JobPreview, Refusal>>, Refusal> {
+) -> Result<impl Iterator<Item = Result<JobDiff, Refusal>>, Refusal> {
     let names: Vec<JobKey> = jobs.iter().map(|new| new.job.clone()).collect();
     let mut ledger = cell.ledger.clone();
     let command = Command::SubmitAll { jobs, again: false, force: false };
@@ -56,7 +43,7 @@ pub fn preview_jobs(
 }
 
 /// `ledger`: the one after the submission.
-fn preview_job(cell: &Forecast, ledger: &Ledger, job: &JobKey) -> Result<JobPreview, Refusal> {
+fn preview_job(cell: &Forecast, ledger: &Ledger, job: &JobKey) -> Result<JobDiff, Refusal> {
     let record = ledger.jobs.get(job).ok_or_else(|| Refusal::no_job(job))?;
     let before = cell.ledger.jobs.get(job).filter(|before| before.uid == record.uid);
     let stages = match (&record.update, record.job()) {
@@ -72,14 +59,28 @@ fn preview_job(cell: &Forecast, ledger: &Ledger, job: &JobKey) -> Result<JobPrev
     jobs.insert(job.clone(), Arc::new(DesiredJob::read(job, &Arc::new(after))));
     let mut next = Intent::from_jobs(cell.intent.cell, ledger.applied, jobs);
     next.freeze.clone_from(&ledger.freeze);
-    Ok(JobPreview {
-        job: job.clone(),
-        from: before.map(|before| before.version),
-        to: record.version,
+    Ok(JobDiff {
+        job: job.name.clone(),
+        owner: job.owner.clone(),
+        from: before.map(|before| before.version.number),
+        to: Some(record.version.number),
         changed: before.map_or(String::new(), |before| difference(&before.document, &record.document)),
         stages,
-        tasks: preview(&next, &cell.view, job),
+        tasks: preview(&next, &cell.view, job).into_iter().map(task_diff).collect(),
     })
+}
+
+fn task_diff(TaskEffect { index, effect, node, to, evicts, obstacle }: TaskEffect) -> TaskDiff {
+    let change = match effect {
+        Effect::None => TaskChange::None,
+        Effect::InPlace => TaskChange::InPlace,
+        Effect::Restart => TaskChange::Restart,
+        Effect::Move => TaskChange::Move,
+        Effect::Create => TaskChange::Create,
+        Effect::Stop => TaskChange::Stop,
+    };
+    let evicts = evicts.iter().map(|(job, index)| format!("{job}/{index}")).collect();
+    TaskDiff { index, change: change.into(), node, to, evicts, text: obstacle.unwrap_or_default() }
 }
 
 /// A stage for a label that no node has passes at once, which is mostly a mistake.

@@ -68,7 +68,7 @@ impl Active {
     }
 
     /// Keeps `Ledger::rebalancing` true from a node's absence to the last move. The return of a voter often causes an election.
-    pub(super) fn mark_rebalancing(&mut self, now: Now, actions: &mut Vec<PlacerAction>) {
+    pub(super) fn mark_rebalancing(&mut self, now: Now) {
         let Returns { away, back_ms, backlog, again_ms, .. } = &mut self.returns;
         let is_open = away.len() + back_ms.len() + backlog.len() + self.view.rebalancing.len() > 0;
         let command = Command::Rebalancing(is_open);
@@ -76,7 +76,7 @@ impl Active {
             *again_ms = None;
         } else if again_ms.is_none_or(|at| at <= now.mono_ms) {
             *again_ms = Some(now.mono_ms + PROPOSAL_RETRY_INTERVAL_MS);
-            actions.push(PlacerAction::Propose(command));
+            self.out.push(PlacerAction::Propose(command));
         }
     }
 

@@ -98,7 +98,7 @@ impl Active {
         }
         let open = rows.iter().filter(|row| !is_suspended(wanted, row.key)).filter(|row| {
             let index = row.key.index;
-            if wanted.verdict(index) != Verdict::Wanted || row.key.uid != wanted.uid() {
+            if !row.is_wanted_by(wanted) {
                 // Not desired: it must end, if there is a copy.
                 return row.report.as_ref().is_some_and(|_| row.node.is_some() && !row.state.is_final());
             }
@@ -123,12 +123,8 @@ impl Active {
             return RolloutStatus::Failed(why);
         }
         let about = open.iter().find_map(|row| lacks_place(row)).or_else(|| first.reason.clone());
-        let about = about.or_else(|| settling(first));
-        let text = match about {
-            Some(reason) => reason,
-            None => format!("{} of {} are not yet running and healthy", open.len(), job.count),
-        };
-        RolloutStatus::InProgress(text)
+        let count = || format!("{} of {} are not yet running and healthy", open.len(), job.count);
+        RolloutStatus::InProgress(about.or_else(|| settling(first)).unwrap_or_else(count))
     }
 
     /// The first of these tasks that failed several times in a row with the current version. It is still restarted, maybe on
@@ -152,11 +148,8 @@ impl Active {
     /// Number of unfinished copies of jobs with this name, on nodes that are not gone.
     fn copies_of(&self, wanted: &DesiredJob) -> usize {
         let nodes = self.view.nodes.values().filter(|n| n.status != placement::view::NodeStatus::Gone);
-        nodes
-            .flat_map(|n| n.tasks.values())
-            .filter(|t| !is_suspended(wanted, t.key))
-            .filter(|t| t.job == wanted.key && !t.state.is_final())
-            .count()
+        let copies = nodes.flat_map(|n| n.tasks.values()).filter(|t| !is_suspended(wanted, t.key));
+        copies.filter(|t| t.job == wanted.key && !t.state.is_final()).count()
     }
 }
 

@@ -8,7 +8,8 @@ use placement::{
     image::Pinned,
     intent::{DesiredJob, HELD, Verdict},
     ledger::truncate,
-    node::{FailureRecord, NodeInfo, PredictedUsage},
+    node::{NodeInfo, PredictedUsage},
+    obstacle::Infeasible,
     plan::is_current,
     resources::Resources,
     task::{Cause, Exit, Report, State},
@@ -53,6 +54,10 @@ pub struct TaskRow {
 }
 
 impl TaskRow {
+    pub(super) fn is_wanted_by(&self, job: &DesiredJob) -> bool {
+        self.key.uid == job.uid() && job.verdict(self.key.index) == Verdict::Wanted
+    }
+
     /// The job for which the task ends, or has ended and is on no node again.
     pub fn preempted_by(&self) -> Option<&JobKey> {
         self.report.as_ref()?.preempted_by.as_ref()
@@ -84,7 +89,7 @@ pub struct NodeRow {
     pub tasks: u32,
     /// Whether no task runs there or was offered to it. False while that is not known.
     pub is_empty: bool,
-    pub drain: Option<super::DrainStatus>,
+    pub drain: Option<wire::documents::node::Drain>,
 }
 
 impl PlacerCore {
@@ -101,6 +106,7 @@ impl PlacerCore {
     pub(crate) fn node(&self, id: NodeId) -> Option<NodeRow> {
         let active = self.active.as_ref()?;
         let node = active.view.nodes.get(&id)?;
+        let tasks = node.tasks.values().filter(|task| task.state.holds_resources()).count() as u32;
         Some(NodeRow {
             id,
             name: node.name.clone(),
@@ -119,11 +125,9 @@ impl PlacerCore {
                 _ => Allocatable::default(),
             },
             short: node.allocations.reserved_for_prod.clone(),
-            tasks: node.tasks.values().filter(|t| t.state.holds_resources()).count() as u32,
+            tasks,
             drain: self.drain_status(id),
-            is_empty: node.status != NodeStatus::NotReported
-                && node.offers.is_empty()
-                && !node.tasks.values().any(|t| t.state.holds_resources()),
+            is_empty: node.status != NodeStatus::NotReported && node.offers.is_empty() && tasks == 0,
         })
     }
 
@@ -152,11 +156,8 @@ impl Active {
         let mut rows: BTreeMap<(JobKey, u32), TaskRow> = BTreeMap::new();
         let mut rows_left = MAX_ROWS_WITHOUT_COPY;
         for wanted in self.intent.jobs.values().filter(|w| only.is_none_or(|job| w.key == *job)) {
-            let listed = if wanted.record.stopped || wanted.record.schedule.is_some() {
-                0
-            } else {
-                wanted.record.count()
-            };
+            let record = &wanted.record;
+            let listed = if record.stopped || record.schedule.is_some() { 0 } else { record.count() };
             let ended = wanted.record.finished.keys().copied().filter(|i| *i >= listed);
             // Ranges of indexes, and how many tasks after each are left out.
             let (mut parts, mut start) = (Vec::new(), 0);
@@ -222,9 +223,7 @@ impl Active {
             }
             NodeStatus::Live => {
                 let stuck = self.plan.blocked.get(&report.key);
-                let stuck = stuck.and_then(|all| {
-                    all.iter().min_by_key(|o| o.reason == placement::obstacle::Infeasible::Draining)
-                });
+                let stuck = stuck.and_then(|all| all.iter().min_by_key(|o| o.reason == Infeasible::Draining));
                 let wanted = self.intent.by_uid(report.key.uid);
                 let is_old =
                     wanted.is_some_and(|w| w.change(report.version, report.key.index) > Change::None);
@@ -232,7 +231,7 @@ impl Active {
                 let waits = stuck.map(|o| format!("{what}: {o}"));
                 let closed =
                     wanted.filter(|wanted| awaits_ports(wanted, report)).map(|_| PORTS_CLOSED.into());
-                report.reason.clone().or(waits).or(closed).or_else(|| self.came_from(id, report))
+                report.reason.clone().or(waits).or(closed).or_else(|| self.came_from(id, wanted?, report))
             }
         };
         TaskRow {
@@ -255,18 +254,13 @@ impl Active {
     }
 
     /// The node on which it failed before it was moved to this one.
-    fn came_from(&self, here: NodeId, report: &Report) -> Option<String> {
+    fn came_from(&self, here: NodeId, wanted: &DesiredJob, report: &Report) -> Option<String> {
         let others = self.planner.nodes_with_failures(report.key.uid).filter(|id| *id != here);
         let others = others.filter_map(|id| self.view.nodes.get(&id));
-        let failed = others.flat_map(|node| {
-            let bad = node.info.iter().flat_map(|info| &info.failures);
-            let is_current = |bad: &&FailureRecord| {
-                self.intent
-                    .by_uid(bad.key.uid)
-                    .is_some_and(|wanted| !bad.everywhere && is_current(bad, wanted))
-            };
-            bad.filter(|bad| bad.key == report.key).filter(is_current).map(|bad| (&node.name, bad))
-        });
+        let all = others
+            .flat_map(|node| node.info.iter().flat_map(|info| &info.failures).map(|bad| (&node.name, bad)));
+        let failed =
+            all.filter(|(_, bad)| bad.key == report.key && !bad.everywhere && is_current(bad, wanted));
         let (node, bad) = failed.max_by_key(|(_, bad)| bad.generation)?;
         Some(format!("failed {} times on {node}, tried elsewhere until {}", bad.count, bad.until_text()))
     }
@@ -309,7 +303,6 @@ impl Active {
                 row.reason = Some(truncate(texts.join("; "), MAX_REASON_BYTES));
             }
             None => {
-                row.state = State::Pending;
                 row.stopped = wanted.record.stopped_indexes.contains(&index);
                 row.reason = match wanted.verdict(index) {
                     Verdict::Unmanaged(why) => Some(why.to_string()),

@@ -28,7 +28,7 @@ pub(super) struct Timers {
 }
 
 impl Active {
-    pub(super) fn propose_timed(&mut self, now: Now, actions: &mut Vec<PlacerAction>) {
+    pub(super) fn propose_timed(&mut self, now: Now) {
         if self.timers.wake_ms.is_none_or(|wake_ms| wake_ms > now.mono_ms) {
             return;
         }
@@ -36,11 +36,11 @@ impl Active {
         if !steps.is_empty() && (steps != self.timers.sent || self.timers.again_ms <= now.mono_ms) {
             self.timers.again_ms = now.mono_ms + PROPOSAL_RETRY_INTERVAL_MS;
             self.record_timed(&steps);
-            actions.push(PlacerAction::Propose(Command::StepTimed { steps: steps.clone() }));
+            self.out.push(PlacerAction::Propose(Command::StepTimed { steps: steps.clone() }));
         }
         let next =
             wake_ms.map(|ms| now.mono_ms + ms.saturating_sub(now.wall_ms).min(CLOCK_CHECK_INTERVAL_MS));
-        let (thaw, timers) = (self.end_freeze(now, actions), &mut self.timers);
+        let (thaw, timers) = (self.end_freeze(now), &mut self.timers);
         timers.wake_ms = next.into_iter().chain(thaw).chain(steps.first().map(|_| timers.again_ms)).min();
         timers.sent = steps;
     }
@@ -49,10 +49,8 @@ impl Active {
     pub(super) fn schedule_state(&self, wanted: &DesiredJob) -> Option<(JobState, String)> {
         let (schedule, state) = (wanted.schedule()?, wanted.record.schedule.as_ref()?);
         let Some(calendar) = schedule.calendar() else {
-            return Some((
-                JobState::Blocked,
-                format!("the placer does not know the time zone {}", schedule.timezone),
-            ));
+            let why = format!("the placer does not know the time zone {}", schedule.timezone);
+            return Some((JobState::Blocked, why));
         };
         let is_running = self.intent.runs(&wanted.key).any(|run| !run.record.is_ended());
         let usual = if is_running { JobState::Running } else { JobState::Waiting };

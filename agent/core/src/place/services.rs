@@ -35,7 +35,8 @@ pub(super) struct Sharing {
     /// What this node knew before it became the placer. It counts for nodes that have not reported yet: an endpoint is
     /// removed only when its node says so or is gone.
     earlier: ServiceList,
-    changed: bool,
+    /// The list may be out of date.
+    pub(super) changed: bool,
     /// The nodes of which all others know that they are gone.
     gone: BTreeSet<NodeId>,
     /// The earliest time for the next message.
@@ -70,13 +71,9 @@ impl Active {
         self.services.changed = true;
     }
 
-    pub(super) fn services_may_have_changed(&mut self) {
-        self.services.changed = true;
-    }
-
     /// Sends all nodes what has changed. In a cell of N nodes changes are gathered for 0.3 ms × N, so that this costs a
     /// limited share of the placer's time.
-    pub(super) fn share_services(&mut self, now: Now, actions: &mut Vec<PlacerAction>) {
+    pub(super) fn share_services(&mut self, now: Now) {
         if self.services_due().is_some_and(|at| at <= now.mono_ms) {
             self.services.changed = false;
             let mut newest = self.collect_services(now);
@@ -94,7 +91,7 @@ impl Active {
                 self.services.digests = None;
                 let up_to_date = self.links.iter().filter(|(_, link)| link.has_services);
                 for (id, session) in up_to_date.filter_map(|(id, link)| Some((*id, link.session?))) {
-                    actions.push(message(id, session, changes.clone()));
+                    self.out.push(message(id, session, changes.clone()));
                 }
             }
         }
@@ -106,7 +103,7 @@ impl Active {
             link.has_services = true;
             let own = self.services.digests.get_or_insert_with(|| self.services.list.digests());
             let missing = self.services.list.missing_by(own, &digests);
-            actions.extend(missing.into_iter().map(|part| message(*id, session, part)));
+            self.out.extend(missing.into_iter().map(|part| message(*id, session, part)));
         }
     }
 
@@ -136,22 +133,17 @@ impl Active {
             let there = earlier.endpoints.iter().filter(|(_, endpoint)| has_not_reported(&endpoint.node));
             there.for_each(|(index, endpoint)| add(service, *index, endpoint.clone()));
         }
-        for (id, node) in &self.view.nodes {
-            match node.status {
-                NodeStatus::Gone | NodeStatus::NotReported => {}
-                NodeStatus::Live | NodeStatus::Disconnected => {
-                    for report in node.tasks.values().filter(|r| !node.is_stopping(r.key, r.generation)) {
-                        let Some(service) = services.get_mut(&report.job) else { continue };
-                        if let Some(endpoint) = endpoint(*id, report) {
-                            add(service, report.key.index, endpoint);
-                        }
-                        if service.stack.is_some() || awaited.contains(&report.job) {
-                            let wanted =
-                                self.intent.jobs.get(&report.job).filter(|job| job.uid() == report.key.uid);
-                            let counts = node.status == NodeStatus::Live && awaited.contains(&report.job);
-                            wanted.inspect(|wanted| note_task(service, wanted, (*id, report), counts));
-                        }
-                    }
+        let is_present = |status| matches!(status, NodeStatus::Live | NodeStatus::Disconnected);
+        for (id, node) in self.view.nodes.iter().filter(|(_, node)| is_present(node.status)) {
+            for report in node.tasks.values().filter(|r| !node.is_stopping(r.key, r.generation)) {
+                let Some(service) = services.get_mut(&report.job) else { continue };
+                if let Some(endpoint) = endpoint(*id, report) {
+                    add(service, report.key.index, endpoint);
+                }
+                if service.stack.is_some() || awaited.contains(&report.job) {
+                    let wanted = self.intent.jobs.get(&report.job).filter(|job| job.uid() == report.key.uid);
+                    let counts = node.status == NodeStatus::Live && awaited.contains(&report.job);
+                    wanted.inspect(|wanted| note_task(service, wanted, (*id, report), counts));
                 }
             }
         }
@@ -242,8 +234,6 @@ fn without_endpoints(wanted: &DesiredJob, is_awaited: bool) -> Option<Service> {
 }
 
 fn message(node: NodeId, session: SessionId, services: ServiceChanges) -> PlacerAction {
-    PlacerAction::Send {
-        node,
-        message: ToAgent { services, ..ToAgent::new(session, PlacerCommand::Heartbeat) },
-    }
+    let message = ToAgent { services, ..ToAgent::new(session, PlacerCommand::Heartbeat) };
+    PlacerAction::Send { node, message }
 }

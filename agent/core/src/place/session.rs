@@ -1,12 +1,14 @@
 //! The placer's side of sessions (PROTOCOL 14): applies the nodes' reports in order, and handles lost sessions.
 
+use std::collections::BTreeMap;
+
 use placement::{
     ids::{Generation, NodeId, TaskKey, Uid, Version},
     intent::Verdict,
     job::Kind,
     task::{Cause, Report, State},
     time::Now,
-    view::{NeedsRestart, NodeRefusal, NodeStatus, NodeView, OpenUpdate},
+    view::{NeedsRestart, NodeRefusal, NodeStatus, NodeView},
 };
 use wire::{AgentReport, Delta, FromAgent, OfferRefusal, PlacerCommand, SessionId, ToAgent, UpdateRefusal};
 
@@ -18,17 +20,11 @@ const MIN_REFUSAL_PAUSE_MS: u64 = 1_000;
 const MAX_REFUSAL_PAUSE_MS: u64 = 15_000;
 
 impl Active {
-    pub(super) fn on_session_opened(
-        &mut self,
-        id: NodeId,
-        session: SessionId,
-        now: Now,
-        actions: &mut Vec<PlacerAction>,
-    ) -> Effect {
+    pub(super) fn on_session_opened(&mut self, id: NodeId, session: SessionId, now: Now) -> Effect {
         let has_queue = self.links.len() > MAX_OPENING_SESSIONS;
         let Some(link) = self.links.get_mut(&id) else {
             // Not in the roster: not a member of this cell.
-            actions.push(PlacerAction::CloseSession { node: id, session });
+            self.out.push(PlacerAction::CloseSession { node: id, session });
             return Effect::Nothing;
         };
         if has_queue && link.heard_ms == self.since_ms {
@@ -38,7 +34,7 @@ impl Active {
         (link.next, link.heard_ms, link.traffic_ms) = (0, now.mono_ms, now.mono_ms);
         (link.service_digests, link.has_services) = (None, false);
         if let Some(before) = before.filter(|before| *before != session) {
-            actions.push(PlacerAction::CloseSession { node: id, session: before });
+            self.out.push(PlacerAction::CloseSession { node: id, session: before });
         }
         self.disconnect(id);
         Effect::Shown
@@ -54,6 +50,15 @@ impl Active {
         Effect::Replan
     }
 
+    /// Ends the session with a node. `Effect::Nothing`: there is none.
+    pub(super) fn close_session(&mut self, node: NodeId, now: Now) -> Effect {
+        let Some(session) = self.links.get(&node).and_then(|link| link.session) else {
+            return Effect::Nothing;
+        };
+        self.out.push(PlacerAction::CloseSession { node, session });
+        self.on_session_closed(node, session, now)
+    }
+
     /// Marks a node as disconnected. Its last report stays valid until it reports again or is gone.
     fn disconnect(&mut self, id: NodeId) {
         self.node_changed(id);
@@ -65,20 +70,14 @@ impl Active {
         }
     }
 
-    pub(super) fn on_report(
-        &mut self,
-        id: NodeId,
-        mut from: FromAgent,
-        now: Now,
-        actions: &mut Vec<PlacerAction>,
-    ) -> Effect {
+    pub(super) fn on_report(&mut self, id: NodeId, mut from: FromAgent, now: Now) -> Effect {
         self.node_changed(id);
         let Some(link) = self.links.get_mut(&id).filter(|_| self.view.nodes.contains_key(&id)) else {
             return Effect::Nothing;
         };
         if link.session != Some(from.session) {
             // From another session: ignored, and that session is closed.
-            actions.push(PlacerAction::CloseSession { node: id, session: from.session });
+            self.out.push(PlacerAction::CloseSession { node: id, session: from.session });
             return Effect::Nothing;
         }
         if from.number < link.next {
@@ -87,13 +86,12 @@ impl Active {
         let in_order =
             from.number == link.next && (from.number == 0) == matches!(from.report, AgentReport::Full { .. });
         if !in_order {
-            actions.push(PlacerAction::CloseSession { node: id, session: from.session });
-            return self.on_session_closed(id, from.session, now);
+            return self.close_session(id, now);
         }
         (link.next, link.heard_ms, link.traffic_ms) = (link.next + 1, now.mono_ms, now.mono_ms);
 
-        self.believe(id, &mut from, now, actions);
-        let effect = self.apply_report(id, from.session, from.report, now, actions);
+        self.believe(id, &mut from, now);
+        let effect = self.apply_report(id, from.session, from.report, now);
         if effect == Effect::Replan {
             self.update_last_reports(id);
             self.update_moving(id);
@@ -102,14 +100,7 @@ impl Active {
         effect
     }
 
-    fn apply_report(
-        &mut self,
-        id: NodeId,
-        session: SessionId,
-        report: AgentReport,
-        now: Now,
-        actions: &mut Vec<PlacerAction>,
-    ) -> Effect {
+    fn apply_report(&mut self, id: NodeId, session: SessionId, report: AgentReport, now: Now) -> Effect {
         let (Some(link), Some(node)) = (self.links.get_mut(&id), self.view.nodes.get_mut(&id)) else {
             return Effect::Nothing;
         };
@@ -128,9 +119,7 @@ impl Active {
             }
             AgentReport::Delta(change) => apply_delta(node, change, now),
             AgentReport::Accepted { key, generation, delta: change } => {
-                if node.offers.get(&key).is_some_and(|o| o.generation <= generation) {
-                    node.offers.remove(&key);
-                }
+                remove_if(&mut node.offers, key, |offer| offer.generation <= generation);
                 // An accepted offer of this session has the effect of a `Keep`.
                 node.sent_keeps.insert(key, generation);
                 apply_delta(node, change, now);
@@ -158,7 +147,7 @@ impl Active {
             }
             AgentReport::Ping => {
                 let message = ToAgent::new(session, PlacerCommand::Heartbeat);
-                actions.push(PlacerAction::Send { node: id, message });
+                self.out.push(PlacerAction::Send { node: id, message });
                 Effect::Nothing
             }
             AgentReport::UpdateRefused { key, generation, version, why, delta: change } => {
@@ -201,14 +190,12 @@ impl Active {
         // A freeze holds tasks that are not moving, and those that an earlier placer has stopped may have ended by now.
         if self.intent.freeze.is_some() {
             let was_stopped = |report: &&Report| {
+                let is_stopped = report.exit.as_ref().is_some_and(|exit| exit.cause == Cause::Stopped);
+                let last = || self.last.get(report.key, &self.view);
                 report.state.is_final()
-                    && (node.draining
-                        || report.exit.as_ref().is_some_and(|exit| exit.cause == Cause::Stopped))
+                    && (node.draining || is_stopped)
                     && self.intent.verdict(report.key) == Verdict::Wanted
-                    && self
-                        .last
-                        .get(report.key, &self.view)
-                        .is_some_and(|(_, last)| last.generation == report.generation)
+                    && last().is_some_and(|(_, last)| last.generation == report.generation)
             };
             let stopped: Vec<_> =
                 node.tasks.values().filter(was_stopped).map(|report| (report.key, id)).collect();
@@ -268,10 +255,7 @@ fn apply_delta(node: &mut NodeView, delta: Delta, now: Now) -> Effect {
         node.remove_task(key);
         // An open offer is newer than the removed task. If there is a stop for it, keep that.
         let offered = node.offers.get(&key).map(|o| o.generation);
-        let withdrawn = |stop: &Generation| offered.is_some_and(|o| o <= *stop);
-        if !node.stops.get(&key).is_some_and(withdrawn) {
-            node.stops.remove(&key);
-        }
+        remove_if(&mut node.stops, key, |stop| offered.is_none_or(|offered| offered > *stop));
     }
     for report in delta.tasks {
         if node.tasks.get(&report.key).is_none_or(|before| differs(before, &report)) {
@@ -284,22 +268,13 @@ fn apply_delta(node: &mut NodeView, delta: Delta, now: Now) -> Effect {
 
 fn apply_task_report(node: &mut NodeView, report: Report, now: Now) {
     let key = report.key;
-    if node.offers.get(&key).is_some_and(|o| o.generation <= report.generation) {
-        node.offers.remove(&key);
-    }
-    if node
-        .stops
-        .get(&key)
-        .is_some_and(|stop| !is_pending_stop(&report, *stop) && !node.offers.contains_key(&key))
-    {
-        node.stops.remove(&key);
-    }
-    let answered = |update: &OpenUpdate| {
+    remove_if(&mut node.offers, key, |offer| offer.generation <= report.generation);
+    remove_if(&mut node.stops, key, |stop| {
+        !is_pending_stop(&report, *stop) && !node.offers.contains_key(&key)
+    });
+    remove_if(&mut node.sent_updates, key, |update| {
         update.generation != report.generation || update.version == report.version || report.state.is_final()
-    };
-    if node.sent_updates.get(&key).is_some_and(answered) {
-        node.sent_updates.remove(&key);
-    }
+    });
     if node.tasks.get(&key).is_some_and(|before| before.generation != report.generation) {
         node.needs_restart.remove(&key);
     }
@@ -320,9 +295,7 @@ fn apply_task_report(node: &mut NodeView, report: Report, now: Now) {
                     remember_refusal(node, key, text, (next.version, next.restart_at), false, now);
                 }
                 Some(_) => {}
-                None => {
-                    node.refusals.remove(&key);
-                }
+                None => _ = node.refusals.remove(&key),
             }
         }
         _ => {}
@@ -333,6 +306,10 @@ fn apply_task_report(node: &mut NodeView, report: Report, now: Now) {
         node.unready.insert(key, (report.generation, now.mono_ms));
     }
     node.tasks.insert(key, report);
+}
+
+fn remove_if<T>(all: &mut BTreeMap<TaskKey, T>, key: TaskKey, is_over: impl Fn(&T) -> bool) -> Option<T> {
+    if all.get(&key).is_some_and(is_over) { all.remove(&key) } else { None }
 }
 
 /// Whether a stop of that generation still has something to end (PROTOCOL 16).
@@ -351,17 +328,13 @@ fn differs(before: &Report, after: &Report) -> bool {
 }
 
 fn on_refused(node: &mut NodeView, key: TaskKey, generation: Generation, refused: &OfferRefusal, now: Now) {
-    let Some(offer) = node.offers.remove(&key) else { return };
-    if offer.generation != generation {
-        node.offers.insert(key, offer);
+    let Some(offer) = remove_if(&mut node.offers, key, |offer| offer.generation == generation) else {
         return;
-    }
+    };
     if node.is_stopping(key, generation) {
         // The offer was withdrawn already.
-        if !node.tasks.get(&key).is_some_and(|t| node.stops.get(&key).is_some_and(|s| is_pending_stop(t, *s)))
-        {
-            node.stops.remove(&key);
-        }
+        let copy = node.tasks.get(&key);
+        remove_if(&mut node.stops, key, |stop| !copy.is_some_and(|copy| is_pending_stop(copy, *stop)));
         return;
     }
     let for_capacity = matches!(

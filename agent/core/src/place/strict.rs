@@ -62,7 +62,7 @@ fn copy_of<'a>(node: &'a NodeView, holder: &Holder) -> Option<&'a Report> {
 
 impl Active {
     /// Reads new leases, and notes which have ended. Returns whether a new plan is needed.
-    pub(super) fn update_leases(&mut self, now: Now, actions: &mut Vec<PlacerAction>) -> bool {
+    pub(super) fn update_leases(&mut self, now: Now) -> bool {
         self.read_leases(now);
         let mut ended = Vec::new();
         for held in self.singletons.held.values_mut() {
@@ -75,7 +75,7 @@ impl Active {
         }
         for holder in &ended {
             self.view.leases.remove(&holder.index());
-            self.drop_silent_copy(holder, now, actions);
+            self.drop_silent_copy(holder, now);
         }
         !ended.is_empty()
     }
@@ -101,7 +101,7 @@ impl Active {
 
     /// A copy that was last reported as running has ended with its lease, although its node is not gone. The session does not work, and
     /// the next one will show the node's state (PROTOCOL 123).
-    fn drop_silent_copy(&mut self, holder: &Holder, now: Now, actions: &mut Vec<PlacerAction>) {
+    fn drop_silent_copy(&mut self, holder: &Holder, now: Now) {
         let id = holder.node;
         let Some(node) = self.view.nodes.get_mut(&id).filter(|node| node.status != NodeStatus::Gone) else {
             return;
@@ -112,14 +112,11 @@ impl Active {
         self.last.save(id, node, holder.key);
         node.remove_task(holder.key);
         self.node_changed(id);
-        if let Some(session) = self.links.get(&id).and_then(|link| link.session) {
-            actions.push(PlacerAction::CloseSession { node: id, session });
-            self.on_session_closed(id, session, now);
-        }
+        self.close_session(id, now);
     }
 
     /// Answers the requests of holders, and proposes leases for the other copies that may start.
-    pub(super) fn grant_leases(&mut self, now: Now, actions: &mut Vec<PlacerAction>) {
+    pub(super) fn grant_leases(&mut self, now: Now) {
         let mut granted = Vec::new();
         for ((id, key), (session, request)) in std::mem::take(&mut self.singletons.requests) {
             let Some(holder) = self.asking_copy(id, session, &request) else { continue };
@@ -128,7 +125,7 @@ impl Active {
             if let Some(held) = held.filter(|held| held.lease.holder == holder) {
                 held.ends_ms = Some(now.mono_ms.saturating_add(wait_ms(holder.lease_ms)));
                 let (LeaseRequest { generation, asked_ms, .. }, token) = (request, held.lease.token);
-                self.send(id, PlacerCommand::Lease { key, generation, token, asked_ms }, actions);
+                self.send(id, PlacerCommand::Lease { key, generation, token, asked_ms });
             } else if !request.is_renewal {
                 self.singletons.requests.insert((id, key), (session, request));
                 granted.extend((is_free && self.may_start(&holder)).then_some(holder));
@@ -141,7 +138,7 @@ impl Active {
         if singletons.again_ms.is_none() && !(ended.is_empty() && granted.is_empty()) {
             singletons.again_ms = Some(now.mono_ms + PROPOSAL_RETRY_INTERVAL_MS);
             let changes = LeaseChanges { placer: self.activation, ended, granted };
-            actions.push(PlacerAction::Propose(Command::Leases(changes)));
+            self.out.push(PlacerAction::Propose(Command::Leases(changes)));
         }
     }
 

@@ -11,21 +11,20 @@ pub(super) const PROPOSAL_RETRY_INTERVAL_MS: u64 = 5_000;
 
 impl Active {
     /// Applies all timeouts that have passed. Returns whether a new plan is needed.
-    pub(super) fn expire(&mut self, now: Now, actions: &mut Vec<PlacerAction>) -> bool {
+    pub(super) fn expire(&mut self, now: Now) -> bool {
         let mut changed = false;
         for id in &self.watched {
             let Some((node, link)) = self.view.nodes.get_mut(id).zip(self.links.get_mut(id)) else {
                 continue;
             };
-            let Some(at) = link.deadline(node, &self.config, self.turn_ms) else { continue };
-            if at > now.mono_ms {
+            if link.deadline(node, &self.config, self.turn_ms).is_none_or(|at| at > now.mono_ms) {
                 continue;
             }
             changed = true;
             self.planner.node_changed(*id);
             if let Some(session) = link.session.take() {
                 // It does not report, or does not answer offers. A new session will show its state.
-                actions.push(PlacerAction::CloseSession { node: *id, session });
+                self.out.push(PlacerAction::CloseSession { node: *id, session });
                 if node.status == NodeStatus::Live {
                     node.status = NodeStatus::Disconnected;
                     (link.heard_ms, link.offered_ms) = (now.mono_ms, None);
@@ -43,7 +42,7 @@ impl Active {
         changed |= std::mem::replace(&mut self.view.gathering, gathering) && !gathering;
         changed |= self.update_brake(now);
         changed |= self.update_rebalancing(now);
-        self.propose_again(now, actions);
+        self.propose_again(now);
         let due = |until: &u64| *until <= now.mono_ms;
         let updates = self.plan.wake_ms.is_some_and(|wall_ms| wall_ms <= now.wall_ms)
             || self.wake.is_none() && self.view.sent_steps.values().any(|sent| due(&sent.again_ms));
@@ -58,7 +57,7 @@ impl Active {
         missing.then(|| self.since_ms.saturating_add(self.config.gather_timeout_ms))
     }
 
-    fn propose_again(&mut self, now: Now, actions: &mut Vec<PlacerAction>) {
+    fn propose_again(&mut self, now: Now) {
         let mut done = Vec::new();
         for (key, completing) in &mut self.completing {
             if completing.again_ms <= now.mono_ms {
@@ -70,7 +69,7 @@ impl Active {
             }
         }
         if !done.is_empty() {
-            actions.push(PlacerAction::Propose(Command::Complete { done }));
+            self.out.push(PlacerAction::Propose(Command::Complete { done }));
         }
     }
 
@@ -86,7 +85,7 @@ impl Active {
         refusals.filter(move |(key, _)| waits(key)).map(|(_, r)| r.until_ms)
     }
 
-    pub(super) fn ask_to_wake(&mut self, now: Now, actions: &mut Vec<PlacerAction>) {
+    pub(super) fn ask_to_wake(&mut self, now: Now) {
         self.watched.retain(|id| {
             let known = self.view.nodes.get(id).zip(self.links.get(id));
             known.is_some_and(|(node, link)| {
@@ -95,23 +94,18 @@ impl Active {
         });
         let nodes = self.watched().filter_map(|(node, link)| link.deadline(node, &self.config, self.turn_ms));
         let gathered = self.gathers_until().filter(|_| self.view.gathering);
-        let nodes = nodes.chain(gathered);
-        let others = self
-            .refusals()
-            .chain(self.services_due())
-            .chain(self.timers.wake_ms)
-            .chain(self.singletons.due())
-            .chain(self.workers.due());
         // The deadlines of updates are wall time, since they are in the ledger.
         let updates = self.plan.wake_ms.map(|wall_ms| now.mono_ms + wall_ms.saturating_sub(now.wall_ms));
         let steps = self.view.sent_steps.values().map(|sent| sent.again_ms).filter(|at| *at > now.mono_ms);
-        let others = others.chain(updates).chain(steps).chain(self.brake_due()).chain(self.rebalancing_due());
-        let next = nodes.chain(self.completing.values().map(|c| c.again_ms)).chain(others).min();
+        let completions = self.completing.values().map(|completing| completing.again_ms);
+        let parts = [self.services_due(), self.singletons.due(), self.workers.due(), self.rebalancing_due()];
+        let single = [gathered, updates, self.timers.wake_ms, self.brake_due()].into_iter().chain(parts);
+        let next = nodes.chain(self.refusals()).chain(steps).chain(completions).chain(single.flatten()).min();
         let next = next.map(|at| at.max(now.mono_ms + 1));
         if let Some(mono_ms) = next
             && self.wake != next
         {
-            actions.push(PlacerAction::SetTimer { mono_ms });
+            self.out.push(PlacerAction::SetTimer { mono_ms });
         }
         self.wake = next;
     }

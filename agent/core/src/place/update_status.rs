@@ -2,7 +2,7 @@
 
 use placement::{
     ids::{JobKey, Version},
-    intent::{DesiredJob, Verdict},
+    intent::DesiredJob,
     job::{Job, quantity::format_duration, update::Stage},
     ledger::{Update, UpdateState},
     obstacle::Infeasible,
@@ -86,12 +86,12 @@ impl Active {
             (UpdateState::Done, _) => format!("all tasks have version {to}"),
             (UpdateState::Back, _) => {
                 let after = update.ended_ms.unwrap_or(update.began_ms).saturating_sub(update.began_ms) / 1000;
-                let after = if after > 0 {
-                    format!(" after {}", format_duration(after * 1000))
-                } else {
-                    String::new()
-                };
-                format!("version {to} was taken back{after}: {why}")
+                match after {
+                    0 => format!("version {to} was taken back: {why}"),
+                    _ => {
+                        format!("version {to} was taken back after {}: {why}", format_duration(after * 1000))
+                    }
+                }
             }
             (UpdateState::Queued, _) => {
                 format!("waits until {} is ready and has its new version", job.after.join(" and "))
@@ -195,9 +195,7 @@ fn unavailable(wanted: &DesiredJob, job: &Job, rows: &[TaskRow]) -> Unavailable 
         row.state == State::Running
             && report.is_some_and(|copy| copy.healthy != Some(false) && copy.settling_ms.is_none())
     };
-    let is_wanted =
-        |row: &&TaskRow| row.key.uid == wanted.uid() && wanted.verdict(row.key.index) == Verdict::Wanted;
-    let down: Vec<&TaskRow> = rows.iter().filter(is_wanted).filter(|row| !is_up(row)).collect();
+    let down: Vec<&TaskRow> = rows.iter().filter(|row| row.is_wanted_by(wanted) && !is_up(row)).collect();
     let text = |row: &&TaskRow| {
         let why = row.reason.clone().unwrap_or_else(|| "it is starting".to_string());
         format!("{}/{}: {why}", wanted.key.name, row.key.index)

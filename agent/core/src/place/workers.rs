@@ -61,14 +61,14 @@ fn lacking(message: &ToAgent, entrusted: &Entrusted) -> Option<(TaskKey, Entrust
 }
 
 impl Active {
-    /// Takes the messages to workers out of `actions`, and puts back those that may be sent now, in their order.
-    pub(super) fn entrust(&mut self, now: Now, actions: &mut Vec<PlacerAction>) {
+    /// Takes the messages to workers out of the actions, and puts back those that may be sent now, in their order.
+    pub(super) fn entrust(&mut self, now: Now) {
         let Workers { ids, waiting, .. } = &mut self.workers;
         if ids.is_empty() && waiting.is_empty() {
             return;
         }
         let is_held = |action: &mut PlacerAction| matches!(action, PlacerAction::Send { node, .. } if ids.contains(node));
-        for action in actions.extract_if(.., is_held) {
+        for action in self.out.extract_if(.., is_held) {
             if let PlacerAction::Send { node, message } = action {
                 // No recovery reads a worker's part, so the worker need not wait for it (PROTOCOL 30).
                 waiting.entry(node).or_default().messages.push_back(ToAgent { needs_entry: 0, ..message });
@@ -81,22 +81,16 @@ impl Active {
             let is_free =
                 |message: &ToAgent| !self.ledger.is_worker(node) || lacking(message, &entrusted).is_none();
             let free = waiting.messages.iter().take_while(|message| is_free(message)).count();
-            actions
+            self.out
                 .extend(waiting.messages.drain(..free).map(|message| PlacerAction::Send { node, message }));
             if !waiting.messages.is_empty() {
-                self.propose_waiting((node, &entrusted), &mut waiting, now, actions);
+                self.propose_waiting(node, &entrusted, &mut waiting, now);
                 self.workers.waiting.insert(node, waiting);
             }
         }
     }
 
-    fn propose_waiting(
-        &self,
-        (node, entrusted): (NodeId, &Entrusted),
-        waiting: &mut Waiting,
-        now: Now,
-        actions: &mut Vec<PlacerAction>,
-    ) {
+    fn propose_waiting(&mut self, node: NodeId, entrusted: &Entrusted, waiting: &mut Waiting, now: Now) {
         if waiting.again_ms <= now.mono_ms {
             waiting.proposed.clear();
             waiting.again_ms = now.mono_ms + RETRY_INTERVAL_MS;
@@ -117,7 +111,7 @@ impl Active {
         }
         for tasks in new.chunks(MAX_TASKS_PER_ENTRY) {
             let step = WorkerStep::Entrust(tasks.iter().cloned().collect());
-            actions.push(PlacerAction::Propose(Command::Worker(node, step)));
+            self.out.push(PlacerAction::Propose(Command::Worker(node, step)));
         }
     }
 
@@ -138,13 +132,7 @@ impl Active {
     }
 
     /// Corrects the report of a worker. Copies that were not entrusted to it are told to end.
-    pub(super) fn believe(
-        &mut self,
-        id: NodeId,
-        from: &mut FromAgent,
-        now: Now,
-        actions: &mut Vec<PlacerAction>,
-    ) {
+    pub(super) fn believe(&mut self, id: NodeId, from: &mut FromAgent, now: Now) {
         let Some(node) = self.view.nodes.get(&id).filter(|_| self.ledger.is_worker(id)) else { return };
         let belief = Belief::new(&self.ledger, id);
         // They would change what tasks on other nodes reserve.
@@ -157,7 +145,7 @@ impl Active {
                     true => PlacerCommand::Forget { key },
                     false => PlacerCommand::Stop { key, generation, reason, if_down: false },
                 };
-                self.send(id, command, actions);
+                self.out.push(PlacerAction::Send { node: id, message: ToAgent::new(from.session, command) });
             }
         };
         if let AgentReport::Refused { refused: OfferRefusal::Stale { seen }, .. } = &mut from.report {

@@ -67,18 +67,10 @@ pub(crate) fn of_job(
     }
     let update = update.and_then(|update| job.update(update)).or_else(|| job.not_replaced());
     let update = job.lacks_published_port().or(update);
-    [
-        job.blocked(),
-        job.failing(),
-        job.failed(),
-        job.pending(),
-        job.unhealthy().or_else(|| job.not_ready()),
-        job.restarting().or_else(|| job.loses_processes()),
-        update,
-    ]
-    .into_iter()
-    .flatten()
-    .collect()
+    let unhealthy = job.unhealthy().or_else(|| job.not_ready());
+    let restarting = job.restarting().or_else(|| job.loses_processes());
+    let all = [job.blocked(), job.failing(), job.failed(), job.pending(), unhealthy, restarting, update];
+    all.into_iter().flatten().collect()
 }
 
 /// The obstacle that says most about a task: one of the job itself, then a shortage, then one of some nodes.
@@ -228,10 +220,8 @@ impl<'a> Job<'a> {
             _ => None,
         };
         if let Some(resource) = exceeded {
-            found.fix(
-                self.set_limit(resource, report.limit.get(resource).saturating_mul(2)),
-                "doubles the limit",
-            );
+            let doubled = report.limit.get(resource).saturating_mul(2);
+            found.fix(self.set_limit(resource, doubled), "doubles the limit");
         }
         let previous = if report.restarts > 1 && !report.state.is_final() { "--previous " } else { "" };
         found.fix(format!("covey logs {previous}{name}"), "shows the output of a failed run");
@@ -241,12 +231,8 @@ impl<'a> Job<'a> {
 
     /// Of a scheduled run it changes the later runs.
     fn set_limit(&self, resource: &str, amount: u64) -> String {
-        format!(
-            "covey set {} task.{}={}",
-            self.key.base(),
-            resource_name(resource),
-            exact_amount(resource, amount)
-        )
+        let (name, amount) = (resource_name(resource), exact_amount(resource, amount));
+        format!("covey set {} task.{name}={amount}", self.key.base())
     }
 
     fn unhealthy(&self) -> Option<Found> {

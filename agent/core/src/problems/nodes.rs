@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use placement::{
     ids::NodeId,
     obstacle::Infeasible,
-    resources::Resources,
     view::{NodeStatus, NodeView, View},
 };
 use wire::{
@@ -16,7 +15,7 @@ use wire::{
     summary::Condition,
 };
 
-use super::{Found, MAX_SEPARATE, counted, findings, jobs::main_obstacle, names};
+use super::{Found, MAX_SEPARATE, counted, findings, jobs::main_obstacle, names, subject};
 use crate::{
     api::Seen,
     doctor,
@@ -61,8 +60,20 @@ pub(super) fn of_nodes(core: &PlacerCore, seen: &Seen, jobs: &[Census<'_>]) -> V
     found.extend(cell.promised());
     found.extend(cell.brake());
     found.extend(cell.freeze());
-    found.extend(cell.receivers());
-    found.extend(cell.domains());
+    for receiver in doctor::failing_receivers(&seen.ledger, seen.now.wall_ms) {
+        let shows = "shows the receivers, and the alerts that wait for them";
+        found.push(finding("receivers", receiver.text, "covey alert ls", shows));
+    }
+    for domain in doctor::failing_domains(&seen.ledger, seen.now.wall_ms) {
+        found.push(finding("domains", domain.text, "covey doctor", &domain.hint));
+    }
+    found
+}
+
+/// A problem of the cell, with its first fix.
+fn finding(subject: &str, cause: String, command: &str, effect: &str) -> Found {
+    let mut found = Found::new(Waiting, ProblemKind::Finding, subject.into(), cause);
+    found.fix(command, effect);
     found
 }
 
@@ -78,10 +89,6 @@ impl Cell<'_> {
             [a, b, _, ..] => format!("{a}, {b} and {} more", nodes.len() - 2),
             ref few => few.join(" and "),
         }
-    }
-
-    fn subject(&self, nodes: &BTreeSet<NodeId>) -> String {
-        super::subject(self.view, nodes)
     }
 
     /// Groups nodes by their likely common cause: a zone or a rack of which they are more than half. The others are one group if
@@ -109,17 +116,15 @@ impl Cell<'_> {
             true => vec![nodes],
             false => nodes.into_iter().map(|id| BTreeSet::from([id])).collect(),
         };
-        groups.extend(others.into_iter().map(|nodes| (self.subject(&nodes), nodes)));
+        groups.extend(others.into_iter().map(|nodes| (subject(self.view, &nodes), nodes)));
         groups
     }
 
     /// Adds nodes that do not answer to their problem, with their tasks. Returns the most important task. A task without a copy
     /// may be on any node that has not reported.
     fn add_silent(&self, found: &mut Found, nodes: BTreeSet<NodeId>) -> Option<(&Census<'_>, &Counted<'_>)> {
-        let is_unreported = nodes
-            .iter()
-            .filter_map(|id| self.view.nodes.get(id))
-            .any(|node| node.status == NodeStatus::NotReported);
+        let mut views = nodes.iter().filter_map(|id| self.view.nodes.get(id));
+        let is_unreported = views.any(|node| node.status == NodeStatus::NotReported);
         let mut first = None;
         for (job, task) in &self.missing {
             if task.copy.map_or(is_unreported, |copy| nodes.contains(&copy.id)) {
@@ -176,11 +181,9 @@ impl Cell<'_> {
             Some((job, task)) => {
                 let (key, tasks) = (&job.wanted.key, found.problem.tasks);
                 let has = if tasks == 1 { "has" } else { "have" };
+                let why = main_obstacle(task).map(|why| format!(" ({key}/{}: {why})", task.index));
                 found.problem.cause += &format!("; {tasks} of {its} tasks {has} no other node");
-                found
-                    .problem
-                    .cause
-                    .extend(main_obstacle(task).map(|why| format!(" ({key}/{}: {why})", task.index)));
+                found.problem.cause.extend(why);
                 found.fix(format!("covey why {key}"), "shows what would make the most important task run");
             }
             None if is_planned => {
@@ -232,9 +235,8 @@ impl Cell<'_> {
         let tasks = counted(stuck.len(), "task");
         let cause =
             format!("the drain waits for {tasks} that cannot move ({}/{}: {why})", copy.job, copy.key.index);
-        let mut found =
-            Found { nodes, ..Found::new(Waiting, ProblemKind::DrainBlocked, String::new(), cause) };
-        (found.problem.subject, found.problem.tasks) = (self.subject(&found.nodes), stuck.len() as u32);
+        let mut found = Found::new(Waiting, ProblemKind::DrainBlocked, subject(self.view, &nodes), cause);
+        (found.nodes, found.problem.tasks) = (nodes, stuck.len() as u32);
         found.jobs = stuck.iter().map(|(_, _, copy, _)| copy.key.uid).collect();
         let mut obstacles = blocked.get(&copy.key)?.iter();
         if obstacles.any(|obstacle| matches!(obstacle.reason, Infeasible::Volume { .. })) {
@@ -290,39 +292,19 @@ impl Cell<'_> {
         let more = waiting.jobs.len() - jobs.len();
         let more = if more > 0 { format!(" and {more} more") } else { String::new() };
         let cause = format!("waiting for its end: {}, of {}{more}", counts.join(", "), jobs.join(", "));
-        let mut found = Found::new(Waiting, ProblemKind::Finding, "freeze".into(), cause);
+        let mut found = finding("freeze", cause, "covey thaw", "ends the freeze");
         (found.problem.tasks, found.jobs) = (waiting.tasks as u32, waiting.jobs);
         found.since_ms = intent.freeze.as_ref().map(|freeze| freeze.since_ms);
-        found.fix("covey thaw", "ends the freeze");
         found.fix(format!("covey why {}", jobs.first()?), "shows what waits, and how to let only that go on");
         Some(found)
-    }
-
-    fn receivers(&self) -> impl Iterator<Item = Found> {
-        doctor::failing_receivers(&self.seen.ledger, self.seen.now.wall_ms).into_iter().map(|finding| {
-            let mut found = Found::new(Waiting, ProblemKind::Finding, "receivers".into(), finding.text);
-            found.fix("covey alert ls", "shows the receivers, and the alerts that wait for them");
-            found
-        })
-    }
-
-    fn domains(&self) -> impl Iterator<Item = Found> {
-        doctor::failing_domains(&self.seen.ledger, self.seen.now.wall_ms).into_iter().map(|finding| {
-            let mut found = Found::new(Waiting, ProblemKind::Finding, "domains".into(), finding.text);
-            found.fix("covey doctor", finding.hint);
-            found
-        })
     }
 
     fn promised(&self) -> Option<Found> {
         let promised =
             Some(self.seen.ledger.promised()).filter(|sum| !sum.is_empty() && self.view.all_reported())?;
-        let mut capacity = Resources::default();
         let present = self.view.nodes.values().filter(|node| node.status != NodeStatus::Gone);
-        present.filter_map(|node| node.info.as_ref()).for_each(|info| capacity.add(&info.capacity));
-        let finding = doctor::unmet_promise(&promised, &capacity)?;
-        let mut found = Found::new(Waiting, ProblemKind::Finding, "quotas".into(), finding.text);
-        found.fix("covey quota ls", "shows the quotas; lower them, or add nodes");
-        Some(found)
+        let capacity = present.filter_map(|node| node.info.as_ref()).map(|info| &info.capacity).sum();
+        let cause = doctor::unmet_promise(&promised, &capacity)?.text;
+        Some(finding("quotas", cause, "covey quota ls", "shows the quotas; lower them, or add nodes"))
     }
 }

@@ -10,7 +10,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use wire::documents::replay::ShownOrder;
 
-use crate::{api::rfc3339, decision::Order};
+use crate::{decision::Order, text::rfc3339};
 
 /// Of the victims of an offer, and of the nodes that a task may have been on.
 const MAX_NAMES: usize = 5;

@@ -91,7 +91,7 @@ pub struct NodeAddress {
 }
 
 /// The present routes of a node.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Routes {
     me: NodeId,
     local: LocalServices,
@@ -136,15 +136,7 @@ struct Moved {
 impl Routes {
     /// Without services.
     pub fn new(me: NodeId) -> Routes {
-        Routes {
-            me,
-            local: LocalServices::default(),
-            nodes: BTreeMap::new(),
-            gone: BTreeMap::new(),
-            known: BTreeMap::new(),
-            moved: BTreeMap::new(),
-            departed: VecDeque::new(),
-        }
+        Routes { me, ..Routes::default() }
     }
 
     /// The routes after a change. `nodes`: this node, all living ones, and the dead ones that still have endpoints or were lost.
@@ -168,9 +160,8 @@ impl Routes {
         let mut changes = RouteChanges::default();
 
         let list = self.local.list.clone();
-        let gone: Vec<JobKey> = self.known.keys().filter(|job| list.get(job).is_none()).cloned().collect();
-        for job in gone {
-            let Some(known) = self.known.remove(&job) else { continue };
+        let gone: Vec<_> = self.known.extract_if(.., |job, _| list.get(job).is_none()).collect();
+        for (_, known) in gone {
             self.note_left(&known.service, None, &mut changes);
             changes.services.push(ServiceRoutes { ports: BTreeMap::new(), ..known.routes });
         }
@@ -179,7 +170,7 @@ impl Routes {
             let same = known.is_some_and(|known| Arc::ptr_eq(&known.service, service));
             let waited = known.and_then(Known::due_ms).is_some_and(|until| until <= now_ms);
             if !same || members_changed || waited || own.contains(&service.job) {
-                self.update_service(service, same, now_ms, &mut changes);
+                self.update_service(service, now_ms, &mut changes);
             }
         }
         if !silent.is_empty() {
@@ -232,18 +223,11 @@ impl Routes {
         self.known.values().filter_map(Known::due_ms).min()
     }
 
-    fn update_service(
-        &mut self,
-        service: &Arc<Service>,
-        same: bool,
-        now_ms: u64,
-        changes: &mut RouteChanges,
-    ) {
+    fn update_service(&mut self, service: &Arc<Service>, now_ms: u64, changes: &mut RouteChanges) {
         let Some(address) = service.address else { return };
         let before = self.known.remove(&service.job);
-        if let Some(before) = &before
-            && !same
-        {
+        let same = before.as_ref().is_some_and(|before| Arc::ptr_eq(&before.service, service));
+        if let Some(before) = before.as_ref().filter(|_| !same) {
             self.note_left(&before.service, Some(service), changes);
         }
         let endpoints = self.endpoints(service);

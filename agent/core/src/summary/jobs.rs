@@ -15,7 +15,7 @@ use wire::{
 
 use crate::{
     api,
-    place::{JobRow, census::Census},
+    place::{JobRow, TaskRow, census::Census},
 };
 
 /// Numbers of tasks, the worst condition first.
@@ -113,13 +113,11 @@ pub(super) fn worst_tasks(census: &Census<'_>, wanted: Option<u32>, most: usize)
         shown.pop();
         shown.push(task);
     }
-    let shown = shown.into_iter();
-    shown
-        .map(|(task, index)| TaskLine {
-            task: api::task(&census.row(task, index)),
-            condition: task.condition.into(),
-        })
-        .collect()
+    shown.into_iter().map(|(task, index)| task_line(&census.row(task, index), task.condition)).collect()
+}
+
+pub(super) fn task_line(row: &TaskRow, condition: Condition) -> TaskLine {
+    TaskLine { task: api::task(row), condition: condition.into() }
 }
 
 /// Newest first.

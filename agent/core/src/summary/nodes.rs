@@ -16,8 +16,9 @@ use wire::{
 };
 
 use crate::{
-    api::{self, Seen, rfc3339},
+    api::{self, Seen},
     place::PlacerCore,
+    text::rfc3339,
 };
 
 const MAX_NODES: usize = 60;
@@ -67,14 +68,10 @@ pub(super) fn summary(core: &PlacerCore, view: &View, seen: &Seen) -> CellSummar
         live.filter_map(|node| node.label(HTTPS).map(|address| (node.name.clone(), address.to_owned())));
     entries.sort_by_key(|node| (node.state, Reverse(node.cpu_percent)));
     let rows = entries.iter().take(MAX_NODES).filter_map(|node| core.node(node.id));
+    let frozen = api::frozen(&seen.ledger);
     CellSummary {
         as_of: rfc3339(seen.now.wall_ms),
-        coverage: Coverage {
-            stale: seen.stale,
-            missing: missing.collect(),
-            removed: false,
-            frozen: api::frozen(&seen.ledger),
-        },
+        coverage: Coverage { stale: seen.stale, frozen, ..Coverage::without(missing.collect()) },
         cell: seen.ledger.cell.as_ref().map(|cell| cell.name.clone()).unwrap_or_default(),
         placer: seen.placer.as_ref().and_then(name),
         voters: seen.voters.iter().filter_map(name).collect(),

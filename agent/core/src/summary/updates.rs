@@ -15,11 +15,12 @@ use wire::summary::{
 };
 
 use crate::{
-    api::{self, rfc3339},
+    api,
     place::{
         UpdateStatus,
         census::{Census, Counted},
     },
+    text::rfc3339,
 };
 
 const MAX_STAGE_TASKS: usize = 40;

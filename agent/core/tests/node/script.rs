@@ -8,7 +8,7 @@ use std::{
 };
 
 use agent_core::{
-    event::{Action, ContainerExit, Event, Fault, FoundRun, RunEvent, RunId, StoreChange},
+    event::{Action, ContainerExit, Event, Eviction, Fault, FoundRun, RunEvent, RunId, StoreChange},
     node::{NodeConfig, NodeCore},
     record::TaskRecord,
 };
@@ -315,9 +315,9 @@ impl Stage {
             }
             // `evict RUN hard|soft WHY`; `crowd`: the same for disk
             "evict" | "crowd" => {
-                let (run, hard) = (words[1].parse().unwrap(), words[2] == "hard");
-                let what = if words[0] == "crowd" { DISK } else { MEMORY };
-                Event::Evict { run, immediate: hard, resource: what, used_bytes: 0, reason: rest(3) }
+                let (run, immediate) = (words[1].parse().unwrap(), words[2] == "hard");
+                let resource = if words[0] == "crowd" { DISK } else { MEMORY };
+                Event::Evict(Eviction { run, immediate, resource, used_bytes: 0, reason: rest(3) })
             }
             "disk" => Event::DiskPressure((words[1] == "short").then_some(200 << 20)),
             "free" => Event::FreeMemory { bytes: words[1].parse().unwrap() },

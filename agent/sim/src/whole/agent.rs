@@ -195,8 +195,8 @@ impl World {
                 .iter_mut()
                 .filter(|(run, _)| run.key == *key && run.generation <= *generation)
                 .for_each(|(_, container)| container.told_to_end = true),
-            Event::Evict { run, .. } => {
-                runs.get_mut(run).into_iter().for_each(|container| container.told_to_end = true);
+            Event::Evict(eviction) => {
+                runs.get_mut(&eviction.run).into_iter().for_each(|container| container.told_to_end = true);
             }
             _ => {}
         }

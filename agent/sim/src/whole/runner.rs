@@ -2,7 +2,9 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use agent_core::event::{ContainerExit, Event, Fault, RunEvent, RunId, Signal, StartRun, UpdateRun};
+use agent_core::event::{
+    ContainerExit, Event, Eviction, Fault, RunEvent, RunId, Signal, StartRun, UpdateRun,
+};
 use placement::{
     ids::NodeId,
     job::{
@@ -191,7 +193,7 @@ impl World {
         let (immediate, reason) = (chance(500), "memory is short".into());
         self.handle_node_event(
             id,
-            Event::Evict { run, immediate, resource: MEMORY, used_bytes: 2 << 20, reason },
+            Event::Evict(Eviction { run, immediate, resource: MEMORY, used_bytes: 2 << 20, reason }),
         );
         if prod && state(self) != before {
             self.checks.fail("evictions", format!("production run {run} was evicted from n{}", id.0));

@@ -11,7 +11,7 @@ use placement::{
 };
 
 use super::RETRY_INTERVAL_MS;
-use crate::place::{Active, PlacerAction, PlacerCore};
+use crate::place::{Active, Effect, PlacerAction, PlacerCore};
 
 /// A worker has so long beyond a task's grace to end it.
 const END_MARGIN_MS: u64 = 30_000;
@@ -25,18 +25,13 @@ fn reported(node: &NodeView) -> Option<Worker> {
 impl Active {
     /// Follows the roles in the roster, and from time to time looks at all that is entrusted. `has_changed`: the ledger or a report
     /// has news. Returns whether a session was closed, and a new plan is needed.
-    pub(in crate::place) fn review_workers(
-        &mut self,
-        now: Now,
-        has_changed: bool,
-        actions: &mut Vec<PlacerAction>,
-    ) -> bool {
+    pub(in crate::place) fn review_workers(&mut self, now: Now, has_changed: bool) -> bool {
         let mut outdated = if has_changed { self.read_roles() } else { Vec::new() };
         if has_changed && !self.workers.ids.is_empty() {
             self.workers.review_ms.get_or_insert(now.mono_ms + RETRY_INTERVAL_MS);
         }
         if self.workers.review_ms.take_if(|at| *at <= now.mono_ms).is_some() {
-            let (before, ledger) = (actions.len(), self.ledger.clone());
+            let (before, ledger) = (self.out.len(), self.ledger.clone());
             for id in self.workers.ids.clone() {
                 let entrusted = ledger.entrusted_to(id);
                 let Some(node) = self.view.nodes.get(&id) else { continue };
@@ -45,29 +40,22 @@ impl Active {
                 {
                     outdated.push(id);
                 }
-                let is_pinned = ledger
-                    .roster
-                    .get(&id)
-                    .and_then(|it| it.worker.as_ref())
-                    .is_some_and(|it| it.capacity.is_some());
+                let worker = ledger.roster.get(&id).and_then(|member| member.worker.as_ref());
+                let is_pinned = worker.is_some_and(|worker| worker.capacity.is_some());
                 let pin = reported(node).filter(|_| !is_pinned).map(WorkerStep::Pin);
                 let over = entrusted.tasks.iter().filter(|(key, task)| self.is_over(id, **key, task, now));
                 let over: Vec<_> = over.map(|(key, task)| (*key, task.generation)).collect();
                 let steps = pin.into_iter().chain((!over.is_empty()).then_some(WorkerStep::Withdraw(over)));
-                actions.extend(steps.map(|step| PlacerAction::Propose(Command::Worker(id, step))));
+                self.out.extend(steps.map(|step| PlacerAction::Propose(Command::Worker(id, step))));
             }
             self.workers.overdue.retain(|(id, key), _| ledger.entrusted_to(*id).tasks.contains_key(key));
-            let is_open = actions.len() > before || !self.workers.overdue.is_empty();
+            let is_open = self.out.len() > before || !self.workers.overdue.is_empty();
             self.workers.review_ms = is_open.then_some(now.mono_ms + RETRY_INTERVAL_MS);
         }
         // The full report of the next session is read by the new rules.
         let mut has_closed = false;
         for node in outdated {
-            if let Some(session) = self.links.get(&node).and_then(|link| link.session) {
-                actions.push(PlacerAction::CloseSession { node, session });
-                self.on_session_closed(node, session, now);
-                has_closed = true;
-            }
+            has_closed |= self.close_session(node, now) == Effect::Replan;
         }
         has_closed
     }
@@ -146,11 +134,8 @@ impl PlacerCore {
         }
         let copies = node.tasks.values().map(|copy| {
             let next = copy.successor.as_ref().map(|next| (next.generation, next.version));
-            (
-                copy.key,
-                next.unwrap_or_default().max((copy.generation, copy.version)),
-                copy.state.holds_resources(),
-            )
+            let newest = next.unwrap_or_default().max((copy.generation, copy.version));
+            (copy.key, newest, copy.state.holds_resources())
         });
         let offers = node.offers.iter().map(|(key, offer)| (*key, (offer.generation, offer.version), true));
         for (key, (generation, version), runs) in copies.chain(offers) {
@@ -162,11 +147,8 @@ impl PlacerCore {
             } else if runs && !wanted.record.is_system() {
                 let (name, task) = (&node.name, format!("{}/{}", wanted.key, key.index));
                 let hint = format!("move it first: covey drain {name} --wait");
-                return Some(Err(Refusal::new(
-                    "conflict",
-                    format!("{name} runs {task}, which needs a full node"),
-                    Some(&hint),
-                )));
+                let message = format!("{name} runs {task}, which needs a full node");
+                return Some(Err(Refusal::new("conflict", message, Some(&hint))));
             }
         }
         Some(Ok(WorkerStep::Demote { worker: reported(node).unwrap_or_default(), entrusted }))

@@ -70,38 +70,22 @@ impl Job<'_> {
         let (key, to, since_ms) = (self.key, update.to.number, update.ended_ms.unwrap_or(update.progress_ms));
         let is_recent = self.now.wall_ms.saturating_sub(since_ms) < MAX_TAKEN_BACK_AGE_MS;
         let why = update.reason.as_deref().unwrap_or("it failed");
-        let (kind, state, command, text) = match (update.state, update.failed) {
-            (UpdateState::Halted, _) => (
-                ProblemKind::UpdateFailed,
-                format!("is halted: {why}"),
-                format!("resume {key}"),
-                "tries again",
-            ),
+        let (state, command, text) = match (update.state, update.failed) {
+            (UpdateState::Halted, _) => (format!("is halted: {why}"), format!("resume {key}"), "tries again"),
             (UpdateState::Back, Some(index)) if is_recent => {
-                let command = format!("logs --previous {key}/{index}");
-                (
-                    ProblemKind::UpdateFailed,
-                    format!("was taken back: {why}; this is listed for an hour"),
-                    command,
-                    "shows the output of the failed run",
-                )
+                let state = format!("was taken back: {why}; this is listed for an hour");
+                (state, format!("logs --previous {key}/{index}"), "shows the output of the failed run")
             }
-            (UpdateState::Paused, _) => (
-                ProblemKind::UpdateWaits,
-                "is paused".into(),
-                format!("resume {key}"),
-                "continues the update",
-            ),
+            (UpdateState::Paused, _) => ("is paused".into(), format!("resume {key}"), "continues the update"),
             _ if status.needs_approval => {
-                let state = format!(
-                    "waits for approval after {} of {} tasks",
-                    status.released,
-                    self.census.wanted.record.last_count()
-                );
-                (ProblemKind::UpdateWaits, state, format!("promote {key}"), "begins the next stage")
+                let all = self.census.wanted.record.last_count();
+                let state = format!("waits for approval after {} of {all} tasks", status.released);
+                (state, format!("promote {key}"), "begins the next stage")
             }
             _ => return None,
         };
+        let has_failed = matches!(update.state, UpdateState::Halted | UpdateState::Back);
+        let kind = if has_failed { ProblemKind::UpdateFailed } else { ProblemKind::UpdateWaits };
         let mut found = self.problem(kind, format!("the update to version {to} {state}"));
         (found.since_ms, found.problem.index, found.problem.tasks) =
             (Some(since_ms), update.failed, status.released);
