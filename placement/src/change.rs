@@ -84,11 +84,7 @@ pub fn describe(old: &TaskSpec, new: &TaskSpec) -> String {
     number("io.iops", or_none(was.io.iops), or_none(now.io.iops));
     number("io.bandwidth", or_none(was.io.bandwidth), or_none(now.io.bandwidth));
     number("estimate", old.estimate.to_string(), new.estimate.to_string());
-    let class = |class: Option<Class>| match class {
-        Some(Class::Latency) => "latency".to_string(),
-        Some(Class::Batch) => "batch".to_string(),
-        None => "the band's".to_string(),
-    };
+    let class = |class: Option<Class>| class.map_or("the band's".to_string(), |class| class.to_string());
     number("class", class(was.class), class(now.class));
     let signal = |signal: &Option<Signal>| {
         signal.as_ref().map_or("none".to_string(), |s| format!("{} above {}", s.source, s.above))

@@ -12,7 +12,7 @@ use crate::{
     ids::{Generation, NodeId},
     intent::{DesiredJob, Intent},
     job::update::Stage,
-    ledger::{Answer, Command, Entry, Ledger, Refusal, UpdateState, UpdateStep},
+    ledger::{Command, Ledger, Refusal, UpdateState, UpdateStep},
     plan::{Plan, PlannedStep, Planner},
     view::View,
 };
@@ -49,7 +49,7 @@ impl Forecast {
     /// # Errors
     /// The ledger refuses it.
     pub fn apply(&mut self, command: Command) -> Result<(), Refusal> {
-        self.commit(command.clone())?;
+        self.ledger.try_command(self.view.wall_ms, command.clone())?;
         if let Command::Drain { node, .. } | Command::DrainWithin { node, .. } | Command::Label { node, .. } =
             &command
         {
@@ -120,17 +120,12 @@ impl Forecast {
             .extend((!plan.complete.is_empty()).then(|| Command::Complete { done: plan.complete.clone() }));
         if !commands.is_empty() {
             // The ledger does not refuse the placer's entries.
-            commands.into_iter().for_each(|command| drop(self.commit(command)));
+            commands
+                .into_iter()
+                .for_each(|command| drop(self.ledger.try_command(self.view.wall_ms, command)));
             self.intent = Intent::read(&self.ledger, &self.intent);
         }
         nodes::begin_orders(&mut self.view, plan, &mut self.next)
-    }
-
-    fn commit(&mut self, command: Command) -> Result<(), Refusal> {
-        match self.ledger.apply(self.ledger.applied + 1, &Entry::new(None, self.view.wall_ms, command)) {
-            Answer::Done { .. } => Ok(()),
-            Answer::Refused(refusal) => Err(refusal),
-        }
     }
 
     /// An update that began in this forecast waits neither for a time nor for an approval.

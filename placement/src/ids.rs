@@ -7,6 +7,7 @@ use alloc::{
     string::{String, ToString},
 };
 use core::{fmt, str::FromStr};
+use derive_more::Display;
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
 use sha2::{Digest, Sha256};
@@ -14,7 +15,7 @@ use sha2::{Digest, Sha256};
 pub(crate) use self::task_principal::fingerprint;
 use crate::text::hex;
 
-/// The text is not a valid identifier.
+/// The text is not a valid identifier, name or amount.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("`{text}` is not {wanted}")]
 pub struct BadId {
@@ -23,22 +24,17 @@ pub struct BadId {
 }
 
 impl BadId {
-    fn new(text: &str, wanted: &'static str) -> Self {
+    pub(crate) fn new(text: &str, wanted: &'static str) -> Self {
         BadId { text: text.to_string(), wanted }
     }
 }
 
 /// A node's id: the first 64 bits of its public key's hash. Written as 16 hex digits, since JSON readers round large
 /// numbers.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, JsonSchema, Display)]
 #[schemars(with = "String")]
+#[display("{_0:016x}")]
 pub struct NodeId(pub u64);
-
-impl fmt::Display for NodeId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:016x}", self.0)
-    }
-}
 
 impl FromStr for NodeId {
     type Err = BadId;
@@ -84,7 +80,8 @@ impl RequestId {
 }
 
 /// A job's name for people: owner and name.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Display)]
+#[display("{owner}/{name}")]
 pub struct JobKey {
     pub owner: String,
     pub name: String,
@@ -113,12 +110,6 @@ pub fn base_name(name: &str) -> &str {
     name.split_once('.').filter(|(_, number)| number.parse::<u64>().is_ok()).map_or(name, |(base, _)| base)
 }
 
-impl fmt::Display for JobKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.owner, self.name)
-    }
-}
-
 /// Identifies one creation of a job (PROTOCOL 1). A later job of the same name has another uid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, JsonSchema)]
 #[schemars(with = "String")]
@@ -144,24 +135,19 @@ impl FromStr for Uid {
     fn from_str(s: &str) -> Result<Self, BadId> {
         let parse = || {
             let (whole, part) = s.split_once('+').unwrap_or((s, "0"));
-            let [cell, index] = numbers(whole)?;
-            Some(Uid { cell, index, part: part.parse().ok()? })
+            let (cell, index) = whole.split_once('.')?;
+            Some(Uid { cell: cell.parse().ok()?, index: index.parse().ok()?, part: part.parse().ok()? })
         };
         parse().ok_or_else(|| BadId::new(s, "a job uid CELL.INDEX"))
     }
 }
 
 /// One index of one creation of a job. Ordered by job, then by index.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Display)]
+#[display("{uid}.{index}")]
 pub struct TaskKey {
     pub uid: Uid,
     pub index: u32,
-}
-
-impl fmt::Display for TaskKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{}", self.uid, self.index)
-    }
 }
 
 impl FromStr for TaskKey {
@@ -225,15 +211,6 @@ pub struct Activation {
 pub struct Version {
     pub cell: u64,
     pub number: u64,
-}
-
-fn numbers<const N: usize>(s: &str) -> Option<[u64; N]> {
-    let mut out = [0; N];
-    let mut parts = s.split('.');
-    for slot in &mut out {
-        *slot = parts.next()?.parse().ok()?;
-    }
-    parts.next().is_none().then_some(out)
 }
 
 /// Serialized as text, so that they can be keys of JSON maps.

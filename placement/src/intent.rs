@@ -202,36 +202,22 @@ impl DesiredJob {
             SettledVersion { version: old.version, images: old.images.clone(), job, changes }
         });
         let changes = changes(key, record, record.version, (&job, &record.images));
-        let unread = DesiredJob {
-            key: key.clone(),
-            record: record.clone(),
-            moved_ports: job.as_ref().map(|job| record.moved_ports(job)).unwrap_or_default(),
-            job,
-            changes,
-            settled,
-            newest: Version::default(),
-            passed: false,
-            next_run_ms: None,
-        };
-        unread.with(record)
+        let moved_ports = job.as_ref().map(|job| record.moved_ports(job)).unwrap_or_default();
+        let new = DesiredJob::new(key.clone(), record.clone(), job);
+        DesiredJob { changes, settled, moved_ports, ..new }.with(record)
+    }
+
+    /// Without other versions.
+    fn new(key: JobKey, record: Arc<JobRecord>, job: Result<Job, String>) -> DesiredJob {
+        let (changes, settled, newest, next_run_ms, moved_ports) = Default::default();
+        DesiredJob { key, record, job, changes, settled, newest, passed: true, next_run_ms, moved_ports }
     }
 
     /// For simulations. The digest of its image is the image's name.
     pub(crate) fn without_document(key: JobKey, uid: Uid, job: Job) -> DesiredJob {
         let images = BTreeMap::from([(job.task.image.clone(), job.task.image.clone())]);
         let record = Arc::new(JobRecord { uid, images, ..JobRecord::default() });
-        let (changes, newest) = Default::default();
-        DesiredJob {
-            key,
-            record,
-            job: Ok(job),
-            changes,
-            settled: None,
-            newest,
-            passed: true,
-            moved_ports: Vec::new(),
-            next_run_ms: None,
-        }
+        DesiredJob::new(key, record, Ok(job))
     }
 
     /// Whether the record has the same documents and earlier versions.
@@ -412,20 +398,14 @@ impl DesiredJob {
         if self.settled(index).is_some() || update.stage as usize >= job.update.stages.len() {
             return true;
         }
-        let mut restricted = false;
-        for stage in job.update.stages.iter().take(update.stage as usize + 1) {
-            match stage {
-                Stage::Tasks(_) => return true,
-                Stage::Label { label: name, value, .. }
-                    if label(name).is_some_and(|has| is_same_value(name, has, value)) =>
-                {
-                    return true;
-                }
-                Stage::Label { .. } => restricted = true,
-                Stage::Wait(_) | Stage::Approve => {}
+        let stages = &job.update.stages[..=update.stage as usize];
+        let admits = |stage: &Stage| match stage {
+            Stage::Label { label: name, value, .. } => {
+                label(name).is_some_and(|has| is_same_value(name, has, value))
             }
-        }
-        !restricted
+            _ => matches!(stage, Stage::Tasks(_)),
+        };
+        stages.iter().any(admits) || !stages.iter().any(|stage| matches!(stage, Stage::Label { .. }))
     }
 }
 

@@ -22,13 +22,14 @@ pub mod update;
 
 use alloc::{
     collections::{BTreeMap, BTreeSet},
-    string::{String, ToString},
+    string::String,
     sync::Arc,
     vec::Vec,
 };
 use core::{fmt, str::FromStr};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use strum::Display;
 
 pub use field::{DocumentError, PathSegment};
 pub use health::{Check, Health, Probe};
@@ -67,12 +68,7 @@ impl Band {
 
     /// The lowest priority of the band. A band has 100 priorities.
     pub fn min_priority(self) -> u32 {
-        match self {
-            Band::Free => 0,
-            Band::Batch => 100,
-            Band::Production => 200,
-            Band::Monitoring => 300,
-        }
+        self as u32 * 100
     }
 
     /// The middle of the band.
@@ -99,15 +95,16 @@ impl fmt::Display for Band {
 impl FromStr for Band {
     type Err = BadId;
     fn from_str(s: &str) -> Result<Self, BadId> {
-        Band::ALL.into_iter().find(|b| b.as_str() == s).ok_or_else(|| BadId {
-            text: s.to_string(),
-            wanted: "a band: free, batch, production or monitoring",
-        })
+        let unknown = || BadId::new(s, "a band: free, batch, production or monitoring");
+        Band::ALL.into_iter().find(|b| b.as_str() == s).ok_or_else(unknown)
     }
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema, Display,
+)]
 #[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
 pub enum Kind {
     /// Tasks run until they are stopped.
     Service,
@@ -123,17 +120,6 @@ impl Kind {
     /// Whether it is a service or a system job.
     pub fn is_service(self) -> bool {
         matches!(self, Kind::Service | Kind::System)
-    }
-}
-
-impl fmt::Display for Kind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(match self {
-            Kind::Service => "service",
-            Kind::Batch => "batch",
-            Kind::System => "system",
-            Kind::Alloc => "alloc",
-        })
     }
 }
 

@@ -160,6 +160,7 @@ pub struct IndexVolumes {
 
 /// A task that failed several times in a row on a node. The node stores the record, so that every placer knows it, and
 /// deletes it when it expires.
+#[serde_with::apply(bool => #[serde(default, skip_serializing_if = "core::ops::Not::not")])]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FailureRecord {
     pub key: TaskKey,
@@ -175,13 +176,10 @@ pub struct FailureRecord {
     /// When the record expires, in milliseconds since 1970. For display only.
     pub until_ms: u64,
     /// The task did not fail, but was evicted.
-    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub reclaimed: bool,
     /// The last failure was not caused by the task: for instance an image that could not be fetched, or a port in use.
-    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub external: bool,
     /// It cannot start on any node until the job is changed.
-    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub everywhere: bool,
 }
 

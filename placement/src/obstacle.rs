@@ -8,6 +8,7 @@ use alloc::{
     vec::Vec,
 };
 use core::fmt;
+use derive_more::Display;
 
 use self::amounts::wanted_and_left;
 pub use self::amounts::{format_amount, resource_name, shortage_text};
@@ -152,25 +153,18 @@ pub enum Infeasible {
 }
 
 /// What the placer does not do while the cell is frozen.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Display)]
 pub enum FrozenStep {
+    #[display("it gets no node")]
     Placement,
+    #[display("no task is preempted for it")]
     Preemption,
+    #[display("its update does not go on")]
     Update,
+    #[display("its restart waits")]
     Restart,
+    #[display("it does not move to another node")]
     Move,
-}
-
-impl FrozenStep {
-    fn text(self) -> &'static str {
-        match self {
-            FrozenStep::Placement => "it gets no node",
-            FrozenStep::Preemption => "no task is preempted for it",
-            FrozenStep::Update => "its update does not go on",
-            FrozenStep::Restart => "its restart waits",
-            FrozenStep::Move => "it does not move to another node",
-        }
-    }
 }
 
 impl Infeasible {
@@ -249,7 +243,7 @@ impl fmt::Display for Obstacle {
                 f,
                 "the brake is on: {nodes} nodes were lost at once, so tasks start at {rate} a second"
             ),
-            Infeasible::Frozen(step) => write!(f, "{} while the cell is frozen", step.text()),
+            Infeasible::Frozen(step) => write!(f, "{step} while the cell is frozen"),
             Infeasible::NoNode => f.write_str("the cell has no node"),
             Infeasible::InsufficientResource { resource, wanted, free, capacity } => {
                 let (wanted, left) = wanted_and_left(resource, *wanted, *free, *capacity);
@@ -315,8 +309,14 @@ impl fmt::Display for Obstacle {
 
 /// The longer explanations.
 impl Obstacle {
-    fn names(&self) -> Names<'_> {
-        Names(&self.nodes, self.more)
+    /// `n1`, `n1 and n2`, `n1, n2, n3 and 97 more`.
+    fn names(&self) -> String {
+        match &self.nodes[..] {
+            [] => "any node".into(),
+            [one] => one.clone(),
+            [head @ .., last] if head.len() < 4 => format!("{} and {last}", head.join(", ")),
+            all => format!("{} and {} more", all[..3].join(", "), all.len() - 3 + self.more),
+        }
     }
 
     fn lease(&self, f: &mut fmt::Formatter<'_>, lease_ms: u64) -> fmt::Result {
@@ -366,20 +366,6 @@ fn no_match(f: &mut fmt::Formatter<'_>, constraint: &str, label: &str, values: &
         _ if constraint.contains("!=") => write!(f, "no node satisfies {constraint}"),
         [] => write!(f, "no node has {constraint}"),
         _ => write!(f, "no node has {constraint}, only {label}={}", values.join(&format!(", {label}="))),
-    }
-}
-
-/// `n1`, `n1 and n2`, `n1, n2, n3 and 97 more`.
-struct Names<'a>(&'a [String], usize);
-
-impl fmt::Display for Names<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.0 {
-            [] => f.write_str("any node"),
-            [one] => f.write_str(one),
-            [head @ .., last] if head.len() < 4 => write!(f, "{} and {last}", head.join(", ")),
-            all => write!(f, "{} and {} more", all[..3].join(", "), all.len() - 3 + self.1),
-        }
     }
 }
 

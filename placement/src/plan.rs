@@ -201,6 +201,11 @@ impl Plan {
             + self.steps.len()
     }
 
+    /// The victims of all offers.
+    pub(crate) fn victims(&self) -> impl Iterator<Item = &Victim> {
+        self.offers.iter().flat_map(|offer| &offer.victims)
+    }
+
     /// Whether a task has no place, or cannot be replaced.
     pub(crate) fn waits(&self, key: TaskKey) -> bool {
         self.pending.contains_key(&key) || self.blocked.contains_key(&key)

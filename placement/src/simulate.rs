@@ -34,7 +34,8 @@ pub struct Task {
 }
 
 /// Who chooses the nodes. Only covey's planner preempts.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, strum::IntoStaticStr)]
+#[strum(serialize_all = "kebab-case")]
 pub enum Policy {
     Covey,
     /// The first node with room.
@@ -58,20 +59,14 @@ impl Policy {
     pub const ALL: [Policy; 4] = [Policy::Covey, Policy::FirstFit, Policy::BestFit, Policy::WorstFit];
 
     pub fn as_str(self) -> &'static str {
-        match self {
-            Policy::Covey => "covey",
-            Policy::FirstFit => "first-fit",
-            Policy::BestFit => "best-fit",
-            Policy::WorstFit => "worst-fit",
-        }
+        self.into()
     }
 }
 
 impl FromStr for Policy {
     type Err = BadId;
     fn from_str(text: &str) -> Result<Policy, BadId> {
-        let unknown =
-            || BadId { text: text.into(), wanted: "a policy: covey, first-fit, best-fit or worst-fit" };
+        let unknown = || BadId::new(text, "a policy: covey, first-fit, best-fit or worst-fit");
         Policy::ALL.into_iter().find(|policy| policy.as_str() == text).ok_or_else(unknown)
     }
 }

@@ -51,10 +51,6 @@ pub(crate) const NON_PROD: Side = 0;
 pub(crate) const PROD: Side = 1;
 const BAND_OF: [Band; 2] = [Band::Batch, Band::Production];
 
-pub(crate) fn side(band: Band) -> Side {
-    usize::from(band.is_prod())
-}
-
 /// What a task asks for, in the columns of one table.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Demand {
@@ -154,16 +150,9 @@ impl Demand {
 impl Row {
     fn new(id: NodeId, node: &NodeView) -> Row {
         let reported = node.info.as_ref().map(|info| (info.labels.clone(), info.capacity.clone()));
-        let (labels, capacity) = reported.unwrap_or_default();
-        let taints = node.label(TAINT).map(String::from);
-        Row {
-            id,
-            name: node.name.clone(),
-            taints,
-            labels: [node.labels.clone(), labels],
-            capacity,
-            ..Row::default()
-        }
+        let (reported, capacity) = reported.unwrap_or_default();
+        let (labels, taints) = ([node.labels.clone(), reported], node.label(TAINT).map(String::from));
+        Row { id, name: node.name.clone(), taints, labels, capacity, ..Row::default() }
     }
 
     /// Whether the node still has the name, labels and capacity from which the table was made.
@@ -342,8 +331,8 @@ impl Table {
     }
 
     pub(crate) fn demand(&self, band: Band, limit: &Resources, ports: usize) -> Demand {
-        let mut demand =
-            Demand { side: side(band), amounts: vec![0; self.columns.len()], unknown: Resources::default() };
+        let side = if band.is_prod() { PROD } else { NON_PROD };
+        let mut demand = Demand { side, amounts: vec![0; self.columns.len()], unknown: Resources::default() };
         demand.amounts[PORTS] = ports as i64;
         for (name, wanted) in limit.0.iter().filter(|(_, wanted)| **wanted > 0) {
             match self.columns.iter().position(|column| column.name == *name) {

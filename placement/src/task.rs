@@ -73,33 +73,26 @@ impl State {
 
 /// Why a task's process ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
 pub enum Cause {
     /// The process exited by itself.
-    #[serde(rename = "exited")]
     Exited,
     /// A user stopped it.
-    #[serde(rename = "stopped")]
     Stopped,
-    #[serde(rename = "unhealthy")]
     Unhealthy,
     /// The task reached its memory limit.
     #[serde(rename = "oom.limit")]
     OomLimit,
     /// Evicted: the node reclaimed its resources for production.
-    #[serde(rename = "reclaimed")]
     Reclaimed,
     /// Killed by the kernel when the machine was out of memory.
     #[serde(rename = "oom.host")]
     OomHost,
-    #[serde(rename = "preempted")]
     Preempted,
-    #[serde(rename = "disk")]
     Disk,
     /// A strict singleton was killed at the end of its lease.
-    #[serde(rename = "node_lost")]
     NodeLost,
     /// The shim ended without an exit record.
-    #[serde(rename = "shim_lost")]
     ShimLost,
 }
 
@@ -143,6 +136,7 @@ impl fmt::Display for Exit {
 
 /// Everything that a node needs to run one index: the job's template with the overrides of the index and with image
 /// digests.
+#[serde_with::skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(remote = "Self")]
 pub struct TaskSpec {
@@ -155,10 +149,8 @@ pub struct TaskSpec {
     /// The digest of a manifest: `sha256:…`. Nodes that do not know `variants` run it; they are all amd64.
     pub digest: String,
     /// The text of a [`Pinned`], if `digest` does not say all.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub variants: Option<String>,
     /// None: the image's command.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub command: Option<Vec<String>>,
     #[serde(default)]
     pub env: BTreeMap<String, String>,
@@ -168,13 +160,10 @@ pub struct TaskSpec {
     pub ports: Vec<String>,
     pub grace_ms: u64,
     /// How long a service's task without health checks must run before it counts as settled.
-    #[serde(default = "usual_settle", skip_serializing_if = "is_usual_settle")]
+    #[serde(default = "usual_ms::<DEFAULT_SETTLE_MS>", skip_serializing_if = "is_ms::<DEFAULT_SETTLE_MS>")]
     pub settle_ms: u64,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub health: Option<Health>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ready: Option<Health>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub startup: Option<Health>,
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub container: Container,
@@ -189,18 +178,14 @@ pub struct TaskSpec {
     pub retries: u32,
     /// How long a new run must be ready without interruption before an update relies on it (`update.watch`), in
     /// milliseconds.
-    #[serde(default = "usual_watch", skip_serializing_if = "is_usual_watch")]
+    #[serde(default = "usual_ms::<DEFAULT_WATCH_MS>", skip_serializing_if = "is_ms::<DEFAULT_WATCH_MS>")]
     pub watch_ms: u64,
     /// Judges the task by its own metric, while an update to its version is open.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gate: Option<Gate>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub alloc: Option<Box<InAlloc>>,
     /// The length of the lease of a strict singleton.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lease_ms: Option<u64>,
     /// The node stops the task when no placer has answered for so long.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stop_after_ms: Option<u64>,
     #[serde(skip)]
     pub later_fields: LaterFields,
@@ -214,20 +199,12 @@ fn is_usual(estimate: &bool) -> bool {
     *estimate
 }
 
-fn usual_watch() -> u64 {
-    DEFAULT_WATCH_MS
+fn usual_ms<const MS: u64>() -> u64 {
+    MS
 }
 
-fn is_usual_watch(ms: &u64) -> bool {
-    *ms == DEFAULT_WATCH_MS
-}
-
-fn usual_settle() -> u64 {
-    DEFAULT_SETTLE_MS
-}
-
-fn is_usual_settle(ms: &u64) -> bool {
-    *ms == DEFAULT_SETTLE_MS
+fn is_ms<const MS: u64>(ms: &u64) -> bool {
+    *ms == MS
 }
 
 impl TaskSpec {
@@ -250,6 +227,7 @@ impl TaskSpec {
 }
 
 /// A copy of a task, as its node reports it.
+#[serde_with::skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
     pub key: TaskKey,
@@ -262,36 +240,36 @@ pub struct Report {
     pub state: State,
     pub image: String,
     pub digest: String,
+    #[serialize_always]
     pub pid: Option<u32>,
     pub ports: BTreeMap<String, u16>,
     /// The container's address in the node's private network.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address: Option<String>,
     /// Number of restarts in place within this generation.
     pub restarts: u32,
     pub restart_at: u64,
     /// The result of all health checks. None: it has none, or no result yet.
+    #[serialize_always]
     pub healthy: Option<bool>,
     /// It is running, is not being stopped, and all its checks succeed.
     #[serde(default)]
     pub ready: bool,
     /// It has no health check and has not run for this time yet, in milliseconds (`settle` of its job). Until then it
     /// does not count as settled.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub settling_ms: Option<u64>,
     /// Time of the last change of state, in milliseconds since 1970.
     pub since_ms: u64,
     /// The reason for the state, for people.
+    #[serialize_always]
     pub reason: Option<String>,
+    #[serialize_always]
     pub exit: Option<Exit>,
     pub limit: Resources,
     pub reservation: Resources,
     pub usage: Resources,
     /// None: not measured yet.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pressure: Option<ResourcePressure>,
     /// OOM kills in the present run. None: there were none.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub oom_kills: Option<OomKills>,
     /// The present run has been ready without interruption for the `watch_ms` of its specification.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
@@ -300,24 +278,19 @@ pub struct Report {
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub machine_lost: bool,
     /// What its gate says. None: it is not judged by one.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gate: Option<GateReport>,
     /// How often it failed by itself in this generation and version. Evictions and failures from outside do not count.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub failures: u32,
     /// The successor that was started beside this copy, or how the last one failed.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub successor: Option<Successor>,
     /// This copy has taken over from an older one of this generation, which has not ended yet.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replaces: Option<Generation>,
     /// It is accepted and counts in the allocations, but starts only once these copies have left the node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub waits_for: Vec<Victim>,
     /// It is ending for a task of this job, and will leave the node.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub preempted_by: Option<JobKey>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub alloc: Option<Box<InAlloc>>,
 }
 
@@ -395,6 +368,7 @@ pub enum GateVerdict {
 }
 
 /// A successor that is started beside a copy and takes over once it is ready. Until then it gets no connections.
+#[serde_with::skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Successor {
     pub generation: Generation,
@@ -406,32 +380,25 @@ pub struct Successor {
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub failures: u32,
     /// The reason for the state, for people.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub exit: Option<Exit>,
     pub since_ms: u64,
 }
 
 /// Pressure on a task's resources, by its node's last sample. Values that the node's kernel does not provide are
 /// absent. Shares of time are in thousandths.
+#[serde_with::skip_serializing_none]
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct ResourcePressure {
     /// Peak memory usage of this run, page cache included.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub memory_peak_bytes: Option<u64>,
     /// Bytes read and written on block devices, per second.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub io_bytes_per_second: Option<u64>,
     /// Time in which it was throttled by its CPU limit. Can exceed 1000, since several processors count.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub throttled_permille: Option<u64>,
     /// Time in which at least one of its processes waited for CPU, memory or IO (PSI).
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub waits_for_cpu_permille: Option<u64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub waits_for_memory_permille: Option<u64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub waits_for_io_permille: Option<u64>,
 }

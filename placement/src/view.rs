@@ -22,6 +22,7 @@ use crate::{
 };
 
 /// All nodes of the roster, as one placer sees them at one time.
+#[serde_with::apply(BTreeSet => #[serde(skip_serializing_if = "BTreeSet::is_empty")])]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct View {
@@ -33,21 +34,18 @@ pub struct View {
     pub nodes: BTreeMap<NodeId, NodeView>,
     /// Names of jobs that are older than this placer. Their indexes may be running on a node that has not reported yet
     /// (PROTOCOL 11).
-    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub older_jobs: BTreeSet<JobKey>,
     /// Some live members have not reported yet. Nothing is placed until they have, since otherwise the first nodes to
     /// report would get all tasks.
     pub gathering: bool,
     /// Completions that were proposed to the ledger and are not applied yet. These indexes are not started (PROTOCOL
     /// 26).
-    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub completing: BTreeSet<TaskKey>,
     /// Tasks that were stopped so that a successor can start, with the node that they left, until they run again. If no other
     /// node can take one any more, since several nodes are drained at once, it returns there.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub moving: BTreeMap<TaskKey, NodeId>,
     /// Those of them that were preempted. They do not return to a node that is being drained.
-    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub preempted: BTreeSet<TaskKey>,
     /// For those that leave a drained node: where they had a place when they were stopped, until they are offered. If they chose
     /// anew, in the order in which they end, one might take the only place of another.
@@ -57,7 +55,6 @@ pub struct View {
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub sent_steps: BTreeMap<Uid, SentStep>,
     /// The jobs whose spread is to be restored, since a node has returned (PROTOCOL 106).
-    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub rebalancing: BTreeSet<JobKey>,
     /// Set while many nodes were lost at once (PROTOCOL 107).
     pub brake: Option<Brake>,
@@ -111,6 +108,7 @@ pub enum NodeStatus {
 }
 
 /// One node of the roster.
+#[serde_with::apply(BTreeMap => #[serde(skip_serializing_if = "BTreeMap::is_empty")])]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct NodeView {
@@ -121,47 +119,35 @@ pub struct NodeView {
     /// The wall time at which the drain stops what has not moved.
     pub drain_deadline_ms: Option<u64>,
     /// Set by operators, in the ledger.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
     /// None until the first report.
     pub info: Option<NodeInfo>,
     pub allocations: Allocations,
     pub usage: Resources,
     /// The copies that the node reported last, by task.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub tasks: BTreeMap<TaskKey, Report>,
     /// Since when copies are not ready, by the placer's monotonic clock in milliseconds. The nodes' clocks may be wrong.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub unready: BTreeMap<TaskKey, (Generation, u64)>,
     /// Offers that the node has not answered yet.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub offers: BTreeMap<TaskKey, OpenOffer>,
     /// Stops that the node has not completed yet.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub stops: BTreeMap<TaskKey, Generation>,
     /// Stops of tasks that were not ready. Sent in the open session; the node refuses them if the task is ready by then.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub sent_stops_if_down: BTreeMap<TaskKey, Generation>,
     /// Sent in the open session.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub sent_keeps: BTreeMap<TaskKey, Generation>,
     /// Sent in the open session.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub sent_forgets: BTreeSet<TaskKey>,
     /// Successors that were cancelled in the open session.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub sent_cancels: BTreeMap<TaskKey, Generation>,
     /// Restarts that were sent in the open session, with their `restart_at`.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub sent_restarts: BTreeMap<TaskKey, u64>,
     /// Updates in place that were sent in the open session and are not answered yet.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub sent_updates: BTreeMap<TaskKey, OpenUpdate>,
     /// Copies that the node cannot update in place.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub needs_restart: BTreeMap<TaskKey, NeedsRestart>,
     /// Refused tasks. They are not offered to the node again until the refusal expires.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub refusals: BTreeMap<TaskKey, NodeRefusal>,
 }
 

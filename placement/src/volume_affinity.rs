@@ -11,7 +11,6 @@ use alloc::{
 use crate::{
     ids::JobKey,
     job::{Kind, Template},
-    obstacle::Infeasible,
     view::{NodeStatus, NodeView},
 };
 
@@ -21,7 +20,7 @@ pub(crate) struct VolumeAffinity {
     /// Position of the only node on which it may start. None: any.
     pub(crate) node: Option<usize>,
     /// The name of a volume there.
-    volume: String,
+    pub(crate) volume: String,
     /// Set if newer data is on a node that is gone. A sentence.
     pub(crate) data_loss: Option<String>,
 }
@@ -88,10 +87,5 @@ impl VolumeAffinity {
     /// Whether no node is known to have the data.
     pub(crate) fn is_unknown(&self) -> bool {
         self.node.is_none() && self.data_loss.is_none()
-    }
-
-    /// The reason why it may start on one node only.
-    pub(crate) fn obstacle(&self) -> Infeasible {
-        Infeasible::Volume { volume: self.volume.clone() }
     }
 }

@@ -17,7 +17,7 @@ use alloc::{
     string::String,
     vec::Vec,
 };
-use core::fmt;
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::NodeId;
@@ -94,31 +94,24 @@ impl Default for ReplaceTimeouts {
 }
 
 /// A single change of roles in the Raft group.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Display)]
 #[serde(rename_all = "snake_case")]
 pub enum VoterStep {
     /// Completes a joint configuration that a former leader left.
+    #[display("finish the change of voters")]
     Finish,
     /// Adds a learner, which receives the log.
+    #[display("node {_0} becomes a learner")]
     AddLearner(NodeId),
     /// Gives a vote to a learner that has caught up.
+    #[display("node {_0} becomes a voter")]
     Promote(NodeId),
     /// Turns a voter into a learner, which then knows that it has no vote any more.
+    #[display("node {_0} becomes a learner again")]
     Demote(NodeId),
     /// Removes a learner.
+    #[display("node {_0} is removed from the learners")]
     RemoveLearner(NodeId),
-}
-
-impl fmt::Display for VoterStep {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            VoterStep::Finish => f.write_str("finish the change of voters"),
-            VoterStep::AddLearner(node) => write!(f, "node {node} becomes a learner"),
-            VoterStep::Promote(node) => write!(f, "node {node} becomes a voter"),
-            VoterStep::Demote(node) => write!(f, "node {node} becomes a learner again"),
-            VoterStep::RemoveLearner(node) => write!(f, "node {node} is removed from the learners"),
-        }
-    }
 }
 
 /// The number of voters for a cell with this number of nodes.

@@ -167,12 +167,8 @@ pub fn whatif(
 fn hold_update(cell: &mut Forecast, command: &Command) {
     if let Command::ControlUpdate { job, verb } = command
         && *verb != UpdateVerb::Resume
-        && cell
-            .ledger
-            .jobs
-            .get(job)
-            .and_then(|job| job.open_update())
-            .is_some_and(|update| update.state == UpdateState::Moving)
+        && let Some(update) = cell.ledger.jobs.get(job).and_then(|job| job.open_update())
+        && update.state == UpdateState::Moving
     {
         // If this is refused, so is the command.
         let _ = cell.apply(Command::ControlUpdate { job: job.clone(), verb: UpdateVerb::Pause });

@@ -66,6 +66,12 @@ pub struct Fix {
     pub cost: u32,
 }
 
+impl Fix {
+    fn new(command: impl Into<String>, text: impl Into<String>, cost: u32) -> Fix {
+        Fix { command: command.into(), text: text.into(), cost }
+    }
+}
+
 /// Explains one index or the whole job. Jobs of `asker` are shown without their owner.
 pub fn why(cell: &Forecast, job: &JobKey, index: Option<u32>, asker: &str) -> Why {
     let Some(case) = Case::new(cell, job, asker, &|| true) else { return Why::default() };
@@ -118,13 +124,9 @@ pub fn why_each(
         why
     };
     // Fixes for pending tasks are found first: those of a task that fails are mostly none.
-    let mut order: Vec<(bool, usize, u32)> = indexes
-        .into_iter()
-        .enumerate()
-        .map(|(at, index)| (!case.now.pending.contains_key(&case.wanted.task(index)), at, index))
-        .collect();
-    order.sort_unstable();
-    let mut all: Vec<(usize, Why)> = order.into_iter().map(|(_, at, index)| (at, each(index))).collect();
+    let mut order: Vec<(usize, u32)> = indexes.into_iter().enumerate().collect();
+    order.sort_by_cached_key(|(_, index)| !case.now.pending.contains_key(&case.wanted.task(*index)));
+    let mut all: Vec<(usize, Why)> = order.into_iter().map(|(at, index)| (at, each(index))).collect();
     all.sort_unstable_by_key(|(at, _)| *at);
     all.into_iter().map(|(_, why)| why).collect()
 }
@@ -166,8 +168,7 @@ impl<'a> Case<'a> {
         }
         let mut stuck = None;
         for index in indexes {
-            let reasons =
-                of_index(self.wanted, index, self.copies.get(&index).copied(), &self.now, &self.name);
+            let reasons = of_index(self, index);
             if !reasons.is_empty() {
                 stuck.get_or_insert(index);
             }
@@ -182,18 +183,12 @@ impl<'a> Case<'a> {
             let mut cell = self.cell.clone();
             cell.settle(has_time, |_| ()).map(|rest| (cell, rest))
         });
-        let question = rest.as_ref().map(|(cell, rest)| fixes::Question {
-            cell,
-            rest,
-            wanted,
-            asker,
-            name,
-            index,
-            whole,
-            has_time,
-        });
-        let mut fixes = question.as_ref().map(fixes::fixes).unwrap_or_default();
-        fixes.extend(question.iter().flat_map(|question| frozen::fixes(question, &obstacles)));
+        let mut fixes = Vec::new();
+        if let Some((cell, rest)) = rest {
+            let question = fixes::Question { cell, rest, wanted, asker, name, index, whole, has_time };
+            fixes.extend(fixes::fixes(&question));
+            fixes.extend(frozen::fixes(&question, &obstacles));
+        }
         fixes.sort_by_key(|fix| fix.cost);
         Why { obstacles, fixes, timed_out: !has_time() }
     }
@@ -216,27 +211,20 @@ pub(crate) fn largest(range: RangeInclusive<u64>, mut holds: impl FnMut(u64) -> 
 
 /// The obstacle that applies to every index of the job.
 fn of_job(wanted: &DesiredJob) -> Option<Infeasible> {
-    match &wanted.job {
-        _ if wanted.record.stopped => Some(Infeasible::Job("the job was stopped".to_string())),
-        Err(text) => Some(Infeasible::Job(format!("its document cannot be read: {text}"))),
-        Ok(job) if job.count == 0 && wanted.is_system() => {
-            Some(Infeasible::Job("no node fits the present version of the job".to_string()))
-        }
-        Ok(job) if job.count == 0 => Some(Infeasible::Job("the job has a count of 0".to_string())),
-        Ok(_) => None,
-    }
+    Some(Infeasible::Job(match &wanted.job {
+        _ if wanted.record.stopped => "the job was stopped".into(),
+        Err(text) => format!("its document cannot be read: {text}"),
+        Ok(job) if job.count > 0 => return None,
+        Ok(_) if wanted.is_system() => "no node fits the present version of the job".into(),
+        Ok(_) => "the job has a count of 0".into(),
+    }))
 }
 
 /// The obstacles of one index.
-fn of_index(
-    wanted: &DesiredJob,
-    index: u32,
-    copy: Option<(&str, &Report)>,
-    now: &Plan,
-    name: &str,
-) -> Vec<Obstacle> {
+fn of_index(case: &Case<'_>, index: u32) -> Vec<Obstacle> {
+    let Case { wanted, now, name, .. } = case;
     let everywhere = |text: String| Vec::from([Obstacle::everywhere(Infeasible::Job(text))]);
-    let key = wanted.task(index);
+    let (key, copy) = (wanted.task(index), case.copies.get(&index).copied());
     match wanted.verdict(index) {
         // A success is no obstacle.
         Verdict::Finished if wanted.record.has_succeeded(index) => return Vec::new(),

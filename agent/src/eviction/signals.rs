@@ -132,10 +132,10 @@ impl Signals {
         match &source.signal.source {
             signal::SignalSource::Pressure { pressure } => {
                 let cgroup = self.tree.placement(cgroup_band(source.band), &source.run.to_string());
-                let what = pressure.as_str();
+                let what = pressure.to_string();
                 let now = clock::now().mono_ms;
                 let stalled = cgroup
-                    .stalled_us(what)
+                    .stalled_us(&what)
                     .ok_or_else(|| format!("this node has no {what} pressure (PSI) of cgroups"))?;
                 let (before, at) = (reading.stalled_us.replace(stalled), replace(&mut reading.at_ms, now));
                 let Some(before) = before else { return Ok(0.0) };

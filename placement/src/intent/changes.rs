@@ -22,7 +22,7 @@ pub(super) fn changes(
 ) -> Changes {
     let Ok(new) = job else { return Changes::new() };
     let changed_since = |before: &VersionRecord| {
-        let old = Job::from_document(&before.document.value()).ok()?;
+        let old = before.job()?;
         let differs = |index: u32| {
             let old = old.task_spec(index, key, &before.images, 0);
             let new = new.task_spec(index, key, images, 0);

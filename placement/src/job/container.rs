@@ -16,39 +16,33 @@ use crate::ids::JobKey;
 pub const STAY_VOLUME: &str = "host-paths";
 
 /// The settings of a container. `Container::default()` has none.
+#[serde_with::skip_serializing_none]
+#[serde_with::apply(BTreeMap => #[serde(skip_serializing_if = "BTreeMap::is_empty")])]
+#[serde_with::apply(bool => #[serde(skip_serializing_if = "core::ops::Not::not")])]
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Container {
     /// `USER[:GROUP]`, by name or number. None: the image's user.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
     /// An absolute path. None: the image's working directory.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub workdir: Option<String>,
     #[serde(skip_serializing_if = "Network::is_host")]
     pub network: Network,
     /// Use the DNS servers of the node, without the names of jobs.
-    #[serde(skip_serializing_if = "core::ops::Not::not")]
     pub host_dns: bool,
     /// Port numbers inside a private network, by port name. A port that is not listed has the node's number there, too.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub container_ports: BTreeMap<String, u16>,
     /// Maximum number of processes and threads.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub pids: Option<u64>,
     #[serde(skip_serializing_if = "Io::is_unlimited")]
     pub io: Io,
     /// None: depends on the band.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub class: Option<Class>,
     /// Only production jobs may have one.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub signal: Option<Signal>,
     /// Where its node reads its metrics.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub metrics: Option<Arc<Metrics>>,
     /// Disk space for the log of stdout, and the same for stderr, in bytes.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub log_bytes: Option<u64>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub volumes: Vec<Volume>,
@@ -60,37 +54,26 @@ pub struct Container {
     #[serde(skip_serializing_if = "crate::is_default")]
     pub privileges: Privileges,
     /// The rights that the job's `identity` lists. None: it has no identity.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub identity: Option<BTreeSet<String>>,
     /// The arguments after the command, or after the image's entry point. None: those of the image, unless there is a command.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub args: Option<Vec<String>>,
     /// None: `JOB-INDEX`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub hostname: Option<String>,
     /// Further lines of `/etc/hosts`, by name: an address, `self` or `node`.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub hosts: BTreeMap<String, String>,
     /// Settings of its own network, such as `net.core.somaxconn`.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub sysctls: BTreeMap<String, String>,
     /// None: that of the image.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub stop_signal: Option<String>,
     /// Its first process is covey's, which forwards signals and reaps orphans.
-    #[serde(skip_serializing_if = "core::ops::Not::not")]
     pub init: bool,
     /// Its root file system is read-only.
-    #[serde(skip_serializing_if = "core::ops::Not::not")]
     pub read_only: bool,
     /// Its named volumes are those of index 0 of this job of the same owner.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub volumes_of: Option<String>,
     /// The stack whose aliases it can look up.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub stack: Option<String>,
     /// Jobs of the same owner for which each start waits.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub depends_on: BTreeMap<String, Condition>,
 }
 
@@ -126,8 +109,9 @@ impl Container {
 }
 
 /// Latency class. It only matters among production tasks, since all other bands yield to production anyway.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, strum::Display)]
 #[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
 pub enum Class {
     /// Gets the CPU immediately. Production's default.
     Latency,
@@ -155,14 +139,13 @@ impl Network {
 }
 
 /// Limits of block IO, for reads and for writes separately.
+#[serde_with::skip_serializing_none]
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Io {
     /// Operations per second.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub iops: Option<u64>,
     /// Bytes per second.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub bandwidth: Option<u64>,
 }
 
@@ -173,6 +156,7 @@ impl Io {
 }
 
 /// A mount in the container.
+#[serde_with::apply(bool => #[serde(default, skip_serializing_if = "core::ops::Not::not")])]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Volume {
     /// Mount point, an absolute path.
@@ -180,16 +164,12 @@ pub struct Volume {
     #[serde(flatten)]
     pub source: Source,
     /// Of a path of the node: the task may change it. Needs a grant.
-    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub write: bool,
     /// Of a path of the node: the task stays on the node of its first start, also while that is gone.
-    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub stay: bool,
     /// Of a path of the node: it must not have a symbolic link.
-    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub no_links: bool,
     /// Of a named volume.
-    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub read_only: bool,
 }
 

@@ -43,7 +43,7 @@ use super::{
     field::{DocumentError, Field},
     keys::{JOB, OVERRIDE, TASK},
     name, quantity,
-    update::UpdatePolicy,
+    stack::STACK_LABEL,
 };
 
 /// The most tasks that a user may ask for in one job: one answer must be able to show all of them.
@@ -109,63 +109,49 @@ impl Job {
                 .parse()
                 .map_err(|_| f.error("must be free, batch, production or monitoring", None))
         })?;
-        let priority = table.get("priority").map_or(Ok(band.default_priority()), |f| priority(&f, band))?;
-        let count = table
-            .get("count")
-            .map_or(Ok(u32::from(kind != Kind::System)), |f| f.integer_u32(0..=MAX_COUNT))?;
-        let usual_retries = if kind == Kind::Batch { DEFAULT_BATCH_RETRIES } else { 0 };
-        let retries = table.get("retries").map_or(Ok(usual_retries), |f| retries(&f, kind))?;
-        let require = table.get("require").map_or(Ok(Vec::new()), |f| labels::require(&f))?;
-        let prefer = table.get("prefer").map_or(Ok(Vec::new()), |f| labels::prefer(&f))?;
-        let spread = table.get("spread").map_or(Ok(Vec::new()), |f| labels::spread(&f))?;
-        let max_unavailable =
-            table.get("max_unavailable").map(|f| update::max_unavailable(&f)).transpose()?;
-        let update = table.get("update").map_or(Ok(UpdatePolicy::default()), |f| update::update(&f))?;
-        let alerts = table.get("alert").map_or(Ok(Vec::new()), |f| monitoring::rules_of_job(&f, &name))?;
-        let after = table.get("after").map_or(Ok(Vec::new()), |f| after(&f, &name))?;
+        let mut job = Job {
+            kind,
+            count: u32::from(kind != Kind::System),
+            retries: if kind == Kind::Batch { DEFAULT_BATCH_RETRIES } else { 0 },
+            ..Job::new(name, band, Default::default())
+        };
+        table.read("priority", &mut job.priority, |f| priority(f, band))?;
+        table.read("count", &mut job.count, |f| f.integer_u32(0..=MAX_COUNT))?;
+        table.read("retries", &mut job.retries, |f| retries(f, kind))?;
+        table.read("require", &mut job.require, labels::require)?;
+        table.read("prefer", &mut job.prefer, labels::prefer)?;
+        table.read("spread", &mut job.spread, labels::spread)?;
+        table.read("max_unavailable", &mut job.max_unavailable, update::max_unavailable)?;
+        table.read("update", &mut job.update, update::update)?;
+        table.read("alert", &mut job.alerts, |f| monitoring::rules_of_job(f, &job.name))?;
+        table.read("after", &mut job.after, |f| after(f, &job.name))?;
         let task = table.required("task", "say what to run: [task] with image = \"hello:1\"")?;
-        let mut task = template(&task.table(&TASK)?, allocs::base(kind).as_ref())?;
-        stack::of_job(&table, &name, &mut task.container)?;
-        task.container.identity = identity::read(&table)?;
-        let overrides = table.get("override").map_or(Ok(BTreeMap::new()), |f| overrides(&f, &task))?;
-        let in_override = overrides.values().any(|task| task.container.signal.is_some());
-        let with_signal = [("task", task.container.signal.is_some()), ("override", in_override)];
+        job.task = template(&task.table(&TASK)?, allocs::base(kind).as_ref())?;
+        stack::of_job(&table, &job.name, &mut job.task.container)?;
+        job.task.container.identity = identity::read(&table)?;
+        table.read("override", &mut job.overrides, |f| overrides(f, &job.task))?;
+        let in_override = job.overrides.values().any(|task| task.container.signal.is_some());
+        let with_signal = [("task", job.task.container.signal.is_some()), ("override", in_override)];
         for (key, _) in with_signal.into_iter().filter(|(_, signal)| *signal && !band.is_prod()) {
             let Some(f) = table.get(key) else { continue };
             let hint =
                 format!("signals protect production from other bands, and this job has the band {band}");
-            return Err(f.error("has a `signal`, which only production jobs may have", Some(hint)));
+            return Err(f.hinted("has a `signal`, which only production jobs may have", hint));
         }
-        let job = Job {
-            name,
-            kind,
-            band,
-            priority,
-            count,
-            retries,
-            timing: timing::timing(&table, kind)?,
-            require,
-            prefer,
-            tolerate: table.get("tolerate").map_or(Ok(Vec::new()), |f| labels::tolerate(&f))?,
-            max_per: table.get("max_per").map_or(Ok(BTreeMap::new()), |f| labels::max_per(&f))?,
-            labels: labels::with_stack(&table)?,
-            backup: backup::read(&table)?,
-            aliases: stack::aliases(&table)?,
-            publish: stack::publish(&table)?,
-            spread,
-            max_unavailable,
-            update,
-            alerts,
-            after,
-            task,
-            overrides,
-            alloc: table.get("alloc").map(|f| label(&f)).transpose()?,
-            rebalance: table.flag("rebalance")?.unwrap_or(true),
-            lease_ms: singleton::lease(&table)?,
-            stop_after_ms: singleton::stop_after(&table)?,
-            domain: table.get("domain").map_or(Ok(Vec::new()), |f| super::domain::read(&f))?,
-            public: table.flag("public")?,
-        };
+        job.timing = timing::timing(&table, kind)?;
+        table.read("tolerate", &mut job.tolerate, labels::tolerate)?;
+        table.read("max_per", &mut job.max_per, labels::max_per)?;
+        table.read("labels", &mut job.labels, labels::of_job)?;
+        job.labels.extend(job.task.container.stack.clone().map(|stack| (STACK_LABEL.into(), stack)));
+        job.backup = backup::read(&table)?;
+        job.aliases = stack::aliases(&table)?;
+        job.publish = stack::publish(&table)?;
+        table.read("alloc", &mut job.alloc, label)?;
+        table.read("rebalance", &mut job.rebalance, Field::flag)?;
+        job.lease_ms = singleton::lease(&table)?;
+        table.read("stop_after", &mut job.stop_after_ms, |f| duration(f, 1_000..=366 * DAY_MS))?;
+        table.read("domain", &mut job.domain, super::domain::read)?;
+        job.public = table.flag("public")?;
         allocs::check(&table, &job)?;
         singleton::check(&table, &job)?;
         Ok(job)
@@ -198,14 +184,7 @@ const JOB_SETTINGS: &[&str] = &[
 
 /// Whether two documents describe the same version of a job: their tasks are equal, whatever the settings of the job.
 pub fn is_same_version(a: &Value, b: &Value) -> bool {
-    let bare = |document: &Value| {
-        let mut document = document.clone();
-        if let Some(map) = document.as_object_mut() {
-            JOB_SETTINGS.iter().for_each(|key| drop(map.remove(*key)));
-        }
-        document
-    };
-    is_equivalent(&bare(a), &bare(b))
+    is_equivalent(&with_job_settings(a, &Value::Null), &with_job_settings(b, &Value::Null))
 }
 
 /// The document of another version with the settings that the job has now.
@@ -224,7 +203,12 @@ pub(crate) fn with_job_settings(version: &Value, now: &Value) -> Value {
 
 /// The tables that describe tasks: each `[[override]]`, and `[task]`. For code that does not parse the document.
 pub(crate) fn task_tables(document: &Value) -> impl Iterator<Item = &Value> + Clone {
-    document["override"].as_array().into_iter().flatten().chain([&document["task"]])
+    items(document, "override").chain([&document["task"]])
+}
+
+/// The items of a list in a table. None if the key has no list.
+pub(crate) fn items<'a>(table: &'a Value, key: &str) -> impl Iterator<Item = &'a Value> + Clone + use<'a> {
+    table[key].as_array().into_iter().flatten()
 }
 
 /// Changes the count and leaves the rest as it was submitted.
@@ -258,13 +242,13 @@ fn label(f: &Field<'_>) -> Result<String, DocumentError> {
         return Ok(text.to_string());
     }
     let hint = "a lower-case letter, then lower-case letters, digits and -, at most 63";
-    Err(f.error(format_args!("must be a DNS label, not `{text}`"), Some(hint.to_string())))
+    Err(f.hinted(format_args!("must be a DNS label, not `{text}`"), hint))
 }
 
 fn retries(f: &Field<'_>, kind: Kind) -> Result<u32, DocumentError> {
     if kind != Kind::Batch {
-        let hint = "leave it out, or set kind = \"batch\"".to_string();
-        return Err(f.error("is for batch jobs: a service is restarted until it is stopped", Some(hint)));
+        let hint = "leave it out, or set kind = \"batch\"";
+        return Err(f.hinted("is for batch jobs: a service is restarted until it is stopped", hint));
     }
     f.integer_u32(0..=MAX_RETRIES)
 }

@@ -5,7 +5,7 @@ use alloc::{
     string::{String, ToString},
     vec::Vec,
 };
-use core::fmt;
+use derive_more::Display;
 
 use super::{
     Job, Template,
@@ -19,7 +19,8 @@ pub const MAX_NAME_BYTES: usize = 253;
 pub const MAX_PATH_BYTES: usize = 100;
 
 /// An item of `domain`: `NAME[/PATH][=PORT]`.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Display)]
+#[display("{name}{path}")]
 pub struct Route {
     /// In lower case.
     pub name: String,
@@ -81,18 +82,11 @@ impl Route {
     }
 }
 
-impl fmt::Display for Route {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}{}", self.name, self.path)
-    }
-}
-
 /// Reads a route, or a list of them.
 pub(super) fn read(f: &Field<'_>) -> Result<Vec<Route>, DocumentError> {
     let mut routes: Vec<Route> = Vec::new();
     for (text, f) in f.text_or_texts("a name such as \"app.example.org\", or a list of them", MAX_ROUTES)? {
-        let bad =
-            |hint: &str| f.error(format_args!("must be a domain, not `{text}`"), Some(hint.to_string()));
+        let bad = |hint: &str| f.hinted(format_args!("must be a domain, not `{text}`"), hint);
         let route = Route::parse(text).map_err(bad)?;
         if routes.iter().any(|other| other.is_same(&route)) {
             return Err(f.error(format_args!("repeats `{route}`"), None));
@@ -118,5 +112,5 @@ pub(super) fn check(table: &Table<'_>, job: &Job) -> Result<(), DocumentError> {
         (None, Some(first)) => format!("name the one that speaks HTTP: \"{route}={first}\""),
         (None, None) => "add ports = [\"http\"] below [task]".to_string(),
     };
-    Err(f.error(format_args!("leads `{route}` to no port of the task"), Some(hint)))
+    Err(f.hinted(format_args!("leads `{route}` to no port of the task"), hint))
 }

@@ -6,7 +6,7 @@ use alloc::{
     vec::Vec,
 };
 use core::{fmt, ops::RangeInclusive};
-use serde_json::{Map, Value};
+use serde_json::Value;
 
 use super::keys::Keys;
 use crate::text::nearest;
@@ -41,10 +41,7 @@ pub(super) struct Field<'a> {
 type Named<'a> = (&'a str, Field<'a>);
 
 /// A table and its path.
-pub(super) struct Table<'a> {
-    map: &'a Map<String, Value>,
-    path: Vec<PathSegment>,
-}
+pub(super) struct Table<'a>(Field<'a>);
 
 impl<'a> Field<'a> {
     pub(super) fn root(value: &'a Value) -> Self {
@@ -53,24 +50,26 @@ impl<'a> Field<'a> {
 
     /// An error about this value. The message continues after its path.
     pub(super) fn error(&self, message: impl fmt::Display, hint: Option<String>) -> DocumentError {
-        DocumentError {
-            message: format!("{} {message}", DisplayPath(&self.path)),
-            path: self.path.clone(),
-            about_key: false,
-            hint,
-        }
+        self.located(format!("{self} {message}"), hint)
+    }
+
+    /// The same with a hint.
+    pub(super) fn hinted(&self, message: impl fmt::Display, hint: impl Into<String>) -> DocumentError {
+        self.error(message, Some(hint.into()))
+    }
+
+    fn located(&self, message: String, hint: Option<String>) -> DocumentError {
+        DocumentError { path: self.path.clone(), about_key: false, message, hint }
     }
 
     /// Like [`error`](Self::error), about the key of this value.
     pub(super) fn key_error(&self, message: impl fmt::Display, hint: &str) -> DocumentError {
-        DocumentError { about_key: true, ..self.error(message, Some(hint.to_string())) }
+        DocumentError { about_key: true, ..self.hinted(message, hint) }
     }
 
     /// An error whose message is a complete sentence, after the path and a colon.
     pub(super) fn invalid(&self, problem: impl fmt::Display) -> DocumentError {
-        let path = self.path.clone();
-        let message = format!("{}: {problem}", DisplayPath(&path));
-        DocumentError { message, path, about_key: false, hint: None }
+        self.located(format!("{self}: {problem}"), None)
     }
 
     fn mistyped(&self, wanted: &str) -> DocumentError {
@@ -157,7 +156,7 @@ impl<'a> Field<'a> {
         let map = self.value.as_object().ok_or_else(|| self.mistyped("a table"))?;
         match map.iter().find(|(key, _)| !keys.knows(key)) {
             Some((key, value)) => Err(keys.refuse(key, &self.child(key, value))),
-            None => Ok(Table { map, path: self.path.clone() }),
+            None => Ok(Table(self.clone())),
         }
     }
 
@@ -168,8 +167,7 @@ impl<'a> Field<'a> {
 
 impl<'a> Table<'a> {
     pub(super) fn get(&self, key: &str) -> Option<Field<'a>> {
-        let value = self.map.get(key)?;
-        Some(Field { value, path: extended(&self.path, PathSegment::Key(key.to_string())) })
+        Some(self.0.child(key, self.0.value.get(key)?))
     }
 
     /// Reads the key into `place`, if the table has it.
@@ -195,15 +193,8 @@ impl<'a> Table<'a> {
     }
 
     pub(super) fn required(&self, key: &str, hint: &str) -> Result<Field<'a>, DocumentError> {
-        self.get(key).ok_or_else(|| DocumentError {
-            message: format!(
-                "{} is missing",
-                DisplayPath(&extended(&self.path, PathSegment::Key(key.to_string())))
-            ),
-            path: self.path.clone(),
-            about_key: false,
-            hint: Some(hint.to_string()),
-        })
+        let missing = || format!("{} is missing", self.0.child(key, &Value::Null));
+        self.get(key).ok_or_else(|| self.0.located(missing(), Some(hint.into())))
     }
 }
 
@@ -225,25 +216,18 @@ impl Keys {
             (false, Some(near)) => format!("did you mean `{near}`?"),
             (false, None) => format!("known here: {}", names.join(", ")),
         };
-        DocumentError {
-            message: format!("unknown key {}", DisplayPath(&at.path)),
-            path: at.path.clone(),
-            about_key: true,
-            hint: Some(hint),
-        }
+        DocumentError { about_key: true, ..at.located(format!("unknown key {at}"), Some(hint)) }
     }
 }
 
-/// Shows a path: `override[0].index[2]`, in backticks.
-struct DisplayPath<'a>(&'a [PathSegment]);
-
-impl fmt::Display for DisplayPath<'_> {
+/// Shows the path: `override[0].index[2]`, in backticks.
+impl fmt::Display for Field<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.0.is_empty() {
+        if self.path.is_empty() {
             return f.write_str("the document");
         }
         f.write_str("`")?;
-        for (i, step) in self.0.iter().enumerate() {
+        for (i, step) in self.path.iter().enumerate() {
             match step {
                 PathSegment::Key(key) if i == 0 => f.write_str(key)?,
                 PathSegment::Key(key) => write!(f, ".{key}")?,

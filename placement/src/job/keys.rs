@@ -1,17 +1,14 @@
 //! All keys of a job file, with what they mean. A key that is not here is unknown to the readers in `document`; the schema
 //! (`covey schema`) and the reference in the documentation are made from here.
 
-mod backup;
 mod files;
-mod identity;
+mod job;
 mod monitoring;
-mod singleton;
 
-pub(super) use self::backup::BACKUP;
 pub(super) use self::files::{FILE, SECRET, SIGNALS};
+pub(super) use self::job::BACKUP;
+pub use self::job::JOB;
 pub(super) use self::monitoring::{ALERT_FILE, METRICS, RECEIVER, RULE};
-
-mod stack;
 
 /// The keys of a table.
 #[derive(Debug)]
@@ -66,138 +63,6 @@ const fn required(name: &'static str, form: Form, about: &'static str) -> Key {
 
 const TEXTS: Form = Form::List(&Form::Text);
 
-pub static JOB: Keys = Keys {
-    known: &[
-        required(
-            "name",
-            Form::Text,
-            "A DNS label: lower-case letters, digits and `-`. Other tasks find the job by it.",
-        ),
-        key(
-            "kind",
-            Form::Choice(&["service", "batch", "system", "alloc"]),
-            "`service`: tasks run until they are stopped. `batch`: each runs until it succeeds. `system`: a service with one task on each node that fits. `alloc`: each holds resources for tasks of other jobs. Default `service`.",
-        ),
-        key(
-            "band",
-            Form::Choice(&["free", "batch", "production", "monitoring"]),
-            "Priority band. Tasks of lower bands make room for higher ones. Default `batch`.",
-        ),
-        key(
-            "priority",
-            Form::Whole,
-            "Within the band: free 0 to 99, batch 100 to 199, production 200 to 299, monitoring 300 to 399. Default: the middle.",
-        ),
-        key("count", Form::Whole, "Number of tasks. Default 1, or what `covey scale` has set."),
-        key(
-            "retries",
-            Form::Whole,
-            "Of batch jobs: how often a task is restarted until it has failed. Default 3.",
-        ),
-        key(
-            "deadline",
-            Form::Time,
-            "Of batch jobs: the job fails if it has not ended so long after it could start. Default: none.",
-        ),
-        key(
-            "schedule",
-            Form::Text,
-            "Of batch jobs: when runs start. `\"30 2 * * mon-fri\"` as in cron, `\"@daily\"`, or `\"@every 10m\"`.",
-        ),
-        key("timezone", Form::Text, "Of the schedule: `\"Europe/Berlin\"`. Default `UTC`."),
-        key(
-            "overlap",
-            Form::Choice(&["wait", "skip", "replace", "allow"]),
-            "What a scheduled run does if an earlier one has not ended. Default `wait`.",
-        ),
-        key(
-            "missed",
-            Form::Choice(&["last", "all", "skip"]),
-            "Which times of the schedule get a run although they are more than a minute ago. Default `last`.",
-        ),
-        key("keep_runs", Form::Whole, "How many ended runs of the schedule are kept. Default 20."),
-        key(
-            "after_failure",
-            Form::Choice(&["wait", "fail", "start"]),
-            "Of batch jobs: what this one does if a job in `after` fails. Default `wait`; with a schedule `fail`.",
-        ),
-        key(
-            "require",
-            TEXTS,
-            "Conditions on the labels of a node: `\"arch=x86_64\"`, `\"disk in (ssd,nvme)\"`, `\"kernel>=5.19\"`, `\"rack!=r1\"`.",
-        ),
-        key(
-            "prefer",
-            TEXTS,
-            "The same, for nodes that are better than others. `\"disk=ssd weight 3\"` counts three times.",
-        ),
-        key(
-            "tolerate",
-            TEXTS,
-            "The taints that it accepts: `[\"db\"]` for nodes with the label `taint=db`, `[\"*\"]` for all.",
-        ),
-        key(
-            "max_per",
-            Form::Map(&Form::Whole),
-            "The most tasks for each value of a label: `{ rack = 2 }`. `{ node = 1 }` puts them on distinct nodes.",
-        ),
-        key(
-            "labels",
-            Form::Map(&Form::Text),
-            "For selectors, as in `covey jobs -l team=shop`. All users see them.",
-        ),
-        key(
-            "spread",
-            TEXTS,
-            "Labels over whose values the tasks are spread; `node` is the node itself. Default: `node`, `zone` and `rack`.",
-        ),
-        key(
-            "max_unavailable",
-            Form::Amount,
-            "How many tasks covey may take down at a time, for updates, restarts and drains together: `2` or `\"20%\"`. Default `\"10%\"`, at least 1.",
-        ),
-        key("update", Form::Table(&UPDATE), "How a new version is released."),
-        key("alert", Form::List(&Form::Table(&RULE)), "Rules that fire alerts about this job."),
-        key(
-            "after",
-            TEXTS,
-            "Names of jobs of the same owner: this one starts, and is updated, once they are ready.",
-        ),
-        key(
-            "alloc",
-            Form::Text,
-            "The name of an alloc set of the same owner: each task runs in the alloc with its index.",
-        ),
-        key(
-            "rebalance",
-            Form::Flag,
-            "`false`: its tasks are not moved to restore the spread after a node has returned, or away from a slow node. Default `true`.",
-        ),
-        singleton::SINGLETON,
-        singleton::LEASE,
-        singleton::STOP_AFTER,
-        identity::IDENTITY,
-        key(
-            "domain",
-            Form::Texts,
-            "Names at which the job answers HTTPS: `\"app.example.org\"`. With a path: `\"example.org/api\"`. With another port than `http`: `\"example.org=web\"`.",
-        ),
-        key(
-            "public",
-            Form::Flag,
-            "The ports of its tasks answer everybody. Default `false`: only the cell's nodes and the networks in their `trusted`.",
-        ),
-        key("backup", Form::Table(&BACKUP), "When the named volumes of each task are copied to the store."),
-        backup::BEFORE,
-        stack::STACK,
-        stack::ALIASES,
-        stack::PUBLISH,
-        stack::DEPENDS_ON,
-        required("task", Form::Table(&TASK), "What each task runs."),
-        key("override", Form::List(&Form::Table(&OVERRIDE)), "Other values for some of the tasks."),
-    ],
-    elsewhere: (&TASK, "it belongs below [task]"),
-};
 pub static TASK: Keys = Keys {
     known: &[
         key(
@@ -210,7 +75,7 @@ pub static TASK: Keys = Keys {
             TEXTS,
             "The program and its arguments. `${NAME}` stands for a variable of the task. Default: the image's command.",
         ),
-        stack::ARGS,
+        key("args", TEXTS, "Arguments after `command`, or after the image's entry point instead of its own."),
         key(
             "env",
             Form::Map(&Form::Text),
@@ -267,13 +132,33 @@ pub static TASK: Keys = Keys {
         key("metrics", Form::Table(&METRICS), "Metrics of the task, for the page, alerts and Prometheus."),
         key("user", Form::Amount, "`USER` or `USER:GROUP`, by name or number. Default: the image's user."),
         key("workdir", Form::Text, "Working directory. Default: that of the image."),
-        stack::HOSTNAME,
-        stack::HOSTS,
-        stack::SYSCTLS,
-        stack::STOP_SIGNAL,
-        stack::INIT,
-        stack::READ_ONLY,
-        stack::VOLUMES_OF,
+        key("hostname", Form::Text, "Default: `JOB-INDEX`."),
+        key(
+            "hosts",
+            Form::Map(&Form::Text),
+            "Further names in `/etc/hosts`, each with an address, `self` for the task's own, or `node`.",
+        ),
+        key(
+            "sysctls",
+            Form::Map(&Form::Amount),
+            "Settings of its private network: `{ \"net.core.somaxconn\" = 1024 }`. Needs the right `kernel.cap.net_admin`.",
+        ),
+        key(
+            "stop_signal",
+            Form::Amount,
+            "What asks it to stop: `\"SIGINT\"`. Default: that of the image, or SIGTERM.",
+        ),
+        key(
+            "init",
+            Form::Flag,
+            "The first process is covey's, which forwards signals and reaps orphans. Default `false`.",
+        ),
+        key("read_only", Form::Flag, "The root file system is read-only. Default `false`."),
+        key(
+            "volumes_of",
+            Form::Text,
+            "A job of the same owner. All tasks share the named volumes of its task 0, and run on their node.",
+        ),
         key(
             "volumes",
             Form::List(&Form::Table(&VOLUME)),
@@ -411,11 +296,27 @@ pub(super) static VOLUME: Keys = of_task(&[
     ),
     key("tmpfs", Form::Amount, "A directory in memory of this size. It counts as memory of the task."),
     key("host", Form::Text, "A directory of the node, read-only. Needs the right `host.path:PATH`."),
-    stack::IMAGE_VOLUME,
-    stack::WRITE,
-    stack::STAY,
-    identity::NO_LINKS,
-    stack::READ_ONLY_VOLUME,
+    key(
+        "image",
+        Form::Text,
+        "`NAME@sha256:…`: the file or directory that the last layer of this image has at `path`, read-only.",
+    ),
+    key(
+        "write",
+        Form::Flag,
+        "With `host`: the task may change it, and a missing directory is created. Needs the right `host.write:PATH`.",
+    ),
+    key(
+        "stay",
+        Form::Flag,
+        "With `host`: the task stays on the node of its first start, also while that is gone. The empty volume `host-paths` marks the node.",
+    ),
+    key(
+        "no_links",
+        Form::Flag,
+        "With `host`: the task does not start if the path has a symbolic link. Required in jobs that a task submits.",
+    ),
+    key("read_only", Form::Flag, "With `name`: the task cannot change it."),
 ]);
 pub(super) static PROCESS: Keys = of_task(&[
     required("name", Form::Text, "A DNS label, not `main`."),

@@ -44,17 +44,16 @@ pub struct Metrics {
 }
 
 /// Says when an alert fires.
+#[serde_with::skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rule {
     pub name: String,
     /// The name of a job of the rule's owner. None: all his jobs, and the nodes; for root the whole cell.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub job: Option<String>,
     pub condition: Condition,
     /// How long the condition must hold, in milliseconds.
     pub for_ms: u64,
     /// None: critical for a problem that is `broken`, else a warning.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub severity: Option<AlertSeverity>,
 }
 

@@ -30,15 +30,13 @@ pub(crate) fn is_reference(text: &str) -> bool {
 /// The name of a port, which becomes the variable `PORT_name`: a letter, then letters, digits and `_`, at most 63
 /// characters.
 pub(crate) fn is_port(text: &str) -> bool {
-    text.len() <= 63 && text.starts_with(|c: char| c.is_ascii_alphabetic()) && is_word(text)
+    text.len() <= 63
+        && text.starts_with(|c: char| c.is_ascii_alphabetic())
+        && text.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_')
 }
 
 /// The key or value of a node's label: letters, digits and `.`, `_`, `-`, `/`, `:`, `+`, at most 253 characters.
 pub fn is_node_label(text: &str) -> bool {
     (1..=253).contains(&text.len())
         && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"._-/:+".contains(&b))
-}
-
-fn is_word(text: &str) -> bool {
-    text.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_')
 }

@@ -5,13 +5,7 @@ use alloc::{
     string::{String, ToString},
 };
 
-/// The text is not an amount of the expected kind.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("`{text}` is not {wanted}")]
-pub struct BadQuantity {
-    pub text: String,
-    pub wanted: &'static str,
-}
+use crate::ids::BadId;
 
 const BYTES: [(&str, u64); 9] = [
     ("TiB", 1 << 40),
@@ -29,20 +23,17 @@ const BYTES: [(&str, u64); 9] = [
 const TIMES: [(&str, u64); 4] = [("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)];
 
 /// Parses `250m`, `2` or `0.5` cores into thousandths of a core.
-pub fn parse_cpu(text: &str) -> Result<u64, BadQuantity> {
+pub fn parse_cpu(text: &str) -> Result<u64, BadId> {
     let milli = match text.strip_suffix('m') {
         Some(whole) => decimal(whole).filter(|t| t % 1000 == 0).map(|t| t / 1000),
         None => decimal(text),
     };
-    milli.ok_or_else(|| BadQuantity {
-        text: text.to_string(),
-        wanted: "a number of cores such as 2, 0.5 or 250m (thousandths)",
-    })
+    milli.ok_or_else(|| BadId::new(text, "a number of cores such as 2, 0.5 or 250m (thousandths)"))
 }
 
 /// Parses `64MiB`, `1.5GB` or a plain number into bytes. Fractions of a byte are dropped.
-pub fn parse_bytes(text: &str) -> Result<u64, BadQuantity> {
-    let bad = || BadQuantity { text: text.to_string(), wanted: "an amount such as 64MiB or 1.5GB" };
+pub fn parse_bytes(text: &str) -> Result<u64, BadId> {
+    let bad = || BadId::new(text, "an amount such as 64MiB or 1.5GB");
     let (number, unit) = text.split_at(text.find(|c: char| c.is_ascii_alphabetic()).unwrap_or(text.len()));
     let number = number.strip_suffix(' ').filter(|_| !unit.is_empty()).unwrap_or(number);
     let size = BYTES.iter().find(|(name, _)| *name == unit).map(|(_, size)| *size).ok_or_else(bad)?;
@@ -54,8 +45,8 @@ pub fn parse_bytes(text: &str) -> Result<u64, BadQuantity> {
 }
 
 /// Parses `10s`, `500ms` or `1m30s` into milliseconds.
-pub fn parse_duration(text: &str) -> Result<u64, BadQuantity> {
-    let bad = || BadQuantity { text: text.to_string(), wanted: "a time such as 10s, 500ms or 1m30s" };
+pub fn parse_duration(text: &str) -> Result<u64, BadId> {
+    let bad = || BadId::new(text, "a time such as 10s, 500ms or 1m30s");
     let (mut rest, mut sum, mut units) = (text, 0u64, TIMES.as_slice());
     while !rest.is_empty() {
         let (number, tail) = rest.split_at(rest.find(|c: char| c.is_ascii_alphabetic()).ok_or_else(bad)?);

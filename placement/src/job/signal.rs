@@ -2,7 +2,7 @@
 //! tasks.
 
 use alloc::string::String;
-use core::fmt;
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
 /// An overload signal. The node evaluates it every second.
@@ -17,12 +17,14 @@ pub struct Signal {
 }
 
 /// What is measured.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, Display)]
 #[serde(untagged)]
 pub enum SignalSource {
     /// Pressure (PSI): percent of time in which a process of the task waits for the resource.
+    #[display("{pressure} pressure in percent")]
     Pressure { pressure: PressureResource },
     /// A metric of the task: the largest value of `metric` in its answer, in the text format of Prometheus.
+    #[display("{metric}")]
     Metric {
         /// Path, with the leading slash.
         http: String,
@@ -33,22 +35,13 @@ pub enum SignalSource {
 }
 
 /// The resources for which the kernel measures pressure.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, strum::Display)]
 #[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
 pub enum PressureResource {
     Cpu,
     Memory,
     Io,
-}
-
-impl PressureResource {
-    pub fn as_str(self) -> &'static str {
-        match self {
-            PressureResource::Cpu => "cpu",
-            PressureResource::Memory => "memory",
-            PressureResource::Io => "io",
-        }
-    }
 }
 
 impl Signal {
@@ -57,15 +50,6 @@ impl Signal {
         match &self.source {
             SignalSource::Metric { port, .. } => Some(port),
             SignalSource::Pressure { .. } => None,
-        }
-    }
-}
-
-impl fmt::Display for SignalSource {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            SignalSource::Pressure { pressure } => write!(f, "{} pressure in percent", pressure.as_str()),
-            SignalSource::Metric { metric, .. } => f.write_str(metric),
         }
     }
 }

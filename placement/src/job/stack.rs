@@ -2,32 +2,25 @@
 
 use core::{fmt, net::Ipv4Addr, str::FromStr};
 
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
 /// The label that a job gets from its key `stack`.
 pub const STACK_LABEL: &str = "stack";
 
-/// How far another job must have come. Each includes those before it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+/// How far another job must have come. Each includes those before it. Its text completes "waits until db …".
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Display)]
 #[serde(rename_all = "snake_case")]
 pub enum Condition {
     /// One of its tasks runs.
+    #[display("has started")]
     Started,
     /// One of its tasks is ready.
+    #[display("is ready")]
     Ready,
     /// All tasks of a batch job have succeeded.
+    #[display("has succeeded")]
     Succeeded,
-}
-
-/// Completes "waits until db …".
-impl fmt::Display for Condition {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Condition::Started => "has started",
-            Condition::Ready => "is ready",
-            Condition::Succeeded => "has succeeded",
-        })
-    }
 }
 
 /// A port of every node that leads to the job: `[ADDRESS:]PORT:TARGET[/udp]`.

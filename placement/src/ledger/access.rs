@@ -5,20 +5,23 @@
 
 use alloc::{
     collections::BTreeSet,
+    format,
     string::{String, ToString},
     vec::Vec,
 };
-use core::fmt;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use strum::Display;
 
 use super::{
     Access, Answer, Ledger, Refusal, UnknownFields,
     apply::{CHANGED, Context, UNCHANGED},
     removal::REMOVAL_LEVEL,
-    roster::NewNode,
 };
-use crate::{ids::Principal, job::name};
+use crate::{
+    ids::{NodeId, Principal},
+    job::name,
+};
 
 /// Maximum number of stored tokens: usable ones, and used-up ones until they expire.
 const MAX_TOKENS: usize = 1000;
@@ -36,8 +39,11 @@ const MAX_LOGINS: usize = 100;
 pub const ROOT: &str = "root";
 
 /// The role that a token gives to its user. The certificate contains it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema, Display,
+)]
 #[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
 pub enum Role {
     /// A node: a machine that runs an agent.
     Node,
@@ -56,23 +62,12 @@ impl Role {
     }
 }
 
-impl fmt::Display for Role {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(match self {
-            Role::Node => "node",
-            Role::Worker => "worker",
-            Role::User => "user",
-            Role::Admin => "admin",
-        })
-    }
-}
-
 /// A token, stored by the SHA-256 of its secret (64 hex digits).
+#[serde_with::skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TokenRecord {
     pub role: Role,
     /// The principal's name, for users and admins.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
     /// How many nodes or principals may use it.
     pub uses: u32,
@@ -83,7 +78,6 @@ pub struct TokenRecord {
     pub created_ms: u64,
     pub expires_ms: u64,
     /// Who created it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub by: Option<Principal>,
     /// It may read metrics, and has no uses.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
@@ -214,40 +208,36 @@ impl Ledger {
     pub(super) fn join(
         &mut self,
         at: &Context<'_>,
-        new: &NewNode<'_>,
+        node: NodeId,
+        name: &str,
+        addr: Option<&str>,
         token_hash: &str,
     ) -> Result<Answer, Refusal> {
-        let who = new.node.to_string();
+        let who = node.to_string();
         let role = self.usable_token(at, token_hash, &who, false)?.role;
+        let known = self.roster.get(&node);
         // Jobs choose nodes by their names.
-        if let Some(known) =
-            self.roster.get(&new.node).filter(|it| it.worker.is_some() && it.name != new.name)
-        {
+        if let Some(known) = known.filter(|it| it.worker.is_some() && it.name != name) {
             let message = format_args!("this machine has joined as the worker `{}`", known.name);
             return Err(Refusal::conflict(message, "a worker keeps its name: give it with --name"));
         }
         // Else the disk of a full node that has missed a rotation would need only a token that is trusted less.
-        if let Some(known) =
-            self.roster.get(&new.node).filter(|it| role == Role::Worker && it.worker.is_none())
-        {
+        if let Some(known) = known.filter(|it| role == Role::Worker && it.worker.is_none()) {
             let message = format_args!("the token is for workers, and `{}` is a full node", known.name);
             return Err(Refusal::denied(message, "it needs a token of `covey token`, without --role"));
         }
         // A worker stays one, whatever token it shows later.
-        let is_new_worker = role == Role::Worker && !self.roster.contains_key(&new.node);
-        let (admitted, mut changed) = self.add_member(at, new)?;
-        if is_new_worker && let Some(member) = self.roster.get_mut(&new.node) {
+        let is_new_worker = role == Role::Worker && known.is_none();
+        let (admitted, mut changed) = self.add_member(at, node, name, addr)?;
+        if is_new_worker && let Some(member) = self.roster.get_mut(&node) {
             member.set_worker(Some(Default::default()));
         }
         changed |= self.count_use(token_hash, who);
-        if let Some(member) = self.roster.get_mut(&new.node).filter(|_| self.level >= REMOVAL_LEVEL) {
+        if let Some(member) = self.roster.get_mut(&node).filter(|_| self.level >= REMOVAL_LEVEL) {
             member.token.get_or_insert_with(|| token_hash.into());
         }
-        Ok(Answer::Done {
-            job: None,
-            access: Some(Access::Node { admitted, promise: self.activation }),
-            changed,
-        })
+        let access = Some(Access::Node { admitted, promise: self.activation });
+        Ok(Answer::Done { job: None, access, changed })
     }
 
     /// Logs in the holder of the key with this hash (64 hex digits) as the principal of the token.
@@ -259,19 +249,14 @@ impl Ledger {
         let (role, by, name) = (token.role, token.by.clone(), token.name.clone().unwrap_or_default());
         self.check_principal(&name, role)?;
         let principal = Principal(name);
-        if !self.principals.contains_key(&principal) && self.principals.len() >= MAX_PRINCIPALS {
+        let is_new = !self.principals.contains_key(&principal);
+        if is_new && self.principals.len() >= MAX_PRINCIPALS {
             return Err(Refusal::invalid(format_args!("a cell has at most {MAX_PRINCIPALS} users")));
         }
-        let mut changed = false;
-        self.principals.entry(principal.clone()).or_insert_with(|| {
-            changed = true;
-            PrincipalRecord::new(role, at.ms, by)
-        });
-        changed |= self.count_use(token_hash, key.into());
-        if self.level >= LOGIN_LEVEL
-            && let Some(record) = self.principals.get_mut(&principal)
-            && !record.logins.iter().any(|login| login.key == key)
-        {
+        let mut changed = self.count_use(token_hash, key.into()) || is_new;
+        let record =
+            self.principals.entry(principal.clone()).or_insert(PrincipalRecord::new(role, at.ms, by));
+        if self.level >= LOGIN_LEVEL && !record.logins.iter().any(|login| login.key == key) {
             record.logins.push(Login { key: key.into(), at_ms: at.ms });
             let old = record.logins.len().saturating_sub(MAX_LOGINS);
             record.logins.drain(..old);
@@ -323,7 +308,7 @@ impl Ledger {
             }
         }
         if token.expires_ms <= at.ms {
-            let ago = Ago((at.ms - token.expires_ms) / 1000);
+            let ago = ago((at.ms - token.expires_ms) / 1000);
             return Err(Refusal::denied(format_args!("the token expired {ago}"), again));
         }
         if token.is_used_up() {
@@ -373,16 +358,12 @@ fn is_hash(text: &str) -> bool {
 }
 
 /// An age in seconds, shown in the largest suitable unit.
-struct Ago(u64);
-
-impl fmt::Display for Ago {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.0 {
-            0 => f.write_str("just now"),
-            s @ 1..60 => write!(f, "{s} s ago"),
-            s @ 60..3600 => write!(f, "{} min ago", s / 60),
-            s @ 3600..86_400 => write!(f, "{} h ago", s / 3600),
-            s => write!(f, "{} days ago", s / 86_400),
-        }
+fn ago(seconds: u64) -> String {
+    match seconds {
+        0 => "just now".into(),
+        1..60 => format!("{seconds} s ago"),
+        60..3600 => format!("{} min ago", seconds / 60),
+        3600..86_400 => format!("{} h ago", seconds / 3600),
+        _ => format!("{} days ago", seconds / 86_400),
     }
 }

@@ -117,14 +117,13 @@ pub struct AlertState {
 }
 
 /// What one rule says about one subject.
+#[serde_with::skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Alert {
     pub key: AlertKey,
     /// The condition holds, but not for long enough.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pending: Option<PendingAlert>,
     /// It fires; or it was resolved, and a receiver does not know that yet.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub episode: Option<Episode>,
 }
 

@@ -27,7 +27,7 @@ impl Ledger {
             if let Some(name) = record.document["alloc"].as_str() {
                 sets.insert(JobKey { owner: key.owner.clone(), name: name.into() });
             } else if record.document["kind"] == "alloc" {
-                let band = |record: &JobRecord| Job::from_document(&record.document).ok().map(|job| job.band);
+                let band = |record: &JobRecord| record.job().ok().map(|job| job.band);
                 if before.is_some_and(|before| band(before) != band(record)) {
                     let hint = format!("`covey stop {key}`, then run it again");
                     let message = format_args!("the band of the alloc set {key} cannot change");
@@ -65,9 +65,7 @@ impl Ledger {
     }
 
     fn check_set(&self, key: &JobKey) -> Result<(), Refusal> {
-        let parse = |record: &Arc<JobRecord>| {
-            (!record.is_ended()).then(|| Job::from_document(&record.document).ok())?
-        };
+        let parse = |record: &Arc<JobRecord>| (!record.is_ended()).then(|| record.job().ok())?;
         let Some(set) = self.jobs.get(key).and_then(parse).filter(|set| set.kind == Kind::Alloc) else {
             let hint =
                 "run a job of this name with kind = \"alloc\" first, or both together: covey run FILE FILE";

@@ -8,16 +8,15 @@ use super::Role;
 use crate::ids::{Activation, Principal, RequestId, Uid, Version};
 
 /// The result of an entry.
+#[serde_with::skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Answer {
     /// The entry was applied. For jobs: the uid and the current version. `changed` is false if the state was like this
     /// before.
     Done {
-        #[serde(default, skip_serializing_if = "Option::is_none")]
         job: Option<(Uid, Version)>,
         /// The node or principal that got access.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
         access: Option<Access>,
         changed: bool,
     },

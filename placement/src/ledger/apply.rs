@@ -5,7 +5,6 @@ use alloc::{sync::Arc, vec::Vec};
 use super::{
     Answer, Cell, Command, Completion, Entry, Ledger, Refusal,
     access::NewToken,
-    roster::NewNode,
     summary::{SHRINK_INTERVAL_MS, SUMMARY_LEVEL},
 };
 use crate::ids::{Activation, CellId, JobKey, NodeId, Principal};
@@ -33,22 +32,25 @@ impl Ledger {
     ///
     /// Every voter must compute the same: what is new has a higher level (see [`super::level`]).
     pub fn apply(&mut self, index: u64, entry: &Entry) -> Answer {
+        let previous = entry.request.as_ref().and_then(|stamp| self.previous_answer(stamp)).cloned();
         if index <= self.applied {
-            return entry
-                .request
-                .as_ref()
-                .and_then(|stamp| self.previous_answer(stamp))
-                .cloned()
-                .unwrap_or(UNCHANGED);
+            return previous.unwrap_or(UNCHANGED);
         }
         self.applied = index;
-        let Some(stamp) = &entry.request else { return self.command(index, entry).into() };
-        if let Some(answer) = self.previous_answer(stamp) {
-            return answer.clone();
+        if let Some(answer) = previous {
+            return answer;
         }
-        let answer = self.command(index, entry).into();
-        self.remember(index, stamp, &answer);
+        let answer = self.command(index, entry).unwrap_or_else(Answer::Refused);
+        if let Some(stamp) = &entry.request {
+            self.remember(index, stamp, &answer);
+        }
         answer
+    }
+
+    /// Applies a command as the next entry. Only for copies of the ledger.
+    pub(crate) fn try_command(&mut self, at_ms: u64, command: Command) -> Result<Answer, Refusal> {
+        self.applied += 1;
+        self.command(self.applied, &Entry::new(None, at_ms, command))
     }
 
     fn command(&mut self, index: u64, entry: &Entry) -> Result<Answer, Refusal> {
@@ -93,7 +95,7 @@ impl Ledger {
         match command {
             // Handled above.
             Command::CreateCell { .. } => Ok(UNCHANGED),
-            Command::Admit { node, name } => self.admit(at, &NewNode { node: *node, name, addr: None }),
+            Command::Admit { node, name } => Ok(Answer::done(self.add_member(at, *node, name, None)?.1)),
             Command::Remove { node, proof } => self.remove(*node, proof.as_deref()),
             Command::Drain { node, on, leaves } => self.drain(*node, *on, *leaves),
             Command::DrainWithin { node, within_ms } => self.drain_within(at, *node, *within_ms),
@@ -105,7 +107,7 @@ impl Ledger {
                 self.token(at, &NewToken { hash, role, name, uses, ttl_ms })
             }
             Command::Join { node, name, token_hash, addr } => {
-                self.join(at, &NewNode { node: *node, name, addr: addr.as_deref() }, token_hash)
+                self.join(at, *node, name, addr.as_deref(), token_hash)
             }
             Command::Login { key_hash, token_hash } => self.login(at, key_hash, token_hash),
             Command::Grant { principal, give, take } => self.grant(principal, give, take),
@@ -183,11 +185,8 @@ impl Ledger {
             return Err(Refusal::new("not_found", message, None));
         }
         if self.is_worker(node) {
-            return Err(Refusal::new(
-                "denied",
-                format_args!("the node {node} is a worker: it cannot be the placer"),
-                None,
-            ));
+            let message = format_args!("the node {node} is a worker: it cannot be the placer");
+            return Err(Refusal::new("denied", message, None));
         }
         self.activation = Activation { cell: at.cell, index: at.index };
         self.placer = Some(node);

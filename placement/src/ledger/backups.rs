@@ -8,12 +8,11 @@ use super::{Answer, Ledger, Refusal, RestorePart, Sealed, apply::Context};
 use crate::job::backup::{BackupSchedule, MAX_KEPT_BACKUPS};
 
 /// A part of the cell's settings.
+#[serde_with::skip_serializing_none]
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct BackupSettings {
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub store: Option<BackupStore>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub snapshots: Option<SnapshotSchedule>,
 }
 

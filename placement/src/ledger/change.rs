@@ -39,8 +39,7 @@ impl Ledger {
         let images = check(key, document, images)?;
         check_expected(expect, key, self.jobs.get(key).map(|r| &**r))?;
         let schedule = self.next_schedule(at, key, document)?;
-        let level = self.level;
-        match self.jobs.get_mut(key).map(Arc::make_mut).filter(|record| !record.is_ended()) {
+        match self.job_mut(key).filter(|record| !record.is_ended()) {
             None => {
                 let service_address = self.assign_service_address(key);
                 let record = JobRecord::new(at, document.clone(), images, service_address);
@@ -57,7 +56,7 @@ impl Ledger {
                 Err(Refusal::conflict(message, &hint))
             }
             Some(record) => {
-                let answer = if level >= UPDATE_LEVEL {
+                let answer = if at.level >= UPDATE_LEVEL {
                     record.submit_again(at, key, document, images, again)?
                 } else if record.images == images && is_equivalent(&record.document, document) {
                     record.answer(false)
@@ -97,7 +96,7 @@ impl Ledger {
         key: &JobKey,
         index: Option<u32>,
     ) -> Result<Answer, Refusal> {
-        let record = self.jobs.get_mut(key).map(Arc::make_mut).ok_or_else(|| Refusal::no_job(key))?;
+        let record = self.job_mut(key).ok_or_else(|| Refusal::no_job(key))?;
         let changed = match index {
             _ if record.is_ended() => false,
             None => {
@@ -147,7 +146,7 @@ impl Ledger {
         key: &JobKey,
         index: Option<u32>,
     ) -> Result<Answer, Refusal> {
-        let record = self.jobs.get_mut(key).map(Arc::make_mut).ok_or_else(|| Refusal::no_job(key))?;
+        let record = self.job_mut(key).ok_or_else(|| Refusal::no_job(key))?;
         if record.stopped {
             let hint = "`covey run FILE` starts it again";
             return Err(Refusal::conflict(format_args!("job {key} is stopped"), hint));
@@ -191,10 +190,9 @@ impl Ledger {
         if count > MAX_COUNT {
             return Err(Refusal::invalid(format_args!("count must be from 0 to {MAX_COUNT}, not {count}")));
         }
-        let level = self.level;
         let record = self.jobs.get(key).map(|r| &**r);
         check_expected(expect, key, record)?;
-        let record = self.jobs.get_mut(key).map(Arc::make_mut).ok_or_else(|| Refusal::no_job(key))?;
+        let record = self.job_mut(key).ok_or_else(|| Refusal::no_job(key))?;
         if record.is_system() {
             let message = format_args!("{key} is a system job: it has one task on each node that fits");
             return Err(Refusal::invalid(message).with_hint("`require` and `tolerate` select its nodes"));
@@ -210,8 +208,11 @@ impl Ledger {
         if count > record.count() && (record.is_finished() || record.count() == 0) {
             record.begin(at);
         }
-        if level >= UPDATE_LEVEL {
-            record.set_count(at, count);
+        if at.level >= UPDATE_LEVEL {
+            // The version stays.
+            set_count(&mut record.document, count);
+            record.changed(at.ms);
+            record.forget_indexes_beyond_count(at);
             return Ok(record.answer(true));
         }
         let mut document = record.document.clone();

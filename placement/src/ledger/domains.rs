@@ -2,13 +2,7 @@
 //!
 //! The jobs alone say who has a name. Certificates are the cell's: no owner sees their keys.
 
-use alloc::{
-    collections::BTreeMap,
-    format,
-    string::{String, ToString},
-    sync::Arc,
-    vec::Vec,
-};
+use alloc::{collections::BTreeMap, format, string::String, sync::Arc, vec::Vec};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -34,17 +28,15 @@ const DEFAULT_PROXY_IMAGE: &str =
     "caddy:2.11.4-alpine@sha256:5f5c8640aae01df9654968d946d8f1a56c497f1dd5c5cda4cf95ab7c14d58648";
 
 /// The cell's settings for domains. None: the default. In a command: no change, and an empty text restores the default.
+#[serde_with::skip_serializing_none]
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct DomainSettings {
     /// The URL of the ACME server's directory.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub acme: Option<String>,
     /// The authorities that the ACME server's own certificate is checked with, as PEM. None: those of the node.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub acme_ca: Option<String>,
     /// An image with Caddy 2.7 or newer.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub proxy_image: Option<String>,
 }
 
@@ -261,7 +253,7 @@ impl Ledger {
                 record.certificate = Some(certificate.clone());
             }
             DomainStep::Failed(OrderFailure { text, leads_elsewhere }) => {
-                let text = truncate(text.to_string(), MAX_FAILURE_BYTES);
+                let text = truncate(text.clone(), MAX_FAILURE_BYTES);
                 order.failure = Some(OrderFailure { text, leads_elsewhere: *leads_elsewhere });
             }
             DomainStep::Forget => {

@@ -7,7 +7,7 @@ use alloc::{
     vec::Vec,
 };
 
-use super::{Answer, JobRecord, Ledger, Refusal, Role, apply::store};
+use super::{Answer, HostNetwork, Ledger, Refusal, Role, apply::store};
 use crate::{
     ids::Principal,
     job::{
@@ -16,7 +16,6 @@ use crate::{
         name,
     },
 };
-use serde_json::Value;
 
 /// Maximum number of rights of a principal.
 pub const MAX_RIGHTS: usize = 200;
@@ -80,19 +79,13 @@ pub(super) fn is_right(text: &str) -> bool {
         !name.is_empty() && name.len() <= 64 && name.bytes().all(|b| b.is_ascii_lowercase() || b == b'_')
     };
     let band = |name: &str| Band::ALL.iter().any(|band| band.is_prod() && band.as_str() == name);
-    text == ADMIN_JOBS
-        || text == HOST_NETWORK
-        || text == READ_JOBS
+    [ADMIN_JOBS, READ_JOBS, HOST_NETWORK, HOST_USERS, NO_ESTIMATE, LONG_GRACE, LOW_PORTS].contains(&text)
         || text.strip_prefix(JOBS).is_some_and(name::is_label)
         || text.strip_prefix(BAND).is_some_and(band)
-        || text == HOST_USERS
-        || text == NO_ESTIMATE
-        || text == LONG_GRACE
         || text.strip_prefix(CAPABILITY).is_some_and(|name| name == "*" || word(name))
         || text.strip_prefix(DEVICE).is_some_and(|dev| path(dev) && dev.starts_with("/dev/"))
         || text.strip_prefix(HOST_PATH).is_some_and(path)
         || text.strip_prefix(HOST_WRITE).is_some_and(path)
-        || text == LOW_PORTS
 }
 
 /// The rights that a job's tasks need.
@@ -171,18 +164,12 @@ impl Ledger {
 
     /// Owners of jobs in production when the cell begins to ask for rights keep theirs.
     pub(super) fn grant_used_bands(&mut self) {
-        let prod = |record: &JobRecord| {
-            let band = record.document.get("band").and_then(Value::as_str)?.parse::<Band>().ok()?;
-            (band.is_prod() && !record.is_ended()).then(|| format!("{BAND}{band}"))
-        };
-        let used: Vec<(Principal, String)> = self
-            .jobs
-            .iter()
-            .filter_map(|(key, record)| Some((Principal(key.owner.clone()), prod(record)?)))
-            .collect();
-        for (owner, right) in used {
-            if let Some(record) = self.principals.get_mut(&owner) {
-                record.grants.insert(right);
+        for (key, job) in self.jobs.iter().filter(|(_, job)| !job.is_ended()) {
+            if let Some(Ok(band)) = job.document["band"].as_str().map(str::parse::<Band>)
+                && band.is_prod()
+                && let Some(owner) = self.principals.get_mut(&Principal(key.owner.clone()))
+            {
+                owner.grants.insert(format!("{BAND}{band}"));
             }
         }
     }
@@ -201,7 +188,7 @@ impl Ledger {
         let mut needed = required_rights(job);
         let uses_nodes =
             !job.publish.is_empty() || job.templates().any(|task| task.container.network.is_host());
-        if !self.settings.host_network.is_for_all() && uses_nodes {
+        if self.settings.host_network == HostNetwork::Granted && uses_nodes {
             needed.insert(HOST_NETWORK.to_string());
         }
         let has_quota = self.quotas.get(owner).is_some_and(|bands| bands.contains_key(&job.band));

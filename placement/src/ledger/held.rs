@@ -4,7 +4,7 @@
 //! The node compares three states: its own, the recovered one, and the digests of the state from which both come.
 
 use alloc::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     format,
     string::{String, ToString},
     sync::Arc,
@@ -18,7 +18,7 @@ use super::{
     Settings, TokenRecord, apply::Context, recovery::Recovery, summary::MAX_ENDED_JOBS,
 };
 use crate::{
-    ids::{JobKey, NodeId, Principal, Uid},
+    ids::{JobKey, NodeId, Principal},
     job::Band,
 };
 
@@ -207,13 +207,11 @@ impl Ledger {
             };
             changes.push((item.shortened(), change));
         }
-        let removed =
-            theirs.into_iter().filter(|(name, _)| base.contains(&digest(name))).map(|(_, item)| item);
-        changes.extend(
-            removed
-                .filter(|item| !self.may_have_expired(item))
-                .map(|item| (item.shortened(), HeldChange::Removed)),
-        );
+        for (name, item) in theirs {
+            if base.contains(&digest(&name)) && !self.may_have_expired(&item) {
+                changes.push((item.shortened(), HeldChange::Removed));
+            }
+        }
         let new = changes.into_iter().map(|(item, change)| Arc::new(Held { item, change, node, as_of }));
         let held = self.recoveries.held.values().cloned().chain(new);
         Surplus {
@@ -277,17 +275,16 @@ impl Ledger {
             return Ok(false);
         }
         self.check_room_to_hold()?;
-        let (stranger, held) = (self.stranger(held), self.without_retired(held));
+        let held = self.without_retired(held);
         let recoveries = Arc::make_mut(&mut self.recoveries);
-        recoveries.unheard.extend(stranger);
+        // A node that has joined only the other generation may run tasks, too.
+        if let Item::Node(id, _) = &held.item
+            && !self.roster.contains_key(id)
+        {
+            recoveries.unheard.insert(*id);
+        }
         recoveries.held.insert(held.item.name(), held);
         Ok(true)
-    }
-
-    /// A node that has joined only the other generation. It may run tasks, too.
-    fn stranger(&self, held: &Held) -> Option<NodeId> {
-        let Item::Node(id, _) = &held.item else { return None };
-        (!self.roster.contains_key(id)).then_some(*id)
     }
 
     pub(super) fn check_decision(&self, name: &str, adopt: bool) -> Result<(), Refusal> {
@@ -322,14 +319,12 @@ impl Ledger {
     /// Adopts or drops a change, if it is held.
     pub(super) fn decide(&mut self, at: &Context<'_>, name: &str, adopt: bool) {
         let Some(held) = self.recoveries.held.get(name).cloned() else { return };
-        let mut uids = BTreeSet::<Uid>::new();
-        if let Item::Job(key, job) = &held.item {
-            uids.extend(self.jobs.get(key).map(|present| present.uid).into_iter().chain([job.uid]));
-        }
         let recoveries = Arc::make_mut(&mut self.recoveries);
         recoveries.held.remove(name);
         recoveries.decided.insert(held.decision());
-        recoveries.known_jobs.extend(uids);
+        if let Item::Job(key, job) = &held.item {
+            recoveries.known_jobs.extend(self.jobs.get(key).into_iter().chain([job]).map(|job| job.uid));
+        }
         match (adopt, held.change, &held.item) {
             (true, HeldChange::Removed, item) => self.adopt_removal(at, item),
             (true, _, item) => self.adopt(at, item.clone()),

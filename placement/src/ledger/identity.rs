@@ -88,10 +88,9 @@ impl Ledger {
     pub(super) fn authorize_identity(
         &self,
         principal: &Principal,
-        key: (&str, &str),
+        (owner, name): (&str, &str),
         listed: &BTreeSet<String>,
     ) -> Result<(), Refusal> {
-        let (owner, name) = key;
         if let Some(bad) = listed.iter().find(|right| !is_right(right)) {
             let message =
                 format_args!("`{}` in the identity of the job {name} is not a right", bad.escape_debug());

@@ -92,26 +92,23 @@ fn token(cell: u64, index: u64) -> Option<u64> {
     (index < TOKENS_PER_CELL_GENERATION && token < TOKEN_LIMIT).then_some(token)
 }
 
-fn raised(token: u64, offset: u64) -> Option<u64> {
-    token.checked_add(offset).filter(|token| *token < TOKEN_LIMIT)
+/// The same, plus an offset.
+fn raised(cell: u64, index: u64, offset: u64) -> Option<u64> {
+    token(cell, index)?.checked_add(offset).filter(|token| *token < TOKEN_LIMIT)
 }
 
 impl Ledger {
     /// No fencing token that it has given out is higher.
     pub(crate) fn last_fencing_token(&self) -> u64 {
         let generation = self.cell.as_ref().map_or(0, |cell| cell.generation);
-        token(generation, self.applied)
-            .and_then(|token| raised(token, self.fencing_offset))
-            .unwrap_or(TOKEN_LIMIT)
+        raised(generation, self.applied, self.fencing_offset).unwrap_or(TOKEN_LIMIT)
     }
 
     /// Makes all later tokens higher than those of a cell whose snapshot had `last`, and that went on after it. The time is added too,
     /// so that they are also above those of a cell that was restored from that snapshot earlier.
     pub(super) fn continue_tokens_above(&mut self, at: &Context<'_>, last: u64) -> Result<(), Refusal> {
         let generation = last / TOKENS_PER_CELL_GENERATION + SKIPPED_GENERATIONS;
-        let (Some(first), Some(next)) =
-            (token(generation, 0).and_then(|it| raised(it, at.ms)), token(at.cell, at.index))
-        else {
+        let (Some(first), Some(next)) = (raised(generation, 0, at.ms), token(at.cell, at.index)) else {
             return Err(Refusal::invalid("the snapshot's cell has used up all fencing tokens"));
         };
         self.fencing_offset = self.fencing_offset.max(first.saturating_sub(next));
@@ -127,7 +124,7 @@ impl Ledger {
             let index = lease.holder.index();
             changed |= leases.get(&index) == Some(lease) && leases.remove(&index).is_some();
         }
-        if let Some(token) = token(at.cell, at.index).and_then(|token| raised(token, self.fencing_offset)) {
+        if let Some(token) = raised(at.cell, at.index, self.fencing_offset) {
             for holder in &changes.granted {
                 leases.entry(holder.index()).or_insert_with(|| {
                     changed = true;

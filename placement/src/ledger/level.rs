@@ -20,7 +20,10 @@ use super::{
 };
 use crate::{
     image::{VARIANTS_LEVEL, has_variants},
-    job::{document::task_tables, expand},
+    job::{
+        document::{items, task_tables},
+        expand,
+    },
 };
 
 /// The newest level that this version knows.
@@ -171,10 +174,6 @@ fn job_level(document: &Value, images: &BTreeMap<String, String>) -> u32 {
         1
     };
     of_keys.map(|(level, _)| *level).fold(of_values, u32::max)
-}
-
-fn items<'a>(table: &'a Value, key: &str) -> impl Iterator<Item = &'a Value> + use<'a> {
-    table[key].as_array().into_iter().flatten()
 }
 
 /// Whether a task has a port with two numbers, or with one outside a private network.

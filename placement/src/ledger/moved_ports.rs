@@ -16,7 +16,7 @@ impl JobRecord {
             return Vec::new();
         }
         let old = self.settled_record().or_else(|| self.version_record(self.version));
-        let Some(old) = old.and_then(as_submitted) else { return Vec::new() };
+        let Some(old) = old.and_then(VersionRecord::job) else { return Vec::new() };
         let published = job.publish.iter().map(|new| {
             let same = old.publish.iter().find(|old| (old.key(), old.address) == (new.key(), new.address));
             (new.target, same.map(|old| old.target))
@@ -30,14 +30,8 @@ impl JobRecord {
 
     /// The port of a route. After an update went back, it may be the one that the old version was submitted with.
     pub(super) fn port_of_route(&self, job: &Job, route: &Route) -> Option<u16> {
-        route
-            .port_of(&job.task)
-            .or_else(|| port_in(&as_submitted(self.version_record(self.version)?)?, route))
+        route.port_of(&job.task).or_else(|| port_in(&self.version_record(self.version)?.job()?, route))
     }
-}
-
-fn as_submitted(version: &VersionRecord) -> Option<Job> {
-    Job::from_document(&version.document.value()).ok()
 }
 
 fn port_in(job: &Job, route: &Route) -> Option<u16> {

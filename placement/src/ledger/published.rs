@@ -4,7 +4,10 @@ use alloc::{collections::BTreeMap, format, vec::Vec};
 use serde_json::Value;
 
 use super::{Ledger, Refusal};
-use crate::{ids::JobKey, job::stack::Published};
+use crate::{
+    ids::JobKey,
+    job::{document::items, stack::Published},
+};
 
 /// Each takes a socket and packet rules on every node.
 const MAX_PUBLISHED_IN_CELL: usize = 1_000;
@@ -60,10 +63,5 @@ impl Ledger {
 
 /// Read directly from the document: parsing all jobs would take too long.
 fn published(document: &Value) -> Vec<Published> {
-    document["publish"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .filter_map(|text| text.as_str()?.parse().ok())
-        .collect()
+    items(document, "publish").filter_map(|text| text.as_str()?.parse().ok()).collect()
 }

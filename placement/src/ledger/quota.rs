@@ -35,20 +35,18 @@ const MAX_QUOTAS: usize = 10_000;
 const MAX_RESOURCES: usize = 16;
 
 /// What the tasks of an owner in a band may ask for. What it does not name is unbounded.
+#[serde_with::skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Quota {
     pub limits: Resources,
     /// Wall time, milliseconds since 1970. From then on nothing more is admitted.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub until_ms: Option<u64>,
     /// An admin has set it although the cell has less than it promises.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub forced: bool,
     pub set_ms: u64,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub by: Option<Principal>,
     /// None: it has replaced no quota.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub earlier: Option<EarlierQuotas>,
     /// Fields written by a later version of covey. Preserved.
     #[serde(flatten)]
@@ -66,15 +64,10 @@ pub struct EarlierQuotas {
 impl Quota {
     /// This one together with the earlier ones.
     fn so_far(&self) -> EarlierQuotas {
-        let first = || EarlierQuotas { since_ms: self.set_ms, highest: Resources::default() };
-        let mut all = self.earlier.clone().unwrap_or_else(first);
-        all.highest = self
-            .limits
-            .0
-            .iter()
-            .map(|(name, limit)| (name.as_str(), all.highest.get(name).max(*limit)))
-            .collect();
-        all
+        let mut highest = self.limits.clone();
+        let Some(earlier) = &self.earlier else { return EarlierQuotas { since_ms: self.set_ms, highest } };
+        highest.0.iter_mut().for_each(|(name, limit)| *limit = earlier.highest.get(name).max(*limit));
+        EarlierQuotas { since_ms: earlier.since_ms, highest }
     }
 
     fn has_expired(&self, now_ms: u64) -> bool {
@@ -100,15 +93,8 @@ impl JobRecord {
     /// else others could take what the new version gives back, and the job could not go back.
     /// A system job counts once for each of the `members`.
     pub fn demand(&self, members: usize) -> BTreeMap<Band, Resources> {
-        let from = self.settled_record().map(|known| known.document.value());
-        let documents = [Some(&self.document), from.as_ref()];
-        let jobs: Vec<Job> = documents
-            .into_iter()
-            .flatten()
-            .filter_map(|document| Job::from_document(document).ok())
-            // Its alloc set is charged instead.
-            .filter(|job| job.alloc.is_none())
-            .collect();
+        // For a job in an alloc set, that set is charged instead.
+        let jobs: Vec<Job> = self.versions_in_use().filter(|job| job.alloc.is_none()).collect();
         let desired: BTreeSet<u32> = match self.schedule {
             Some(_) if !self.stopped => (0..self.count()).collect(),
             None if self.is_system() && !self.stopped => (0..members as u32).collect(),
@@ -138,13 +124,9 @@ impl JobRecord {
 }
 
 impl Ledger {
-    /// The jobs of an owner that have not ended.
-    fn live_jobs<'a>(&'a self, owner: &'a str) -> impl Iterator<Item = &'a JobRecord> {
-        self.jobs_of(owner).map(|(_, record)| &**record).filter(|record| !record.is_ended())
-    }
-
+    /// Whether an owner has jobs that have not ended.
     pub(super) fn has_live_jobs(&self, owner: &str) -> bool {
-        self.live_jobs(owner).next().is_some()
+        self.jobs_of(owner).any(|(_, record)| !record.is_ended())
     }
 
     /// What an owner's tasks ask for, by band. A schedule counts as one run, or as its runs if they ask for more.

@@ -8,6 +8,7 @@ use alloc::{
     boxed::Box,
     collections::{BTreeMap, BTreeSet},
     string::String,
+    sync::Arc,
     vec::Vec,
 };
 use serde::{Deserialize, Serialize};
@@ -25,6 +26,7 @@ use crate::{
 };
 
 /// A job, as the ledger stores it.
+#[serde_with::skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct JobRecord {
     pub uid: Uid,
@@ -35,13 +37,11 @@ pub struct JobRecord {
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub revision: u64,
     /// The update that is open, or the last one.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub update: Option<Update>,
     /// It is new, and starts after other jobs (`after`).
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub queued: bool,
     /// What commands have asked of it while the cell is frozen.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub asked: Option<Box<Asked>>,
     /// Of a system job.
     #[serde(default, skip_serializing_if = "SystemNodes::is_default")]
@@ -60,30 +60,24 @@ pub struct JobRecord {
     #[serde(default)]
     pub finished: BTreeMap<u32, Completion>,
     /// The job has a schedule, and no tasks of its own.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub schedule: Option<ScheduleState>,
     /// The job is a run of a schedule.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub run: Option<ScheduledRun>,
     /// When the tasks of a batch job could start, if that was after its creation.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub began_ms: Option<u64>,
     /// For a batch job under a quota: the highest limits of a task that later versions have lowered, by band.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub earlier_limits: BTreeMap<Band, Resources>,
     /// Why the placer has failed the indexes that had not ended. A sentence.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<String>,
     pub created_ms: u64,
     pub changed_ms: u64,
     /// The number of its service address in the cell's range (see `service_address`). Later jobs of this name keep it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub service_address: Option<u16>,
     /// It was created at level 7 or later, or has had the key `public` (PROTOCOL 220).
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub closed_by_default: bool,
     /// The job has ended, and only this is kept of it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub summary: Option<Summary>,
     /// Fields written by a later version of covey. Preserved.
     #[serde(flatten)]
@@ -127,6 +121,13 @@ pub struct Completion {
     pub restart_at: u64,
 }
 
+impl VersionRecord {
+    /// The job as it was submitted. None: it cannot be read.
+    pub(crate) fn job(&self) -> Option<Job> {
+        Job::from_document(&self.document.value()).ok()
+    }
+}
+
 impl JobRecord {
     /// The indexes that would run if a user had not stopped them one by one.
     pub fn stopped_tasks(&self) -> impl Iterator<Item = u32> {
@@ -141,6 +142,11 @@ impl JobRecord {
     /// Parses the job's document. An error concerns this job alone: show the job as blocked, with the message.
     pub fn job(&self) -> Result<Job, DocumentError> {
         Job::from_document(&self.document)
+    }
+
+    /// The version to which the open update can go back, and the present one, as far as they can be read.
+    pub(super) fn versions_in_use(&self) -> impl Iterator<Item = Job> {
+        self.settled_record().and_then(VersionRecord::job).into_iter().chain(self.job().ok())
     }
 
     /// All indexes are below it.
@@ -261,6 +267,11 @@ impl Ledger {
     pub fn job_by_uid(&self, uid: Uid) -> Option<(&JobKey, &JobRecord)> {
         let key = self.index().by_uid.get(&uid)?.clone();
         self.jobs.range(key..).next().map(|(key, record)| (key, &**record))
+    }
+
+    /// The job's record, to change it. Clones of the ledger keep the old one.
+    pub(super) fn job_mut(&mut self, key: &JobKey) -> Option<&mut JobRecord> {
+        self.jobs.get_mut(key).map(Arc::make_mut)
     }
 
     /// Every task that should run, by job and index.

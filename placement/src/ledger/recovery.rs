@@ -153,12 +153,9 @@ impl Ledger {
             last_index: self.applied,
             committed: (committed.applied < self.applied).then(|| Arc::new(committed.digests().collect())),
         });
-        recoveries
-            .list
-            .iter_mut()
-            .rev()
-            .skip(MAX_WITH_DIGESTS)
-            .for_each(|old| (old.digests, old.committed) = Default::default());
+        for old in recoveries.list.iter_mut().rev().skip(MAX_WITH_DIGESTS) {
+            (old.digests, old.committed) = Default::default();
+        }
         let uids = self.jobs.values().map(|job| job.uid);
         recoveries.known_jobs.extend(uids.filter(|uid| uid.cell == from && uid.index > committed.applied));
         recoveries.unheard.extend(self.roster.keys());

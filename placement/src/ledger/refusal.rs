@@ -6,7 +6,7 @@ use alloc::{
 };
 use core::fmt;
 
-use super::{Answer, Refusal};
+use super::Refusal;
 use crate::{
     ids::{JobKey, Version},
     job::DocumentError,
@@ -59,12 +59,6 @@ impl Refusal {
 impl From<DocumentError> for Refusal {
     fn from(error: DocumentError) -> Self {
         Refusal::new("invalid", &error.message, error.hint.as_deref())
-    }
-}
-
-impl From<Result<Answer, Refusal>> for Answer {
-    fn from(result: Result<Answer, Refusal>) -> Self {
-        result.unwrap_or_else(Answer::Refused)
     }
 }
 

@@ -60,20 +60,18 @@ pub struct RestoredUser {
 }
 
 /// A job. All fields but the first count only if it is created.
+#[serde_with::apply(bool => #[serde(default, skip_serializing_if = "crate::is_default")])]
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct RestoredJob {
     pub submission: Submission,
     /// It does not wait for its `after`: it had started, and one of those jobs has ended.
-    #[serde(default, skip_serializing_if = "crate::is_default")]
     pub released: bool,
     /// Its schedule is paused.
-    #[serde(default, skip_serializing_if = "crate::is_default")]
     pub paused: bool,
     /// The number of its schedule's newest run.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub runs: u64,
     /// It was created before ports were closed by default.
-    #[serde(default, skip_serializing_if = "crate::is_default")]
     pub open_by_default: bool,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub stopped_indexes: Vec<u32>,
@@ -183,7 +181,7 @@ impl Ledger {
         let Submission { job: key, document, images, expect, origin } = &job.submission;
         check_owner(&key.owner)?;
         self.submit(at, key, document, images, (expect, true))?;
-        let Some(record) = self.jobs.get_mut(key).map(Arc::make_mut) else { return Ok(()) };
+        let Some(record) = self.job_mut(key) else { return Ok(()) };
         record.set_origin(origin.as_ref());
         if *expect != Expect::Absent {
             return Ok(());

@@ -5,7 +5,6 @@ use alloc::{
     format,
     string::{String, ToString},
 };
-use serde_json::Value;
 
 use super::{
     Command, Ledger, Refusal, UpdateVerb,
@@ -35,16 +34,16 @@ impl Ledger {
         let role = self.role(principal).ok_or_else(|| self.unknown_principal(principal))?;
         let may_change = |job: &JobKey| self.may_change(principal, &job.owner);
         may(principal, role, command, may_change)?;
-        match command {
-            Command::Submit { job, document, .. } if role != Role::Admin => {
-                self.authorize_submission(principal, job, document)
+        for (key, document) in command.documents().into_iter().filter(|_| role != Role::Admin) {
+            if !may_change(key) {
+                return Err(not_owner(principal.name(), key));
             }
-            Command::SubmitAll { jobs, .. } if role != Role::Admin => jobs.iter().try_for_each(|new| {
-                if !may_change(&new.job) {
-                    return Err(not_owner(principal.name(), &new.job));
-                }
-                self.authorize_submission(principal, &new.job, &new.document)
-            }),
+            // An unreadable document is refused later, with a better message.
+            let Ok(job) = Job::from_document(document) else { continue };
+            self.authorize_job(principal, &key.owner, &job)?;
+            self.authorize_growth(principal, key, job.count)?;
+        }
+        match command {
             Command::Scale { job, count, .. } => self.authorize_growth(principal, job, *count),
             Command::Trigger { job, .. } | Command::ControlUpdate { job, verb: UpdateVerb::Resume }
                 if self.jobs.get(job).is_some_and(|record| record.schedule.is_some()) =>
@@ -84,18 +83,6 @@ impl Ledger {
         Some(teams.chain([principal.owner()]).map(ToString::to_string).collect())
     }
 
-    fn authorize_submission(
-        &self,
-        principal: &Principal,
-        key: &JobKey,
-        document: &Value,
-    ) -> Result<(), Refusal> {
-        // An unreadable document is refused later, with a better message.
-        let Ok(job) = Job::from_document(document) else { return Ok(()) };
-        self.authorize_job(principal, &key.owner, &job)?;
-        self.authorize_growth(principal, key, job.count)
-    }
-
     /// Whether a restart lets stopped or failed tasks run again.
     fn revives(&self, job: &JobKey, index: Option<u32>) -> bool {
         self.jobs.get(job).is_some_and(|record| {
@@ -108,9 +95,7 @@ impl Ledger {
     fn authorize_growth(&self, principal: &Principal, key: &JobKey, count: u32) -> Result<(), Refusal> {
         let record = self.jobs.get(key).filter(|record| count > record.count() && !record.stopped);
         let Some(record) = record else { return Ok(()) };
-        let old = record.settled_record().map(|known| Job::from_document(&known.document.value()));
-        let mut jobs = old.into_iter().chain([record.job()]).flatten();
-        jobs.try_for_each(|job| self.authorize_job(principal, &key.owner, &job))
+        record.versions_in_use().try_for_each(|job| self.authorize_job(principal, &key.owner, &job))
     }
 
     /// A version that does not run any more needs its rights again.
@@ -124,7 +109,7 @@ impl Ledger {
             let record =
                 self.jobs.get(key).filter(|record| to.is_some() || record.open_update().is_none())?;
             let version = record.version_that_ran(key, to, self.level).ok()?;
-            let mut job = Job::from_document(&record.version_record(version)?.document.value()).ok()?;
+            let mut job = record.version_record(version)?.job()?;
             // The quota decides about the band, also one that has expired.
             if self.quotas.get(&key.owner).is_some_and(|bands| bands.contains_key(&job.band)) {
                 job.band = Band::Batch;

@@ -17,57 +17,46 @@ const MAX_DRAIN_MS: u64 = 366 * 24 * 3_600_000;
 const MAX_PROOF_BYTES: usize = 144;
 
 /// A node in the roster.
+#[serde_with::skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Member {
     pub name: String,
     /// Index of the entry that admitted it (PROTOCOL 8).
     pub admitted: u64,
     /// The hash of the token with which it joined.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub token: Option<String>,
     /// SHA-256 of its public key, in hex. Its id has only 64 bits, so a search can find another key with the same id.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key_hash: Option<String>,
     /// Set by operators. They override the labels that the agent detects.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
     /// Last known address, `IP:PORT`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub addr: Option<String>,
     /// It is being drained: its tasks move to other nodes, and it gets no new ones.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub draining: bool,
     /// Tasks that have not moved by this time are stopped. Milliseconds since 1970.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub drain_deadline_ms: Option<u64>,
     /// It is about to leave the cell, or to become a worker, so it must not vote.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub leaving: bool,
     /// None: it is a full node.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub worker: Option<Worker>,
     /// Fields written by a later version of covey. Preserved.
     #[serde(flatten)]
     pub unknown_fields: UnknownFields,
 }
 
-/// A node that asks to be admitted.
-pub(super) struct NewNode<'a> {
-    pub(super) node: NodeId,
-    pub(super) name: &'a str,
-    pub(super) addr: Option<&'a str>,
-}
-
 impl Ledger {
     /// Admits a node. A member that returns with another name is renamed; its `admitted` index stays (PROTOCOL 8).
-    pub(super) fn admit(&mut self, at: &Context<'_>, new: &NewNode<'_>) -> Result<Answer, Refusal> {
-        let (_, changed) = self.add_member(at, new)?;
-        Ok(Answer::done(changed))
-    }
-
     /// Returns the index of the entry that admitted the node, and whether anything changed.
-    pub(super) fn add_member(&mut self, at: &Context<'_>, new: &NewNode<'_>) -> Result<(u64, bool), Refusal> {
-        let NewNode { node, name, addr } = *new;
+    pub(super) fn add_member(
+        &mut self,
+        at: &Context<'_>,
+        node: NodeId,
+        name: &str,
+        addr: Option<&str>,
+    ) -> Result<(u64, bool), Refusal> {
         if !name::is_node(name) {
             let message = format_args!("`{name}` cannot be the name of a node");
             let hint = "a letter, then letters, digits or `-`, at most 63: --name NAME";

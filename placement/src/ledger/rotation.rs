@@ -17,6 +17,7 @@ pub const ROTATION_LEVEL: u32 = 8;
 const GRACE_RANGE_MS: core::ops::RangeInclusive<u64> = 1_000..=48 * 3_600_000;
 
 /// The newest rotation: all that a node has to know of it.
+#[serde_with::apply(BTreeSet => #[serde(default, skip_serializing_if = "BTreeSet::is_empty")])]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rotation {
     /// The index of the entry that has started it.
@@ -34,13 +35,10 @@ pub struct Rotation {
     /// None: the placer has not made it yet.
     pub new: Option<NewAuthority>,
     /// The nodes that have not completed this stage.
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub waiting: BTreeSet<NodeId>,
     /// The nodes that are not known to have a certificate of the new authority.
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub behind: BTreeSet<NodeId>,
     /// The nodes that were behind at the end of this or an earlier rotation. They need a token to return.
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub missed: BTreeSet<NodeId>,
 }
 
@@ -122,7 +120,7 @@ impl Ledger {
     /// Refuses a value that is sealed to the authority which the last rotation has retired: nobody could open it.
     pub(super) fn check_sealed(&self, command: &Command) -> Result<(), Refusal> {
         let retired = self.rotation.as_ref().filter(|rotation| !rotation.is_running());
-        if retired.is_some_and(|rotation| command.sealed().any(|sealed| sealed.authority == rotation.old)) {
+        if retired.is_some_and(|rotation| command.sealed().iter().any(|it| it.authority == rotation.old)) {
             return Err(Refusal::conflict(
                 "the cell's authority was replaced just now",
                 "repeat the command",

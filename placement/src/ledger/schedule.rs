@@ -292,8 +292,7 @@ impl Ledger {
     }
 
     fn change_schedule(&mut self, key: &JobKey, change: impl FnOnce(&mut ScheduleState)) {
-        if let Some(state) = self.jobs.get_mut(key).and_then(|record| Arc::make_mut(record).schedule.as_mut())
-        {
+        if let Some(state) = self.job_mut(key).and_then(|record| record.schedule.as_mut()) {
             change(state);
         }
     }

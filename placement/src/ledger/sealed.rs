@@ -1,11 +1,6 @@
 //! All places of the ledger that have a [`Sealed`] value. A rotation finds and replaces the values here (PROTOCOL 294).
 
-use alloc::{
-    collections::BTreeMap,
-    string::{String, ToString},
-    sync::Arc,
-    vec::Vec,
-};
+use alloc::{collections::BTreeMap, string::String, sync::Arc, vec::Vec};
 
 use super::{
     BackupStep, Command, DomainRecord, DomainStep, Held, Item, Ledger, Monitoring, Sealed, SecretRecord,
@@ -33,8 +28,8 @@ impl Sealed {
 
 impl Command {
     /// The values that it sets.
-    pub(super) fn sealed(&self) -> impl Iterator<Item = &Sealed> {
-        let values: Vec<&Sealed> = match self {
+    pub(super) fn sealed(&self) -> Vec<&Sealed> {
+        match self {
             Command::SetSecret { sealed, .. } => [sealed].into(),
             Command::Domain(_, DomainStep::Issued(certificate)) => [&certificate.key].into(),
             Command::Backup(BackupStep::Store(Some(store))) => [&store.sealed].into(),
@@ -42,8 +37,7 @@ impl Command {
                 receivers.values().map(|it| &it.url).collect()
             }
             _ => Vec::new(),
-        };
-        values.into_iter()
+        }
     }
 }
 
@@ -69,8 +63,7 @@ impl Ledger {
         };
         self.secrets.replace_sealed(replace);
         replace_in_settings(&mut self.settings, replace);
-        let keys =
-            self.domains.iter().filter_map(|(name, it)| Some((name.to_string(), replace(key_of(it)?)?)));
+        let keys = self.domains.iter().filter_map(|(name, it)| Some((name.clone(), replace(key_of(it)?)?)));
         for (name, key) in keys.collect::<Vec<_>>() {
             let record = Arc::make_mut(&mut self.domains).get_mut(&name);
             if let Some(certificate) = record.and_then(|record| record.certificate.as_mut()) {

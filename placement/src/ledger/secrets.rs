@@ -194,7 +194,7 @@ impl Ledger {
         let jobs =
             self.jobs_of(&secret.owner).map(|(job, record)| (job.clone(), record.restarted_by(&secret.name)));
         for (job, indexes) in jobs.filter(|(_, indexes)| !indexes.is_empty()).collect::<Vec<_>>() {
-            let Some(record) = self.jobs.get_mut(&job).map(Arc::make_mut) else { continue };
+            let Some(record) = self.job_mut(&job) else { continue };
             indexes.into_iter().for_each(|index| record.restart(index, at.index));
             record.changed_ms = at.ms;
         }

@@ -22,7 +22,7 @@ pub struct Settings {
     /// Failures).
     pub lost_after_ms: u64,
     /// Who may submit jobs that use the network of their nodes.
-    #[serde(skip_serializing_if = "HostNetwork::is_for_all")]
+    #[serde(skip_serializing_if = "crate::is_default")]
     pub host_network: HostNetwork,
     #[serde(default, skip_serializing_if = "NodeLossSettings::is_empty")]
     pub node_loss: NodeLossSettings,
@@ -38,20 +38,17 @@ pub struct Settings {
 }
 
 /// What the placer does when nodes are lost and return. None: the default; in a command, no change.
+#[serde_with::skip_serializing_none]
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct NodeLossSettings {
     /// So many nodes lost within a minute turn the brake on.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub brake_nodes: Option<u32>,
     /// Tasks that are replaced in a second while it is on.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub brake_rate: Option<u32>,
     /// How long a node must be back before spreads are restored.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub rebalance_after_ms: Option<u64>,
     /// After so long without a majority, a node recovers the cell by itself. 0: never.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub recover_after_ms: Option<u64>,
 }
 
@@ -92,19 +89,14 @@ impl NodeLossSettings {
 }
 
 /// Who may use the network of a node, with the services on its loopback address.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema, Default)]
 #[serde(rename_all = "snake_case")]
 pub enum HostNetwork {
     /// Every user.
+    #[default]
     All,
     /// Those with the right `kernel.host_network`.
     Granted,
-}
-
-impl HostNetwork {
-    pub(super) fn is_for_all(&self) -> bool {
-        *self == HostNetwork::All
-    }
 }
 
 impl Default for Settings {

@@ -14,7 +14,7 @@ use serde_json::Value;
 use super::{
     Answer, Expect, JobRecord, Ledger, Origin, Refusal, UpdateState, apply::Context, summary::SUMMARY_LEVEL,
 };
-use crate::ids::JobKey;
+use crate::{ids::JobKey, job::document::items};
 
 /// One of several jobs that are submitted together. The fields are those of `Command::Submit`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -79,7 +79,7 @@ impl Ledger {
                 Arc::make_mut(record).set_origin(origin.as_ref());
             }
         }
-        self.join_updates(at, jobs);
+        self.join_updates(at, &names);
         let order = self.check_order(jobs.iter().map(|submission| &submission.job));
         if let Err(refusal) = order {
             (self.jobs, self.last_service_address) = (before, address);
@@ -89,18 +89,16 @@ impl Ledger {
     }
 
     /// Marks the updates of jobs that `after` connects, so that they go back together.
-    fn join_updates(&mut self, at: &Context<'_>, jobs: &[Submission]) {
-        let names: BTreeSet<&JobKey> = jobs.iter().map(|submission| &submission.job).collect();
+    fn join_updates(&mut self, at: &Context<'_>, names: &BTreeSet<&JobKey>) {
         let mut joined: BTreeSet<JobKey> = BTreeSet::new();
-        for job in &names {
+        for job in names {
             let others = self.jobs.get(*job).map(|record| after(job, record)).unwrap_or_default();
             for other in others.into_iter().filter(|other| names.contains(other)) {
                 joined.extend([(*job).clone(), other]);
             }
         }
         for job in joined {
-            if let Some(update) =
-                self.jobs.get_mut(&job).and_then(|record| Arc::make_mut(record).update.as_mut())
+            if let Some(update) = self.job_mut(&job).and_then(|record| record.update.as_mut())
                 && update.id == at.index
             {
                 update.group = at.index;
@@ -185,9 +183,8 @@ impl Ledger {
 
 /// The jobs after which this one starts. Read directly from the document, like its count.
 pub(super) fn after(job: &JobKey, record: &JobRecord) -> Vec<JobKey> {
-    let names = record.document.get("after").and_then(Value::as_array).into_iter().flatten();
     let key = |name: &str| JobKey { owner: job.owner.clone(), name: name.to_string() };
-    names.filter_map(Value::as_str).map(key).collect()
+    items(&record.document, "after").filter_map(Value::as_str).map(key).collect()
 }
 
 /// What a job may rely on, and what others need: a refusal names a job that would be left without it.
@@ -241,6 +238,5 @@ fn contracts(document: &Value, key: &str) -> BTreeSet<String> {
 
 /// Whether an update waits for other jobs when it begins.
 pub(super) fn first_state(document: &Value) -> UpdateState {
-    let waits = document.get("after").and_then(Value::as_array).is_some_and(|after| !after.is_empty());
-    if waits { UpdateState::Queued } else { UpdateState::Moving }
+    if items(document, "after").next().is_some() { UpdateState::Queued } else { UpdateState::Moving }
 }

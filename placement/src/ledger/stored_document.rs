@@ -1,14 +1,15 @@
 //! The document of a version. A job has up to 20, which are rarely read, and parsed they take ten times the memory of their text.
 
 use alloc::{string::ToString, sync::Arc};
-use core::fmt;
+use derive_more::Display;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::Value;
 
 use crate::job::document::memory_bytes;
 
 /// A job's document as JSON text. Clones share it. It is serialized as the document, not as a string.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Display)]
+#[display("{text}")]
 pub struct StoredDocument {
     text: Arc<str>,
     /// What it counts against the bounds of its owner: its [`memory_bytes`].
@@ -29,12 +30,6 @@ impl StoredDocument {
     pub fn value(&self) -> Value {
         // The text was written from a value that had been parsed.
         serde_json::from_str(&self.text).unwrap_or_default()
-    }
-}
-
-impl fmt::Display for StoredDocument {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.text)
     }
 }
 

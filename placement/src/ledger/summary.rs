@@ -118,9 +118,7 @@ impl Ledger {
             let is_recent = self.clock_ms.saturating_sub(*changed_ms) < MAX_ENDED_AGE_MS;
             match room.checked_sub(*bytes) {
                 Some(left) if is_recent && first_summary.is_none_or(|first| age < first) => room = left,
-                _ => {
-                    self.jobs.get_mut(&key(age)).into_iter().for_each(|record| Arc::make_mut(record).shrink())
-                }
+                _ => self.job_mut(&key(age)).into_iter().for_each(JobRecord::shrink),
             }
         }
         let awaited = self.update_index().awaited.clone();

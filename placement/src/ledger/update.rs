@@ -38,6 +38,7 @@ pub(crate) const UPDATE_LEVEL: u32 = 2;
 const MAX_REASON_BYTES: usize = 400;
 
 /// An update that is open, or the last one.
+#[serde_with::skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Update {
     /// The ledger index of the entry that began it.
@@ -47,10 +48,8 @@ pub struct Update {
     pub to: Version,
     pub state: UpdateState,
     /// Why it was halted or went back. A sentence.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
     /// The index that had failed when it was halted or went back.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failed: Option<u32>,
     /// The indexes that are to have the new version.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
@@ -80,7 +79,6 @@ pub struct Update {
     /// Wall time of its begin, its last progress and its end, in milliseconds since 1970.
     pub began_ms: u64,
     pub progress_ms: u64,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended_ms: Option<u64>,
     /// How often a new placer has extended the deadline since the last progress.
     #[serde(default, skip_serializing_if = "crate::is_default")]
@@ -114,6 +112,7 @@ impl UpdateState {
 
 /// What the placer does next with an update. It names the update and the number of the step, since a user may have changed it
 /// meanwhile.
+#[serde_with::skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum UpdateStep {
@@ -149,13 +148,11 @@ pub enum UpdateStep {
     GoBack {
         reason: String,
         /// The index that has failed.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
         index: Option<u32>,
     },
     Halt {
         reason: String,
         /// The index that has failed.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
         index: Option<u32>,
     },
 }
@@ -221,9 +218,9 @@ impl Ledger {
             }
             UpdateStep::GoBack { reason, index } => {
                 update.failed = *index;
-                let (group, name) = (update.group, key.name.clone());
+                let group = update.group;
                 record.go_back(at.ms, reason);
-                self.go_back_together(group, at.ms, &name);
+                self.go_back_together(group, at.ms, &key.name);
             }
             UpdateStep::Halt { reason, index } => {
                 update.failed = *index;
@@ -388,13 +385,6 @@ impl JobRecord {
             Update { state, ..Update::new(at, from, self.version, given_up) }
         });
         Ok(self.answer(true))
-    }
-
-    /// Changes the count. The version stays.
-    pub(super) fn set_count(&mut self, at: &Context<'_>, count: u32) {
-        crate::job::document::set_count(&mut self.document, count);
-        self.changed(at.ms);
-        self.forget_indexes_beyond_count(at);
     }
 
     /// The images ([`crate::image::Pinned`]) that its tasks need, also after it went back.

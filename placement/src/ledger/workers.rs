@@ -50,6 +50,7 @@ pub struct Entrusted {
 }
 
 /// A task that was offered to a worker.
+#[serde_with::skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EntrustedTask {
     pub job: JobKey,
@@ -61,7 +62,6 @@ pub struct EntrustedTask {
     pub limit: Resources,
     pub grace_ms: u64,
     /// The longest lease, of a strict singleton.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lease_ms: Option<u64>,
     /// The names of its owner's secrets that it needs.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
@@ -70,7 +70,6 @@ pub struct EntrustedTask {
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub images: BTreeSet<(String, String)>,
     /// The job and the index to which its named volumes belong.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub volumes: Option<(JobKey, u32)>,
 }
 
@@ -171,15 +170,10 @@ impl Member {
 }
 
 impl Ledger {
-    /// Whether a node is a worker, or was one when it was removed. None: this ledger does not know the node.
-    fn knows_worker(&self, node: NodeId) -> Option<bool> {
-        let removed = || self.removed.contains(&node).then(|| self.entrusted.contains_key(&node));
-        self.roster.get(&node).map(|member| member.worker.is_some()).or_else(removed)
-    }
-
-    /// The same; a node that it does not know is none.
+    /// Whether a node is a worker, or was one when it was removed. A node that this ledger does not know is none.
     pub fn is_worker(&self, node: NodeId) -> bool {
-        self.knows_worker(node) == Some(true)
+        let was_one = || self.removed.contains(&node) && self.entrusted.contains_key(&node);
+        self.roster.get(&node).map_or_else(was_one, |member| member.worker.is_some())
     }
 
     /// The members that are no workers.

@@ -6,6 +6,7 @@ use alloc::{
 };
 
 use crate::{
+    job::quantity::format_cpu,
     resources::{CPU, DISK, MEMORY},
     text::thousandths,
 };
@@ -24,8 +25,7 @@ pub fn shortage_text(resource: &str, wanted: u64, free: u64) -> String {
 /// Formats an amount as in a job file: `3.2GiB`, `250m`. Rounded down.
 pub fn format_amount(resource: &str, amount: u64) -> String {
     match resource {
-        CPU if amount.is_multiple_of(1000) => (amount / 1000).to_string(),
-        CPU => format!("{amount}m"),
+        CPU => format_cpu(amount),
         MEMORY | DISK => {
             let (number, unit) = bytes(amount, Round::Down);
             // Fractions of a MiB do not matter.
@@ -94,9 +94,5 @@ fn bytes(amount: u64, round: Round) -> (String, &'static str) {
         Round::Up => scaled.div_ceil(u128::from(size)),
         Round::Down => scaled / u128::from(size),
     };
-    let number = match tenths % 10 {
-        0 => format!("{}", tenths / 10),
-        rest => format!("{}.{rest}", tenths / 10),
-    };
-    (number, unit)
+    (thousandths(tenths as u64 * 100), unit)
 }

@@ -68,7 +68,7 @@ pub(super) fn place(jobs: &mut [JobProgress<'_>], plan: &mut Plan) {
 
 /// Removes the offers for allocs that this plan ends.
 pub(super) fn drop_futile_offers(plan: &mut Plan) {
-    let victims = plan.offers.iter().flat_map(|offer| &offer.victims).map(|victim| victim.generation);
+    let victims = plan.victims().map(|victim| victim.generation);
     let ending: BTreeSet<_> = plan.stops.iter().map(|stop| stop.generation).chain(victims).collect();
     plan.offers
         .retain(|offer| offer.spec.alloc.as_ref().is_none_or(|alloc| !ending.contains(&alloc.generation)));

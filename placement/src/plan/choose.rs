@@ -112,16 +112,13 @@ fn place_first<'a>(
             Arc::make_mut(&mut request.spec).restart_at = wanted.restart_at(index);
         }
         now.down.add(index, DownCause::Ordered);
+        let node = nodes.table.rows[place.row].id;
         plan.offers.push(PlannedOffer {
-            node: nodes.table.rows[place.row].id,
-            key,
-            version: wanted.version(index),
-            spec: request.spec.clone(),
             remark: request.data_loss.clone(),
-            beside: None,
             alternatives: (!place.victims.is_empty())
                 .then(|| alternatives(nodes.considered(&mut request.search))),
             victims: place.victims,
+            ..PlannedOffer::new(node, key, wanted.version(index), request.spec.clone())
         });
     }
     *kept = Some(request);

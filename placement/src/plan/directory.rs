@@ -32,7 +32,7 @@ pub(super) struct Directory {
 pub(super) type Locations = BTreeMap<(u32, Uid, NodeId), bool>;
 
 /// The nodes that have something with a key.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct NodesBy<K> {
     pairs: BTreeSet<(K, NodeId)>,
     keys: BTreeMap<NodeId, Vec<K>>,
@@ -46,18 +46,11 @@ impl Directory {
         node: Option<&NodeView>,
         mut touched: impl FnMut(&Arc<JobKey>, u32, bool),
     ) {
-        for (set, status) in
-            [(&mut self.not_reported, NodeStatus::NotReported), (&mut self.gone, NodeStatus::Gone)]
-        {
-            match node.is_some_and(|node| node.status == status) {
-                true => set.insert(id),
-                false => set.remove(&id),
-            };
-        }
-        match node.and_then(NodeView::slowness) {
-            Some(_) => self.slow.insert(id),
-            None => self.slow.remove(&id),
-        };
+        let status = node.map(|node| node.status);
+        let mark = |set: &mut BTreeSet<NodeId>, is_in| if is_in { set.insert(id) } else { set.remove(&id) };
+        mark(&mut self.not_reported, status == Some(NodeStatus::NotReported));
+        mark(&mut self.gone, status == Some(NodeStatus::Gone));
+        mark(&mut self.slow, node.and_then(NodeView::slowness).is_some());
         let info = || node.and_then(|node| node.info.as_ref()).into_iter();
         self.failures.set(id, info().flat_map(|info| &info.failures).map(|failure| failure.key.uid));
         self.refusals.set(id, node.into_iter().flat_map(|node| node.refusals.keys().copied()));
@@ -106,12 +99,6 @@ impl Directory {
     pub(super) fn locations(&self, job: &JobKey) -> &Locations {
         static NONE: Locations = Locations::new();
         self.jobs.get(job).unwrap_or(&NONE)
-    }
-}
-
-impl<K> Default for NodesBy<K> {
-    fn default() -> Self {
-        NodesBy { pairs: BTreeSet::new(), keys: BTreeMap::new() }
     }
 }
 

@@ -35,19 +35,12 @@ pub(super) fn failure_of<'a>(copy: &Copy<'a>) -> Option<&'a FailureRecord> {
 
 /// The reason that is sent with the stop.
 pub(super) fn stop_reason(copy: &Copy<'_>) -> String {
-    match failure_of(copy) {
-        Some(failure) => {
-            let (node, until) = (&copy.node.name, failure.until_text());
-            if failure.reclaimed {
-                return format!("evicted on {node}: it restarts on another node");
-            }
-            format!(
-                "it failed {} times in a row on {node}: other nodes are preferred until {until}",
-                failure.count
-            )
-        }
-        None => String::new(),
+    let Some(failure) = failure_of(copy) else { return String::new() };
+    let (node, count, until) = (&copy.node.name, failure.count, failure.until_text());
+    if failure.reclaimed {
+        return format!("evicted on {node}: it restarts on another node");
     }
+    format!("it failed {count} times in a row on {node}: other nodes are preferred until {until}")
 }
 
 /// Why a node with enough free capacity is not tried now.

@@ -62,9 +62,9 @@ fn improve(budgets: &mut Budgets<'_, '_>, at: usize, nodes: &mut Nodes, plan: &m
     for (from, copy) in copies.into_iter().filter(|(_, copy)| may_move(cell, copy)) {
         let is_blocked = budgets.blocker_in(&copy).is_some();
         let now = &mut budgets.open[at];
-        now.spread.iter_mut().for_each(|(_, spread)| spread.remove(from));
+        now.spread.iter_mut().for_each(|(_, spread)| spread.add(from, -1));
         let Some((mut request, place)) = better_place(now, (from, &copy), nodes) else {
-            now.spread.iter_mut().for_each(|(_, spread)| spread.add(from));
+            now.spread.iter_mut().for_each(|(_, spread)| spread.add(from, 1));
             continue;
         };
         if is_blocked || moves == job.disruption_limit() {

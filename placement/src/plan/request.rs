@@ -82,16 +82,8 @@ impl<'a> Request<'a> {
         let job = wanted.job_of(index).map_err(|why| unusable(why.clone()))?;
         let (key, task) = (wanted.task(index), job.template(index));
         let search = nodes.search(job, task, spec.pinned());
-        let mut request = Request {
-            job,
-            index,
-            full: Vec::new(),
-            spec,
-            search,
-            data_loss: None,
-            scope: None,
-            obstacles: Vec::new(),
-        };
+        let (full, data_loss, scope, obstacles) = Default::default();
+        let mut request = Request { job, index, full, spec, search, data_loss, scope, obstacles };
         let located = |id| table.row_of(id).zip(cell.view.nodes.get(&id));
 
         request.limit_scope(now, table);
@@ -156,7 +148,8 @@ impl<'a> Request<'a> {
             }
             if let Some(row) = volumes.node {
                 self.scope = Some(RowSet::of(table, [row]));
-                self.obstacles.push(Obstacle::on(volumes.obstacle(), &table.rows[row].name));
+                let reason = Infeasible::Volume { volume: volumes.volume };
+                self.obstacles.push(Obstacle::on(reason, &table.rows[row].name));
             }
             self.data_loss = volumes.data_loss;
         }
@@ -232,7 +225,7 @@ impl<'a> Request<'a> {
         self.index += 1;
         self.exclude_full(now, &nodes.table);
         if let Some((_, spread)) = &mut now.spread {
-            spread.add(place.row);
+            spread.add(place.row, 1);
         }
     }
 

@@ -213,7 +213,7 @@ fn settle_index<'a>(
     if batch && let Some(success) = here.copies.iter().find(|c| c.report.state == State::Succeeded) {
         // A success is final (PROTOCOL 24). It is committed only when nothing else of this key is left (26).
         end_others(key, here, None, "it has succeeded", plan);
-        complete(key, here, success, true, now.cell, plan);
+        complete(key, here, success, now.cell, plan);
         return None;
     }
     let newest_copy = here.copies.iter().max_by_key(|c| c.report.generation);
@@ -232,13 +232,10 @@ fn settle_index<'a>(
         end_others(key, here, Some(newest), &format!("replaced by generation {newest}"), plan);
     }
 
-    let copy = match newest_copy {
-        Some(copy) if copy.report.generation == newest => copy,
-        _ => {
-            now.down.add(key.index, DownCause::Ordered);
-            let offer = here.offers.iter().find(|o| o.offer.generation == newest)?;
-            return Some(Obstacle::on(Infeasible::Offered, &offer.node.name));
-        }
+    let Some(copy) = newest_copy.filter(|copy| copy.report.generation == newest) else {
+        now.down.add(key.index, DownCause::Ordered);
+        let offer = here.offers.iter().find(|o| o.offer.generation == newest)?;
+        return Some(Obstacle::on(Infeasible::Offered, &offer.node.name));
     };
     settle_copy(now, key, here, copy, plan)
 }
@@ -293,7 +290,7 @@ fn settle_copy<'a>(
             // With other limits it may succeed.
             && change < Change::InPlace;
         if failed_for_good {
-            complete(key, here, copy, false, now.cell, plan);
+            complete(key, here, copy, now.cell, plan);
             return None;
         }
         forget(copy, plan);
@@ -398,19 +395,12 @@ fn end_others(key: TaskKey, here: &KeyCopies<'_>, stays: Option<Generation>, why
 }
 
 /// Proposes a completion when every member has reported or is gone, and nothing else of the key is left (PROTOCOL 26).
-fn complete(
-    key: TaskKey,
-    here: &KeyCopies<'_>,
-    copy: &Copy<'_>,
-    success: bool,
-    cell: Cell<'_>,
-    plan: &mut Plan,
-) {
+fn complete(key: TaskKey, here: &KeyCopies<'_>, copy: &Copy<'_>, cell: Cell<'_>, plan: &mut Plan) {
     let alone = here.offers.is_empty() && here.copies.iter().all(|c| c.has_ended());
     if alone && cell.all_reported() && !cell.view.completing.contains(&key) {
         let exit =
             copy.report.exit.clone().unwrap_or(Exit { code: None, signal: None, cause: Cause::Exited });
-        let restart_at = copy.report.restart_at;
+        let (success, restart_at) = (copy.report.state == State::Succeeded, copy.report.restart_at);
         plan.complete.push(Completion { uid: key.uid, index: key.index, exit, success, restart_at });
     }
 }

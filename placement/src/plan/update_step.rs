@@ -33,6 +33,16 @@ use crate::{
 /// An update is given up when so many nodes were lost soon after a task of the new version had started on them. One may be chance.
 const MAX_LOST_NODES: u32 = 2;
 
+/// An open update, and all that its next step depends on.
+struct StepInput<'a> {
+    wanted: &'a DesiredJob,
+    job: &'a Job,
+    update: &'a Update,
+    seen: &'a [Seen<'a>],
+    cell: Cell<'a>,
+    plan: &'a Plan,
+}
+
 /// One index of a job, as its node reports it.
 struct Seen<'a> {
     index: u32,
@@ -113,7 +123,11 @@ pub(super) fn update_steps(
             Some(update) => {
                 let mut seen: Vec<Seen<'_>> = wanted.indexes().map(look).collect();
                 skip_full_nodes(wanted, &mut seen, plan);
-                (update.id, update.seq, next_step(wanted, job, update, &seen, cell, plan))
+                (
+                    update.id,
+                    update.seq,
+                    next_step(&StepInput { wanted, job, update, seen: &seen, cell, plan }),
+                )
             }
             // Not only after the whole watch: a user who corrects a version soon after its start may go back to it, too.
             None if present.any(|index| wanted.verdict(index) == Verdict::Wanted && look(index).is_ready) => {
@@ -218,14 +232,8 @@ fn look<'a>(cell: Cell<'a>, wanted: &DesiredJob, locations: &Locations, index: u
     }
 }
 
-fn next_step(
-    wanted: &DesiredJob,
-    job: &Job,
-    update: &Update,
-    seen: &[Seen<'_>],
-    cell: Cell<'_>,
-    plan: &Plan,
-) -> Next {
+fn next_step(input: &StepInput<'_>) -> Next {
+    let StepInput { wanted, job, update, seen, cell, plan } = *input;
     // A job that was scaled to 0 goes on once it has tasks again: until then nothing can be tried.
     if update.state != UpdateState::Moving || seen.is_empty() {
         return Next::Nothing;
@@ -237,7 +245,7 @@ fn next_step(
             false => UpdateStep::Halt { reason, index },
         })
     };
-    let failed = failed_tasks(wanted, job, update, seen, cell);
+    let failed = failed_tasks(input);
     if failed.len() > job.update.failures as usize
         && let Some((index, reason)) = failed.iter().next()
     {
@@ -259,19 +267,15 @@ fn next_step(
     let stage = job.update.stages.get(update.stage as usize);
     let ends_ms = match stage {
         Some(Stage::Approve) => return Next::Nothing,
-        Some(Stage::Wait(ms)) => {
-            let ends_ms = update.progress_ms.saturating_add(*ms);
-            return if view.wall_ms >= ends_ms {
-                Next::Step(UpdateStep::NextStage)
-            } else {
-                Next::At(ends_ms)
-            };
-        }
+        Some(Stage::Wait(ms)) => match update.progress_ms.saturating_add(*ms) {
+            ends_ms if view.wall_ms < ends_ms => return Next::At(ends_ms),
+            _ => return Next::Step(UpdateStep::NextStage),
+        },
         Some(Stage::Tasks(_) | Stage::Label { .. }) | None => {
             update.progress_ms.saturating_add(job.update.deadline_ms)
         }
     };
-    if let Some(step) = stage_step(wanted, job, update, (seen, &failed), plan) {
+    if let Some(step) = stage_step(input, &failed) {
         return Next::Step(step);
     }
     if view.wall_ms < ends_ms {
@@ -285,13 +289,8 @@ fn next_step(
 }
 
 /// Goes on within the stage, or to the next one. None: it waits for tasks.
-fn stage_step(
-    wanted: &DesiredJob,
-    job: &Job,
-    update: &Update,
-    (seen, failed): (&[Seen<'_>], &BTreeMap<u32, String>),
-    plan: &Plan,
-) -> Option<UpdateStep> {
+fn stage_step(input: &StepInput<'_>, failed: &BTreeMap<u32, String>) -> Option<UpdateStep> {
+    let StepInput { wanted, job, update, seen, plan, .. } = *input;
     // As many tasks as the job allows may fail. Nobody waits for them, and they prove nothing: others take their places in the stage.
     let has_failed = |task: &Seen<'_>| failed.contains_key(&task.index);
     let release = |indexes: BTreeSet<u32>| UpdateStep::Release { indexes, withdrawn: BTreeSet::new() };
@@ -372,13 +371,7 @@ fn is_up(task: &Seen<'_>) -> bool {
 
 /// The released indexes that have failed in the new version, with the reasons. What was before the last requested restart does not
 /// count.
-fn failed_tasks(
-    wanted: &DesiredJob,
-    job: &Job,
-    update: &Update,
-    seen: &[Seen<'_>],
-    cell: Cell<'_>,
-) -> BTreeMap<u32, String> {
+fn failed_tasks(&StepInput { wanted, job, update, seen, cell, .. }: &StepInput<'_>) -> BTreeMap<u32, String> {
     let failed = |task: &Seen<'_>| -> Option<String> {
         let (key, name) = (wanted.task(task.index), &wanted.key.name);
         let text = |times: u32, why: &str| match times {

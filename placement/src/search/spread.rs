@@ -53,30 +53,21 @@ impl Spread {
         });
         let (of_blocks, of_rows) = counts.partition(|counts| counts.domains.blocks.is_some());
         let mut spread = Spread { of_blocks, of_rows, blocks: vec![0; table.blocks.len()] };
-        rows.for_each(|row| spread.add(row));
+        rows.for_each(|row| spread.add(row, 1));
         spread
     }
 
-    /// Counts another task of the job on this row.
-    pub(crate) fn add(&mut self, row: usize) {
+    /// Counts so many more tasks of the job on this row.
+    pub(crate) fn add(&mut self, row: usize, change: i16) {
         for Counts { domains, tasks, unit } in self.of_blocks.iter_mut().chain(&mut self.of_rows) {
             let domain = domains.of[row] as usize;
-            let Some(more) = tasks[domain].checked_add(1) else { continue };
-            tasks[domain] = more;
+            let Some(new) = tasks[domain].checked_add_signed(change) else { continue };
+            tasks[domain] = new;
             if let Some(blocks) = &domains.blocks {
-                blocks[domain].iter().for_each(|block| self.blocks[*block] += *unit);
-            }
-        }
-    }
-
-    /// Undoes `add`.
-    pub(crate) fn remove(&mut self, row: usize) {
-        for Counts { domains, tasks, unit } in self.of_blocks.iter_mut().chain(&mut self.of_rows) {
-            let domain = domains.of[row] as usize;
-            let Some(fewer) = tasks[domain].checked_sub(1) else { continue };
-            tasks[domain] = fewer;
-            if let Some(blocks) = &domains.blocks {
-                blocks[domain].iter().for_each(|block| self.blocks[*block] -= *unit);
+                let by = *unit as i128 * i128::from(change);
+                blocks[domain]
+                    .iter()
+                    .for_each(|at| self.blocks[*at] = self.blocks[*at].wrapping_add_signed(by));
             }
         }
     }

@@ -94,23 +94,19 @@ impl Cell {
 
     /// Carries out a plan. Prod then reclaims all that its limits say.
     pub fn carry_out(&mut self, plan: &Plan) {
-        let victims = plan.offers.iter().flat_map(|offer| &offer.victims).map(|victim| victim.key);
+        let victims = plan.victims().map(|victim| victim.key);
         self.preempted += victims.collect::<alloc::collections::BTreeSet<_>>().len();
         for id in carry_out(&mut self.view, plan, &mut self.next) {
             self.planner.node_changed(id);
-            while let Some(stop) = self.reclaim(id) {
+            while let Some(eviction) = self.reclaim(id) {
                 self.preempted += 1;
-                carry_out(
-                    &mut self.view,
-                    &Plan { stops: Vec::from([stop]), ..Plan::default() },
-                    &mut self.next,
-                );
+                carry_out(&mut self.view, &eviction, &mut self.next);
             }
         }
     }
 
-    /// The next task that a node above its capacity evicts: the lowest priority, and of those the largest.
-    fn reclaim(&self, id: NodeId) -> Option<PlannedStop> {
+    /// Stops the next task that a node above its capacity evicts: the lowest priority, and of those the largest.
+    fn reclaim(&self, id: NodeId) -> Option<Plan> {
         let node = self.view.nodes.get(&id)?;
         let limits = node.allocations.limits();
         let (short, ..) = node.info.as_ref()?.capacity.first_shortage(&limits)?;
@@ -119,12 +115,8 @@ impl Cell {
             .values()
             .filter(|copy| !copy.band.is_prod() && copy.alloc.is_none() && copy.limit.get(short) > 0);
         let victim = holders.min_by_key(|copy| (copy.priority, Reverse(copy.limit.get(short))))?;
-        Some(PlannedStop {
-            node: id,
-            key: victim.key,
-            generation: victim.generation,
-            reason: String::new(),
-            if_down: false,
-        })
+        let (key, generation) = (victim.key, victim.generation);
+        let stop = PlannedStop { node: id, key, generation, reason: String::new(), if_down: false };
+        Some(Plan { stops: Vec::from([stop]), ..Plan::default() })
     }
 }

@@ -12,7 +12,7 @@ use super::out_of_time;
 use crate::{
     forecast::{Forecast, HasTime},
     ids::{JobKey, TaskKey},
-    ledger::{Answer, Command, Entry, Expect, Refusal, Share},
+    ledger::{Command, Expect, Refusal, Share},
     plan::Plan,
     why::largest,
 };
@@ -72,8 +72,7 @@ pub fn more(
     answer.obstacles = rest.obstacles_of(last).iter().map(ToString::to_string).collect();
 
     let allowed = largest(0..=answer.more_with_evictions.into(), |more| {
-        let entry = Entry::new(None, cell.view.wall_ms, scale(count + more as u32));
-        matches!(before.clone().apply(before.applied + 1, &entry), Answer::Done { .. })
+        before.clone().try_command(cell.view.wall_ms, scale(count + more as u32)).is_ok()
     });
     answer.quota_allows = Some(allowed as u32).filter(|allowed| *allowed < answer.more_with_evictions);
     Ok(answer)

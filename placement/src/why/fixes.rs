@@ -1,11 +1,6 @@
 //! Finds changes that would help. Each is tried in a forecast.
 
-use alloc::{
-    collections::BTreeSet,
-    format,
-    string::{String, ToString},
-    vec::Vec,
-};
+use alloc::{collections::BTreeSet, format, string::String, vec::Vec};
 use serde_json::{Value, json};
 
 use super::{Fix, largest, search::search, short_name, waiting_update};
@@ -13,6 +8,7 @@ use crate::{
     forecast::{Forecast, HasTime},
     ids::{JobKey, Principal, TaskKey},
     intent::{DesiredJob, Verdict},
+    job::document::items,
     ledger::{Command, Expect, UpdateState},
     obstacle::{Infeasible, format_amount},
     plan::Plan,
@@ -76,11 +72,7 @@ impl Question<'_> {
         let mut after = After { cell: self.cell.clone(), rest: Plan::default(), evicted: BTreeSet::new() };
         for command in commands {
             after.cell.apply(command).ok()?;
-            let count = |plan: &Plan| {
-                after
-                    .evicted
-                    .extend(plan.offers.iter().flat_map(|offer| &offer.victims).map(|victim| victim.key))
-            };
+            let count = |plan: &Plan| after.evicted.extend(plan.victims().map(|victim| victim.key));
             after.rest = after.cell.settle(self.has_time, count)?;
         }
         Some(after)
@@ -115,30 +107,22 @@ impl Question<'_> {
 
     /// The dotted key from which the index gets a value of `[task]`: that of its `[[override]]`, if this has one.
     pub(super) fn key_of(&self, key: &str) -> String {
-        let overrides = self.wanted.record.document["override"].as_array().into_iter().flatten();
         let has_it = |table: &Value| {
             table["index"].as_array().is_some_and(|indexes| indexes.contains(&json!(self.index)))
                 && key.split('.').try_fold(table, |outer, step| outer.get(step)).is_some()
         };
-        overrides
-            .into_iter()
-            .position(has_it)
-            .map_or(format!("task.{key}"), |at| format!("override.{at}.{key}"))
+        let at = items(&self.wanted.record.document, "override").position(has_it);
+        at.map_or(format!("task.{key}"), |at| format!("override.{at}.{key}"))
     }
 
     fn run_again(&self) -> Option<Fix> {
+        let record = &self.wanted.record;
         let value = match self.wanted.is_system() {
             true => "kind=system".into(),
-            false => format!("count={}", self.wanted.record.count()),
+            false => format!("count={}", record.count()),
         };
-        (self.wanted.record.stopped
-            && self.wanted.record.summary.is_none()
-            && self.wanted.record.run.is_none())
-        .then(|| Fix {
-            command: format!("covey set {} {value} --again", self.name),
-            text: "creates the job again".to_string(),
-            cost: 1,
-        })
+        (record.stopped && record.summary.is_none() && record.run.is_none())
+            .then(|| Fix::new(format!("covey set {} {value} --again", self.name), "creates the job again", 1))
     }
 
     /// For an update that waits for a user.
@@ -148,11 +132,8 @@ impl Question<'_> {
             return Vec::new();
         };
         let (from, to) = (update.from.number, update.to.number);
-        let fix = |verb: &str, text: String, cost: u32| Fix {
-            command: format!("covey {verb} {}", self.name),
-            text,
-            cost,
-        };
+        let fix =
+            |verb: &str, text: String, cost| Fix::new(format!("covey {verb} {}", self.name), text, cost);
         let next = match update.state {
             UpdateState::Moving => fix("promote", format!("approves version {to}"), 1),
             UpdateState::Halted => fix("resume", format!("tries version {to} again"), 1),
@@ -165,11 +146,8 @@ impl Question<'_> {
     fn read_log(&self, index: u32) -> Option<Fix> {
         let failed =
             self.wanted.verdict(index) == Verdict::Finished && !self.wanted.record.has_succeeded(index);
-        failed.then(|| Fix {
-            command: format!("covey logs {}/{index}", self.name),
-            text: "shows what it wrote before it failed".to_string(),
-            cost: 0,
-        })
+        let text = "shows what it wrote before it failed";
+        failed.then(|| Fix::new(format!("covey logs {}/{index}", self.name), text, 0))
     }
 
     /// Other fixes would start the task without its data.
@@ -201,12 +179,14 @@ impl Question<'_> {
             Verdict::Wanted if is_refused && self.rest.pending.contains_key(&key) => "tries again at once",
             _ => return None,
         };
+        self.try_restart(index, text)
+    }
+
+    /// A restart, if the index has a place after it.
+    pub(super) fn try_restart(&self, index: u32, text: &str) -> Option<Fix> {
         let after = self.after([Command::Restart { job: self.wanted.key.clone(), index: Some(index) }])?;
-        (!after.rest.pending.contains_key(&key)).then(|| Fix {
-            command: format!("covey restart {}/{index}", self.name),
-            text: text.to_string(),
-            cost: 1,
-        })
+        let has_place = !after.rest.pending.contains_key(&self.wanted.task(index));
+        has_place.then(|| Fix::new(format!("covey restart {}/{index}", self.name), text, 1))
     }
 
     fn load_image(&self, index: u32) -> Option<Fix> {
@@ -251,10 +231,9 @@ impl Question<'_> {
             })
         };
         let count = self.wanted.record.count().into();
-        (!raised(0).is_empty() && works(count)).then(|| Fix {
-            command: self.set(&raised(largest(0..=count, |by| !works(by)) + 1)).1,
-            text: "more of its tasks can fail together".to_string(),
-            cost: 25,
+        (!raised(0).is_empty() && works(count)).then(|| {
+            let by = largest(0..=count, |by| !works(by)) + 1;
+            Fix::new(self.set(&raised(by)).1, "more of its tasks can fail together", 25)
         })
     }
 
@@ -267,7 +246,7 @@ impl Question<'_> {
         let after = self.after([Command::Scale { job: set, count: job.count, expect: Expect::Any }])?;
         let cost = if after.evicted.is_empty() { 5 } else { 100 };
         let all_run = after.rest.pending.ranges_of(self.wanted.uid()).next().is_none();
-        all_run.then(|| Fix { command, text: "then each task has an alloc".to_string(), cost })
+        all_run.then(|| Fix::new(command, "then each task has an alloc", cost))
     }
 
     /// Only for the whole job: reduces the count to the tasks that can run now.
@@ -278,10 +257,7 @@ impl Question<'_> {
         let count = Some(job.count - waiting(self.rest)).filter(|count| *count > 0)?;
         let after =
             self.after([Command::Scale { job: self.wanted.key.clone(), count, expect: Expect::Any }])?;
-        (waiting(&after.rest) == 0).then(|| Fix {
-            command: format!("covey scale {} {count}", self.name),
-            text: format!("then no task is pending: {count} of {} can run", job.count),
-            cost: 90,
-        })
+        let text = format!("then no task is pending: {count} of {} can run", job.count);
+        (waiting(&after.rest) == 0).then(|| Fix::new(format!("covey scale {} {count}", self.name), text, 90))
     }
 }

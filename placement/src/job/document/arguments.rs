@@ -1,6 +1,5 @@
 //! The kernel's limit for the arguments and variables of a program.
 
-use alloc::string::ToString;
 use serde_json::Value;
 
 use super::{
@@ -41,5 +40,5 @@ fn check_text(field: &Field<'_>, name: usize, text: &str) -> Result<(), Document
     let message = format_args!(
         "is too long: {length} bytes, and Linux passes at most {MAX_ARGUMENT_BYTES} to a program in one argument or variable"
     );
-    Err(field.error(message, Some("put it into a file of the image or of a volume".to_string())))
+    Err(field.hinted(message, "put it into a file of the image or of a volume"))
 }

@@ -21,7 +21,7 @@ pub(super) fn read(job: &Table<'_>) -> Result<BackupPolicy, DocumentError> {
     if let Some(f) = table.get("schedule") {
         let schedule = BackupSchedule(f.text("a string")?.to_string());
         let hint = "for example \"@hourly\", \"30 2 * * *\" or \"@every 10m\"";
-        schedule.calendar().map_err(|why| f.error(format_args!("is not valid: {why}"), Some(hint.into())))?;
+        schedule.calendar().map_err(|why| f.hinted(format_args!("is not valid: {why}"), hint))?;
         policy.schedule = Some(schedule);
     }
     table.read("keep", &mut policy.keep, |f| f.integer_u32(1..=MAX_KEPT_BACKUPS))?;
@@ -38,5 +38,5 @@ pub(super) fn check(table: &Table<'_>, job: &Job) -> Result<(), DocumentError> {
         return Ok(());
     }
     let hint = "give it one in [task]: volumes = [{ name = \"data\", path = \"/data\" }]";
-    Err(f.error("needs a named volume that belongs to this job", Some(hint.into())))
+    Err(f.hinted("needs a named volume that belongs to this job", hint))
 }

@@ -77,8 +77,8 @@ fn signal(f: &Field<'_>) -> Result<Signal, DocumentError> {
             metric: metric(&table.required("metric", "name what it answers: metric = \"p99_ms\"")?)?,
         },
         _ => {
-            let hint = "pressure = \"cpu\", or http = \"/metrics\" with port and metric".to_string();
-            return Err(f.error("must have one of `pressure` and `http`", Some(hint)));
+            let hint = "pressure = \"cpu\", or http = \"/metrics\" with port and metric";
+            return Err(f.hinted("must have one of `pressure` and `http`", hint));
         }
     };
     let most = if matches!(of, SignalSource::Pressure { .. }) { 99 } else { MAX_ABOVE };
@@ -142,7 +142,7 @@ fn volumes(f: &Field<'_>) -> Result<Vec<Volume>, DocumentError> {
         }
         if reserved(&path) {
             let hint = "every container mounts these itself";
-            return Err(at.error(format_args!("cannot be `{path}`"), Some(hint.to_string())));
+            return Err(at.hinted(format_args!("cannot be `{path}`"), hint));
         }
         unique(&mut paths, &path, &at)?;
         let source = match ["name", "tmpfs", "host", "shared", "image"].map(|key| table.get(key)) {
@@ -150,7 +150,7 @@ fn volumes(f: &Field<'_>) -> Result<Vec<Volume>, DocumentError> {
                 let text = f.text("a string")?;
                 if !name::is_label(text) {
                     let hint = "a lower-case letter, then lower-case letters, digits and -, at most 63";
-                    return Err(f.error(format_args!("cannot be `{text}`"), Some(hint.to_string())));
+                    return Err(f.hinted(format_args!("cannot be `{text}`"), hint));
                 }
                 unique(&mut names, text, &f)?;
                 Source::Name(text.to_string())
@@ -162,7 +162,7 @@ fn volumes(f: &Field<'_>) -> Result<Vec<Volume>, DocumentError> {
             _ => {
                 let hint = "name = \"data\" stays with the task's index, tmpfs = \"64MiB\" is memory, host = \"/path\" is the node's";
                 let message = "needs one of `name`, `shared`, `tmpfs`, `host` and `image`";
-                return Err(item.error(message, Some(hint.to_string())));
+                return Err(item.hinted(message, hint));
             }
         };
         let flag = |key: &str, fits: bool, hint: &str| match table.get(key) {
@@ -187,7 +187,7 @@ fn processes(f: &Field<'_>) -> Result<Vec<Process>, DocumentError> {
         let name = called.text("a string")?;
         if !name::is_label(name) || name == "main" {
             let hint = "a lower-case letter, then lower-case letters, digits and -; `main` is the task's own command";
-            return Err(called.error(format_args!("cannot be `{name}`"), Some(hint.to_string())));
+            return Err(called.hinted(format_args!("cannot be `{name}`"), hint));
         }
         unique(&mut names, name, &called)?;
         let kind = table.required("kind", "say when it runs: init, side or final")?;

@@ -41,12 +41,12 @@ pub(super) fn check_document(root: &Field<'_>) -> Result<(), DocumentError> {
     if inherited_bytes(root.value) > MAX_INHERITED_BYTES {
         let most = MAX_INHERITED_BYTES >> 20;
         let message = format_args!("has more than {most} MiB with a copy of `task` for each `override`");
-        return Err(root.error(message, Some("use fewer overrides, or a smaller `task`".into())));
+        return Err(root.hinted(message, "use fewer overrides, or a smaller `task`"));
     }
     let gate = &root.value["update"]["gate"];
     if ["metric", "of"].into_iter().filter_map(|key| gate[key].as_str()).any(folds_classes) {
         let message = "has `(?i)` together with a class of characters in `update.gate`";
-        return Err(root.error(message, Some("leave out `(?i)`, and write both cases: [a-zA-Z]".into())));
+        return Err(root.hinted(message, "leave out `(?i)`, and write both cases: [a-zA-Z]"));
     }
     Ok(())
 }

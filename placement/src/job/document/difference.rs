@@ -17,26 +17,16 @@ const MAX_TEXT_BYTES: usize = 400;
 /// secret.
 pub fn difference(old: &Value, new: &Value) -> String {
     let mut found = Vec::new();
-    compare(&mut String::new(), old, new, &mut found);
+    compare("", old, new, &mut found);
     truncate(found.join(", "), MAX_TEXT_BYTES)
 }
 
-fn compare(path: &mut String, old: &Value, new: &Value, found: &mut Vec<String>) {
+fn compare(path: &str, old: &Value, new: &Value, found: &mut Vec<String>) {
     if let (Some(before), Some(after)) = (old.as_object(), new.as_object()) {
         let keys: BTreeSet<&String> = before.keys().chain(after.keys()).collect();
         for key in keys {
-            let length = path.len();
-            if length > 0 {
-                path.push('.');
-            }
-            path.push_str(key);
-            compare(
-                path,
-                before.get(key).unwrap_or(&Value::Null),
-                after.get(key).unwrap_or(&Value::Null),
-                found,
-            );
-            path.truncate(length);
+            let path = if path.is_empty() { key.clone() } else { format!("{path}.{key}") };
+            compare(&path, &old[key], &new[key], found);
         }
         return;
     }
@@ -45,7 +35,7 @@ fn compare(path: &mut String, old: &Value, new: &Value, found: &mut Vec<String>)
     }
     let is_secret = path.split('.').any(|key| key == "env" || key == "files");
     found.push(match (old, new) {
-        _ if is_secret => path.clone(),
+        _ if is_secret => path.into(),
         (Value::Null, new) => format!("{path} {}", truncate(shown(new), MAX_VALUE_BYTES)),
         (_, Value::Null) => format!("{path} removed"),
         (old, new) => format!("{path} {}", changed(&shown(old), &shown(new))),

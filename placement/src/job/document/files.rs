@@ -75,8 +75,8 @@ fn file(item: &Field<'_>) -> Result<File, DocumentError> {
     };
     let file = with_options(item, &table, plain(path, content))?;
     if file.on_change == OnChange::Restart && file.pieces().iter().any(|p| matches!(p, Piece::Label(_))) {
-        let hint = "use `signal` or `command`".to_string();
-        return Err(item.error("has `restart`, but a change of a label restarts no task", Some(hint)));
+        let hint = "use `signal` or `command`";
+        return Err(item.hinted("has `restart`, but a change of a label restarts no task", hint));
     }
     Ok(file)
 }
@@ -100,8 +100,8 @@ fn secret(item: &Field<'_>, all: &mut Files) -> Result<(), DocumentError> {
     table.refuse(&of_files, "is for a file, and `env` makes a variable", "list the secret twice for both")?;
     let variable = f.text("a string")?;
     if !name::is_variable(variable) || is_ours(variable) {
-        let hint = "a name has no `=`, and those that begin with COVEY_ or PORT_ are covey's".to_string();
-        return Err(f.error(format_args!("cannot be `{variable}`"), Some(hint)));
+        let hint = "a name has no `=`, and those that begin with COVEY_ or PORT_ are covey's";
+        return Err(f.hinted(format_args!("cannot be `{variable}`"), hint));
     }
     let restart = table.flag("restart")?.unwrap_or(true);
     all.variables.push(SecretVariable { variable: variable.into(), secret: name.into(), restart });
@@ -168,7 +168,7 @@ fn base64<'a>(f: &Field<'a>) -> Result<&'a str, DocumentError> {
 fn secret_name<'a>(name: &'a str, f: &Field<'_>) -> Result<&'a str, DocumentError> {
     match is_secret_name(name) {
         true => Ok(name),
-        false => Err(f.error(format_args!("cannot name the secret `{name}`"), Some(SECRET_NAME_RULE.into()))),
+        false => Err(f.hinted(format_args!("cannot name the secret `{name}`"), SECRET_NAME_RULE)),
     }
 }
 

@@ -1,6 +1,5 @@
 //! Variables and files in what people see of a job: their values may be secret.
 
-use alloc::string::ToString;
 use serde_json::Value;
 
 use super::super::field::{DocumentError, Field};
@@ -40,7 +39,7 @@ pub(super) fn check(field: &Field<'_>, text: &str) -> Result<(), DocumentError> 
         return Ok(());
     }
     let hint = "`covey job JOB --json --show-env` prints the job with the values of its variables";
-    Err(field.error("is a hidden value, not the value itself", Some(hint.to_string())))
+    Err(field.hinted("is a hidden value, not the value itself", hint))
 }
 
 /// The same for the list `files`.
@@ -52,6 +51,7 @@ pub(super) fn check_files(files: &Field<'_>) -> Result<(), DocumentError> {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
+    use alloc::string::ToString;
     use serde_json::json;
 
     use super::*;

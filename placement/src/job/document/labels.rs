@@ -7,7 +7,6 @@ use crate::job::{
     Constraint, Kind,
     field::{DocumentError, Field, Table},
     name::is_node_label,
-    stack::STACK_LABEL,
 };
 
 /// The greatest sum of the weights in `prefer`.
@@ -32,13 +31,13 @@ pub(super) fn prefer(f: &Field<'_>) -> Result<Vec<(Constraint, u32)>, DocumentEr
         let (text, weight) = weighted.unwrap_or((text, "1"));
         let Ok(weight @ 1..=MAX_WEIGHT) = weight.trim().parse::<u32>() else {
             let message = format_args!("must have a weight from 1 to {MAX_WEIGHT}, not `{weight}`");
-            return Err(item.error(message, Some("to avoid nodes, write \"disk!=hdd weight 3\"".into())));
+            return Err(item.hinted(message, "to avoid nodes, write \"disk!=hdd weight 3\""));
         };
         all.push((text.parse().map_err(|bad| item.invalid(bad))?, weight));
     }
     if all.iter().map(|(_, weight)| weight).sum::<u32>() > MAX_WEIGHT {
-        let hint = "only their ratios matter: use smaller ones".into();
-        return Err(f.error(format_args!("has weights of more than {MAX_WEIGHT} together"), Some(hint)));
+        let hint = "only their ratios matter: use smaller ones";
+        return Err(f.hinted(format_args!("has weights of more than {MAX_WEIGHT} together"), hint));
     }
     Ok(all)
 }
@@ -58,8 +57,8 @@ pub(super) fn tolerate(f: &Field<'_>) -> Result<Vec<String>, DocumentError> {
     let mut seen = Vec::new();
     for (text, item) in f.texts("a list of taints such as [\"gpu\"]", MAX_TOLERATED)? {
         if text != "*" && (!is_node_label(text) || text.contains('+')) {
-            let hint = "for nodes with taint=gpu+db write [\"gpu\", \"db\"]; \"*\" accepts all".into();
-            return Err(item.error(format_args!("must be the name of a taint, not `{text}`"), Some(hint)));
+            let hint = "for nodes with taint=gpu+db write [\"gpu\", \"db\"]; \"*\" accepts all";
+            return Err(item.hinted(format_args!("must be the name of a taint, not `{text}`"), hint));
         }
         unique(&mut seen, text, &item)?;
     }
@@ -70,33 +69,22 @@ pub(super) fn max_per(f: &Field<'_>) -> Result<BTreeMap<String, u32>, DocumentEr
     let mut all = BTreeMap::new();
     for (label, item) in f.entries("a table of whole numbers such as { node = 1 }", MAX_SPREAD_LABELS)? {
         if !is_node_label(label) {
-            return Err(item.error("is not the name of a label", Some(LABEL_SYNTAX.into())));
+            return Err(item.hinted("is not the name of a label", LABEL_SYNTAX));
         }
         all.insert(label.into(), item.integer_u32(1..=super::MAX_COUNT)?);
     }
     Ok(all)
 }
 
-/// The job's labels, and its stack as one of them.
-pub(super) fn with_stack(table: &Table<'_>) -> Result<BTreeMap<String, String>, DocumentError> {
-    let mut all = table.get("labels").map_or(Ok(BTreeMap::new()), |f| of_job(&f))?;
-    if let Some(f) = table.get("stack") {
-        all.insert(STACK_LABEL.into(), f.text("a string")?.into());
-    }
-    Ok(all)
-}
-
-fn of_job(f: &Field<'_>) -> Result<BTreeMap<String, String>, DocumentError> {
+pub(super) fn of_job(f: &Field<'_>) -> Result<BTreeMap<String, String>, DocumentError> {
     let mut all: BTreeMap<String, String> = BTreeMap::new();
     for (label, item) in f.entries("a table of strings such as { team = \"shop\" }", MAX_JOB_LABELS)? {
         let value = item.text("a string")?;
         if !is_node_label(label) || !is_node_label(value) {
-            return Err(item.error("is not a valid label", Some(LABEL_SYNTAX.into())));
+            return Err(item.hinted("is not a valid label", LABEL_SYNTAX));
         }
         if ["owner", "kind", "band", "state"].contains(&label) {
-            return Err(
-                item.error("is reserved: selectors know it of every job", Some("use another name".into()))
-            );
+            return Err(item.hinted("is reserved: selectors know it of every job", "use another name"));
         }
         all.insert(label.into(), value.into());
     }
@@ -110,6 +98,6 @@ fn of_job(f: &Field<'_>) -> Result<BTreeMap<String, String>, DocumentError> {
 pub(super) fn check_system(table: &Table<'_>, kind: Kind) -> Result<(), DocumentError> {
     let found = ["count", "prefer", "spread", "max_per", "override"].iter().find_map(|key| table.get(key));
     let Some(f) = found.filter(|_| kind == Kind::System) else { return Ok(()) };
-    let hint = "leave it out; `require` and `tolerate` select the nodes".into();
-    Err(f.error("is not for system jobs: they have one task on each node that fits", Some(hint)))
+    let hint = "leave it out; `require` and `tolerate` select the nodes";
+    Err(f.hinted("is not for system jobs: they have one task on each node that fits", hint))
 }

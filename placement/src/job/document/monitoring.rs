@@ -66,10 +66,9 @@ pub fn has_metrics(document: &Value) -> bool {
 pub(super) fn check(table: &Table<'_>, job: &Job, document: &Value) -> Result<(), DocumentError> {
     match (job.alerts.iter().find(|rule| rule.is_about_metric()), table.get("alert")) {
         (Some(rule), Some(f)) if !has_metrics(document) => {
-            let hint = "below [task]: metrics = { http = \"/metrics\", port = \"http\" }".to_string();
+            let hint = "below [task]: metrics = { http = \"/metrics\", port = \"http\" }";
             let name = &rule.name;
-            Err(f
-                .error(format_args!("has the rule `{name}` about a metric, but no task has any"), Some(hint)))
+            Err(f.hinted(format_args!("has the rule `{name}` about a metric, but no task has any"), hint))
         }
         _ => Ok(()),
     }
@@ -172,7 +171,7 @@ fn receiver(f: &Field<'_>) -> Result<NewReceiver, DocumentError> {
         || !url.bytes().all(|b| b.is_ascii_graphic())
     {
         let hint = format!("it begins with https:// or http://, and has at most {MAX_URL_BYTES} bytes");
-        return Err(given.error("must be a URL", Some(hint)));
+        return Err(given.hinted("must be a URL", hint));
     }
     let owners = table.get("owners").map(|f| f.list("a list such as [\"shop\"]", MAX_FILE_ITEMS));
     let owners = owners.transpose()?.iter().flatten().map(label).collect::<Result<_, _>>()?;

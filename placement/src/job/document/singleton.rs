@@ -1,6 +1,6 @@
-//! Reads what becomes of the tasks on a node that is cut off: `singleton`, `lease` and `stop_after` (docs/singletons.md).
+//! Reads what becomes of the tasks on a node that is cut off: `singleton` and `lease` (docs/singletons.md).
 
-use super::{DAY_MS, duration, timing::has_variable};
+use super::{duration, timing::has_variable};
 use crate::job::{
     Job, Kind,
     field::{DocumentError, Table},
@@ -19,10 +19,6 @@ pub(super) fn lease(table: &Table<'_>) -> Result<Option<u64>, DocumentError> {
         (Some(_), None) => Ok(Some(DEFAULT_LEASE_MS)),
         (Some(_), Some(f)) => duration(&f, 1_000..=MAX_LEASE_MS).map(Some),
     }
-}
-
-pub(super) fn stop_after(table: &Table<'_>) -> Result<Option<u64>, DocumentError> {
-    table.get("stop_after").map(|f| duration(&f, 1_000..=366 * DAY_MS)).transpose()
 }
 
 /// Refuses keys that contradict a strict singleton, and its variable in other jobs.

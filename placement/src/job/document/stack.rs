@@ -66,7 +66,7 @@ pub(super) fn check_published(table: &Table<'_>, job: &Job) -> Result<(), Docume
     match (table.get("publish"), job.publish.iter().find(|published| !job.has_port(published.target))) {
         (Some(f), Some(Published { target, .. })) => {
             let hint = format!("add it: ports = [\"NAME={target}\"]");
-            Err(f.error(format_args!("leads to {target}, which no entry of `task.ports` has"), Some(hint)))
+            Err(f.hinted(format_args!("leads to {target}, which no entry of `task.ports` has"), hint))
         }
         _ => Ok(()),
     }
@@ -91,7 +91,7 @@ pub(super) fn of_task(table: &Table<'_>, container: &mut Container) -> Result<()
         && container.network == Network::Host
         && !container.sysctls.is_empty()
     {
-        return Err(f.error("would change settings of the node", Some("set network = \"private\"".into())));
+        return Err(f.hinted("would change settings of the node", "set network = \"private\""));
     }
     table.read("stop_signal", &mut container.stop_signal, signal)?;
     table.read("volumes_of", &mut container.volumes_of, label)?;
@@ -105,7 +105,7 @@ pub(super) fn image_with_digest(f: &Field<'_>) -> Result<String, DocumentError> 
     let is_digest = |hex: &str| hex.len() == 64 && hex.bytes().all(|b| b"0123456789abcdef".contains(&b));
     match text.split_once("@sha256:") {
         Some((name, hex)) if (1..=255).contains(&name.len()) && is_digest(hex) => Ok(text.to_string()),
-        _ => Err(f.error("must be NAME@sha256:…", Some("`covey image ls --json` shows the digests".into()))),
+        _ => Err(f.hinted("must be NAME@sha256:…", "`covey image ls --json` shows the digests")),
     }
 }
 
@@ -145,7 +145,7 @@ fn host_name(f: &Field<'_>, most: usize) -> Result<String, DocumentError> {
         return Ok(text.to_string());
     }
     let hint = format!("use letters, digits, `.`, `_` and `-`, at most {most}");
-    Err(f.error(format_args!("must be a host name, not `{text}`"), Some(hint)))
+    Err(f.hinted(format_args!("must be a host name, not `{text}`"), hint))
 }
 
 fn is_host_name(text: &str, most: usize) -> bool {

@@ -1,7 +1,6 @@
 //! Parses the `[task]` table and its overrides.
 
 use alloc::{
-    collections::BTreeMap,
     format,
     string::{String, ToString},
     vec::Vec,
@@ -53,9 +52,7 @@ pub(super) fn template(table: &Table<'_>, base: Option<&Template>) -> Result<Tem
         countable(&f, &mut task.limit)?;
     }
     if let Some(f) = table.get("ports") {
-        let ports = ports(&f)?;
-        (task.ports, task.service_ports) = (ports.names, ports.numbers);
-        task.container.container_ports = ports.inside;
+        ports(&f, &mut task)?;
     }
     table.read("grace", &mut task.grace_ms, |f| duration(f, 0..=DAY_MS))?;
     table.read("settle", &mut task.settle_ms, |f| duration(f, 0..=DAY_MS))?;
@@ -81,8 +78,8 @@ fn read_contracts(f: &Field<'_>) -> Result<Vec<String>, DocumentError> {
         match text.split_once('/') {
             Some((name, version)) if name::is_label(name) && is_number(version) => Ok(text.to_string()),
             _ => {
-                let hint = "a name and the number of its version: \"orders/3\"".to_string();
-                Err(f.error(format_args!("must be a contract, not `{text}`"), Some(hint)))
+                let hint = "a name and the number of its version: \"orders/3\"";
+                Err(f.hinted(format_args!("must be a contract, not `{text}`"), hint))
             }
         }
     };
@@ -95,14 +92,14 @@ fn image(f: &Field<'_>) -> Result<String, DocumentError> {
     if (1..=512).contains(&text.len()) && text.bytes().all(|b| b.is_ascii_graphic()) {
         return Ok(text.to_string());
     }
-    Err(f.error("must be the name of an image", Some("for instance \"hello:1\"".to_string())))
+    Err(f.hinted("must be the name of an image", "for instance \"hello:1\""))
 }
 
 pub(super) fn command(f: &Field<'_>) -> Result<Vec<String>, DocumentError> {
     let texts = f.texts("a list of strings such as [\"/hello\", \"-v\"]", MAX_ITEMS)?;
     if texts.first().is_none_or(|(program, _)| program.is_empty()) {
-        let hint = "leave `command` out to run the image's own".to_string();
-        return Err(f.error("names no program", Some(hint)));
+        let hint = "leave `command` out to run the image's own";
+        return Err(f.hinted("names no program", hint));
     }
     texts.into_iter().map(|(text, item)| value(text, &item)).collect()
 }
@@ -116,8 +113,8 @@ fn env(f: &Field<'_>) -> Result<Vec<(String, String)>, DocumentError> {
     let mut out = Vec::new();
     for (key, item) in f.entries("a table of strings", MAX_ITEMS)? {
         if super::files::is_ours(key) {
-            let hint = "names that begin with COVEY_ or PORT_ are covey's".to_string();
-            return Err(item.error("is set by covey", Some(hint)));
+            let hint = "names that begin with COVEY_ or PORT_ are covey's";
+            return Err(item.hinted("is set by covey", hint));
         }
         if !name::is_variable(key) {
             return Err(item
@@ -137,46 +134,37 @@ fn value(text: &str, f: &Field<'_>) -> Result<String, DocumentError> {
     Ok(text.to_string())
 }
 
-#[derive(Default)]
-struct Ports {
-    names: Vec<String>,
-    /// Those that clients use with the service address.
-    numbers: BTreeMap<String, u16>,
-    /// Those of programs in a private network. Without one: the node's number.
-    inside: BTreeMap<String, u16>,
-}
-
 /// Reads `NAME`, `NAME=NUMBER` and `NAME=NUMBER:INSIDE`.
-fn ports(f: &Field<'_>) -> Result<Ports, DocumentError> {
-    let mut ports = Ports::default();
+fn ports(f: &Field<'_>, task: &mut Template) -> Result<(), DocumentError> {
+    (task.ports, task.service_ports, task.container.container_ports) = Default::default();
     for (text, item) in f.texts("a list of names such as [\"http\"]", MAX_PORTS)? {
         let (name, numbers) = text.split_once('=').map_or((text, None), |(name, n)| (name, Some(n)));
         if !name::is_port(name) {
-            let hint = "it becomes the variable PORT_name: a letter, then letters, digits and _".to_string();
-            return Err(item.error(format_args!("must be the name of a port, not `{name}`"), Some(hint)));
+            let hint = "it becomes the variable PORT_name: a letter, then letters, digits and _";
+            return Err(item.hinted(format_args!("must be the name of a port, not `{name}`"), hint));
         }
         let number = |text: &str| {
             text.parse::<u16>().ok().filter(|n| *n > 0).ok_or_else(|| {
                 let hint = "name=80, or name=80:3000 if the program listens on 3000 in a private network";
                 let message = format_args!("must have a number from 1 to 65535 after `=`, not `{text}`");
-                item.error(message, Some(hint.to_string()))
+                item.hinted(message, hint)
             })
         };
         let (outside, inside) = match numbers.map(|n| n.split_once(':').unwrap_or((n, n))) {
             Some((outside, inside)) => (Some(number(outside)?), Some(number(inside)?)),
             None => (well_known_port(name), None),
         };
-        unique(&mut ports.names, name, &item)?;
+        unique(&mut task.ports, name, &item)?;
         if let Some(number) = outside {
-            if let Some((other, _)) = ports.numbers.iter().find(|(_, taken)| **taken == number) {
+            if let Some((other, _)) = task.service_ports.iter().find(|(_, taken)| **taken == number) {
                 let hint = format!("give one of them another number: {name}=NUMBER");
-                return Err(item.error(format_args!("has the number {number}, as `{other}` has"), Some(hint)));
+                return Err(item.hinted(format_args!("has the number {number}, as `{other}` has"), hint));
             }
-            ports.numbers.insert(name.to_string(), number);
+            task.service_ports.insert(name.to_string(), number);
         }
-        ports.inside.extend(inside.map(|inside| (name.to_string(), inside)));
+        task.container.container_ports.extend(inside.map(|inside| (name.to_string(), inside)));
     }
-    Ok(ports)
+    Ok(())
 }
 
 /// The number of a port whose name says it.
@@ -192,11 +180,10 @@ fn well_known_port(name: &str) -> Option<u16> {
 fn countable(f: &Field<'_>, limit: &mut Resources) -> Result<(), DocumentError> {
     for (key, item) in f.entries("a table of whole numbers such as { gpu = 1 }", MAX_ITEMS)? {
         if ["cpu", "memory", "disk", CPU, MEMORY, DISK].contains(&key) {
-            return Err(item
-                .error("is not a countable resource", Some("use task.cpu, task.memory, task.disk".into())));
+            return Err(item.hinted("is not a countable resource", "use task.cpu, task.memory, task.disk"));
         }
         if !name::is_label(key) {
-            return Err(item.error("is not the name of a resource", Some("for instance gpu".to_string())));
+            return Err(item.hinted("is not the name of a resource", "for instance gpu"));
         }
         limit.set(key, item.integer(0..=MAX_COUNTABLE)?);
     }

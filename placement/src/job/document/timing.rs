@@ -22,11 +22,11 @@ pub(super) fn timing(table: &Table<'_>, kind: Kind) -> Result<Timing, DocumentEr
         return Ok(Timing::default());
     };
     if kind != Kind::Batch {
-        return Err(first.error("is for batch jobs", Some("leave it out, or set kind = \"batch\"".into())));
+        return Err(first.hinted("is for batch jobs", "leave it out, or set kind = \"batch\""));
     }
     let schedule = table.get("schedule").map(|f| schedule(&f, table)).transpose()?;
     if let (None, Some(f)) = (&schedule, SCHEDULE_KEYS.iter().find_map(|key| table.get(key))) {
-        return Err(f.error("needs a `schedule`", Some("for example schedule = \"@daily\"".into())));
+        return Err(f.hinted("needs a `schedule`", "for example schedule = \"@daily\""));
     }
     let choices =
         [("wait", AfterFailure::Wait), ("fail", AfterFailure::Fail), ("start", AfterFailure::Start)];
@@ -41,7 +41,7 @@ pub(super) fn timing(table: &Table<'_>, kind: Kind) -> Result<Timing, DocumentEr
 
 fn schedule(f: &Field<'_>, table: &Table<'_>) -> Result<Schedule, DocumentError> {
     let text = short_text(f)?;
-    let cron = text.parse().map_err(|why| f.error(format_args!("is not valid: {why}"), Some(FORM.into())))?;
+    let cron = text.parse().map_err(|why| f.hinted(format_args!("is not valid: {why}"), FORM))?;
     let overlap = [
         ("wait", Overlap::Wait),
         ("skip", Overlap::Skip),
@@ -53,7 +53,7 @@ fn schedule(f: &Field<'_>, table: &Table<'_>) -> Result<Schedule, DocumentError>
     let missed = choice(table, "missed", &missed)?.unwrap_or(Missed::Last);
     if let (Missed::All, Overlap::Skip | Overlap::Replace, Some(f)) = (missed, overlap, table.get("missed")) {
         let hint = "missed runs are all due at once: set overlap to \"wait\" or \"allow\"";
-        return Err(f.error("= \"all\" contradicts `overlap`", Some(hint.into())));
+        return Err(f.hinted("= \"all\" contradicts `overlap`", hint));
     }
     Ok(Schedule {
         text: text.into(),
@@ -104,14 +104,10 @@ pub(super) fn check(table: &Table<'_>, job: &Job) -> Result<(), DocumentError> {
         };
         return Err(table
             .required("timezone", "")?
-            .error(format_args!("names no time zone: `{zone}`"), Some(hint)));
+            .hinted(format_args!("names no time zone: `{zone}`"), hint));
     };
-    match calendar.next(0) {
-        Some(_) => Ok(()),
-        None => Err(table
-            .required("schedule", "")?
-            .error("never fires: none of its months has that day", Some(FORM.into()))),
-    }
+    let f = table.required("schedule", "")?;
+    calendar.next(0).map(drop).ok_or_else(|| f.hinted("never fires: none of its months has that day", FORM))
 }
 
 /// Whether any text in the value uses one of these variables.

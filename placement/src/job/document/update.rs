@@ -32,7 +32,7 @@ const MAX_ABOVE: u64 = 1 << 53;
 pub(super) fn max_unavailable(f: &Field<'_>) -> Result<Share, DocumentError> {
     if f.value.as_u64() == Some(0) || f.value.as_str() == Some("0%") {
         let hint = "with 0, covey could never update the job or drain a node; the least is 1";
-        return Err(f.error("must not be 0", Some(hint.to_string())));
+        return Err(f.hinted("must not be 0", hint));
     }
     share(f)
 }
@@ -47,27 +47,23 @@ fn share(f: &Field<'_>) -> Result<Share, DocumentError> {
 
 pub(super) fn update(f: &Field<'_>) -> Result<UpdatePolicy, DocumentError> {
     let table = f.table(&UPDATE)?;
-    let usual = UpdatePolicy::default();
-    let time = |key: &str, default, range| table.get(key).map_or(Ok(default), |f| duration(&f, range));
-    let watch_ms = time("watch", usual.watch_ms, 0..=DAY_MS)?;
-    let deadline_ms = time("deadline", usual.deadline_ms, 1_000..=30 * DAY_MS)?;
-    if deadline_ms <= watch_ms
+    let mut policy = UpdatePolicy::default();
+    table.read("watch", &mut policy.watch_ms, |f| duration(f, 0..=DAY_MS))?;
+    table.read("deadline", &mut policy.deadline_ms, |f| duration(f, 1_000..=30 * DAY_MS))?;
+    if policy.deadline_ms <= policy.watch_ms
         && let Some(f) = table.get("deadline").or_else(|| table.get("watch"))
     {
-        let (deadline, watch) = (quantity::format_duration(deadline_ms), quantity::format_duration(watch_ms));
+        let [deadline, watch] = [policy.deadline_ms, policy.watch_ms].map(quantity::format_duration);
         let message = format_args!("leaves no time: the deadline is {deadline}, and `watch` takes {watch}");
-        return Err(f.error(message, Some("a longer `deadline`, or a shorter `watch`".to_string())));
+        return Err(f.hinted(message, "a longer `deadline`, or a shorter `watch`"));
     }
-    Ok(UpdatePolicy {
-        stages: table.get("stages").map_or(Ok(usual.stages), |f| stages(&f))?,
-        watch_ms,
-        retries: table.get("retries").map_or(Ok(usual.retries), |f| f.integer_u32(0..=MAX_RETRIES))?,
-        failures: table.get("failures").map_or(Ok(usual.failures), |f| f.integer_u32(0..=MAX_COUNT))?,
-        rollback: table.flag("rollback")?.unwrap_or(usual.rollback),
-        deadline_ms,
-        start_first: table.flag("start_first")?,
-        gate: table.get("gate").map(|f| gate(&f)).transpose()?,
-    })
+    table.read("stages", &mut policy.stages, stages)?;
+    table.read("retries", &mut policy.retries, |f| f.integer_u32(0..=MAX_RETRIES))?;
+    table.read("failures", &mut policy.failures, |f| f.integer_u32(0..=MAX_COUNT))?;
+    table.read("rollback", &mut policy.rollback, Field::flag)?;
+    table.read("start_first", &mut policy.start_first, Field::flag)?;
+    table.read("gate", &mut policy.gate, gate)?;
+    Ok(policy)
 }
 
 fn gate(f: &Field<'_>) -> Result<Gate, DocumentError> {
@@ -94,11 +90,11 @@ pub(super) fn limit(table: &Table<'_>, has_of: bool) -> Result<(u64, bool), Docu
     let (number, percent) = text.strip_suffix('%').map_or((text.as_str(), false), |number| (number, true));
     let above = quantity::decimal(number).filter(|above| *above <= MAX_ABOVE).ok_or_else(|| {
         let message = format_args!("must be a number or a percentage, not `{text}`");
-        limit.error(message, Some("at most three decimals: 10, 0.5 or \"5%\"".to_string()))
+        limit.hinted(message, "at most three decimals: 10, 0.5 or \"5%\"")
     })?;
     if percent && !has_of {
-        let hint = "for instance of = \"http_requests_total\"".to_string();
-        return Err(limit.error("is a percentage, but `of` does not say of what", Some(hint)));
+        let hint = "for instance of = \"http_requests_total\"";
+        return Err(limit.hinted("is a percentage, but `of` does not say of what", hint));
     }
     Ok((above, percent))
 }
@@ -110,7 +106,7 @@ pub(super) fn selector(f: &Field<'_>) -> Result<String, DocumentError> {
     }
     match Selector::parse(text) {
         Ok(_) => Ok(text.to_string()),
-        Err(why) => Err(f.error(why, Some("for instance 'http_requests_total{code=~\"5..\"}'".to_string()))),
+        Err(why) => Err(f.hinted(why, "for instance 'http_requests_total{code=~\"5..\"}'")),
     }
 }
 
@@ -134,31 +130,24 @@ fn stages(f: &Field<'_>) -> Result<Vec<Stage>, DocumentError> {
 }
 
 fn stage(f: &Field<'_>) -> Result<Stage, DocumentError> {
-    let Some(text) = f.value.as_str() else {
-        return f.integer_u32(1..=MAX_COUNT).map(|tasks| Stage::Tasks(Share::Tasks(tasks)));
-    };
-    let label = |text: &str| -> Option<(String, String)> {
+    let Some(text) = f.value.as_str() else { return share(f).map(Stage::Tasks) };
+    let label = |text: &str, most| {
         let (label, value) = text.split_once('=')?;
         let valid = name::is_node_label(label) && name::is_node_label(value);
-        valid.then(|| (label.to_string(), value.to_string()))
+        valid.then(|| Stage::Label { most, label: label.into(), value: value.into() })
     };
     let stage = match text {
         "approve" => Some(Stage::Approve),
         _ if text.ends_with('%') => Some(Stage::Tasks(share(f)?)),
         _ if text.contains('=') => match text.split_once(" of ") {
-            Some((most, rest)) => most
-                .parse()
-                .ok()
-                .filter(|most| *most > 0)
-                .zip(label(rest))
-                .map(|(most, (label, value))| Stage::Label { most: Some(most), label, value }),
-            None => label(text).map(|(label, value)| Stage::Label { most: None, label, value }),
+            Some((most, rest)) => most.parse().ok().filter(|n| *n > 0).and_then(|n| label(rest, Some(n))),
+            None => label(text, None),
         },
         _ => quantity::parse_duration(text).ok().filter(|ms| *ms <= 30 * DAY_MS).map(Stage::Wait),
     };
     stage.ok_or_else(|| {
         let hint =
             "a number of tasks, \"10%\", \"zone=a\", \"2 of zone=a\", a time such as \"10m\", or \"approve\"";
-        f.error(format!("is not a stage: `{text}`"), Some(hint.to_string()))
+        f.hinted(format!("is not a stage: `{text}`"), hint)
     })
 }

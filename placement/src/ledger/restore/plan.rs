@@ -7,9 +7,7 @@ use super::{RestorePart, RestoredCell, RestoredJob, RestoredUser};
 use crate::{
     ids::JobKey,
     job::document::{memory_bytes, with_job_settings},
-    ledger::{
-        Answer, BackupStep, Command, Entry, Expect, JobRecord, Ledger, Refusal, Submission, several::after,
-    },
+    ledger::{BackupStep, Command, Expect, JobRecord, Ledger, Refusal, Submission, several::after},
 };
 
 /// A part must fit into a request: its jobs, their JSON and their memory.
@@ -80,11 +78,7 @@ impl RestorePlan {
         let mut tried = present.clone();
         for part in &plan.parts {
             let command = Command::Backup(BackupStep::Restore(Box::new(part.clone())));
-            if let Answer::Refused(refusal) =
-                tried.apply(tried.applied + 1, &Entry::new(None, tried.clock_ms, command))
-            {
-                return Err(refusal);
-            }
+            tried.try_command(tried.clock_ms, command)?;
         }
         Ok(plan)
     }

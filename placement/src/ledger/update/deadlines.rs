@@ -1,7 +1,5 @@
 //! The deadlines of updates when the placer changes.
 
-use alloc::sync::Arc;
-
 use super::{Update, UpdateState};
 use crate::ledger::Ledger;
 
@@ -16,8 +14,7 @@ impl Ledger {
             let moving =
                 |update: &Update| update.state == UpdateState::Moving && update.extensions < MAX_EXTENSIONS;
             if record.update.as_ref().is_some_and(moving)
-                && let Some(update) =
-                    self.jobs.get_mut(key).and_then(|record| Arc::make_mut(record).update.as_mut())
+                && let Some(update) = self.job_mut(key).and_then(|record| record.update.as_mut())
             {
                 update.extensions += 1;
                 update.progress_ms = now_ms;

@@ -1,7 +1,6 @@
 //! What users do with updates: pause, resume, promote, abort, roll back. It always holds, whatever the placer does meanwhile.
 
-use alloc::{collections::BTreeSet, format, string::ToString, sync::Arc};
-use core::fmt;
+use alloc::{collections::BTreeSet, format, sync::Arc};
 use serde::{Deserialize, Serialize};
 
 use super::{Update, UpdateState};
@@ -11,8 +10,9 @@ use crate::{
 };
 
 /// What a user does with an update.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, strum::Display)]
 #[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
 pub enum UpdateVerb {
     Pause,
     Resume,
@@ -24,18 +24,6 @@ pub enum UpdateVerb {
     Rollback {
         to: Option<u64>,
     },
-}
-
-impl fmt::Display for UpdateVerb {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            UpdateVerb::Pause => "pause",
-            UpdateVerb::Resume => "resume",
-            UpdateVerb::Promote => "promote",
-            UpdateVerb::Abort => "abort",
-            UpdateVerb::Rollback { .. } => "rollback",
-        })
-    }
 }
 
 impl Ledger {
@@ -53,19 +41,19 @@ impl Ledger {
             let hint = "`covey run FILE` starts it again";
             return Err(Refusal::conflict(format_args!("job {key} has ended"), hint));
         }
-        let by = at.by.map_or("covey", |by| by.0.as_str()).to_string();
+        let by = at.by.map_or("covey", |by| by.0.as_str());
         let changed = match (verb, record.open_update().map(|update| update.state)) {
             (UpdateVerb::Pause | UpdateVerb::Resume, _) if let Some(schedule) = &mut record.schedule => {
                 schedule.set_paused(verb == UpdateVerb::Pause, at.ms)
             }
-            (UpdateVerb::Rollback { to }, None) => record.roll_back(at, key, to, &by)?,
+            (UpdateVerb::Rollback { to }, None) => record.roll_back(at, key, to, by)?,
             (UpdateVerb::Abort | UpdateVerb::Rollback { to: None }, Some(_)) => {
                 record.go_back(at.ms, &format!("{by} aborted the update"));
                 true
             }
             (UpdateVerb::Rollback { to: Some(to) }, Some(_)) => {
                 record.go_back(at.ms, &format!("{by} aborted the update"));
-                record.roll_back(at, key, Some(to), &by)?;
+                record.roll_back(at, key, Some(to), by)?;
                 true
             }
             (_, None) => {

@@ -1,0 +1,181 @@
+//! The keys above the first table of a job file, and those of `[backup]`.
+
+use super::{Form, Keys, OVERRIDE, RULE, TASK, TEXTS, UPDATE, key, required};
+
+pub static JOB: Keys = Keys {
+    known: &[
+        required(
+            "name",
+            Form::Text,
+            "A DNS label: lower-case letters, digits and `-`. Other tasks find the job by it.",
+        ),
+        key(
+            "kind",
+            Form::Choice(&["service", "batch", "system", "alloc"]),
+            "`service`: tasks run until they are stopped. `batch`: each runs until it succeeds. `system`: a service with one task on each node that fits. `alloc`: each holds resources for tasks of other jobs. Default `service`.",
+        ),
+        key(
+            "band",
+            Form::Choice(&["free", "batch", "production", "monitoring"]),
+            "Priority band. Tasks of lower bands make room for higher ones. Default `batch`.",
+        ),
+        key(
+            "priority",
+            Form::Whole,
+            "Within the band: free 0 to 99, batch 100 to 199, production 200 to 299, monitoring 300 to 399. Default: the middle.",
+        ),
+        key("count", Form::Whole, "Number of tasks. Default 1, or what `covey scale` has set."),
+        key(
+            "retries",
+            Form::Whole,
+            "Of batch jobs: how often a task is restarted until it has failed. Default 3.",
+        ),
+        key(
+            "deadline",
+            Form::Time,
+            "Of batch jobs: the job fails if it has not ended so long after it could start. Default: none.",
+        ),
+        key(
+            "schedule",
+            Form::Text,
+            "Of batch jobs: when runs start. `\"30 2 * * mon-fri\"` as in cron, `\"@daily\"`, or `\"@every 10m\"`.",
+        ),
+        key("timezone", Form::Text, "Of the schedule: `\"Europe/Berlin\"`. Default `UTC`."),
+        key(
+            "overlap",
+            Form::Choice(&["wait", "skip", "replace", "allow"]),
+            "What a scheduled run does if an earlier one has not ended. Default `wait`.",
+        ),
+        key(
+            "missed",
+            Form::Choice(&["last", "all", "skip"]),
+            "Which times of the schedule get a run although they are more than a minute ago. Default `last`.",
+        ),
+        key("keep_runs", Form::Whole, "How many ended runs of the schedule are kept. Default 20."),
+        key(
+            "after_failure",
+            Form::Choice(&["wait", "fail", "start"]),
+            "Of batch jobs: what this one does if a job in `after` fails. Default `wait`; with a schedule `fail`.",
+        ),
+        key(
+            "require",
+            TEXTS,
+            "Conditions on the labels of a node: `\"arch=x86_64\"`, `\"disk in (ssd,nvme)\"`, `\"kernel>=5.19\"`, `\"rack!=r1\"`.",
+        ),
+        key(
+            "prefer",
+            TEXTS,
+            "The same, for nodes that are better than others. `\"disk=ssd weight 3\"` counts three times.",
+        ),
+        key(
+            "tolerate",
+            TEXTS,
+            "The taints that it accepts: `[\"db\"]` for nodes with the label `taint=db`, `[\"*\"]` for all.",
+        ),
+        key(
+            "max_per",
+            Form::Map(&Form::Whole),
+            "The most tasks for each value of a label: `{ rack = 2 }`. `{ node = 1 }` puts them on distinct nodes.",
+        ),
+        key(
+            "labels",
+            Form::Map(&Form::Text),
+            "For selectors, as in `covey jobs -l team=shop`. All users see them.",
+        ),
+        key(
+            "spread",
+            TEXTS,
+            "Labels over whose values the tasks are spread; `node` is the node itself. Default: `node`, `zone` and `rack`.",
+        ),
+        key(
+            "max_unavailable",
+            Form::Amount,
+            "How many tasks covey may take down at a time, for updates, restarts and drains together: `2` or `\"20%\"`. Default `\"10%\"`, at least 1.",
+        ),
+        key("update", Form::Table(&UPDATE), "How a new version is released."),
+        key("alert", Form::List(&Form::Table(&RULE)), "Rules that fire alerts about this job."),
+        key(
+            "after",
+            TEXTS,
+            "Names of jobs of the same owner: this one starts, and is updated, once they are ready.",
+        ),
+        key(
+            "alloc",
+            Form::Text,
+            "The name of an alloc set of the same owner: each task runs in the alloc with its index.",
+        ),
+        key(
+            "rebalance",
+            Form::Flag,
+            "`false`: its tasks are not moved to restore the spread after a node has returned, or away from a slow node. Default `true`.",
+        ),
+        key(
+            "singleton",
+            Form::Choice(&["strict"]),
+            "Of services: an index starts only when its earlier copy has certainly ended, and gets `COVEY_FENCING_TOKEN`.",
+        ),
+        key(
+            "lease",
+            Form::Time,
+            "Of strict singletons: a task is killed within this time when no placer answers its node. Default `10s`.",
+        ),
+        key(
+            "stop_after",
+            Form::Time,
+            "A node stops its tasks of the job when no placer has answered for so long. Default: they keep running.",
+        ),
+        key(
+            "identity",
+            Form::FlagOrTexts,
+            "`true`: its tasks may submit and watch jobs in the name of its owner, as a plain user. A list gives them these of the owner's rights too: `[\"band.production\"]`. Default `false`.",
+        ),
+        key(
+            "domain",
+            Form::Texts,
+            "Names at which the job answers HTTPS: `\"app.example.org\"`. With a path: `\"example.org/api\"`. With another port than `http`: `\"example.org=web\"`.",
+        ),
+        key(
+            "public",
+            Form::Flag,
+            "The ports of its tasks answer everybody. Default `false`: only the cell's nodes and the networks in their `trusted`.",
+        ),
+        key("backup", Form::Table(&BACKUP), "When the named volumes of each task are copied to the store."),
+        key(
+            "before_backup",
+            TEXTS,
+            "A command that runs in the task before each backup, and may write a dump into a volume. If it fails, the backup does.",
+        ),
+        key(
+            "stack",
+            Form::Text,
+            "A DNS label. `covey stack` handles an owner's jobs with the same one together.",
+        ),
+        key("aliases", TEXTS, "Further names by which the tasks of its stack find it: `[\"my_db\"]`."),
+        key(
+            "publish",
+            TEXTS,
+            "Ports of every node that lead to a number of `task.ports`: `\"8080:80\"`, `\"127.0.0.1:5432:5432\"`, `\"53:53/udp\"`. Below 1024 they need the right `host.low_ports`.",
+        ),
+        key(
+            "depends_on",
+            Form::Map(&Form::Choice(&["started", "ready", "succeeded"])),
+            "Jobs of the same owner for which each start of a task waits: `{ db = \"ready\" }`. A node that no placer answers waits 30 s at most.",
+        ),
+        required("task", Form::Table(&TASK), "What each task runs."),
+        key("override", Form::List(&Form::Table(&OVERRIDE)), "Other values for some of the tasks."),
+    ],
+    elsewhere: (&TASK, "it belongs below [task]"),
+};
+
+pub(in crate::job) static BACKUP: Keys = Keys {
+    known: &[
+        key(
+            "schedule",
+            Form::Text,
+            "In UTC: `\"@hourly\"`, `\"30 2 * * *\"` or `\"@every 10m\"`. Default: only by command.",
+        ),
+        key("keep", Form::Whole, "How many backups of each task stay. Default 24."),
+        key("max_pause", Form::Time, "A backup fails if it would freeze the task for longer. Default `30s`."),
+    ],
+    elsewhere: (&JOB, "it belongs above the first [table]"),
+};
