@@ -4,7 +4,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fs::File,
     io::{self, Read},
-    path::{Path, PathBuf},
+    path::Path,
 };
 
 use placement::{
@@ -12,6 +12,8 @@ use placement::{
     resources::{CPU, MEMORY, Resources},
     simulate::{Node, Task},
 };
+
+use crate::failure::Failure;
 
 const MAX_FILE_BYTES: u64 = 64 << 20;
 const MAX_ROWS: usize = 500_000;
@@ -21,19 +23,16 @@ const MAX_AMOUNT: u64 = 1 << 32;
 const MAX_SHOWN_ERRORS: usize = 3;
 const AMOUNT_COLUMNS: [&str; 3] = ["name", "cpu_milli", "memory_mib"];
 
-/// Why a simulation of placement cannot run.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum CellFileError {
-    #[error("cannot {verb} {}: {source}", path.display())]
-    Io { verb: &'static str, path: PathBuf, source: io::Error },
-    #[error("{}: {why}", path.display())]
-    Invalid { path: PathBuf, why: String },
+/// The error for a file with which a simulation of placement cannot run.
+pub(crate) fn invalid(path: &Path, why: &str) -> Failure {
+    let hint = "`covey simulate placement --help` describes the CSV files";
+    Failure::new("invalid", format!("{}: {why}", path.display()), Some(hint))
 }
 
 /// One line, by the names of the columns.
 type Fields<'a> = BTreeMap<&'a str, &'a str>;
 
-pub(crate) fn nodes(path: &Path) -> Result<Vec<Node>, CellFileError> {
+pub(crate) fn nodes(path: &Path) -> Result<Vec<Node>, Failure> {
     read(path, &[], |name, capacity, labels| {
         let labels = labels.into_iter().filter(|(_, value)| !value.is_empty());
         Ok(Node {
@@ -44,7 +43,7 @@ pub(crate) fn nodes(path: &Path) -> Result<Vec<Node>, CellFileError> {
     })
 }
 
-pub(crate) fn tasks(path: &Path) -> Result<Vec<Task>, CellFileError> {
+pub(crate) fn tasks(path: &Path) -> Result<Vec<Task>, Failure> {
     read(path, &["band", "priority"], |name, limit, mut fields| {
         let band = fields.remove("band").unwrap_or_default();
         let band: Band =
@@ -72,11 +71,10 @@ fn read<T>(
     path: &Path,
     required: &[&str],
     make: impl Fn(String, Resources, Fields<'_>) -> Result<T, String>,
-) -> Result<Vec<T>, CellFileError> {
-    let invalid = |why| CellFileError::Invalid { path: path.to_owned(), why };
-    let mut text = String::new();
-    (File::open(path).and_then(|file| file.take(MAX_FILE_BYTES + 1).read_to_string(&mut text)))
-        .map_err(|source| CellFileError::Io { verb: "read", path: path.to_owned(), source })?;
+) -> Result<Vec<T>, Failure> {
+    let invalid = |why: String| invalid(path, &why);
+    let text = File::open(path).and_then(|file| io::read_to_string(file.take(MAX_FILE_BYTES + 1)));
+    let text = text.map_err(Failure::file("read", path))?;
     if text.len() as u64 > MAX_FILE_BYTES || text.lines().count() > MAX_ROWS + 1 {
         return Err(invalid(format!("it has more than {MAX_ROWS} rows or {} MiB", MAX_FILE_BYTES >> 20)));
     }

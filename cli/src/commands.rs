@@ -5,18 +5,14 @@ mod advise;
 pub(crate) mod agent;
 mod alert;
 mod attach;
-mod audit;
 mod cell;
 mod change;
 mod context;
 mod dev;
-mod doctor;
 mod drain;
-mod endpoints;
 mod events;
 mod export;
 mod freeze;
-mod grant;
 mod image;
 pub(crate) mod install;
 mod logs;
@@ -25,7 +21,6 @@ mod once;
 mod recover;
 mod render;
 mod replay;
-mod rotate;
 mod run;
 mod schema;
 pub(crate) mod secret;
@@ -33,16 +28,13 @@ mod set;
 mod show;
 pub(crate) mod simulate;
 mod snapshot;
-mod sql;
 mod stack;
-mod task;
 mod token;
 mod top;
 mod trigger;
 mod ui;
 mod update;
 mod upgrade;
-mod usage;
 mod volume;
 mod wait;
 mod whatif;
@@ -52,19 +44,18 @@ use std::{env, path::PathBuf};
 use ::agent::config::SOCKET;
 use placement::ledger::UpdateVerb;
 use tokio::task::yield_now;
-use wire::ChangeCall;
+use wire::{ChangeCall, ReadCall};
 
 use crate::{
     args::{self, Cli, Global, Verb},
     endpoint::Endpoint,
     failure::Failure,
-    names::JobDisplay,
-    output::Output,
+    output::{self, Output},
     session::Session,
 };
 
 /// Runs the command.
-pub(crate) fn run(cli: Cli, out: &mut Output) -> Result<(), Failure> {
+pub(crate) fn run(cli: Cli, out: &Output) -> Result<(), Failure> {
     let Global { socket: given, node, .. } = cli.global;
     let node = node_to_ask(node, &cli.verb);
     let named = given.is_some();
@@ -90,18 +81,18 @@ pub(crate) fn run(cli: Cli, out: &mut Output) -> Result<(), Failure> {
             let endpoint =
                 if named && node.is_none() { local() } else { context::endpoint(node.as_deref(), local)? };
             if let (Some(_), Ok(owner)) = (endpoint.task_credential(), env::var("COVEY_OWNER")) {
-                crate::output::set_current_user(&owner);
+                output::set_current_user(&owner);
             }
-            let session = Session::new(endpoint)?;
-            let before = session.nodes();
+            let session = Session::new(endpoint, out.is_json())?;
+            let before = session.endpoint.nodes();
             let shows_freeze = freeze::is_shown_by(&verb);
-            let done = block_on(request(verb, &session, out))?;
+            let done = block_on(request(verb, &session))?;
             if !shows_freeze {
-                freeze::note(&session, out);
+                freeze::note(&session);
             }
-            if session.nodes() != before && node.is_none() {
+            if session.endpoint.nodes() != before && node.is_none() {
                 // The next command begins with a node that answered.
-                context::save_node_order(&before, &session.nodes());
+                context::save_node_order(&before, &session.endpoint.nodes());
             }
             done
         }
@@ -140,78 +131,78 @@ fn socket(given: Option<PathBuf>) -> Option<PathBuf> {
     given.or_else(|| env::var_os("COVEY_SOCKET").filter(|path| !path.is_empty()).map(PathBuf::from))
 }
 
-async fn request(verb: Verb, session: &Session, out: &mut Output) -> Result<(), Failure> {
+async fn request(verb: Verb, session: &Session) -> Result<(), Failure> {
     match verb {
         // `run` handles these: they send no requests.
         Verb::Agent(_) | Verb::Dev | Verb::Login(_) | Verb::Context(_) | Verb::Simulate(_) => Ok(()),
         Verb::Schema { .. } | Verb::Init(_) | Verb::Join(_) => Ok(()),
-        Verb::Run(args) => run::run(args, session, out).await,
-        Verb::Render(args) => render::render(args, session, out).await,
-        Verb::Compose(args) => stack::convert(args, session, out).await,
-        Verb::Stack(args) => stack::stack(args, session, out).await,
-        Verb::Logs(args) => logs::logs(args, session, out).await,
-        Verb::Metrics(args) => alert::metrics(args, session, out).await,
-        Verb::Alert(args) => alert::alert(args, session, out).await,
+        Verb::Run(args) => run::run(args, session).await,
+        Verb::Render(args) => render::render(args, session).await,
+        Verb::Compose(args) => stack::convert(args, session).await,
+        Verb::Stack(args) => stack::stack(args, session).await,
+        Verb::Logs(args) => logs::logs(args, session).await,
+        Verb::Metrics(args) => alert::metrics(args, session).await,
+        Verb::Alert(args) => alert::alert(args, session).await,
         Verb::Exec(args) => attach::exec(args, session).await,
-        Verb::Cp(args) => attach::cp(args, session, out).await,
-        Verb::PortForward(args) => attach::port_forward(args, session, out).await,
-        Verb::Events(args) => events::events(args, session, out).await,
-        Verb::Sql(args) => sql::sql(args, session, out).await,
-        Verb::Export(args) => export::export(args, session, out).await,
-        Verb::Endpoints(args) => endpoints::endpoints(args, session, out).await,
-        Verb::Image(args) => image::image(args, session, out).await,
-        Verb::Volume(args) => volume::volume(args, session, out).await,
-        Verb::Secret(args) => secret::secret(args, session, out).await,
-        Verb::Jobs { all, selector } => show::jobs(all, selector, session, out).await,
-        Verb::Job { job, show_env } => show::job(job, show_env, session, out).await,
-        Verb::Tasks(args) => show::tasks(args, session, out).await,
-        Verb::Task { task } => show::task(task, session, out).await,
-        Verb::Nodes(wide) => show::nodes(wide.is_wide(), session, out).await,
-        Verb::Why { target: Some(target), .. } => show::why(target, session, out).await,
-        Verb::Why { target: None, fit: false } => show::problems(session, out).await,
-        Verb::Why { target: None, fit: true } => show::fit(session, out).await,
-        Verb::Whatif { snapshot, change } => whatif::whatif(change, snapshot, session, out).await,
-        Verb::Snapshot(args) => snapshot::snapshot(args, session, out).await,
-        Verb::Set(args) => set::set(args, session, out).await,
-        Verb::Diff(args) => update::diff(&args.files, &args.set, args.owner, session, out).await,
-        Verb::Trigger(args) => trigger::trigger(args, session, out).await,
-        Verb::Pause(args) => update::control(args.job, UpdateVerb::Pause, session, out).await,
-        Verb::Resume(args) => update::control(args.job, UpdateVerb::Resume, session, out).await,
-        Verb::Promote(args) => update::control(args.job, UpdateVerb::Promote, session, out).await,
-        Verb::Abort(args) => update::control(args.job, UpdateVerb::Abort, session, out).await,
+        Verb::Cp(args) => attach::cp(args, session).await,
+        Verb::PortForward(args) => attach::port_forward(args, session).await,
+        Verb::Events(args) => events::events(args, session).await,
+        Verb::Sql(args) => show::sql(args, session).await,
+        Verb::Export(args) => export::export(args, session).await,
+        Verb::Endpoints(args) => events::endpoints(args, session).await,
+        Verb::Image(args) => image::image(args, session).await,
+        Verb::Volume(args) => volume::volume(args, session).await,
+        Verb::Secret(args) => secret::secret(args, session).await,
+        Verb::Jobs { all, selector } => show::jobs(all, selector, session).await,
+        Verb::Job { job, show_env } => show::job(job, show_env, session).await,
+        Verb::Tasks(args) => show::tasks(args, session).await,
+        Verb::Task { task } => show::task(task, session).await,
+        Verb::Nodes(wide) => show::nodes(wide.is_wide(), session).await,
+        Verb::Why { target: Some(target), .. } => show::why(target, session).await,
+        Verb::Why { target: None, fit: false } => show::problems(session).await,
+        Verb::Why { target: None, fit: true } => session.show(ReadCall::Fit, output::fit).await,
+        Verb::Whatif { snapshot, change } => whatif::whatif(change, snapshot, session).await,
+        Verb::Snapshot(args) => snapshot::snapshot(args, session).await,
+        Verb::Set(args) => set::set(args, session).await,
+        Verb::Diff(args) => update::diff(args, session).await,
+        Verb::Trigger(args) => trigger::trigger(args, session).await,
+        Verb::Pause(args) => update::control(args.job, UpdateVerb::Pause, session).await,
+        Verb::Resume(args) => update::control(args.job, UpdateVerb::Resume, session).await,
+        Verb::Promote(args) => update::control(args.job, UpdateVerb::Promote, session).await,
+        Verb::Abort(args) => update::control(args.job, UpdateVerb::Abort, session).await,
         Verb::Rollback(args) => {
-            update::control(args.job, UpdateVerb::Rollback { to: args.version }, session, out).await
+            update::control(args.job, UpdateVerb::Rollback { to: args.version }, session).await
         }
-        Verb::History(args) => update::history(args.job, session, out).await,
-        Verb::Stop(args) => change::stop(args.targets, args.here, session, out).await,
-        Verb::Rm(rm) => change::each(change::Action::Remove, rm.targets, session, out).await,
-        Verb::Restart(targets) => change::each(change::Action::Restart, targets, session, out).await,
-        Verb::Label(args) => node::label(args, session, out).await,
-        Verb::Drain(args) => drain::drain(args, session, out).await,
-        Verb::Undrain { name } => drain::undrain(name, session, out).await,
-        Verb::Recover(args) => recover::recover(args, session, out).await,
-        Verb::Upgrade(args) => upgrade::upgrade(args, session, out).await,
-        Verb::Leave(args) => node::leave(args, session, out).await,
-        Verb::Node(verb) => node::node(verb, session, out).await,
-        Verb::Ui(args) => ui::ui(args, session, out).await,
-        Verb::Doctor => doctor::doctor(session, out).await,
-        Verb::Usage(args) => usage::usage(&args, session, out).await,
-        Verb::Advise(args) => advise::advise(args, session, out).await,
-        Verb::Top(args) => top::top(&args, session, out).await,
-        Verb::Cell(args) => cell::cell(args.verb, session, out).await,
+        Verb::History(args) => update::history(args.job, session).await,
+        Verb::Stop(args) => change::stop(args.targets, args.here, session).await,
+        Verb::Rm(rm) => change::each(change::Action::Remove, rm.targets, session).await,
+        Verb::Restart(targets) => change::each(change::Action::Restart, targets, session).await,
+        Verb::Label(args) => node::label(args, session).await,
+        Verb::Drain(args) => drain::drain(args, session).await,
+        Verb::Undrain { name } => drain::undrain(name, session).await,
+        Verb::Recover(args) => recover::recover(args, session).await,
+        Verb::Upgrade(args) => upgrade::upgrade(args, session).await,
+        Verb::Leave(args) => node::leave(args, session).await,
+        Verb::Node(verb) => node::node(verb, session).await,
+        Verb::Ui(args) => ui::ui(args, session).await,
+        Verb::Doctor => show::doctor(session).await,
+        Verb::Usage(args) => show::usage(&args, session).await,
+        Verb::Advise(args) => advise::advise(args, session).await,
+        Verb::Top(args) => top::top(&args, session).await,
+        Verb::Cell(args) => cell::cell(args.verb, session).await,
         Verb::Freeze(args) => {
-            freeze::change(ChangeCall::Freeze { for_ms: args.length.map(|it| it.millis()) }, session, out)
-                .await
+            let call = ChangeCall::Freeze { for_ms: args.length.map(|it| it.millis()) };
+            session.show(call, output::freeze_changed).await
         }
-        Verb::Thaw => freeze::change(ChangeCall::Thaw, session, out).await,
-        Verb::Replay(args) => replay::save(args, session, out).await,
-        Verb::Grant(args) => grant::grant(args, session, out).await,
-        Verb::Audit(args) => audit::audit(args, session, out).await,
-        Verb::User(verb) => access::user(verb, session, out).await,
-        Verb::Quota(verb) => access::quota(verb, session, out).await,
-        Verb::Token(args::cell::Token { verb: Some(verb), .. }) => access::token(verb, session, out).await,
-        Verb::Token(args) => token::token(args, session, out).await,
-        Verb::Scale { job, count } => change::scale(job, count, session, out).await,
+        Verb::Thaw => session.show(ChangeCall::Thaw, output::freeze_changed).await,
+        Verb::Replay(args) => replay::save(args, session).await,
+        Verb::Grant(args) => access::grant(args, session).await,
+        Verb::Audit(args) => events::audit(args, session).await,
+        Verb::User(verb) => access::user(verb, session).await,
+        Verb::Quota(verb) => access::quota(verb, session).await,
+        Verb::Token(args::cell::Token { verb: Some(verb), .. }) => access::token(verb, session).await,
+        Verb::Token(args) => token::token(args, session).await,
+        Verb::Scale { job, count } => change::scale(job, count, session).await,
     }
 }
 
@@ -229,29 +220,29 @@ pub(crate) fn describe(verb: &Verb) -> String {
         Verb::Stack(args) => stack::describe(args),
         Verb::Schema { .. } => "print the schema of job files".into(),
         Verb::Jobs { .. } => "list jobs".into(),
-        Verb::Job { job, .. } => format!("show job {}", JobDisplay(job)),
-        Verb::Tasks(args::Tasks { job: Some(job), .. }) => format!("list the tasks of {}", JobDisplay(job)),
+        Verb::Job { job, .. } => format!("show job {job}"),
+        Verb::Tasks(args::Tasks { job: Some(job), .. }) => format!("list the tasks of {job}"),
         Verb::Tasks(_) => "list tasks".into(),
         Verb::Task { task } => format!("show task {task}"),
         Verb::Diff(_) => "show what would change".into(),
-        Verb::Trigger(args) => format!("start a run of {}", JobDisplay(&args.job)),
-        Verb::Pause(args) => format!("pause {}", JobDisplay(&args.job)),
-        Verb::Resume(args) => format!("resume {}", JobDisplay(&args.job)),
-        Verb::Promote(args) => format!("promote the update of {}", JobDisplay(&args.job)),
-        Verb::Abort(args) => format!("abort the update of {}", JobDisplay(&args.job)),
-        Verb::Rollback(args) => format!("roll back {}", JobDisplay(&args.job)),
-        Verb::History(args) => format!("list the versions of {}", JobDisplay(&args.job)),
+        Verb::Trigger(args) => format!("start a run of {}", args.job),
+        Verb::Pause(args) => format!("pause {}", args.job),
+        Verb::Resume(args) => format!("resume {}", args.job),
+        Verb::Promote(args) => format!("promote the update of {}", args.job),
+        Verb::Abort(args) => format!("abort the update of {}", args.job),
+        Verb::Rollback(args) => format!("roll back {}", args.job),
+        Verb::History(args) => format!("list the versions of {}", args.job),
         Verb::Stop(args) => format!("stop {}", args.targets),
         Verb::Restart(target) => format!("restart {target}"),
         Verb::Rm(rm) => format!("remove {}", rm.targets),
-        Verb::Scale { job, .. } => format!("scale {}", JobDisplay(job)),
+        Verb::Scale { job, .. } => format!("scale {job}"),
         Verb::Logs(args) => format!("show the logs of {}", args.target),
         Verb::Metrics(args) => format!("show the metrics of {}", args.task),
         Verb::Alert(args) => alert::describe(args),
         Verb::Exec(args) => format!("run a command in {}", args.target),
         Verb::Cp(_) => "copy files".into(),
         Verb::PortForward(args) => format!("forward ports to {}", args.target),
-        Verb::Set(args) => format!("change {}", JobDisplay(&args.job)),
+        Verb::Set(args) => format!("change {}", args.job),
         Verb::Snapshot(args) => snapshot::describe(args).into(),
         Verb::Whatif { .. } => "show what would happen".into(),
         Verb::Why { target, fit } => show::describe_why(target.as_ref(), *fit),

@@ -11,11 +11,7 @@ use std::{
 use placement::ledger::Origin;
 use render::{CellFacts, Failed, Found, Problem};
 use serde_json::Value;
-use tokio::{
-    pin,
-    sync::mpsc::unbounded_channel,
-    task::{JoinError, spawn_blocking},
-};
+use tokio::{sync::mpsc::unbounded_channel, task::spawn_blocking};
 use wire::{
     ReadCall,
     documents::{
@@ -123,31 +119,21 @@ pub(crate) async fn evaluate(
         let mut print = |text: &str| say!("{text}");
         render::render(Path::new("/proc/self/exe"), &file, (arguments, test), &mut cell, &mut print)
     });
-    pin!(work);
-    let found = loop {
-        tokio::select! {
-            found = &mut work => break found,
-            Some(tell) = asked.recv() => {
-                let facts = match &given {
-                    Some(facts) => Ok(facts.clone()),
-                    None => ask_cell(session).await.map_err(|why| why.to_string()),
-                };
-                // The evaluation may have been ended.
-                let _ = tell.send(facts);
-            }
-        }
-    };
-    let found = found.map_err(|why: JoinError| failed(path, why.to_string()))?.map_err(|why| match why {
+    // The channel closes when the evaluation ends.
+    while let Some(tell) = asked.recv().await {
+        let facts = match &given {
+            Some(facts) => Ok(facts.clone()),
+            None => ask_cell(session).await.map_err(|why| why.to_string()),
+        };
+        // The evaluation may have been ended.
+        let _ = tell.send(facts);
+    }
+    let found = work.await.map_err(|why| failed(path, why.to_string()))?.map_err(|why| match why {
         Failed::Read { why, .. } => failed(path, why),
         why @ Failed::Start(_) => Failure::Arguments(why.to_string()),
     })?;
-    match found.rendered.problems.is_empty() {
-        true => Ok(found),
-        false => {
-            let errors = found.rendered.problems.iter().map(|problem| explain(problem, &found)).collect();
-            Err(Failure::Configuration(errors))
-        }
-    }
+    let errors: Vec<_> = found.rendered.problems.iter().map(|problem| explain(problem, &found)).collect();
+    if errors.is_empty() { Ok(found) } else { Err(Failure::Configuration(errors)) }
 }
 
 fn failed(path: &str, why: String) -> Failure {

@@ -170,10 +170,7 @@ impl ContextStore {
 
     /// Writes a file atomically, with mode 0600 from the start: it may hold a private key.
     fn write(&self, path: &Path, bytes: &[u8]) -> Result<(), ContextError> {
-        let failed = |what| {
-            let path = path.to_owned();
-            move |source| ContextError::Io { what, path, source }
-        };
+        let failed = |what| move |source| ContextError::Io { what, path: path.to_owned(), source };
         let dir = path.parent().unwrap_or(&self.dir);
         fs::DirBuilder::new()
             .recursive(true)
@@ -189,10 +186,7 @@ impl ContextStore {
             .open(&temp)
             .and_then(|mut file| file.write_all(bytes).and_then(|()| file.sync_all()))
             .and_then(|()| fs::rename(&temp, path));
-        written.map_err(|source| {
-            let _ = fs::remove_file(&temp);
-            failed("write")(source)
-        })
+        written.inspect_err(|_| _ = fs::remove_file(&temp)).map_err(failed("write"))
     }
 }
 

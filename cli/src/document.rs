@@ -23,8 +23,8 @@ pub(crate) fn parse<T: DeserializeOwned>(document: &Value) -> Result<T, Failure>
 }
 
 /// The error for an answer that cannot be read.
-pub(crate) fn invalid(what: impl ToString) -> Failure {
-    Failure::InvalidAnswer { place: "the node".to_owned(), what: what.to_string() }
+pub(crate) fn invalid(what: impl std::fmt::Display) -> Failure {
+    Failure::invalid_answer("the node", what)
 }
 
 /// Removes the other items of a list.

@@ -37,20 +37,9 @@ pub(crate) struct RemoteCell {
     failed: watch::Sender<String>,
 }
 
-/// The nodes that were tried, each with its error.
-#[derive(Debug, Default)]
-pub(crate) struct FailedAttempts(pub(crate) Vec<(String, String)>);
-
-impl fmt::Display for FailedAttempts {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (n, (node, why)) in self.0.iter().enumerate() {
-            let between = if n == 0 { "" } else { "; " };
-            // Most errors already contain the address.
-            let named = if why.contains(node.as_str()) { String::new() } else { format!("{node}: ") };
-            write!(f, "{between}{named}{why}")?;
-        }
-        Ok(())
-    }
+/// The error of a node that was tried, with its address. Most errors already contain it.
+pub(crate) fn failed_attempt(node: &str, why: String) -> String {
+    if why.contains(node) { why } else { format!("{node}: {why}") }
 }
 
 /// No agent accepted the request, or the connection broke.
@@ -59,7 +48,7 @@ pub(crate) enum SendError {
     #[error(transparent)]
     Client(#[from] ClientError),
     #[error("{0}")]
-    NoNodeAnswers(FailedAttempts),
+    NoNodeAnswers(String),
 }
 
 impl SendError {
@@ -96,7 +85,7 @@ impl Endpoint {
         env::var_os(CREDENTIAL_VARIABLE).map(PathBuf::from).filter(|file| file.parent() == socket.parent())
     }
 
-    /// See [`Session::nodes`](super::Session::nodes).
+    /// The nodes of the cell, the one that answered last first. Empty if requests go to this machine's agent.
     pub(crate) fn nodes(&self) -> Vec<String> {
         match self {
             Endpoint::Socket(_) => Vec::new(),
@@ -182,7 +171,7 @@ impl RemoteCell {
         request: &Request,
         other_authority: &mut bool,
     ) -> Result<ReplyStream, SendError> {
-        let mut tried = FailedAttempts::default();
+        let mut tried = Vec::new();
         let nodes = self.nodes().clone();
         for node in &nodes {
             match self.send_to(node, request, other_authority).await {
@@ -195,11 +184,11 @@ impl RemoteCell {
                 }
                 Err(why) => {
                     self.failed.send_replace(node.clone());
-                    tried.0.push((node.clone(), why));
+                    tried.push(failed_attempt(node, why));
                 }
             }
         }
-        Err(SendError::NoNodeAnswers(tried))
+        Err(SendError::NoNodeAnswers(tried.join("; ")))
     }
 
     async fn send_to(

@@ -1,8 +1,9 @@
 //! The errors of commands: their exit texts, hints, and JSON documents.
 
 use std::{
+    fmt::Display,
     io::{self, ErrorKind},
-    path::PathBuf,
+    path::{Path, PathBuf},
 };
 
 use agent::daemon::AgentError;
@@ -11,14 +12,18 @@ use placement::ledger::Refusal;
 use serde_json::{Value, json};
 
 use crate::{
-    cell_files::CellFileError,
     context::ContextError,
-    endpoint::{Endpoint, FailedAttempts, SendError},
+    endpoint::{Endpoint, SendError},
     jobfile::JobFileError,
     printable::printable,
     token::{TOKEN_VARIABLE, TokenError},
-    trace::TraceFileError,
 };
+
+const NO_AGENT_HINT: &str =
+    "start one with `covey init`, `covey join` or `covey dev`, or name its socket with --socket";
+const NO_NODE_HINT: &str =
+    "check the addresses with `covey context ls`, or name another node with --node HOST:PORT";
+const LOST_HINT: &str = "read the agent's log; repeat the command once the agent runs again";
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Failure {
@@ -33,39 +38,24 @@ pub(crate) enum Failure {
     #[error(transparent)]
     Config(#[from] Box<ConfigError>),
     #[error(transparent)]
-    Trace(#[from] TraceFileError),
-    #[error(transparent)]
-    CellFile(#[from] CellFileError),
-    #[error(transparent)]
     Agent(#[from] Box<AgentError>),
     /// No agent was reached on the socket.
     #[error("{}", connect_error(socket, source))]
     Connect { socket: PathBuf, source: io::Error },
     /// No node of the context accepted the request.
     #[error("no node of the cell answers: {0}")]
-    NoNodeAnswers(FailedAttempts),
+    NoNodeAnswers(String),
     /// The connection broke after the agent had been reached.
     #[error("{}", lost_error(place, why, *waited_s))]
     ConnectionLost { place: String, why: String, waited_s: u64 },
-    #[error("{place} sent an answer that this version of covey does not understand: {what}")]
-    InvalidAnswer { place: String, what: String },
     #[error(transparent)]
     Context(#[from] ContextError),
     #[error(transparent)]
     Token(#[from] TokenError),
-    #[error("cannot create a private key: {source}")]
-    Key { source: gossip::tls::TlsError },
-    #[error("no credentials for {0}: log in first")]
-    NoCredentials(String),
-    /// The command only works on the node itself, and the request would have gone to another machine.
-    #[error("{0}")]
-    LocalOnly(&'static str),
     #[error(transparent)]
     Refused(#[from] Refusal),
     #[error("cannot write the output: {0}")]
     Output(#[from] io::Error),
-    #[error("cannot {what}: {source}")]
-    System { what: &'static str, source: io::Error },
     #[error("{message}")]
     Unsettled { message: String, hint: String },
     /// `covey doctor` has printed them.
@@ -78,14 +68,15 @@ pub(crate) enum Failure {
     #[error("{failed} test{} failed", if *failed == 1 { "" } else { "s" })]
     TestsFailed { failed: usize },
     #[error(transparent)]
-    Copy(oci::copy::Error),
-    #[error("{}", listen_error(*port, source))]
-    Listen { port: u16, source: io::Error },
+    Copy(#[from] oci::copy::Error),
     /// `covey exec` ran a command that failed. Nothing is printed, the exit code is passed on.
     #[error("the command exited with code {0}")]
     CommandExited(u8),
     #[error("interrupted: {goes_on}")]
     Interrupted { goes_on: String, hint: String },
+    /// An error of this program on which no decision depends.
+    #[error("{message}")]
+    Other { code: &'static str, message: String, hint: Option<String> },
 }
 
 /// Why the agent's configuration is not valid.
@@ -117,17 +108,8 @@ fn lost_error(place: &str, why: &str, waited_s: u64) -> String {
     }
 }
 
-/// Why a local port cannot be opened.
-fn listen_error(port: u16, source: &io::Error) -> String {
-    match source.kind() {
-        ErrorKind::AddrInUse => format!("port {port} is already in use on this machine"),
-        ErrorKind::PermissionDenied => format!("only root may listen on port {port}"),
-        _ => format!("cannot listen on port {port}: {source}"),
-    }
-}
-
 /// Why the socket of the agent cannot be used.
-fn connect_error(socket: &std::path::Path, source: &io::Error) -> String {
+fn connect_error(socket: &Path, source: &io::Error) -> String {
     let socket = socket.display();
     match source.kind() {
         ErrorKind::NotFound | ErrorKind::ConnectionRefused => {
@@ -139,9 +121,37 @@ fn connect_error(socket: &std::path::Path, source: &io::Error) -> String {
 }
 
 impl Failure {
+    /// `code` is one of the documented error codes.
+    pub(crate) fn new(code: &'static str, message: impl Into<String>, hint: Option<&str>) -> Self {
+        Failure::Other { code, message: message.into(), hint: hint.map(String::from) }
+    }
+
     /// For `map_err`. `what` completes "cannot …".
     pub(crate) fn system(what: &'static str) -> impl Fn(io::Error) -> Failure + Copy {
-        move |source| Failure::System { what, source }
+        move |source| Failure::new("io", format!("cannot {what}: {source}"), None)
+    }
+
+    /// For `map_err`. `verb` is what cannot be done with the file.
+    pub(crate) fn file(verb: &str, path: &Path) -> impl Fn(io::Error) -> Failure + Copy {
+        move |source| Failure::new("io", format!("cannot {verb} {}: {source}", path.display()), None)
+    }
+
+    /// The command only works on the node itself, and the request would have gone to another machine.
+    pub(crate) fn local_only(message: &str) -> Self {
+        let hint = "run the command on the node itself, after `covey context use local`";
+        Failure::new("invalid", message, Some(hint))
+    }
+
+    pub(crate) fn invalid_answer(place: &str, what: impl Display) -> Self {
+        let message =
+            format!("{place} sent an answer that this version of covey does not understand: {what}");
+        let hint = "compare the versions of client and agent: `covey --version`, `covey nodes`";
+        Failure::new("protocol", message, Some(hint))
+    }
+
+    /// The connection to the node broke in the middle of a stream.
+    pub(crate) fn stream_broke(why: impl Display) -> Self {
+        Failure::ConnectionLost { place: "the node".to_owned(), why: why.to_string(), waited_s: 0 }
     }
 
     /// Groups the errors of a request by what a user can do about them.
@@ -156,88 +166,38 @@ impl Failure {
             (Endpoint::Socket(socket), ClientError::Connect { source, .. }) => {
                 Failure::Connect { socket: socket.clone(), source }
             }
-            (_, ClientError::Frame(FrameError::Malformed(why))) => {
-                Failure::InvalidAnswer { place, what: why.to_string() }
-            }
-            (_, ClientError::Frame(why @ FrameError::TooLong(_))) => {
-                Failure::InvalidAnswer { place, what: why.to_string() }
-            }
+            (_, ClientError::Frame(FrameError::Malformed(why))) => Failure::invalid_answer(&place, why),
+            (_, ClientError::Frame(why @ FrameError::TooLong(_))) => Failure::invalid_answer(&place, why),
             (_, why) => Failure::ConnectionLost { place, why: why.to_string(), waited_s: 0 },
         }
     }
 
-    /// The same error for the HTTP API.
+    /// The code, message and hint, as the HTTP API sends them.
     pub(crate) fn refusal(&self) -> Refusal {
-        Refusal { code: self.code().into(), message: self.to_string(), hint: self.hint() }
-    }
-
-    fn code(&self) -> &str {
-        match self {
-            Failure::Arguments(_) | Failure::JobFile(_) | Failure::Config(_) => "invalid",
-            Failure::Configuration(_) => "invalid",
-            Failure::Context(_) | Failure::Token(_) | Failure::LocalOnly(_) => "invalid",
-            Failure::NoCredentials(_) => "denied",
-            Failure::Key { .. } => "io",
-            Failure::Connect { source, .. } if source.kind() == ErrorKind::PermissionDenied => "denied",
-            Failure::Connect { .. } | Failure::ConnectionLost { .. } | Failure::NoNodeAnswers(_) => {
-                "no_agent"
-            }
-            Failure::Agent(_) => "agent",
-            Failure::InvalidAnswer { .. } => "protocol",
-            Failure::Refused(refusal) => &refusal.code,
-            Failure::Trace(TraceFileError::Read { .. } | TraceFileError::Write { .. }) => "io",
-            Failure::CellFile(CellFileError::Io { .. }) => "io",
-            Failure::Trace(_) | Failure::CellFile(_) => "invalid",
-            Failure::Output(_) | Failure::System { .. } => "io",
-            Failure::Copy(_) | Failure::Listen { .. } => "io",
-            Failure::CommandExited(_) => "ended",
-            Failure::Unsettled { .. } => "unsettled",
-            Failure::ProblemsFound { .. } => "unwell",
-            Failure::JobsNotChanged { .. } => "refused",
-            Failure::TestsFailed { .. } => "failed",
-            Failure::Interrupted { .. } => "interrupted",
-        }
-    }
-
-    fn hint(&self) -> Option<String> {
-        match self {
-            Failure::JobFile(why) => why.hint(),
-            Failure::Refused(refusal) => refusal.hint.clone(),
-            Failure::Connect { source, .. } => match source.kind() {
-                ErrorKind::NotFound | ErrorKind::ConnectionRefused => Some(
-                    "start one with `covey init`, `covey join` or `covey dev`, or name its socket with --socket"
-                        .into(),
-                ),
-                ErrorKind::PermissionDenied => Some("only root may use it: try again with sudo".into()),
-                _ => None,
-            },
-            Failure::NoNodeAnswers(_) => Some(
-                "check the addresses with `covey context ls`, or name another node with --node HOST:PORT"
-                    .into(),
-            ),
-            Failure::NoCredentials(node) => Some(format!(
-                "create a token on a node with `covey token --role user --name NAME`, then run `covey login --node {node} \
-                 --token TOKEN`"
-            )),
-            Failure::LocalOnly(_) => {
-                Some("run the command on the node itself, after `covey context use local`".into())
-            }
-            Failure::Trace(TraceFileError::Write { .. }) | Failure::CellFile(CellFileError::Io { .. }) => None,
-            Failure::CellFile(_) => Some("`covey simulate placement --help` describes the CSV files".into()),
-            Failure::Trace(_) => {
-                Some("`covey simulate overcommit --help` describes the CSV file of a trace".into())
-            }
-            Failure::Context(_) | Failure::Token(_) | Failure::Key { .. } => None,
-            Failure::ConnectionLost { .. } => Some("read the agent's log; repeat the command once the agent runs again".into()),
-            Failure::InvalidAnswer { .. } => Some("compare the versions of client and agent: `covey --version`, `covey nodes`".into()),
-            Failure::Unsettled { hint, .. } | Failure::Interrupted { hint, .. } => Some(hint.clone()),
+        let (code, hint) = match self {
+            Failure::Refused(refusal) => return refusal.clone(),
+            Failure::Other { code, hint, .. } => (*code, hint.as_deref()),
+            Failure::JobFile(why) => ("invalid", why.hint()),
             // Their messages already say what to do.
-            Failure::Config(_) | Failure::Agent(_) | Failure::ProblemsFound { .. } | Failure::JobsNotChanged { .. } => None,
-            Failure::Configuration(_) | Failure::TestsFailed { .. } => None,
-            Failure::Arguments(_) | Failure::Output(_) | Failure::System { .. } => None,
-            Failure::Listen { .. } => Some("0 as the local port selects a free one".into()),
-            Failure::Copy(_) | Failure::CommandExited(_) => None,
-        }
+            Failure::Arguments(_) | Failure::Config(_) | Failure::Configuration(_) => ("invalid", None),
+            Failure::Context(_) | Failure::Token(_) => ("invalid", None),
+            Failure::Agent(_) => ("agent", None),
+            Failure::Connect { source, .. } => match source.kind() {
+                ErrorKind::NotFound | ErrorKind::ConnectionRefused => ("no_agent", Some(NO_AGENT_HINT)),
+                ErrorKind::PermissionDenied => ("denied", Some("only root may use it: try again with sudo")),
+                _ => ("no_agent", None),
+            },
+            Failure::NoNodeAnswers(_) => ("no_agent", Some(NO_NODE_HINT)),
+            Failure::ConnectionLost { .. } => ("no_agent", Some(LOST_HINT)),
+            Failure::Output(_) | Failure::Copy(_) => ("io", None),
+            Failure::CommandExited(_) => ("ended", None),
+            Failure::Unsettled { hint, .. } => ("unsettled", Some(hint.as_str())),
+            Failure::ProblemsFound { .. } => ("unwell", None),
+            Failure::JobsNotChanged { .. } => ("refused", None),
+            Failure::TestsFailed { .. } => ("failed", None),
+            Failure::Interrupted { hint, .. } => ("interrupted", Some(hint.as_str())),
+        };
+        Refusal { code: code.into(), message: self.to_string(), hint: hint.map(String::from) }
     }
 
     /// The text for people: what was attempted, why it failed, what to do. `action` completes "cannot …".
@@ -259,7 +219,7 @@ impl Failure {
             }
             _ => format!("covey: cannot {action}: {}", printable(&self.to_string())),
         };
-        if let Some(hint) = self.hint() {
+        if let Some(hint) = self.refusal().hint {
             text.push_str(&format!("\n  hint: {}", printable(&hint)));
         }
         text
@@ -267,7 +227,7 @@ impl Failure {
 
     /// The JSON document for programs.
     pub(crate) fn document(&self) -> Value {
-        let mut error = json!({"code": self.code(), "message": self.to_string(), "hint": self.hint()});
+        let mut error = json!(self.refusal());
         let first = match self {
             Failure::JobFile(why) => Some(why),
             Failure::Configuration(errors) => errors.first(),

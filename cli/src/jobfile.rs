@@ -56,16 +56,16 @@ pub enum JobFileError {
 
 impl JobFileError {
     /// What the user can do.
-    pub fn hint(&self) -> Option<String> {
+    pub fn hint(&self) -> Option<&str> {
         match self {
             JobFileError::Read { source, .. } if source.kind() == io::ErrorKind::NotFound => {
-                Some("give the path of a TOML or JSON file, or - for standard input".into())
+                Some("give the path of a TOML or JSON file, or - for standard input")
             }
             JobFileError::Read { .. } | JobFileError::TooLong { .. } => None,
-            JobFileError::NotText { .. } => Some("a job file is TOML or JSON, in UTF-8".into()),
+            JobFileError::NotText { .. } => Some("a job file is TOML or JSON, in UTF-8"),
             JobFileError::InText { hint, .. }
             | JobFileError::Argument { hint, .. }
-            | JobFileError::Configuration { hint, .. } => hint.clone(),
+            | JobFileError::Configuration { hint, .. } => hint.as_deref(),
         }
     }
 
@@ -76,7 +76,7 @@ impl JobFileError {
             text.push_str(&format!("\n{excerpt}"));
         }
         if let Some(hint) = self.hint() {
-            text.push_str(&format!("\n  hint: {}", printable(&hint)));
+            text.push_str(&format!("\n  hint: {}", printable(hint)));
         }
         text
     }
@@ -106,11 +106,9 @@ pub fn read_alerts(path: &Path) -> Result<Value, JobFileError> {
 
 /// The name of a file for errors, and its text.
 fn read_text(path: &Path) -> Result<(String, String), JobFileError> {
-    let file = if path == Path::new("-") { "standard input".to_owned() } else { path.display().to_string() };
-    let bytes = if path == Path::new("-") {
-        read_limited(io::stdin().lock())
-    } else {
-        File::open(path).and_then(read_limited)
+    let (file, bytes) = match path == Path::new("-") {
+        true => ("standard input".to_owned(), read_limited(io::stdin(), MAX_SIZE)),
+        false => (path.display().to_string(), File::open(path).and_then(|file| read_limited(file, MAX_SIZE))),
     };
     let bytes = bytes.map_err(|source| JobFileError::Read { file: file.clone(), source })?;
     if bytes.len() as u64 > MAX_SIZE {
@@ -121,10 +119,10 @@ fn read_text(path: &Path) -> Result<(String, String), JobFileError> {
     Ok((file, text))
 }
 
-/// Reads at most one byte more than `MAX_SIZE`.
-fn read_limited(from: impl Read) -> io::Result<Vec<u8>> {
+/// Reads at most one byte more than `most`.
+pub(crate) fn read_limited(from: impl Read, most: u64) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    from.take(MAX_SIZE + 1).read_to_end(&mut bytes)?;
+    from.take(most + 1).read_to_end(&mut bytes)?;
     Ok(bytes)
 }
 

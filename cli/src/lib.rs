@@ -50,14 +50,14 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         && verb == commands::install::package::VERB
     {
         let result = commands::install::package::run(step);
-        return report(&mut Output::new(false), "run this step of the package", result, 1);
+        return report(&Output::new(false), "run this step of the package", result, 1);
     }
     let matches = Cli::command().try_get_matches_from(&args);
     // Building all verbs takes 2 ms, and only help and errors need them.
     let matches = matches.or_else(|_| args::help::examples_first(Cli::built()).try_get_matches_from(&args));
     match matches.and_then(|mut matches| Cli::from_arg_matches_mut(&mut matches)) {
         Ok(cli) => {
-            let mut out = Output::new(cli.global.json);
+            let out = Output::new(cli.global.json);
             let action = commands::describe(&cli.verb);
             // `exec` and `run IMAGE` exit with the code of their command, so its own failures need another one (as docker's).
             let failed = match &cli.verb {
@@ -65,8 +65,8 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
                 args::Verb::Run(run) if run.is_image() => 125,
                 _ => 1,
             };
-            let result = commands::run(cli, &mut out);
-            report(&mut out, &action, result, failed)
+            let result = commands::run(cli, &out);
+            report(&out, &action, result, failed)
         }
         Err(why) => {
             let why = with_usual_verb(with_harmless_suggestions(why), &args);
@@ -147,7 +147,7 @@ fn with_usual_verb(mut error: clap::Error, args: &[OsString]) -> clap::Error {
 }
 
 /// Prints the error, if there is one. `failed` is the exit code for errors that have none of their own.
-fn report(out: &mut Output, action: &str, result: Result<(), Failure>, failed: u8) -> ExitCode {
+fn report(out: &Output, action: &str, result: Result<(), Failure>, failed: u8) -> ExitCode {
     let Err(why) = result else { return ExitCode::SUCCESS };
     match why {
         // The reader of the output has ended, as `head` does.
@@ -155,17 +155,14 @@ fn report(out: &mut Output, action: &str, result: Result<(), Failure>, failed: u
         Failure::CommandExited(code) => ExitCode::from(code),
         why => {
             // These commands have already printed their one document.
-            if out.is_json()
-                && !matches!(
-                    why,
-                    Failure::ProblemsFound { .. }
-                        | Failure::JobsNotChanged { .. }
-                        | Failure::TestsFailed { .. }
-                )
-            {
-                let _ = out.print_json(&why.document());
-            } else if !out.is_json() {
+            let has_printed = matches!(
+                why,
+                Failure::ProblemsFound { .. } | Failure::JobsNotChanged { .. } | Failure::TestsFailed { .. }
+            );
+            if !out.is_json() {
                 say!("{}", why.explain(action));
+            } else if !has_printed {
+                let _ = out.print_json(&why.document());
             }
             if matches!(why, Failure::Arguments(_)) { ExitCode::from(2) } else { ExitCode::from(failed) }
         }

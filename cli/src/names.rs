@@ -131,21 +131,9 @@ impl FromStr for LabelChange {
     }
 }
 
-/// Displays a job as `NAME` or `OWNER/NAME`.
-pub(crate) struct JobDisplay<'a>(pub(crate) &'a JobName);
-
-impl fmt::Display for JobDisplay<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.0.owner {
-            Some(owner) => write!(f, "{owner}/{}", self.0.name),
-            None => f.write_str(&self.0.name),
-        }
-    }
-}
-
 impl fmt::Display for TaskName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", JobDisplay(&self.job), self.index)
+        write!(f, "{}/{}", self.job, self.index)
     }
 }
 
@@ -161,8 +149,8 @@ impl fmt::Display for VolumeName {
 impl fmt::Display for Target {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.index {
-            Some(index) => write!(f, "{}/{index}", JobDisplay(&self.job)),
-            None => write!(f, "{}", JobDisplay(&self.job)),
+            Some(index) => write!(f, "{}/{index}", self.job),
+            None => write!(f, "{}", self.job),
         }
     }
 }

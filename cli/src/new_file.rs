@@ -6,7 +6,6 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use placement::ledger::Refusal;
 use tempfile::NamedTempFile;
 
 /// It has a temporary name until `finish`, and is deleted if it is dropped before.
@@ -37,9 +36,4 @@ impl NewFile {
         self.file().sync_all()?;
         Ok(self.temporary.persist(&self.path).map(drop)?)
     }
-}
-
-/// The error for a file that cannot be written.
-pub(crate) fn unwritable(path: &Path, why: io::Error) -> Refusal {
-    Refusal::new("io", format_args!("cannot write {}: {why}", path.display()), None)
 }

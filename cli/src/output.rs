@@ -39,6 +39,8 @@ mod whatif;
 mod why;
 
 use std::{
+    cell::{Cell, RefCell},
+    fmt::Display,
     io::{self, Write},
     sync::OnceLock,
 };
@@ -65,7 +67,7 @@ pub(crate) use self::{
     image::{images, logged_in, pruned, removed},
     job::{environment, has_ended, job, jobs, stacks, version},
     node::{drain_notes, nodes},
-    overcommit::{PolicyScore, overcommit},
+    overcommit::{overcommit, scored_resource},
     packing::{Packing, packing},
     past_usage::past_usage,
     problems::problems,
@@ -82,8 +84,8 @@ pub(crate) use self::{
     upgrade::{aborted, finished, some_names, upgrade, upgrade_plan, upgrade_progress},
     usage::usage,
     user::{
-        bounds, granted, login_removed, quota_capacity, quota_changed, quota_removed, quotas, token_removed,
-        tokens, user_removed, users,
+        amounts, bounds, granted, login_removed, quota_capacity, quota_changed, quota_removed, quotas,
+        token_removed, tokens, user_removed, users,
     },
     volume::{volumes, volumes_removed},
     whatif::{more, whatif},
@@ -107,13 +109,13 @@ pub(crate) fn current_user() -> &'static str {
 /// Standard output. Colours are only written to a terminal, and not if `NO_COLOR` is set.
 pub(crate) struct Output {
     json: bool,
-    has_shown_cell: bool,
-    to: anstream::AutoStream<io::Stdout>,
+    has_shown_cell: Cell<bool>,
+    to: RefCell<anstream::AutoStream<io::Stdout>>,
 }
 
 impl Output {
     pub(crate) fn new(json: bool) -> Self {
-        Output { json, has_shown_cell: false, to: anstream::stdout() }
+        Output { json, has_shown_cell: Cell::new(false), to: RefCell::new(anstream::stdout()) }
     }
 
     /// Whether `--json` was given.
@@ -123,47 +125,43 @@ impl Output {
 
     /// Whether a document with a `Coverage` was printed.
     pub(crate) fn has_shown_cell(&self) -> bool {
-        self.has_shown_cell
+        self.has_shown_cell.get()
     }
 
     /// Prints a JSON document on one line.
-    pub(crate) fn print_json(&mut self, document: &Value) -> Result<(), Failure> {
+    pub(crate) fn print_json(&self, document: &Value) -> Result<(), Failure> {
         let mut bytes = serde_json::to_vec(document).map_err(io::Error::from)?;
         bytes.push(b'\n');
-        self.write_bytes(&bytes)
+        Ok(write_now(io::stdout(), &bytes)?)
     }
 
     /// Prints the document with `--json`, otherwise the text that `show` makes of it. `--json` prints it as the node sent it, also
     /// with fields that this version does not know.
     pub(crate) fn print<T: DeserializeOwned + Default>(
-        &mut self,
+        &self,
         document: &Value,
         show: impl FnOnce(&T) -> String,
     ) -> Result<(), Failure> {
-        self.has_shown_cell |= document.get("stale").is_some();
+        self.has_shown_cell.update(|shown| shown || document.get("stale").is_some());
         if self.json { self.print_json(document) } else { self.print_text(&show(&document::read(document)?)) }
     }
 
     /// Prints the document with `--json`, otherwise the text.
-    pub(crate) fn print_either(&mut self, document: &Value, text: &str) -> Result<(), Failure> {
+    pub(crate) fn print_either(&self, document: &Value, text: &str) -> Result<(), Failure> {
         if self.json { self.print_json(document) } else { self.print_text(text) }
     }
 
     /// Prints a text, with a newline at its end.
-    pub(crate) fn print_text(&mut self, text: &str) -> Result<(), Failure> {
-        self.to.write_all(text.as_bytes())?;
-        if !text.ends_with('\n') {
-            self.to.write_all(b"\n")?;
-        }
-        Ok(self.to.flush()?)
+    pub(crate) fn print_text(&self, text: &str) -> Result<(), Failure> {
+        let mut to = self.to.borrow_mut();
+        to.write_all(text.as_bytes())?;
+        Ok(write_now(&mut *to, if text.ends_with('\n') { b"" } else { b"\n" })?)
     }
+}
 
-    /// Writes bytes unchanged.
-    pub(crate) fn write_bytes(&mut self, bytes: &[u8]) -> Result<(), Failure> {
-        let mut out = io::stdout().lock();
-        out.write_all(bytes)?;
-        Ok(out.flush()?)
-    }
+/// Writes bytes unchanged, and flushes them.
+pub(crate) fn write_now(mut to: impl Write, bytes: &[u8]) -> io::Result<()> {
+    to.write_all(bytes).and_then(|()| to.flush())
 }
 
 /// Notes that are printed below a list: whether it is stale, and which nodes are missing.
@@ -206,11 +204,17 @@ fn optional(value: Option<impl ToString>) -> String {
 }
 
 /// Names of a document, for a terminal.
-fn joined<'a>(names: impl IntoIterator<Item = &'a String>, separator: &str) -> String {
-    names.into_iter().map(|name| printable(name)).collect::<Vec<_>>().join(separator)
+pub(crate) fn joined(names: impl IntoIterator<Item = impl ToString>, separator: &str) -> String {
+    let names = names.into_iter().map(|name| printable(&name.to_string()).into_owned());
+    names.collect::<Vec<_>>().join(separator)
 }
 
-/// The same with commas, but of a long list only the first `most`.
+/// The same for a list of `KEY=VALUE`.
+pub(crate) fn pairs(all: impl IntoIterator<Item = (impl Display, impl Display)>, separator: &str) -> String {
+    joined(all.into_iter().map(|(key, value)| format!("{key}={value}")), separator)
+}
+
+/// Names with commas, but of a long list only the first `most`.
 fn first_names(names: impl IntoIterator<Item = impl ToString>, most: usize) -> String {
     let mut names = names.into_iter();
     let first = names.by_ref().take(most).map(text).collect::<Vec<_>>().join(", ");

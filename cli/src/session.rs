@@ -17,13 +17,13 @@ use placement::ids::RequestId;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout};
-use wire::{Call, PROTOCOL, ReadCall, Reply, Request, documents::freeze::Frozen};
+use wire::{Call, PROTOCOL, Reply, Request, documents::freeze::Frozen};
 
 use crate::{
     document,
     endpoint::{Endpoint, SendError},
     failure::Failure,
-    output::{self, printable},
+    output::{self, Output, printable},
 };
 
 /// How long to reconnect after a broken connection. A restart of the agent takes a second or two.
@@ -32,27 +32,23 @@ const RECONNECT_INTERVAL: Duration = Duration::from_millis(50);
 /// A node that sends nothing for this time has failed: a working one would have reported that no placer answers.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Where requests go.
+/// Where requests go, and where their answers are printed.
 pub(crate) struct Session {
-    endpoint: Arc<Endpoint>,
+    pub(crate) out: Output,
+    /// Requests that are sent to it directly are not repeated.
+    pub(crate) endpoint: Arc<Endpoint>,
     /// Starts with 128 random bits, so that no two requests share an id.
     next_id: Cell<u128>,
     /// What the last answer with that field has said.
     frozen: RefCell<Option<Frozen>>,
 }
 
-/// Reads an answer of many replies, and can request the rest of it after the connection broke.
-pub(crate) trait ReplyReader {
-    /// The request for everything that was not read yet.
-    fn call(&self) -> Call;
-    /// Handles one reply. Returns `Break` when no more are needed.
-    fn read(&mut self, part: Reply) -> Result<ControlFlow<()>, Failure>;
-}
-
 impl Session {
-    pub(crate) fn new(endpoint: Endpoint) -> Result<Self, Failure> {
+    /// `json`: whether `--json` was given.
+    pub(crate) fn new(endpoint: Endpoint, json: bool) -> Result<Self, Failure> {
         let next_id = Cell::new(u128::from_be_bytes(random_bits()?));
-        Ok(Session { endpoint: Arc::new(endpoint), next_id, frozen: RefCell::default() })
+        let out = Output::new(json);
+        Ok(Session { out, endpoint: Arc::new(endpoint), next_id, frozen: RefCell::default() })
     }
 
     /// The cell's freeze, if an answer has named one.
@@ -60,29 +56,31 @@ impl Session {
         self.frozen.borrow().clone()
     }
 
-    /// For requests that are not repeated.
-    pub(crate) fn endpoint(&self) -> Arc<Endpoint> {
-        self.endpoint.clone()
-    }
-
     /// Whether the agent runs on this machine, and so can read its files.
     pub(crate) fn is_local(&self) -> bool {
         matches!(*self.endpoint, Endpoint::Socket(_))
     }
 
-    /// The nodes of the cell, the one that answered last first. Empty if requests go to this machine's agent.
-    pub(crate) fn nodes(&self) -> Vec<String> {
-        self.endpoint.nodes()
-    }
-
     /// Sends a request that is answered by one document.
-    pub(crate) async fn ask(&self, call: Call) -> Result<Value, Failure> {
-        self.ask_with_progress(call, |_, _, _| ()).await
+    pub(crate) async fn ask(&self, call: impl Into<Call>) -> Result<Value, Failure> {
+        self.ask_with_progress(call.into(), |_, _, _| ()).await
     }
 
-    /// The answer to a read, by its type.
-    pub(crate) async fn read<T: DeserializeOwned + Default>(&self, call: ReadCall) -> Result<T, Failure> {
-        document::read(&self.ask(Call::Read(call)).await?)
+    /// The answer to a request, by its type.
+    pub(crate) async fn read<T: DeserializeOwned + Default>(
+        &self,
+        call: impl Into<Call>,
+    ) -> Result<T, Failure> {
+        document::read(&self.ask(call).await?)
+    }
+
+    /// Prints the answer to a request, as [`Output::print`] does.
+    pub(crate) async fn show<T: DeserializeOwned + Default>(
+        &self,
+        call: impl Into<Call>,
+        text: impl FnOnce(&T) -> String,
+    ) -> Result<(), Failure> {
+        self.out.print(&self.ask(call).await?, text)
     }
 
     /// Sends a request that is answered by one document, after reports of its progress. If the connection breaks, the request is
@@ -159,12 +157,16 @@ impl Session {
         }
     }
 
-    /// Reads an answer of many replies to its end, or until the reader needs no more. If the connection breaks, the reader's next
-    /// request continues where it stopped.
-    pub(crate) async fn follow(&self, reader: &mut impl ReplyReader) -> Result<(), Failure> {
+    /// Reads an answer of many replies to its end, or until `read` needs no more. If the connection breaks, `call` is sent again:
+    /// `read` can change it, so that it continues where the answer stopped.
+    pub(crate) async fn follow(
+        &self,
+        mut call: Call,
+        mut read: impl FnMut(Reply, &mut Call) -> Result<ControlFlow<()>, Failure>,
+    ) -> Result<(), Failure> {
         let mut outage = Outage::default();
         loop {
-            let why = match self.endpoint.send(&self.request(reader.call())).await {
+            let why = match self.endpoint.send(&self.request(call.clone())).await {
                 Err(why) => why,
                 Ok(mut answer) => loop {
                     outage.reached = true;
@@ -173,7 +175,7 @@ impl Session {
                         Ok(None) => return Ok(()),
                         Ok(Some(part)) => {
                             outage.since = None;
-                            if reader.read(part)?.is_break() {
+                            if read(part, &mut call)?.is_break() {
                                 return Ok(());
                             }
                         }
@@ -188,31 +190,19 @@ impl Session {
     pub(crate) async fn each_item(
         &self,
         call: Call,
-        take: impl FnMut(Value) -> Result<ControlFlow<()>, Failure>,
+        mut take: impl FnMut(Value) -> Result<ControlFlow<()>, Failure>,
     ) -> Result<(), Failure> {
-        self.follow(&mut Items { call, take }).await
+        let read = |part, _: &mut Call| match part {
+            Reply::Item(document) => take(document),
+            _ => Ok(ControlFlow::Continue(())),
+        };
+        self.follow(call, read).await
     }
 
     fn request(&self, call: Call) -> Request {
         let id = self.next_id.get();
         self.next_id.set(id.wrapping_add(1));
         Request { protocol: PROTOCOL.to_owned(), principal: None, id: RequestId(format!("{id:032x}")), call }
-    }
-}
-
-struct Items<F> {
-    call: Call,
-    take: F,
-}
-
-impl<F: FnMut(Value) -> Result<ControlFlow<()>, Failure>> ReplyReader for Items<F> {
-    fn call(&self) -> Call {
-        self.call.clone()
-    }
-
-    fn read(&mut self, part: Reply) -> Result<ControlFlow<()>, Failure> {
-        let Reply::Item(document) = part else { return Ok(ControlFlow::Continue(())) };
-        (self.take)(document)
     }
 }
 
@@ -243,12 +233,8 @@ impl Outage {
         let first = self.since.is_none();
         let since = *self.since.get_or_insert_with(Instant::now);
         if since.elapsed() >= RECONNECT_TIMEOUT {
-            let place = endpoint.to_string();
-            return Err(Failure::ConnectionLost {
-                place,
-                why: why.to_string(),
-                waited_s: RECONNECT_TIMEOUT.as_secs(),
-            });
+            let (place, waited_s) = (endpoint.to_string(), RECONNECT_TIMEOUT.as_secs());
+            return Err(Failure::ConnectionLost { place, why: why.to_string(), waited_s });
         }
         if first {
             match endpoint {

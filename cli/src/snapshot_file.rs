@@ -1,6 +1,6 @@
 //! Reads the file of `covey snapshot save`.
 
-use std::{fs::File, io::Read, path::Path};
+use std::{fs::File, path::Path};
 
 use placement::{
     intent::Intent,
@@ -10,32 +10,16 @@ use placement::{
 use serde::Deserialize;
 use wire::snapshot::{CellSnapshot, FORMAT, MAX_SNAPSHOT_BYTES, SnapshotHeader};
 
+use crate::{failure::Failure, jobfile::read_limited};
+
 /// It may have been edited.
-pub(crate) fn read(path: &Path) -> Result<CellSnapshot, Refusal> {
-    parse(&bytes(path)?, path)
+pub(crate) fn read(path: &Path) -> Result<CellSnapshot, Failure> {
+    Ok(parse(&bytes(path)?, path)?)
 }
 
-pub(crate) fn bytes(path: &Path) -> Result<Vec<u8>, Refusal> {
-    let mut bytes = Vec::new();
-    File::open(path)
-        .and_then(|file| file.take(MAX_SNAPSHOT_BYTES + 1).read_to_end(&mut bytes))
-        .map_err(|why| Refusal::new("io", format_args!("cannot read {}: {why}", path.display()), None))?;
-    Ok(bytes)
-}
-
-/// As `parse`, but refuses a file that was changed.
-pub(crate) fn parse_unchanged(bytes: &[u8], path: &Path) -> Result<CellSnapshot, Refusal> {
-    let snapshot = parse(bytes, path)?;
-    if !agent::is_unchanged_snapshot(bytes) {
-        let message =
-            format_args!("{} was changed after it was saved: its checksum is wrong", path.display());
-        return Err(Refusal::new(
-            "invalid",
-            message,
-            Some("use the file as covey wrote it, and change jobs afterwards"),
-        ));
-    }
-    Ok(snapshot)
+pub(crate) fn bytes(path: &Path) -> Result<Vec<u8>, Failure> {
+    let read = File::open(path).and_then(|file| read_limited(file, MAX_SNAPSHOT_BYTES));
+    read.map_err(Failure::file("read", path))
 }
 
 /// `path` is for errors.
@@ -54,14 +38,9 @@ pub(crate) fn parse(bytes: &[u8], path: &Path) -> Result<CellSnapshot, Refusal> 
     let SnapshotHeader { format, version } =
         serde_json::from_slice::<Any>(bytes).map_err(unreadable)?.covey_snapshot;
     let known = (format <= FORMAT).then(|| serde_json::from_slice::<CellSnapshot>(bytes));
-    known.transpose().map_err(unreadable)?.filter(|snapshot| snapshot.ledger.level <= LEVEL).ok_or_else(
-        || {
-            invalid(
-                format!("has the newer format of covey {}", version.escape_debug()),
-                Some("use that version"),
-            )
-        },
-    )
+    let known = known.transpose().map_err(unreadable)?.filter(|snapshot| snapshot.ledger.level <= LEVEL);
+    let newer = format!("has the newer format of covey {}", version.escape_debug());
+    known.ok_or_else(|| invalid(newer, Some("use that version")))
 }
 
 /// For `covey simulate placement`: the nodes that have reported, and the tasks that should run, oldest job first.

@@ -46,19 +46,21 @@ impl FromStr for DateArg {
     fn from_str(text: &str) -> Result<Self, String> {
         let midnight = format!("{text}T00:00:00Z");
         let time = humantime::parse_rfc3339_weak(text).or_else(|_| humantime::parse_rfc3339(&midnight));
-        let millis = time.ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok()).map(|at| at.as_millis());
-        let millis = millis.and_then(|millis| u64::try_from(millis).ok()).map(DateArg);
-        millis
-            .ok_or_else(|| "must be a date such as 2027-06-30, or a time such as 2027-06-30T12:00:00Z".into())
+        let date = time.ok().and_then(epoch_ms).map(DateArg);
+        date.ok_or_else(|| "must be a date such as 2027-06-30, or a time such as 2027-06-30T12:00:00Z".into())
     }
 }
 
 /// Parses an RFC 3339 time, or an age before `now`. Returns milliseconds since 1970; an age beyond 1970 is 0.
 fn parse_time(text: &str, now: SystemTime) -> Option<u64> {
-    let time = match humantime::parse_duration(text) {
+    epoch_ms(match humantime::parse_duration(text) {
         Ok(age) => now.checked_sub(age).unwrap_or(UNIX_EPOCH),
         Err(_) => humantime::parse_rfc3339_weak(text).ok()?,
-    };
+    })
+}
+
+/// Milliseconds since 1970; 0 for an earlier time.
+pub(crate) fn epoch_ms(time: SystemTime) -> Option<u64> {
     u64::try_from(time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis()).ok()
 }
 

@@ -3,12 +3,14 @@
 use std::{
     fs::File,
     io::{self, BufRead, BufReader},
-    path::{Path, PathBuf},
+    path::Path,
 };
 
 use estimate::{Trace, TraceRow};
 use indicatif::ProgressBar;
 use placement::job::Band;
+
+use crate::failure::Failure;
 
 /// The required columns, in the order in which `row` uses them.
 const COLUMNS: [&str; 8] =
@@ -17,19 +19,7 @@ const COLUMNS: [&str; 8] =
 const MAX_LINE_LENGTH: u64 = 64 << 10;
 /// The largest accepted amount. Larger ones lose accuracy in single precision.
 const MAX_AMOUNT: f64 = 1e15;
-
-/// Why a trace cannot be read, or predictions not be written.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum TraceFileError {
-    #[error("cannot read {}: {source}", path.display())]
-    Read { path: PathBuf, source: io::Error },
-    #[error("cannot write {}: {source}", path.display())]
-    Write { path: PathBuf, source: io::Error },
-    #[error("{}:{line}: {why}", path.display())]
-    Line { path: PathBuf, line: u64, why: BadLine },
-    #[error("{} has no samples", .0.display())]
-    Empty(PathBuf),
-}
+const HINT: &str = "`covey simulate overcommit --help` describes the CSV file of a trace";
 
 /// What is wrong with a line.
 #[derive(Debug, PartialEq, thiserror::Error)]
@@ -57,16 +47,18 @@ pub(crate) enum BadLine {
 }
 
 /// Reads a trace, and shows the progress in `bar`.
-pub(crate) fn read(path: &Path, bar: &ProgressBar) -> Result<Trace, TraceFileError> {
-    let unreadable = |source| TraceFileError::Read { path: path.to_owned(), source };
+pub(crate) fn read(path: &Path, bar: &ProgressBar) -> Result<Trace, Failure> {
+    let (name, hint) = (path.display(), Some(HINT));
+    let unreadable = |source| Failure::new("io", format!("cannot read {name}: {source}"), hint);
+    let invalid = |message| Failure::new("invalid", message, hint);
     let file = File::open(path).map_err(unreadable)?;
     bar.set_length(file.metadata().map_err(unreadable)?.len());
     let trace = parse(BufReader::with_capacity(1 << 18, file), bar).map_err(|why| match why {
         ParseError::Io(source) => unreadable(source),
-        ParseError::Line(line, why) => TraceFileError::Line { path: path.to_owned(), line, why },
+        ParseError::Line(line, why) => invalid(format!("{name}:{line}: {why}")),
     })?;
     bar.finish_and_clear();
-    if trace.rows() == 0 { Err(TraceFileError::Empty(path.to_owned())) } else { Ok(trace) }
+    if trace.rows() == 0 { Err(invalid(format!("{name} has no samples"))) } else { Ok(trace) }
 }
 
 /// An I/O error, or an invalid line with its number.

@@ -32,17 +32,15 @@ pub(crate) async fn send(
         pending().await
     };
     let answer = async {
-        let why = loop {
-            match frame::read::<Reply>(&mut from).await {
-                Ok(Some(Reply::End)) => return Ok(document),
-                Ok(Some(Reply::Item(item))) => document = item,
-                Ok(Some(Reply::Error(refusal))) => return Err(refusal.into()),
-                Ok(Some(_)) => {}
-                Ok(None) => break io::ErrorKind::UnexpectedEof.to_string(),
-                Err(error) => break error.to_string(),
+        loop {
+            match frame::read(&mut from).await.map_err(Failure::stream_broke)? {
+                Some(Reply::End) => return Ok(document),
+                Some(Reply::Item(item)) => document = item,
+                Some(Reply::Error(refusal)) => return Err(refusal.into()),
+                Some(_) => {}
+                None => return Err(Failure::stream_broke(io::ErrorKind::UnexpectedEof)),
             }
-        };
-        Err(Failure::ConnectionLost { place: "the node".into(), why, waited_s: 0 })
+        }
     };
     tokio::select! {
         done = answer => done,

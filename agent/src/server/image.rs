@@ -31,10 +31,7 @@ use wire::{
 };
 
 use super::{Answered, Context, Incoming, Out, Services, Stopped, invalid};
-use crate::{
-    api,
-    images::own_manifest,
-};
+use crate::{api, images::own_manifest};
 
 /// Interval at which progress is sent at least: a client that receives nothing for a longer time treats this
 /// node as dead.

@@ -37,7 +37,6 @@ pub(crate) enum TokenVerb {
     #[command(after_help = "Examples:\n  covey token rm 3f9a2c\n  covey token rm 3f9a2c --with-nodes")]
     Rm {
         /// The token's id, as `covey token ls` shows it, or its beginning
-        #[arg(value_name = "ID")]
         id: String,
         /// Also remove the nodes that joined with it, even if it has expired
         #[arg(long)]
@@ -66,10 +65,8 @@ pub(crate) enum Quota {
     #[command(after_help = "Example: covey quota rm ann batch")]
     Rm {
         /// Owner of the jobs
-        #[arg(value_name = "OWNER")]
         owner: String,
         /// batch, production or monitoring
-        #[arg(value_name = "BAND")]
         band: Band,
     },
     /// Show the cell's capacity, and what the quotas of production and monitoring promise of it
@@ -88,10 +85,8 @@ pub(crate) enum Quota {
 #[derive(Debug, Args)]
 pub(crate) struct SetQuota {
     /// Owner of the jobs: a user or a team
-    #[arg(value_name = "OWNER")]
     pub(crate) owner: String,
     /// batch, production or monitoring
-    #[arg(value_name = "BAND")]
     pub(crate) band: Band,
     /// cpu, memory, disk, or another resource of nodes
     #[arg(value_name = "RESOURCE=AMOUNT", required = true)]
@@ -107,7 +102,6 @@ pub(crate) struct SetQuota {
 #[derive(Debug, Args)]
 pub(crate) struct Bounds {
     /// A user or a team [default: list all owners]
-    #[arg(value_name = "OWNER")]
     pub(crate) owner: Option<String>,
     /// Most jobs that have not ended
     #[arg(long, value_name = "N", requires = "owner")]

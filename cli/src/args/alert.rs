@@ -37,7 +37,6 @@ pub(crate) enum Alert {
     #[command(after_help = FILE)]
     Set {
         /// TOML or JSON; - for standard input
-        #[arg(value_name = "FILE")]
         file: PathBuf,
         /// The owner of the rules [default: you]
         #[arg(long, value_name = "OWNER")]

@@ -91,7 +91,6 @@ pub(crate) enum Context {
     #[command(after_help = "Examples:\n  covey context use lab\n  covey context use local")]
     Use {
         /// Name of the context, as `covey context ls` shows it
-        #[arg(value_name = "NAME")]
         name: String,
     },
 }
@@ -122,7 +121,6 @@ pub(super) fn parse_user_name(text: &str) -> Result<String, String> {
 #[command(after_help = grant_help())]
 pub(crate) struct Grant {
     /// Name of a user that has logged in [default: list all users]
-    #[arg(value_name = "USER")]
     pub(crate) user: Option<String>,
     /// Rights to grant
     #[arg(value_name = "RIGHT", requires = "user")]

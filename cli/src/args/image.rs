@@ -13,7 +13,6 @@ pub(crate) enum Image {
     #[command(after_help = "Example: docker save app:2 -o app.tar && covey image load app.tar")]
     Load {
         /// The file or directory
-        #[arg(value_name = "FILE")]
         file: PathBuf,
         /// Name of the image [default: the name in the file]
         #[arg(long, value_name = "REF")]
@@ -42,7 +41,6 @@ pub(crate) enum Image {
     )]
     Login {
         /// Host name of the registry, with its port if it has one
-        #[arg(value_name = "REGISTRY")]
         registry: String,
         /// User name
         #[arg(long, value_name = "USER")]
@@ -55,7 +53,6 @@ pub(crate) enum Image {
     #[command(after_help = "Example: covey image logout registry.example.org")]
     Logout {
         /// Host name of the registry, as at the login
-        #[arg(value_name = "REGISTRY")]
         registry: String,
     },
     /// List images and the nodes that have them

@@ -20,7 +20,6 @@ use crate::{names::Target, times::TimeArg};
 )]
 pub(crate) struct Replay {
     /// The record
-    #[arg(value_name = "FILE")]
     pub(crate) file: PathBuf,
     /// List the decisions about this job or task; without OWNER/, of any owner
     #[arg(value_name = "JOB[/INDEX]", conflicts_with = "save")]

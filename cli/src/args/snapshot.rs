@@ -39,7 +39,6 @@ pub(crate) enum Snapshot {
     )]
     Schedule {
         /// In UTC: @hourly, "30 2 * * *", "@every 10m"; or never
-        #[arg(value_name = "SCHEDULE")]
         schedule: String,
         /// How many stay
         #[arg(long, value_name = "N", default_value_t = DEFAULT_KEPT_BACKUPS)]

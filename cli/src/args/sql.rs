@@ -19,7 +19,6 @@ use crate::times::{DurationArg, TimeArg};
                         covey sql \"select kind, count(*) from events group by kind\"")]
 pub(crate) struct Sql {
     /// The statement
-    #[arg(value_name = "STATEMENT")]
     pub(crate) statement: Option<String>,
     /// Run this example, and show its statement
     #[arg(long, value_name = "NAME", conflicts_with = "statement", hide_possible_values = true)]
@@ -47,7 +46,6 @@ pub(crate) struct Sql {
 )]
 pub(crate) struct Export {
     /// A table, a statement, trace or cell
-    #[arg(value_name = "WHAT")]
     pub(crate) what: String,
     /// The file, which is replaced when all is written; for cell, the directory [default: standard output]
     #[arg(short, long, value_name = "PATH")]

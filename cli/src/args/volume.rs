@@ -104,7 +104,6 @@ pub(crate) enum Store {
                       covey volume store set s3:https://s3.example.org/backups --password-file password")]
     Set {
         /// An absolute path, or s3:https://HOST/BUCKET[/PREFIX]
-        #[arg(value_name = "URL")]
         url: String,
         /// The first line of this file is the password that encrypts the backups
         #[arg(long, value_name = "FILE")]

@@ -14,24 +14,17 @@ use wire::{
     },
 };
 
-use crate::{
-    args::usage::Advise,
-    document,
-    failure::Failure,
-    names::JobDisplay,
-    output::{self, Output},
-    session::Session,
-};
+use crate::{args::usage::Advise, document, failure::Failure, output, session::Session};
 
 /// How long to wait until running tasks have the new limits. Slower ones get them later; they are only not reported.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-pub(super) async fn advise(args: Advise, session: &Session, out: &mut Output) -> Result<(), Failure> {
+pub(super) async fn advise(args: Advise, session: &Session) -> Result<(), Failure> {
     let call = Call::Advise { job: args.job, risk: args.risk, enough_ms: args.history.millis() };
     let mut document = session.ask(call).await?;
     if !args.apply {
-        return out.print(&document, output::advice);
+        return session.out.print(&document, output::advice);
     }
     let advice: Advice = document::read(&document)?;
     let mut wrong = 0;
@@ -45,14 +38,14 @@ pub(super) async fn advise(args: Advise, session: &Session, out: &mut Output) ->
                 json!({"error": why.document()["error"]})
             }
         };
-        if !out.is_json() {
-            out.print_text(&output::applied(&document::parse(item)?))?;
+        if !session.out.is_json() {
+            session.out.print_text(&output::applied(&document::parse(item)?))?;
         }
     }
-    if out.is_json() {
-        out.print_json(&document)?;
+    if session.out.is_json() {
+        session.out.print_json(&document)?;
     } else if !advice.list.items.iter().any(JobAdvice::has_changes) {
-        out.print_text(&(output::advice(&advice) + &output::nothing_to_apply(&advice)))?;
+        session.out.print_text(&(output::advice(&advice) + &output::nothing_to_apply(&advice)))?;
     }
     if wrong > 0 { Err(Failure::JobsNotChanged { wrong }) } else { Ok(()) }
 }
@@ -78,7 +71,7 @@ async fn apply(item: &JobAdvice, session: &Session) -> Result<Value, Failure> {
     }
     let (owner, read) = (Some(owner.clone()), there.read);
     let mut done = session
-        .ask(Call::Change(ChangeCall::Run {
+        .ask(ChangeCall::Run {
             document,
             owner,
             create: false,
@@ -87,7 +80,7 @@ async fn apply(item: &JobAdvice, session: &Session) -> Result<Value, Failure> {
             keep_origin: true,
             again: false,
             force: false,
-        }))
+        })
         .await?;
     let version = document::read::<Submitted>(&done)?.version;
     let (tasks, same) = wait_for_tasks(&job, version, &before, session).await?;
@@ -123,7 +116,7 @@ async fn wait_for_tasks(
 /// What the verb does, for errors.
 pub(super) fn describe(args: &Advise) -> String {
     match &args.job {
-        Some(job) => format!("recommend limits for {}", JobDisplay(job)),
+        Some(job) => format!("recommend limits for {job}"),
         None => "recommend limits for jobs".into(),
     }
 }

@@ -26,10 +26,8 @@ pub(super) fn agent(args: args::Agent, socket: Option<PathBuf>) -> Result<(), Fa
     if !cause.is_some_and(|cause| daemon::should_wait(&data, cause)) {
         return Err(failure);
     }
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let has_waited =
-        runtime.is_ok_and(|it| it.block_on(daemon::wait(&data, &socket, failure.to_string())).is_ok());
-    if has_waited { Ok(()) } else { Err(failure) }
+    let waited = super::block_on(daemon::wait(&data, &socket, failure.to_string()));
+    if matches!(waited, Ok(Ok(_))) { Ok(()) } else { Err(failure) }
 }
 
 /// `place`: the data directory and the socket, as far as they are known.
@@ -54,12 +52,8 @@ fn start(
         tracing::info!("{data} already belongs to a node of a cell: --join and --token are ignored");
     }
     run(config, |ready| {
-        tracing::info!(
-            "node {} of cell {} answers on {}",
-            ready.node.name,
-            ready.cell,
-            ready.socket.display()
-        );
+        let Ready { node, cell, socket, .. } = ready;
+        tracing::info!("node {} of cell {cell} answers on {}", node.name, socket.display());
     })
 }
 

@@ -7,15 +7,13 @@ use crate::{
     args::alert::{Alert, Metrics},
     document,
     failure::Failure,
-    jobfile,
-    names::JobDisplay,
-    output::{self, Output},
+    jobfile, output,
     session::Session,
 };
 
-pub(super) async fn alert(args: Alert, session: &Session, out: &mut Output) -> Result<(), Failure> {
+pub(super) async fn alert(args: Alert, session: &Session) -> Result<(), Failure> {
     let (call, verb) = match args {
-        Alert::Ls => return out.print(&session.ask(Call::Read(ReadCall::Alerts)).await?, output::alerts),
+        Alert::Ls => return session.show(ReadCall::Alerts, output::alerts).await,
         Alert::Set { file, owner } => {
             (ChangeCall::SetAlerts { owner, document: jobfile::read_alerts(&file)? }, "set")
         }
@@ -24,10 +22,10 @@ pub(super) async fn alert(args: Alert, session: &Session, out: &mut Output) -> R
             (ChangeCall::RemoveReceiver { name: receiver.unwrap_or_default() }, "removed")
         }
     };
-    out.print(&session.ask(Call::Change(call)).await?, |done| output::alerts_changed(done, verb))
+    session.show(call, |done| output::alerts_changed(done, verb)).await
 }
 
-pub(super) async fn metrics(args: Metrics, session: &Session, out: &mut Output) -> Result<(), Failure> {
+pub(super) async fn metrics(args: Metrics, session: &Session) -> Result<(), Failure> {
     let Metrics { task, select } = args;
     let answer = session.ask(Call::Metrics { job: task.job, index: task.index, select }).await?;
     match document::read::<TaskMetrics>(&answer)? {
@@ -38,7 +36,7 @@ pub(super) async fn metrics(args: Metrics, session: &Session, out: &mut Output) 
         TaskMetrics { error: Some(why), items, .. } if items.is_empty() => {
             Err(Refusal::new("failed", why, None).into())
         }
-        _ => out.print(&answer, output::metrics),
+        _ => session.out.print(&answer, output::metrics),
     }
 }
 
@@ -47,7 +45,7 @@ pub(super) fn describe(args: &Alert) -> String {
     match args {
         Alert::Ls => "list alerts".into(),
         Alert::Set { file, .. } => format!("set the alerts of {}", file.display()),
-        Alert::Rm { rule: Some(rule), .. } => format!("remove the rule {}", JobDisplay(rule)),
+        Alert::Rm { rule: Some(rule), .. } => format!("remove the rule {rule}"),
         Alert::Rm { .. } => "remove the receiver".into(),
     }
 }

@@ -7,15 +7,28 @@ pub(super) mod terminal;
 
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 
-use gossip::parts::{self, INPUT_WINDOW_BYTES, Part};
+use gossip::parts::{self, INPUT_WINDOW_BYTES, Part, Parts};
+use placement::{ledger::Refusal, task::State};
 use tokio::{
-    io::{AsyncWrite, AsyncWriteExt},
+    io::{AsyncRead, AsyncWrite, AsyncWriteExt},
     sync::mpsc,
     task::JoinHandle,
 };
+use wire::{
+    ReadCall,
+    documents::{List, task::Task},
+};
 
-pub(super) use self::{cp::cp, exec::exec, forward::port_forward};
-use crate::failure::Failure;
+pub(super) use self::{
+    cp::cp,
+    exec::exec,
+    forward::{listen, port_forward},
+};
+use crate::{
+    failure::Failure,
+    names::{Target, TaskName},
+    session::Session,
+};
 
 /// Bytes of input that are sent in one part.
 const CHUNK_SIZE: usize = 32 << 10;
@@ -51,11 +64,8 @@ impl SendWindow {
     /// Blocks until `bytes` may be sent.
     fn acquire(&self, bytes: usize) {
         let (left, more) = &*self.0;
-        let mut left = left.lock().unwrap_or_else(PoisonError::into_inner);
-        while *left < bytes {
-            left = more.wait(left).unwrap_or_else(PoisonError::into_inner);
-        }
-        *left -= bytes;
+        let left = left.lock().unwrap_or_else(PoisonError::into_inner);
+        *more.wait_while(left, |left| *left < bytes).unwrap_or_else(PoisonError::into_inner) -= bytes;
     }
 
     /// The node has read `bytes`.
@@ -66,7 +76,29 @@ impl SendWindow {
     }
 }
 
-/// The connection to the node broke in the middle of the stream.
-fn connection_lost(why: &str) -> Failure {
-    Failure::ConnectionLost { place: "the node".to_owned(), why: why.to_owned(), waited_s: 0 }
+/// The next part from the node. Its refusal and the end of the stream are errors.
+async fn next_part(parts: &mut Parts<impl AsyncRead + Unpin>) -> Result<Part, Failure> {
+    match parts.next().await.map_err(Failure::stream_broke)? {
+        Some(Part::Failed(refusal)) => Err(refusal.into()),
+        part => part.ok_or_else(|| Failure::stream_broke("it closed the connection")),
+    }
+}
+
+/// The task that `target` names; of a job its first task that runs. If there are others, a message says which one it is.
+async fn running_task(target: Target, session: &Session) -> Result<TaskName, Failure> {
+    let Target { job, index } = target.clone();
+    if let Some(index) = index {
+        return Ok(TaskName { job, index });
+    }
+    let tasks = session.read::<List<Task>>(ReadCall::Tasks { job: Some(job.clone()) }).await?.items;
+    let mut running = tasks.iter().filter(|task| task.state.is(State::Running)).map(|task| task.index);
+    let Some(index) = running.next() else {
+        let hint = format!("`covey why {target}` shows why");
+        return Err(Refusal::new("not_found", format!("no task of {target} runs"), Some(&hint)).into());
+    };
+    let task = TaskName { job, index };
+    if running.next().is_some() {
+        say!("covey: using {task}, the first of several tasks");
+    }
+    Ok(task)
 }

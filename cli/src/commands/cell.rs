@@ -1,19 +1,21 @@
 //! `covey cell`.
 
 use placement::ledger::{DomainSettings, NodeLossSettings};
-use wire::{Call, ChangeCall, ReadCall};
+use wire::{Call, ChangeCall, ReadCall, documents::rotation::Rotation, rotation::RotateCall};
 
+use super::wait::Display;
 use crate::{
-    args::cell::{Cell, CellVerb, Setting},
+    args::cell::{Cell, CellVerb, Rotate, Setting},
+    document,
     failure::Failure,
-    output::{self, Output},
+    output::{self, printable},
     session::Session,
 };
 
-pub(super) async fn cell(verb: Option<CellVerb>, session: &Session, out: &mut Output) -> Result<(), Failure> {
+pub(super) async fn cell(verb: Option<CellVerb>, session: &Session) -> Result<(), Failure> {
     let call = match verb {
         None => Call::Read(ReadCall::Cell),
-        Some(CellVerb::Rotate(args)) => return super::rotate::rotate(args, session, out).await,
+        Some(CellVerb::Rotate(args)) => return rotate(args, session).await,
         Some(CellVerb::Set { settings }) => {
             let (mut lost_after_ms, mut host_network) = (None, None);
             let (mut node_loss, mut domains) = (NodeLossSettings::default(), DomainSettings::default());
@@ -36,7 +38,7 @@ pub(super) async fn cell(verb: Option<CellVerb>, session: &Session, out: &mut Ou
             Call::Change(ChangeCall::CellSet { lost_after_ms, host_network, node_loss, domains })
         }
     };
-    out.print(&session.ask(call).await?, output::cell)
+    session.show(call, output::cell).await
 }
 
 /// What the verb does, for errors.
@@ -46,4 +48,28 @@ pub(super) fn describe(args: &Cell) -> &'static str {
         Some(CellVerb::Rotate(_)) => "rotate the cell's authority",
         Some(CellVerb::Set { .. }) => "change the cell's settings",
     }
+}
+
+async fn rotate(args: Rotate, session: &Session) -> Result<(), Failure> {
+    let call = match args {
+        Rotate { status: true, .. } => Call::Rotation { wait_for: None },
+        Rotate { finish: true, .. } => Call::Change(ChangeCall::Rotate(RotateCall::Finish)),
+        _ => Call::Change(ChangeCall::Rotate(RotateCall::Start { grace_ms: args.grace.millis() })),
+    };
+    let begun = session.ask(call).await?;
+    let id = document::read::<Rotation>(&begun)?.id;
+    if args.status || args.no_wait || id == 0 {
+        return session.out.print(&begun, output::rotation);
+    }
+    let (display, mut shown) = (Display::new(), String::new());
+    let ended = session.ask_with_progress(Call::Rotation { wait_for: Some(id) }, |what, done, total| {
+        let line = format!("{done} of {total} {}", printable(what));
+        if line != shown {
+            shown.clone_from(&line);
+            display.show(line);
+        }
+    });
+    let ended =
+        display.during(ended, "the rotation continues", "`covey cell rotate --status` shows it").await?;
+    session.out.print(&ended, output::rotation)
 }

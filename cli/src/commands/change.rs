@@ -11,8 +11,8 @@ use wire::{
 use crate::{
     args::Targets,
     failure::Failure,
-    names::{JobDisplay, Target},
-    output::{Output, counted, current_user, has_ended, printable},
+    names::Target,
+    output::{counted, current_user, has_ended, printable},
     session::Session,
 };
 
@@ -25,38 +25,34 @@ pub(super) enum Action {
 
 impl Action {
     /// The request, and what is printed if it changes something and if not.
-    fn on(self, target: &Target) -> (Call, String, String) {
+    fn on(self, target: &Target) -> (ChangeCall, String, String) {
         let Target { job, index } = target.clone();
         let (call, what, same) = match self {
             Action::Stop => (ChangeCall::Stop { job, index }, "stopping", "already stopped"),
             Action::Restart => (ChangeCall::Restart { job, index }, "restarting", "restarting"),
             Action::Remove => (ChangeCall::Delete { job }, "removed", "removed"),
         };
-        (Call::Change(call), format!("{target} is {what}"), format!("{target} is {same}"))
+        (call, format!("{target} is {what}"), format!("{target} is {same}"))
     }
 }
 
 /// `here`: only on this node, and without the placer.
-pub(super) async fn stop(
-    targets: Targets,
-    here: bool,
-    session: &Session,
-    out: &mut Output,
-) -> Result<(), Failure> {
+pub(super) async fn stop(targets: Targets, here: bool, session: &Session) -> Result<(), Failure> {
     let Some(target) = targets.target.clone().filter(|_| here) else {
-        return each(Action::Stop, targets, session, out).await;
+        return each(Action::Stop, targets, session).await;
     };
     if !session.is_local() {
-        return Err(Failure::LocalOnly("`covey stop --here` stops tasks on the node on which it runs"));
+        return Err(Failure::local_only("`covey stop --here` stops tasks on the node on which it runs"));
     }
-    let (call, json) = (Call::StopHere { job: target.job.clone(), index: target.index }, out.is_json());
+    let (call, json) =
+        (Call::StopHere { job: target.job.clone(), index: target.index }, session.out.is_json());
     let progress = |what: &str, done, total| {
         if !json {
             say!("covey: {}: {done} of {total}", printable(what));
         }
     };
     let done = session.ask_with_progress(call, progress).await?;
-    out.print(&done, |done: &StoppedHere| {
+    session.out.print(&done, |done: &StoppedHere| {
         let node = printable(&done.node);
         format!(
             "{target} is stopped on {node}\nthe job is unchanged: it can start on {node} again when a placer answers"
@@ -65,15 +61,10 @@ pub(super) async fn stop(
 }
 
 /// Changes the job or task, or each selected job. One that is refused does not keep the others from being changed.
-pub(super) async fn each(
-    action: Action,
-    targets: Targets,
-    session: &Session,
-    out: &mut Output,
-) -> Result<(), Failure> {
+pub(super) async fn each(action: Action, targets: Targets, session: &Session) -> Result<(), Failure> {
     if let Some(target) = &targets.target {
         let (call, what, same) = action.on(target);
-        return change(call, &what, &same, session, out).await;
+        return change(call, &what, &same, session).await;
     }
     let Some(selector) = &targets.selector else { return Ok(()) };
     let (mut items, mut wrong) = (Vec::new(), 0);
@@ -89,10 +80,10 @@ pub(super) async fn each(
             }
             Err(other) => return Err(other),
         };
-        if out.is_json() { items.push(item) } else { out.print_text(&printable(&line))? }
+        if session.out.is_json() { items.push(item) } else { session.out.print_text(&printable(&line))? }
     }
-    if out.is_json() {
-        out.print_json(&json!({"items": items}))?;
+    if session.out.is_json() {
+        session.out.print_json(&json!({"items": items}))?;
     }
     if wrong == 0 { Ok(()) } else { Err(Failure::JobsNotChanged { wrong }) }
 }
@@ -118,25 +109,14 @@ async fn selected(action: Action, selector: &Selector, session: &Session) -> Res
 }
 
 /// Sends `call` and prints `what` was changed, or `same` if nothing was.
-pub(super) async fn change(
-    call: Call,
-    what: &str,
-    same: &str,
-    session: &Session,
-    out: &mut Output,
-) -> Result<(), Failure> {
+async fn change(call: ChangeCall, what: &str, same: &str, session: &Session) -> Result<(), Failure> {
     let done = session.ask(call).await?;
-    out.print(&done, |done: &Changed| if done.changed { what.to_owned() } else { same.to_owned() })
+    session.out.print(&done, |done: &Changed| if done.changed { what.to_owned() } else { same.to_owned() })
 }
 
-pub(super) async fn scale(
-    job: JobName,
-    count: u32,
-    session: &Session,
-    out: &mut Output,
-) -> Result<(), Failure> {
+pub(super) async fn scale(job: JobName, count: u32, session: &Session) -> Result<(), Failure> {
     let tasks = counted(count, "task");
-    let what = format!("{} is scaled to {tasks}", JobDisplay(&job));
-    let same = format!("{} already has {tasks}", JobDisplay(&job));
-    change(Call::Change(ChangeCall::Scale { job, count, read: None }), &what, &same, session, out).await
+    let what = format!("{job} is scaled to {tasks}");
+    let same = format!("{job} already has {tasks}");
+    change(ChangeCall::Scale { job, count, read: None }, &what, &same, session).await
 }

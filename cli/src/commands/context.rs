@@ -23,7 +23,7 @@ use wire::{
 use crate::{
     args::cell,
     context::{Context, ContextError, ContextStore, LOCAL, Login},
-    endpoint::{Endpoint, FailedAttempts, RemoteCell},
+    endpoint::{Endpoint, RemoteCell, failed_attempt},
     failure::Failure,
     output::{self, ContextCredentials, ContextItem, Output, printable},
     token::{self, TOKEN_VARIABLE},
@@ -41,10 +41,12 @@ pub(super) fn endpoint(node: Option<&str>, socket: impl FnOnce() -> Endpoint) ->
         Err(why) => return Err(why.into()),
     };
     let Some(name) = selected_context(&store, node)? else {
-        return match node {
-            None => Ok(socket()),
-            Some(node) => Err(Failure::NoCredentials(node.to_owned())),
-        };
+        let Some(node) = node else { return Ok(socket()) };
+        let hint = format!(
+            "create a token on a node with `covey token --role user --name NAME`, then run `covey login --node {node} \
+             --token TOKEN`"
+        );
+        return Err(Failure::new("denied", format!("no credentials for {node}: log in first"), Some(&hint)));
     };
     let context = store.load(&name)?;
     let me = context.credentials(&name)?;
@@ -71,7 +73,7 @@ fn selected_context(store: &ContextStore, node: Option<&str>) -> Result<Option<S
     Ok(if names.len() == 1 { names.pop() } else { None })
 }
 
-pub(super) async fn login(args: cell::Login, node: Option<String>, out: &mut Output) -> Result<(), Failure> {
+pub(super) async fn login(args: cell::Login, node: Option<String>, out: &Output) -> Result<(), Failure> {
     let Some(node) = node else {
         return Err(Failure::Arguments("name a node of the cell with --node HOST:PORT".into()));
     };
@@ -84,7 +86,8 @@ pub(super) async fn login(args: cell::Login, node: Option<String>, out: &mut Out
     };
     let store = ContextStore::open()?;
     let token = token::read(&given, from)?;
-    let key = Key::generate().map_err(|source| Failure::Key { source })?;
+    let key = Key::generate()
+        .map_err(|why| Failure::new("io", format!("cannot create a private key: {why}"), None))?;
     let new = join_with_retry(&node, &token, &key).await?;
     let mut nodes = vec![node.clone()];
     nodes.extend(new.nodes.iter().map(SocketAddr::to_string).filter(|other| *other != node));
@@ -112,14 +115,9 @@ pub(super) async fn login(args: cell::Login, node: Option<String>, out: &mut Out
         "context": name, "cell": context.cell_name, "principal": context.principal, "role": context.role,
         "nodes": context.nodes,
     });
-    out.print(&document, |_: &Value| {
-        format!(
-            "logged in to cell {} as {} ({}); selected context {name}",
-            printable(&context.cell_name),
-            printable(&context.principal.0),
-            context.role
-        )
-    })
+    let Context { cell_name, principal, role, .. } = context;
+    let text = format!("logged in to cell {cell_name} as {} ({role}); selected context {name}", principal.0);
+    out.print_either(&document, &printable(&text))
 }
 
 /// Requests a certificate until the node grants or refuses it. Each attempt has the same key, so that the token is used only
@@ -132,13 +130,13 @@ async fn join_with_retry(node: &str, token: &Token, key: &Key) -> Result<NewPrin
             Ok(JoinResponse::Refused(refusal)) if refusal.code != "no_quorum" => return Err(refusal.into()),
             Ok(JoinResponse::Refused(refusal)) => refusal.message,
             Ok(_) => {
-                let what = "it does not answer a login".to_owned();
-                return Err(Failure::InvalidAnswer { place: format!("the node at {node}"), what });
+                let what = "it does not answer a login";
+                return Err(Failure::invalid_answer(&format!("the node at {node}"), what));
             }
             Err(why) => why,
         };
         if Instant::now() >= deadline {
-            return Err(Failure::NoNodeAnswers(FailedAttempts(vec![(node.to_owned(), why)])));
+            return Err(Failure::NoNodeAnswers(failed_attempt(node, why)));
         }
         sleep(RETRY_INTERVAL).await;
     }
@@ -157,7 +155,7 @@ async fn join_once(node: &str, token: &Token, key: &Key) -> Result<JoinResponse,
     Err(why)
 }
 
-pub(super) fn list(out: &mut Output) -> Result<(), Failure> {
+pub(super) fn list(out: &Output) -> Result<(), Failure> {
     let store = ContextStore::open()?;
     let current = store.current()?;
     let local = ContextItem { name: LOCAL.to_owned(), current: current.is_none(), ..ContextItem::default() };
@@ -186,7 +184,7 @@ fn credentials(name: &str, context: Context) -> ContextCredentials {
     }
 }
 
-pub(super) fn select(name: &str, out: &mut Output) -> Result<(), Failure> {
+pub(super) fn select(name: &str, out: &Output) -> Result<(), Failure> {
     ContextStore::open()?.select(name)?;
     out.print(&json!({"context": name}), |_: &Value| match name {
         LOCAL => "commands now go to this machine's agent".to_owned(),

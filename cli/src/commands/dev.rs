@@ -17,7 +17,7 @@ use crate::{
     output::{Output, printable},
 };
 
-pub(super) fn dev(socket: Option<PathBuf>, out: &mut Output) -> Result<(), Failure> {
+pub(super) fn dev(socket: Option<PathBuf>, out: &Output) -> Result<(), Failure> {
     let begin = Instant::now();
     let left = throw_away::clean_up(&std::env::temp_dir());
     let temp = tempfile::Builder::new()

@@ -5,19 +5,19 @@ use std::time::Duration;
 use serde_json::Value;
 use tokio::time::sleep;
 use wire::{
-    Call, ChangeCall, ReadCall,
+    ChangeCall, ReadCall,
     documents::{
         List,
         node::{AdminState, Drained, Node, NodeState},
     },
 };
 
-use super::wait::{Display, expired};
+use super::wait::{Display, limited};
 use crate::{
     args::cell,
     document,
     failure::Failure,
-    output::{Output, drain_notes, printable},
+    output::{drain_notes, printable},
     session::Session,
 };
 
@@ -25,42 +25,35 @@ use crate::{
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const POLL_INTERVAL_PER_NODE: Duration = Duration::from_millis(2);
 
-pub(super) async fn drain(args: cell::Drain, session: &Session, out: &mut Output) -> Result<(), Failure> {
+pub(super) async fn drain(args: cell::Drain, session: &Session) -> Result<(), Failure> {
     let cell::Drain { name: node, deadline, wait, timeout } = args;
     let deadline_ms = deadline.map(|deadline| deadline.millis());
-    let mut answer =
-        session.ask(Call::Change(ChangeCall::Drain { node, on: true, leaves: false, deadline_ms })).await?;
+    let mut answer = session.ask(ChangeCall::Drain { node, on: true, leaves: false, deadline_ms }).await?;
     if !wait {
-        return out.print(&answer, |done| begun(done, false));
+        return session.out.print(&answer, |done| begun(done, false));
     }
     let done: Drained = document::read(&answer)?;
-    if !out.is_json() {
+    if !session.out.is_json() {
         say!("{}", begun(&done, true).trim_end());
     }
-    let (name, mut display) = (printable(&done.name), Display::new());
+    let (name, display) = (printable(&done.name), Display::new());
     let hint = format!("`covey nodes` shows what is left; `covey undrain {name}` ends the drain");
-    let goes_on = format!("the drain of {name} continues");
-    let ending = tokio::select! {
-        biased;
-        _ = tokio::signal::ctrl_c() => Err(Failure::Interrupted { goes_on, hint }),
-        ending = until_drained(&done, session, &mut display) => ending,
-        within = expired(timeout) => {
-            Err(Failure::Unsettled { message: format!("{name} was not drained {within}; the drain continues"), hint })
-        }
-    };
-    display.clear();
-    ending?;
+    let work = limited(timeout, until_drained(&done, session, &display));
+    if let Some(within) = display.during(work, &format!("the drain of {name} continues"), &hint).await? {
+        let message = format!("{name} was not drained {within}; the drain continues");
+        return Err(Failure::Unsettled { message, hint });
+    }
     if let Some(blocked) = answer.pointer_mut("/drain/blocked") {
         *blocked = Value::Array(Vec::new());
     }
-    out.print(&answer, |_: &Value| {
+    session.out.print(&answer, |_: &Value| {
         format!("{name} is drained: no task is left on it; `covey undrain {name}` ends that")
     })
 }
 
-pub(super) async fn undrain(node: String, session: &Session, out: &mut Output) -> Result<(), Failure> {
+pub(super) async fn undrain(node: String, session: &Session) -> Result<(), Failure> {
     let call = ChangeCall::Drain { node, on: false, leaves: false, deadline_ms: None };
-    out.print(&session.ask(Call::Change(call)).await?, |done: &Drained| {
+    session.out.print(&session.ask(call).await?, |done: &Drained| {
         let what = if done.changed { "accepts tasks again" } else { "was not drained" };
         format!("{} {what}", printable(&done.name))
     })
@@ -86,7 +79,7 @@ fn begun(done: &Drained, waits: bool) -> String {
     text
 }
 
-async fn until_drained(drained: &Drained, session: &Session, display: &mut Display) -> Result<(), Failure> {
+async fn until_drained(drained: &Drained, session: &Session, display: &Display) -> Result<(), Failure> {
     let name = printable(&drained.name);
     let ended = |why: &str| Failure::Unsettled {
         message: format!("the drain of {name} is not complete: {why}"),

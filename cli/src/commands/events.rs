@@ -1,17 +1,25 @@
-//! `covey events`.
+//! Verbs that print a list, and with `-f` what is new: events, audit, endpoints.
 
-use std::{collections::BTreeMap, ops::ControlFlow, time::UNIX_EPOCH};
-
-use wire::{Call, EventRecord, EventsCall, Reply};
-
-use crate::{
-    args, document,
-    failure::Failure,
-    output::{self, Output, event_line},
-    session::{ReplyReader, Session},
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::ControlFlow,
 };
 
-pub(super) async fn events(args: args::Events, session: &Session, out: &mut Output) -> Result<(), Failure> {
+use wire::{
+    Call, EventRecord, EventsCall, Reply,
+    audit::{AuditEntry, AuditFilter, MAX_ENTRIES},
+};
+
+use crate::{
+    args::{self, access::Audit},
+    document,
+    failure::Failure,
+    output::{self, event_line},
+    session::Session,
+    times::epoch_ms,
+};
+
+pub(super) async fn events(args: args::Events, session: &Session) -> Result<(), Failure> {
     let call = EventsCall {
         index: args.of.as_ref().and_then(|target| target.index),
         job: args.job.or(args.of.map(|target| target.job)),
@@ -23,46 +31,62 @@ pub(super) async fn events(args: args::Events, session: &Session, out: &mut Outp
         last: args.last,
         follow: args.follow,
     };
-    if call.follow {
-        return session.follow(&mut Follower { call, seen: BTreeMap::new(), out }).await;
+    if !call.follow {
+        return session.show(Call::Events(call), output::events).await;
     }
-    out.print(&session.ask(Call::Events(call)).await?, output::events)
-}
-
-struct Follower<'o> {
-    call: EventsCall,
-    /// The last sequence number of each node, to skip events that are sent again after a reconnect.
-    seen: BTreeMap<String, u64>,
-    out: &'o mut Output,
-}
-
-impl ReplyReader for Follower<'_> {
-    fn call(&self) -> Call {
-        Call::Events(self.call.clone())
-    }
-
-    fn read(&mut self, part: Reply) -> Result<ControlFlow<()>, Failure> {
+    // The last sequence number of each node, to skip events that are sent again after a reconnect.
+    let mut seen = BTreeMap::new();
+    let print = |part, again: &mut Call| {
         let Reply::Item(document) = part else { return Ok(ControlFlow::Continue(())) };
         let event: EventRecord = document::parse(&document)?;
-        if self.is_new(&event) {
-            self.out.print_either(&document, &event_line(&event))?;
+        if let (Call::Events(again), Ok(time)) = (again, humantime::parse_rfc3339_weak(&event.time)) {
+            again.since_ms = again.since_ms.max(epoch_ms(time));
+            again.last = None;
+        }
+        if seen.get(&event.node).is_none_or(|last| *last < event.seq) {
+            seen.insert(event.node.clone(), event.seq);
+            session.out.print_either(&document, &event_line(&event))?;
         }
         Ok(ControlFlow::Continue(()))
-    }
+    };
+    session.follow(Call::Events(call), print).await
 }
 
-impl Follower<'_> {
-    /// Records the event's time and number. Returns false for an event that was printed before.
-    fn is_new(&mut self, event: &EventRecord) -> bool {
-        if let Ok(time) = humantime::parse_rfc3339_weak(&event.time) {
-            let ms = time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
-            self.call.since_ms = self.call.since_ms.max(u64::try_from(ms).ok());
-            self.call.last = None;
-        }
-        let is_new = self.seen.get(&event.node).is_none_or(|last| *last < event.seq);
-        if is_new {
-            self.seen.insert(event.node.clone(), event.seq);
-        }
-        is_new
+pub(super) async fn audit(args: Audit, session: &Session) -> Result<(), Failure> {
+    let Audit { user, since, until, tail, follow } = args;
+    let (since_ms, until_ms) = (since.map(|time| time.0), until.map(|time| time.0));
+    let filter = AuditFilter { user, since_ms, until_ms, limit: tail };
+    let call = Call::Audit { filter, follow };
+    if !follow {
+        return session.show(call, |list| output::audit(list, tail)).await;
     }
+    // The time, node and `seq` of the newest entries: after a reconnect they are sent again.
+    let mut printed = BTreeSet::new();
+    let print = |document| {
+        let entry: AuditEntry = document::parse(&document)?;
+        if printed.insert((entry.time.clone(), entry.node_id, entry.seq)) {
+            session.out.print_either(&document, &output::audit_line(&entry))?;
+        }
+        if printed.len() > 4 * MAX_ENTRIES as usize {
+            printed.pop_first();
+        }
+        Ok(ControlFlow::Continue(()))
+    };
+    session.each_item(call, print).await
+}
+
+pub(super) async fn endpoints(args: args::Endpoints, session: &Session) -> Result<(), Failure> {
+    let call = Call::Endpoints { job: args.job, follow: args.follow };
+    if !args.follow {
+        return session.show(call, output::endpoints).await;
+    }
+    // Each item is a job's whole list. After a reconnect all lists are sent again, which changes nothing for a reader.
+    let print = |service| {
+        match session.out.is_json() {
+            true => session.out.print_json(&service)?,
+            false => session.out.print_text(&output::service(&document::parse(&service)?))?,
+        }
+        Ok(ControlFlow::Continue(()))
+    };
+    session.each_item(call, print).await
 }

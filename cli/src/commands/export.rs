@@ -9,19 +9,14 @@ use query::{export::Format, tables::Table};
 use serde_json::json;
 
 use self::download::{Destination, Download};
-use crate::{
-    args::sql::Export,
-    failure::Failure,
-    output::{Output, printable},
-    session::Session,
-};
+use crate::{args::sql::Export, failure::Failure, output::printable, session::Session};
 
 /// A trace is sorted, which takes memory on the node. So it is fetched in parts of about so many seconds.
 const TRACE_PART_S: u64 = 3 * 3_600;
 
-pub(super) async fn export(args: Export, session: &Session, out: &mut Output) -> Result<(), Failure> {
+pub(super) async fn export(args: Export, session: &Session) -> Result<(), Failure> {
     let (what, table) = (args.what.as_str(), Table::named(&args.what));
-    check(&args, table.is_some(), out.is_json())?;
+    check(&args, table.is_some(), session.out.is_json())?;
     let mut download = Download::new(session);
     let mut done = match (what, &args.output) {
         ("cell", Some(directory)) => cell::export(&args, directory, &mut download).await?,
@@ -41,14 +36,14 @@ pub(super) async fn export(args: Export, session: &Session, out: &mut Output) ->
         }
     };
     let missing = Vec::from_iter(download.missing);
-    if !missing.is_empty() && !out.is_json() {
+    if !missing.is_empty() && !session.out.is_json() {
         say!("note: no answer from {}", printable(&missing.join(", ")));
     }
     let Some(path) = args.output.as_deref().map(Path::display) else { return Ok(()) };
     let counts = done.as_object().into_iter().flatten().map(|(name, count)| format!("{name}: {count}"));
     let text = format!("wrote {path} ({})", counts.collect::<Vec<_>>().join(", "));
     (done["file"], done["missing"]) = (json!(path.to_string()), json!(missing));
-    out.print_either(&done, &text)
+    session.out.print_either(&done, &text)
 }
 
 /// Refuses options that would have no effect.

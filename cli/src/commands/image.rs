@@ -7,12 +7,7 @@ use std::{
 
 use wire::{Call, Secret};
 
-use crate::{
-    args::Image,
-    failure::Failure,
-    output::{self, Output},
-    session::Session,
-};
+use crate::{args::Image, failure::Failure, output, session::Session};
 
 pub(super) fn describe(args: &Image) -> String {
     match args {
@@ -26,10 +21,10 @@ pub(super) fn describe(args: &Image) -> String {
     }
 }
 
-pub(super) async fn image(args: Image, session: &Session, out: &mut Output) -> Result<(), Failure> {
+pub(super) async fn image(args: Image, session: &Session) -> Result<(), Failure> {
     match args {
         Image::Load { .. } if !session.is_local() => {
-            Err(Failure::LocalOnly("`covey image load` reads a file of the node on which it runs"))
+            Err(Failure::local_only("`covey image load` reads a file of the node on which it runs"))
         }
         Image::Load { file, name } => {
             // The agent reads the file, and has another working directory.
@@ -38,28 +33,28 @@ pub(super) async fn image(args: Image, session: &Session, out: &mut Output) -> R
                 Failure::Arguments(format!("the path {} is not UTF-8: rename the file", path.display()))
             })?;
             let call = Call::ImageLoad { path: path.to_owned(), name };
-            out.print(&session.ask_with_bar(call).await?, output::images)
+            session.out.print(&session.ask_with_bar(call).await?, output::images)
         }
         Image::Pull { reference } => {
-            out.print(&session.ask_with_bar(Call::ImagePull { reference }).await?, output::images)
+            session.out.print(&session.ask_with_bar(Call::ImagePull { reference }).await?, output::images)
         }
         Image::Login { registry, user, .. } => {
             let password = password()?;
             let call = Call::ImageLogin { registry, user, password };
-            out.print(&session.ask(call).await?, |done| output::logged_in(done, "logged in to"))
+            session.show(call, |done| output::logged_in(done, "logged in to")).await
         }
         Image::Logout { registry } => {
             let call = Call::ImageLogout { registry };
-            out.print(&session.ask(call).await?, |done| output::logged_in(done, "logged out of"))
+            session.show(call, |done| output::logged_in(done, "logged out of")).await
         }
         Image::Prune { older_than } => {
             let call = Call::ImagePrune { unused_ms: older_than.millis() };
-            out.print(&session.ask(call).await?, output::pruned)
+            session.show(call, output::pruned).await
         }
-        Image::Ls => out.print(&session.ask(Call::ImageLs).await?, output::images),
+        Image::Ls => session.show(Call::ImageLs, output::images).await,
         Image::Rm { reference } => {
             let done = session.ask(Call::ImageRm { reference: reference.clone() }).await?;
-            out.print(&done, |done| output::removed(done, &reference))
+            session.out.print(&done, |done| output::removed(done, &reference))
         }
     }
 }
@@ -69,9 +64,8 @@ const MAX_PASSWORD_SIZE: u64 = 64 << 10;
 
 /// Reads the password from standard input, without the newline at its end.
 fn password() -> Result<Secret, Failure> {
-    let mut text = String::new();
-    let read = io::stdin().take(MAX_PASSWORD_SIZE).read_to_string(&mut text);
-    read.map_err(Failure::system("read the password"))?;
+    let read = io::read_to_string(io::stdin().take(MAX_PASSWORD_SIZE));
+    let text = read.map_err(Failure::system("read the password"))?;
     let password = text.trim_end_matches(['\r', '\n']);
     if password.is_empty() {
         return Err(Failure::Arguments("standard input is empty: it must contain the password".into()));

@@ -28,7 +28,7 @@ use placement::{
 use serde_json::json;
 use tokio::time::sleep;
 use wire::{
-    Call, ReadCall,
+    ChangeCall, ReadCall,
     documents::{
         List,
         node::{Node, NodeState},
@@ -61,10 +61,17 @@ const TOKEN_TTL_MS: u64 = 24 * 3_600_000;
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 const READY_INTERVAL: Duration = Duration::from_millis(50);
 
-pub(super) async fn init(args: Init, out: &mut Output) -> Result<(), Failure> {
+pub(super) async fn init(args: Init, out: &Output) -> Result<(), Failure> {
     let options = args::Agent { cell: args.cell, ..options(&args.machine) };
     let (identity, node, session) = set_up(options, &args.machine, None).await?;
-    let (token, made) = token::create(Role::Node, None, TOKEN_USES, TOKEN_TTL_MS, &session).await?;
+    let call = |hash| ChangeCall::Token {
+        hash,
+        role: Role::Node,
+        name: None,
+        uses: TOKEN_USES,
+        ttl_ms: TOKEN_TTL_MS,
+    };
+    let (token, made) = token::create(call, &session).await?;
     let addr = node.addr.clone().unwrap_or_default();
     let line = join_line(&addr, &token, env::var_os("SUDO_USER").is_some());
     if addr.parse::<SocketAddr>().is_ok_and(|addr| addr.ip().is_loopback()) {
@@ -85,7 +92,7 @@ pub(super) async fn init(args: Init, out: &mut Output) -> Result<(), Failure> {
     ))
 }
 
-pub(super) async fn join(args: Join, out: &mut Output) -> Result<(), Failure> {
+pub(super) async fn join(args: Join, out: &Output) -> Result<(), Failure> {
     let from = if args.token.is_some() { "--token" } else { TOKEN_VARIABLE };
     let given = args.token.or_else(crate::token::from_env).ok_or_else(|| Box::new(ConfigError::NoToken))?;
     let token = crate::token::read(&given, from)?;
@@ -112,9 +119,7 @@ async fn set_up(
     cell: Option<&CellId>,
 ) -> Result<(Identity, Node, Session), Failure> {
     if !nix::unistd::geteuid().is_root() {
-        return Err(
-            Refusal::new("denied", "only root can install a service", Some("try again with sudo")).into()
-        );
+        return Err(Failure::new("denied", "only root can install a service", Some("try again with sudo")));
     }
     let mut service = Service::find()?;
     let file = config_file::read()?;
@@ -122,8 +127,8 @@ async fn set_up(
     options.config = file.is_some().then(|| CONFIG.into());
     let config = agent::configure(options, None)?;
     let found = offline::node_in(&config.data).map_err(Box::new)?;
-    let session = Session::new(Endpoint::Socket(SOCKET.into()))?;
-    let waits = async || service::answers() && is_not_started(&session.ask(Call::Read(ReadCall::Cell)).await);
+    let session = Session::new(Endpoint::Socket(SOCKET.into()), false)?;
+    let waits = async || service::answers() && is_not_started(&session.ask(ReadCall::Cell).await);
     let is_marked = config.data.join(MARK).exists();
     let runs = service::answers() && !(is_marked && waits().await);
     if runs && (!is_marked || found.is_none()) {
@@ -216,7 +221,7 @@ async fn wait_until_ready(
     let why = loop {
         if service::answers() {
             // Errors are expected while the agent starts.
-            let list = session.ask(Call::Read(ReadCall::Nodes)).await;
+            let list = session.ask(ReadCall::Nodes).await;
             if is_not_started(&list) {
                 break "its agent does not start".to_owned();
             }

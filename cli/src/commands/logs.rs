@@ -3,74 +3,56 @@
 mod follower;
 mod terminal_filter;
 
-use std::cell::RefCell;
-
-use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use futures_util::{StreamExt as _, stream};
 use placement::{job::Kind, ledger::Refusal, task::State};
-use wire::{Call, JobName, ReadCall, documents::job::JobDetails};
+use wire::{JobName, ReadCall, documents::job::JobDetails};
 
-pub(super) use self::follower::{Follower, LogOptions};
+pub(super) use self::follower::{LogOptions, print_log};
 use super::freeze;
 use crate::{
-    args, document,
+    args,
     failure::Failure,
     names::{Target, TaskName},
-    output::Output,
     session::Session,
 };
 
 /// Each followed task needs a connection, and polls its node.
 const MAX_FOLLOWED: u32 = 100;
 
-pub(super) async fn logs(args: args::Logs, session: &Session, out: &mut Output) -> Result<(), Failure> {
-    let options =
-        LogOptions { follow: args.follow, previous: args.previous, tail: args.tail, since: args.since };
+pub(super) async fn logs(args: args::Logs, session: &Session) -> Result<(), Failure> {
+    let since_ms = args.since.map(|since| since.0);
+    let options = LogOptions { follow: args.follow, previous: args.previous, tail: args.tail, since_ms };
     let Target { job, index } = args.target;
     if let Some(index) = index {
-        if !out.is_json() {
+        if !session.out.is_json() {
             // Only for the note: the log may be there although this is refused.
-            match session.ask(Call::Read(ReadCall::Task { job: job.clone(), index })).await {
-                Ok(_) | Err(Failure::Refused(_)) => freeze::note(session, out),
+            match session.ask(ReadCall::Task { job: job.clone(), index }).await {
+                Ok(_) | Err(Failure::Refused(_)) => freeze::note(session),
                 Err(why) => return Err(why),
             }
         }
-        let out = RefCell::new(out);
-        let mut log = Follower::new(TaskName { job, index }, options, false, &out);
-        session.follow(&mut log).await?;
-        return log.finish();
+        return print_log(TaskName { job, index }, options, false, session).await;
     }
     let (job, indexes) = with_tasks(job, session).await?;
-    freeze::note(session, out);
-    let (count, out) = (indexes.len() as u32, RefCell::new(out));
+    freeze::note(session);
+    let count = indexes.len() as u32;
     if args.follow && count > MAX_FOLLOWED {
         let hint = "name one of them: `covey logs -f JOB/INDEX`";
         let message = format!("it has {count} tasks, and at most {MAX_FOLLOWED} can be followed at once");
         return Err(Refusal::new("invalid", message, Some(hint)).into());
     }
-    let several = count > 1;
-    let log = |index| Follower::new(TaskName { job: job.clone(), index }, options, several, &out);
-    let ended = if args.follow {
-        let follow = |index| async move { session.follow(&mut log(index)).await };
-        indexes.into_iter().map(follow).collect::<FuturesUnordered<_>>().collect().await
-    } else {
-        let mut ended = Vec::new();
-        for index in indexes {
-            let mut log = log(index);
-            ended.push(session.follow(&mut log).await.and_then(|()| log.finish()));
-        }
-        ended
-    };
-    first_failure(ended, &job)
+    let log = |index| print_log(TaskName { job: job.clone(), index }, options, count > 1, session);
+    let at_once = if args.follow { MAX_FOLLOWED as usize } else { 1 };
+    first_failure(stream::iter(indexes).map(log).buffer_unordered(at_once).collect().await, &job)
 }
 
 /// The job, or the newest run of its schedule; and the indexes of its tasks.
 async fn with_tasks(mut job: JobName, session: &Session) -> Result<(JobName, Vec<u32>), Failure> {
-    let read = |job: &JobName| session.ask(Call::Read(ReadCall::Job { job: job.clone() }));
-    let mut details: JobDetails = document::read(&read(&job).await?)?;
+    let mut details: JobDetails = session.read(ReadCall::Job { job: job.clone() }).await?;
     if let Some(mut schedule) = details.schedule {
         let none = || Refusal::new("not_found", "it has no runs", Some("`covey trigger JOB` starts one now"));
         job.name = schedule.runs.pop().ok_or_else(none)?.job;
-        details = document::read(&read(&job).await?)?;
+        details = session.read(ReadCall::Job { job: job.clone() }).await?;
     }
     if details.job.kind.is(Kind::Alloc) {
         let hint = Some("name a job that runs in it");

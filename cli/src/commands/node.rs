@@ -1,8 +1,5 @@
 //! Verbs about one node: label, leave, and the subcommands of node.
 
-use std::collections::BTreeMap;
-
-use placement::obstacle::{format_amount, resource_name};
 use wire::{
     Call, ChangeCall,
     documents::node::{Labelled, Left, Orphan, Pruned, Removed, RoleChanged},
@@ -12,39 +9,35 @@ use wire::{
 use crate::{
     args::cell::{self, Node},
     failure::Failure,
-    output::{Output, printable},
+    output::{amounts, pairs, printable},
     session::Session,
 };
 
-pub(super) async fn label(args: cell::Label, session: &Session, out: &mut Output) -> Result<(), Failure> {
-    let labels: BTreeMap<_, _> = args.labels.into_iter().map(|change| (change.0, change.1)).collect();
-    let done = session.ask(Call::Change(ChangeCall::Label { node: args.name, labels })).await?;
-    out.print(&done, |done: &Labelled| {
-        let set = done.labels.iter().flatten();
-        let set: Vec<String> =
-            set.map(|(key, value)| format!("{}={}", printable(key), printable(value))).collect();
+pub(super) async fn label(args: cell::Label, session: &Session) -> Result<(), Failure> {
+    let labels = args.labels.into_iter().map(|change| (change.0, change.1)).collect();
+    let done = session.ask(ChangeCall::Label { node: args.name, labels }).await?;
+    session.out.print(&done, |done: &Labelled| {
+        let set = pairs(done.labels.iter().flatten(), " ");
         // Only labels that were set by this command: the agent's own are not in the answer.
-        let labels = if set.is_empty() { "no operator labels".to_owned() } else { set.join(" ") };
+        let labels = if set.is_empty() { "no operator labels" } else { &set };
         let already = if done.changed { "" } else { "already " };
         format!("{} {already}has {labels}", printable(&done.name))
     })
 }
 
-pub(super) async fn node(verb: Node, session: &Session, out: &mut Output) -> Result<(), Failure> {
+pub(super) async fn node(verb: Node, session: &Session) -> Result<(), Failure> {
     match verb {
-        Node::Rm { name, force } => remove(name, force, session, out).await,
-        Node::Promote { name } => role(name, WorkerChange::Promote, session, out).await,
-        Node::Demote { name } => role(name, WorkerChange::Demote, session, out).await,
-        Node::Capacity { name, capacity } => {
-            role(name, WorkerChange::Capacity(capacity.0), session, out).await
-        }
-        Node::Prune { name } => prune(name, session, out).await,
+        Node::Rm { name, force } => remove(name, force, session).await,
+        Node::Promote { name } => role(name, WorkerChange::Promote, session).await,
+        Node::Demote { name } => role(name, WorkerChange::Demote, session).await,
+        Node::Capacity { name, capacity } => role(name, WorkerChange::Capacity(capacity.0), session).await,
+        Node::Prune { name } => prune(name, session).await,
     }
 }
 
-async fn remove(node: String, force: bool, session: &Session, out: &mut Output) -> Result<(), Failure> {
-    let done = session.ask(Call::Change(ChangeCall::NodeRemove { node, leaves: false, force })).await?;
-    out.print(&done, |done: &Removed| {
+async fn remove(node: String, force: bool, session: &Session) -> Result<(), Failure> {
+    let done = session.ask(ChangeCall::NodeRemove { node, leaves: false, force }).await?;
+    session.out.print(&done, |done: &Removed| {
         let advice = match (force, done.had_key) {
             (_, true) => "\nIt has the key of the cell's authority. Replace that now: covey cell rotate",
             (true, false) => {
@@ -56,22 +49,14 @@ async fn remove(node: String, force: bool, session: &Session, out: &mut Output) 
     })
 }
 
-async fn role(
-    node: String,
-    change: WorkerChange,
-    session: &Session,
-    out: &mut Output,
-) -> Result<(), Failure> {
-    let done = session.ask(Call::Change(ChangeCall::Worker { node, change: change.clone() })).await?;
-    out.print(&done, |done: &RoleChanged| {
+async fn role(node: String, change: WorkerChange, session: &Session) -> Result<(), Failure> {
+    let done = session.ask(ChangeCall::Worker { node, change: change.clone() }).await?;
+    session.out.print(&done, |done: &RoleChanged| {
         let name = printable(&done.name);
         match (&change, done.changed) {
             (WorkerChange::Capacity(_), _) => {
-                let amounts = done.capacity.iter().flat_map(|capacity| &capacity.0);
-                let amounts = amounts.map(|(of, amount)| {
-                    format!("{} {}", printable(resource_name(of)), format_amount(of, *amount))
-                });
-                format!("{name} counts with at most {}", amounts.collect::<Vec<_>>().join(", "))
+                let most = done.capacity.as_ref().map(amounts).unwrap_or_default();
+                format!("{name} counts with at most {most}")
             }
             (WorkerChange::Promote, true) => format!("{name} is a full node now"),
             (WorkerChange::Promote, false) => format!("{name} is a full node already"),
@@ -84,9 +69,9 @@ async fn role(
     })
 }
 
-async fn prune(node: Option<String>, session: &Session, out: &mut Output) -> Result<(), Failure> {
+async fn prune(node: Option<String>, session: &Session) -> Result<(), Failure> {
     let done = session.ask(Call::NodePrune { node }).await?;
-    out.print(&done, |done: &Pruned| {
+    session.out.print(&done, |done: &Pruned| {
         let line = |of: &Orphan| {
             let (node, dir) = (of.node, printable(&of.dir));
             match of.containers {
@@ -102,12 +87,12 @@ async fn prune(node: Option<String>, session: &Session, out: &mut Output) -> Res
     })
 }
 
-pub(super) async fn leave(args: cell::Leave, session: &Session, out: &mut Output) -> Result<(), Failure> {
+pub(super) async fn leave(args: cell::Leave, session: &Session) -> Result<(), Failure> {
     if !session.is_local() {
-        return Err(Failure::LocalOnly("`covey leave` removes the node on which it runs"));
+        return Err(Failure::local_only("`covey leave` removes the node on which it runs"));
     }
     let deadline_ms = args.deadline.map(|deadline| deadline.millis());
-    let json = out.is_json();
+    let json = session.out.is_json();
     let done = session
         .ask_with_progress(Call::Leave { deadline_ms }, |what, done, total| {
             if !json && total > 0 {
@@ -115,7 +100,7 @@ pub(super) async fn leave(args: cell::Leave, session: &Session, out: &mut Output
             }
         })
         .await?;
-    out.print(&done, |done: &Left| {
+    session.out.print(&done, |done: &Left| {
         let ended = match done.ended {
             0 => String::new(),
             1 => "; 1 task could not move and was stopped".to_owned(),

@@ -1,6 +1,6 @@
 //! `covey run IMAGE`: a job whose one task runs once. Its output is shown, and the job is removed when it has ended.
 
-use std::{cell::RefCell, collections::BTreeSet, future::pending, pin::pin, time::Duration};
+use std::{collections::BTreeSet, future::pending, pin::pin, time::Duration};
 
 use placement::task::{Cause, State};
 use serde_json::{Value, json};
@@ -9,7 +9,7 @@ use tokio::{
     time::sleep,
 };
 use wire::{
-    Call, ChangeCall, ReadCall,
+    ChangeCall, ReadCall,
     documents::{
         Single,
         job::{JobDetails, JobState},
@@ -17,7 +17,7 @@ use wire::{
     },
 };
 
-use super::logs::{Follower, LogOptions};
+use super::logs::{LogOptions, print_log};
 use crate::{
     args, document,
     failure::Failure,
@@ -33,7 +33,7 @@ const START_INTERVAL: Duration = Duration::from_millis(500);
 const MAX_IMAGE_NAME: usize = 40;
 
 /// Runs the task, and exits as it does.
-pub(super) async fn once(args: args::Run, session: &Session, out: &mut Output) -> Result<(), Failure> {
+pub(super) async fn once(args: args::Run, session: &Session) -> Result<(), Failure> {
     if args.create || args.wait || args.count.is_some() {
         let message = "--create, --wait and --count are for job files, not for an image that runs once";
         return Err(Failure::Arguments(message.into()));
@@ -60,9 +60,9 @@ pub(super) async fn once(args: args::Run, session: &Session, out: &mut Output) -
         again,
         force,
     };
-    session.ask(Call::Change(call)).await?;
-    let ended = match attend(&task, &mut signals, session, out).await {
-        Ok(()) => result(&task, session, out).await,
+    session.ask(call).await?;
+    let ended = match attend(&task, &mut signals, session).await {
+        Ok(()) => result(&task, session).await,
         Err(why) => Err(why),
     };
     if let Err(why) = remove(&task, session).await {
@@ -92,16 +92,9 @@ fn one_task(name: &str, image: &str, command: &[String]) -> Value {
 }
 
 /// Prints the output until the task has ended. The first signal stops the task, the second one ends the command at once.
-async fn attend(
-    task: &TaskName,
-    signals: &mut Signals,
-    session: &Session,
-    out: &mut Output,
-) -> Result<(), Failure> {
-    let options = LogOptions { follow: true, previous: false, tail: None, since: None };
-    let shared = RefCell::new(&mut *out);
-    let mut log = Follower::new(task.clone(), options, false, &shared);
-    let mut output = pin!(session.follow(&mut log));
+async fn attend(task: &TaskName, signals: &mut Signals, session: &Session) -> Result<(), Failure> {
+    let options = LogOptions { follow: true, previous: false, tail: None, since_ms: None };
+    let mut output = pin!(print_log(task.clone(), options, false, session));
     let mut start = pin!(async {
         until_started(task, session).await?;
         pending::<Result<(), Failure>>().await
@@ -132,13 +125,13 @@ async fn attend(
 }
 
 /// Exits as the task did.
-async fn result(task: &TaskName, session: &Session, out: &mut Output) -> Result<(), Failure> {
-    let call = Call::Read(ReadCall::Task { job: task.job.clone(), index: task.index });
+async fn result(task: &TaskName, session: &Session) -> Result<(), Failure> {
+    let call = ReadCall::Task { job: task.job.clone(), index: task.index };
     let document = session.ask(call).await?;
-    if out.is_json() {
-        out.print_json(&document)?;
+    if session.out.is_json() {
+        session.out.print_json(&document)?;
     }
-    exit(&document::read::<Single<Task>>(&document)?.document, out)
+    exit(&document::read::<Single<Task>>(&document)?.document, &session.out)
 }
 
 /// The task's exit code, by the convention of shells.
@@ -169,7 +162,7 @@ async fn until_started(task: &TaskName, session: &Session) -> Result<(), Failure
     let mut said = BTreeSet::new();
     loop {
         sleep(START_INTERVAL).await;
-        let call = Call::Read(ReadCall::Job { job: task.job.clone() });
+        let call = ReadCall::Job { job: task.job.clone() };
         // The output shows whether the job still exists.
         let Ok(document) = session.ask(call).await else { continue };
         let details: JobDetails = document::read(&document)?;
@@ -193,13 +186,13 @@ async fn until_started(task: &TaskName, session: &Session) -> Result<(), Failure
 
 async fn stop(task: &TaskName, session: &Session) -> Result<(), Failure> {
     let call = ChangeCall::Stop { job: task.job.clone(), index: None };
-    session.ask(Call::Change(call)).await.map(drop)
+    session.ask(call).await.map(drop)
 }
 
 async fn remove(task: &TaskName, session: &Session) -> Result<(), Failure> {
     // Does nothing if the job has ended.
     stop(task, session).await?;
-    session.ask(Call::Change(ChangeCall::Delete { job: task.job.clone() })).await.map(drop)
+    session.ask(ChangeCall::Delete { job: task.job.clone() }).await.map(drop)
 }
 
 /// The signals that end a command.

@@ -11,32 +11,31 @@ use wire::{
 
 use crate::{
     args::recover::{Held, Recover, RecoverVerb},
-    document,
     failure::Failure,
-    output::{self, Output, printable},
+    output::{self, printable},
     session::Session,
 };
 
-pub(super) async fn recover(args: Recover, session: &Session, out: &mut Output) -> Result<(), Failure> {
+pub(super) async fn recover(args: Recover, session: &Session) -> Result<(), Failure> {
     let Recover { verb, yes, off, new_authority } = args;
     match verb {
-        Some(RecoverVerb::Adopt(held)) => resolve(Resolution::Adopt, held, session, out).await,
-        Some(RecoverVerb::Drop(held)) => resolve(Resolution::Drop, held, session, out).await,
+        Some(RecoverVerb::Adopt(held)) => resolve(Resolution::Adopt, held, session).await,
+        Some(RecoverVerb::Drop(held)) => resolve(Resolution::Drop, held, session).await,
         Some(RecoverVerb::Trust { .. }) if !session.is_local() => {
-            Err(Failure::LocalOnly("`covey recover trust` changes the node on which it runs"))
+            Err(Failure::local_only("`covey recover trust` changes the node on which it runs"))
         }
         Some(RecoverVerb::Trust { address, fingerprint, token }) => {
             let token = token.map(|given| crate::token::read(&given, "--token")).transpose()?;
             let secret = token.as_ref().map(|token| Secret(token.secret().to_owned()));
             let fingerprint = token.map(|token| token.cell.0).or(fingerprint).unwrap_or_default();
-            let done = session.ask(Call::Trust { address: address.to_string(), fingerprint, secret }).await?;
-            out.print(&done, |done: &Trusted| format!("{} trusts the new authority", printable(&done.name)))
+            let text = |done: &Trusted| format!("{} trusts the new authority", printable(&done.name));
+            session.show(Call::Trust { address: address.to_string(), fingerprint, secret }, text).await
         }
         None => {
             let call = RecoverCall { dry_run: false, off: off.clone(), new_authority };
-            match recover_cell(call, yes, session, out).await {
+            match recover_cell(call, yes, session).await {
                 Err(Failure::Refused(refusal)) if refusal.code == HAS_MAJORITY && !off.is_empty() => {
-                    resolve(Resolution::Off, Held { names: off, all: false }, session, out).await
+                    resolve(Resolution::Off, Held { names: off, all: false }, session).await
                 }
                 done => done,
             }
@@ -44,18 +43,13 @@ pub(super) async fn recover(args: Recover, session: &Session, out: &mut Output) 
     }
 }
 
-async fn recover_cell(
-    call: RecoverCall,
-    yes: bool,
-    session: &Session,
-    out: &mut Output,
-) -> Result<(), Failure> {
+async fn recover_cell(call: RecoverCall, yes: bool, session: &Session) -> Result<(), Failure> {
     if !yes {
-        let planned = session.ask(Call::Recover(RecoverCall { dry_run: true, ..call.clone() })).await?;
-        say!("{}", output::recovered(&document::read(&planned)?).trim_end());
+        let planned = session.read(Call::Recover(RecoverCall { dry_run: true, ..call.clone() })).await?;
+        say!("{}", output::recovered(&planned).trim_end());
         confirm("Recover the cell?")?;
     }
-    out.print(&session.ask(Call::Recover(call)).await?, output::recovered)
+    session.show(Call::Recover(call), output::recovered).await
 }
 
 pub(super) fn confirm(question: &str) -> Result<(), Failure> {
@@ -73,8 +67,7 @@ pub(super) fn confirm(question: &str) -> Result<(), Failure> {
     }
 }
 
-async fn resolve(verb: Resolution, held: Held, session: &Session, out: &mut Output) -> Result<(), Failure> {
-    let done =
-        session.ask(Call::Change(ChangeCall::Resolve { verb, names: held.names, all: held.all })).await?;
-    out.print(&done, |done| output::resolved(verb, done))
+async fn resolve(verb: Resolution, held: Held, session: &Session) -> Result<(), Failure> {
+    let done = session.ask(ChangeCall::Resolve { verb, names: held.names, all: held.all }).await?;
+    session.out.print(&done, |done| output::resolved(verb, done))
 }

@@ -1,29 +1,27 @@
 //! `covey render`: the job documents of a configuration, and its tests.
 
-use std::fmt::Write as _;
-
 use serde_json::{Map, Value, json};
 
 use crate::{
     args,
     configuration::{self, evaluate, explain},
     failure::Failure,
-    jobfile::{self, JobFileError},
+    jobfile,
     output::Output,
     session::Session,
 };
 
-pub(super) async fn render(args: args::Render, session: &Session, out: &mut Output) -> Result<(), Failure> {
+pub(super) async fn render(args: args::Render, session: &Session) -> Result<(), Failure> {
     let arguments = configuration::arguments(&args.set)?;
     let found = evaluate(&args.file, arguments, args.test, args.cell_facts.as_deref(), session).await?;
     if args.test {
-        return report(&args.file, &found, out);
+        return report(&args.file, &found, &session.out);
     }
-    print_jobs(&found.rendered.jobs, out)
+    print_jobs(&found.rendered.jobs, &session.out)
 }
 
 /// As job files, or as a list of documents.
-pub(super) fn print_jobs(jobs: &[Map<String, Value>], out: &mut Output) -> Result<(), Failure> {
+pub(super) fn print_jobs(jobs: &[Map<String, Value>], out: &Output) -> Result<(), Failure> {
     if out.is_json() {
         return out.print_json(&json!(jobs));
     }
@@ -39,33 +37,23 @@ fn text(job: &Map<String, Value>, is_one_of_several: bool) -> Result<String, Fai
     Ok(if is_one_of_several { format!("# {name}.toml\n{text}") } else { text })
 }
 
-fn report(file: &str, found: &render::Found, out: &mut Output) -> Result<(), Failure> {
+fn report(file: &str, found: &render::Found, out: &Output) -> Result<(), Failure> {
     let tests = &found.rendered.tests;
     if tests.is_empty() {
         let message = format!("{file} has no tests: their names begin with test_");
         return Err(Failure::Arguments(message));
     }
-    let errors: Vec<(&str, Option<JobFileError>)> = tests
-        .iter()
-        .map(|test| (test.name.as_str(), test.problem.as_ref().map(|problem| explain(problem, found))))
-        .collect();
-    let failed = errors.iter().filter(|(_, error)| error.is_some()).count();
-    if out.is_json() {
-        let test = |(name, error): &(&str, Option<JobFileError>)| json!({"name": name, "error": error.as_ref().map(ToString::to_string)});
-        out.print_json(&json!({"tests": errors.iter().map(test).collect::<Vec<_>>(), "failed": failed}))?;
-    } else {
-        let mut text = String::new();
-        for (name, error) in &errors {
-            // Writing to a text cannot fail.
-            let _ = match error {
-                None => writeln!(text, "ok      {name}"),
-                Some(error) => writeln!(text, "failed  {name}\n{}", error.explain()),
-            };
-        }
-        out.print_text(&format!("{text}{} of {} tests passed", tests.len() - failed, tests.len()))?;
+    let (mut text, mut items) = (String::new(), Vec::new());
+    for test in tests {
+        let error = test.problem.as_ref().map(|problem| explain(problem, found));
+        text += &match &error {
+            None => format!("ok      {}\n", test.name),
+            Some(error) => format!("failed  {}\n{}\n", test.name, error.explain()),
+        };
+        items.push(json!({"name": test.name, "error": error.map(|error| error.to_string())}));
     }
-    match failed {
-        0 => Ok(()),
-        _ => Err(Failure::TestsFailed { failed }),
-    }
+    let failed = tests.iter().filter(|test| test.problem.is_some()).count();
+    text += &format!("{} of {} tests passed", tests.len() - failed, tests.len());
+    out.print_either(&json!({"tests": items, "failed": failed}), &text)?;
+    if failed == 0 { Ok(()) } else { Err(Failure::TestsFailed { failed }) }
 }

@@ -1,12 +1,6 @@
 //! `covey replay`.
 
-use std::{
-    fs::File,
-    io::{self, BufReader},
-    ops::ControlFlow,
-    os::unix::fs::FileExt as _,
-    path::Path,
-};
+use std::{fs::File, io::BufReader, ops::ControlFlow, os::unix::fs::FileExt as _};
 
 use ::agent::decisions::file::{self, Damage, Selection};
 use base64::{Engine, engine::general_purpose::STANDARD};
@@ -26,7 +20,7 @@ use crate::{
     document,
     failure::Failure,
     new_file::NewFile,
-    output::{self, Output, printable},
+    output::{self, Output, joined},
     session::Session,
 };
 
@@ -34,7 +28,7 @@ use crate::{
 const MAX_NODE_BYTES: u64 = 512 << 20;
 
 /// Needs no agent.
-pub(super) fn replay(args: Replay, out: &mut Output) -> Result<(), Failure> {
+pub(super) fn replay(args: Replay, out: &Output) -> Result<(), Failure> {
     let input = File::open(&args.file).map_err(|why| Refusal::new("io", why, None))?;
     let (index, job) = (args.of.as_ref().and_then(|of| of.index), args.of.map(|of| of.job));
     let (owner, job) = job.map_or((None, None), |job| (job.owner, Some(job.name)));
@@ -56,7 +50,7 @@ pub(super) fn replay(args: Replay, out: &mut Output) -> Result<(), Failure> {
 /// Writes `bytes` at an offset, and removes all behind them.
 fn write_at(new: &NewFile, offset: u64, bytes: &[u8]) -> Result<(), Failure> {
     let written = new.file().set_len(offset).and_then(|()| new.file().write_all_at(bytes, offset));
-    written.map_err(|why| unwritable(&new.path, why))
+    written.map_err(Failure::file("write the file:", &new.path))
 }
 
 /// Writes the record of one node to the file from `start` on. Returns its length.
@@ -74,14 +68,8 @@ async fn download(call: Call, new: &NewFile, start: u64, session: &Session) -> R
     Ok(length)
 }
 
-/// Not a `Refusal`, which would count as that of one node.
-fn unwritable(path: &Path, why: io::Error) -> Failure {
-    let source = io::Error::new(why.kind(), format!("{}: {why}", path.display()));
-    Failure::System { what: "write the file", source }
-}
-
 /// Fetches the records of the nodes into one file.
-pub(super) async fn save(args: Replay, session: &Session, out: &mut Output) -> Result<(), Failure> {
+pub(super) async fn save(args: Replay, session: &Session) -> Result<(), Failure> {
     let (path, is_all) = (&args.file, args.from.is_empty());
     let (mut names, mut missing) = (args.from.clone(), Vec::new());
     if is_all {
@@ -89,7 +77,7 @@ pub(super) async fn save(args: Replay, session: &Session, out: &mut Output) -> R
             if node.state.is(NodeState::Gone) { missing.push(node.name) } else { names.push(node.name) }
         }
     }
-    let failed = |why| unwritable(path, why);
+    let failed = Failure::file("write the file:", path);
     let (header, end) = (file::header(None).map_err(failed)?, file::end().map_err(failed)?);
     let new = NewFile::create(path).map_err(failed)?;
     write_at(&new, 0, &header)?;
@@ -112,21 +100,21 @@ pub(super) async fn save(args: Replay, session: &Session, out: &mut Output) -> R
     write_at(&new, bytes, &end)?;
     bytes += end.len() as u64;
     new.finish().map_err(failed)?;
-    let (file, list) =
-        (path.display().to_string(), |names: &[String]| printable(&names.join(", ")).into_owned());
+    let (file, kilobytes) = (path.display().to_string(), bytes.div_ceil(1000));
     let mut text = match placers.is_empty() {
         true => format!("saved {file}, but no node has decisions of that time"),
         false => {
-            format!("saved {file} ({} kB) with the decisions of {}", bytes.div_ceil(1000), list(&placers))
+            format!("saved {file} ({kilobytes} kB) with the decisions of {}", joined(&placers, ", "))
         }
     };
     if !missing.is_empty() {
         text += &format!(
             "\nnote: no record from {}; if one of them was the placer, its decisions are missing",
-            list(&missing)
+            joined(&missing, ", ")
         );
     }
-    out.print_either(&json!({"file": file, "bytes": bytes, "placers": placers, "missing": missing}), &text)
+    let saved = json!({"file": file, "bytes": bytes, "placers": placers, "missing": missing});
+    session.out.print_either(&saved, &text)
 }
 
 /// What the verb does, for errors.

@@ -1,7 +1,7 @@
 //! `covey run`.
 
 use wire::{
-    Call, ChangeCall, JobName, ReadCall, ReadVersion, RunJob,
+    ChangeCall, JobName, ReadCall, ReadVersion, RunJob,
     documents::{
         change::{Submitted, SubmittedAll},
         job::{JobDetails, JobState},
@@ -16,13 +16,13 @@ use crate::{
     document,
     failure::Failure,
     jobfile::DocumentOverride,
-    output::{self, Output},
+    output,
     session::Session,
 };
 
-pub(super) async fn run(args: args::Run, session: &Session, out: &mut Output) -> Result<(), Failure> {
+pub(super) async fn run(args: args::Run, session: &Session) -> Result<(), Failure> {
     if args.is_image() {
-        return once(args, session, out).await;
+        return once(args, session).await;
     }
     let mut sets = args.set;
     sets.extend(args.count.map(DocumentOverride::count));
@@ -35,7 +35,7 @@ pub(super) async fn run(args: args::Run, session: &Session, out: &mut Output) ->
     };
     if args.dry_run {
         let changes = update::changes(&described, args.owner, session).await;
-        return out.print(&changes.map_err(|why| places.add_to(why))?, output::diff);
+        return session.out.print(&changes.map_err(|why| places.add_to(why))?, output::diff);
     }
     let mut targets = Vec::new();
     let mut jobs = Vec::new();
@@ -48,23 +48,15 @@ pub(super) async fn run(args: args::Run, session: &Session, out: &mut Output) ->
     }
     let (create, again, force) = (args.create, args.again, args.force);
     let is_one = jobs.len() == 1 && jobs.iter().all(|job| job.origin.is_none());
-    let call = match jobs.pop() {
-        Some(RunJob { document, read, .. }) if is_one => ChangeCall::Run {
-            document,
-            owner: args.owner.clone(),
-            create,
-            read,
-            keep_images: false,
-            keep_origin: false,
-            again,
-            force,
-        },
-        last => {
-            jobs.extend(last);
-            ChangeCall::RunAll { jobs, owner: args.owner.clone(), again, force }
-        }
+    let owner = args.owner.clone();
+    let call = if is_one {
+        let RunJob { document, read, .. } = jobs.remove(0);
+        let (keep_images, keep_origin) = (false, false);
+        ChangeCall::Run { document, owner, create, read, keep_images, keep_origin, again, force }
+    } else {
+        ChangeCall::RunAll { jobs, owner, again, force }
     };
-    let done = session.ask(Call::Change(call)).await.map_err(|why| places.add_to(why))?;
+    let done = session.ask(call).await.map_err(|why| places.add_to(why))?;
     let SubmittedAll { jobs: submitted, dropped } = match is_one {
         true => SubmittedAll { jobs: vec![document::read::<Submitted>(&done)?], ..SubmittedAll::default() },
         false => document::read(&done)?,
@@ -72,20 +64,20 @@ pub(super) async fn run(args: args::Run, session: &Session, out: &mut Output) ->
     if args.prune {
         for name in &dropped {
             let job = JobName { owner: args.owner.clone(), name: name.clone() };
-            session.ask(Call::Change(ChangeCall::Stop { job, index: None })).await?;
+            session.ask(ChangeCall::Stop { job, index: None }).await?;
         }
     }
     let lines = targets.iter().zip(&submitted).map(|((_, job), done)| report(&job.name, done));
     let text = lines.collect::<Vec<_>>().join("\n") + &about_dropped(&dropped, args.prune);
     if !args.wait {
-        return out.print_either(&done, &text);
+        return session.out.print_either(&done, &text);
     }
-    if !out.is_json() {
-        out.print_text(&text)?;
+    if !session.out.is_json() {
+        session.out.print_text(&text)?;
     }
     for ((job, name), done) in targets.into_iter().zip(&submitted) {
         let target = wait::Target::of(&job, name, done.version);
-        wait::until_settled(target, args.timeout, session, out).await?;
+        wait::until_settled(target, args.timeout, session).await?;
     }
     Ok(())
 }

@@ -1,13 +1,11 @@
 //! `covey schema`: the keys of job files, for editors and for people.
 
-use std::fmt::Write as _;
-
 use placement::job::keys::{Form, JOB, Keys};
 use serde_json::Value;
 
 use crate::{failure::Failure, output::Output};
 
-pub(super) fn schema(markdown: bool, out: &mut Output) -> Result<(), Failure> {
+pub(super) fn schema(markdown: bool, out: &Output) -> Result<(), Failure> {
     match markdown {
         true => out.print_text(reference().trim_end()),
         false => out.print_json(&json_schema()),
@@ -17,10 +15,8 @@ pub(super) fn schema(markdown: bool, out: &mut Output) -> Result<(), Failure> {
 /// <https://json-schema.org/draft-07>: the version that most editors know.
 fn json_schema() -> Value {
     let mut schema = wire::job_schema();
-    if let Some(map) = schema.as_object_mut() {
-        map.insert("$schema".into(), "http://json-schema.org/draft-07/schema#".into());
-        map.insert("title".into(), "Job file of covey".into());
-    }
+    schema["$schema"] = "http://json-schema.org/draft-07/schema#".into();
+    schema["title"] = "Job file of covey".into();
     schema
 }
 
@@ -42,13 +38,12 @@ fn reference() -> String {
 }
 
 fn section(text: &mut String, title: &str, keys: &Keys) {
-    // Writing to a text cannot fail.
-    let _ = write!(text, "\n## {title}\n\n| key | value | |\n|---|---|---|\n");
+    *text += &format!("\n## {title}\n\n| key | value | |\n|---|---|---|\n");
     let mut below = Vec::new();
     for key in keys.known {
         let needed = if key.required { "Required. " } else { "" };
         let about = key.about.replace('|', "\\|");
-        let _ = writeln!(text, "| `{}` | {} | {needed}{about} |", key.name, shown(key.form));
+        *text += &format!("| `{}` | {} | {needed}{about} |\n", key.name, shown(key.form));
         match key.form {
             // Its other keys are those of the task.
             Form::List(Form::Table(_)) if key.name == "override" => {}

@@ -2,7 +2,7 @@
 
 use placement::{job::Job, ledger::Refusal};
 use wire::{
-    Call, ChangeCall, ReadCall,
+    ChangeCall, ReadCall,
     documents::{change::Submitted, job::JobDetails},
 };
 
@@ -11,13 +11,12 @@ use crate::{
     args, document,
     failure::Failure,
     jobfile::{self, DocumentOverride, JobFile},
-    names::JobDisplay,
-    output::{self, Output},
+    output,
     session::Session,
 };
 
-pub(super) async fn set(args: args::update::Set, session: &Session, out: &mut Output) -> Result<(), Failure> {
-    let name = JobDisplay(&args.job).to_string();
+pub(super) async fn set(args: args::update::Set, session: &Session) -> Result<(), Failure> {
+    let name = args.job.to_string();
     // The answer has the values of variables: only what is printed hides them.
     let there: JobDetails = session.read(ReadCall::Job { job: args.job.clone() }).await?;
     there.check_settable(&name, output::current_user(), args.again)?;
@@ -33,7 +32,7 @@ pub(super) async fn set(args: args::update::Set, session: &Session, out: &mut Ou
     let owner = args.job.owner.clone();
     if args.dry_run {
         let call = ReadCall::Diff { documents: vec![document], owner, keep_images };
-        return out.print(&session.ask(Call::Read(call)).await?, output::diff);
+        return session.show(call, output::diff).await;
     }
     let (read, again, force) = (there.read, args.again, args.force);
     let call = ChangeCall::Run {
@@ -46,13 +45,13 @@ pub(super) async fn set(args: args::update::Set, session: &Session, out: &mut Ou
         again,
         force,
     };
-    let done = session.ask(Call::Change(call)).await?;
-    if !(args.wait && out.is_json()) {
-        out.print(&done, |done| report(&name, done))?;
+    let done = session.ask(call).await?;
+    if !(args.wait && session.out.is_json()) {
+        session.out.print(&done, |done| report(&name, done))?;
     }
     if args.wait {
         let target = wait::Target::of(&job, args.job, document::read::<Submitted>(&done)?.version);
-        wait::until_settled(target, args.timeout, session, out).await?;
+        wait::until_settled(target, args.timeout, session).await?;
     }
     Ok(())
 }

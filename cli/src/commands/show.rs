@@ -1,32 +1,37 @@
-//! Verbs that show one document: jobs, job, tasks, task, nodes, why.
+//! Verbs that show one document: jobs, job, tasks, task, nodes, why, doctor, usage, sql.
 
 use std::{collections::BTreeSet, time::SystemTime};
 
 use placement::job::document::hide_env;
+use query::examples::EXAMPLES;
+use serde_json::json;
 use wire::{
     Call, EventsCall, JobName, ReadCall,
-    documents::{List, job::JobSummary, why::Why},
+    documents::{
+        List,
+        doctor::{Doctor, Severity},
+        job::JobSummary,
+        why::Why,
+    },
     selector::Selector,
+    series::UsageSinceCall,
+    sql::SqlCall,
 };
 
 use super::context;
 use crate::{
-    args, document,
+    args::{self, sql::Sql, usage::Usage},
+    document,
     failure::Failure,
     names::{Target, TaskName},
-    output::{self, Output},
+    output,
     session::Session,
 };
 
-pub(super) async fn jobs(
-    all: bool,
-    selector: Option<Selector>,
-    session: &Session,
-    out: &mut Output,
-) -> Result<(), Failure> {
-    let mut document = session.ask(Call::Read(ReadCall::Jobs)).await?;
+pub(super) async fn jobs(all: bool, selector: Option<Selector>, session: &Session) -> Result<(), Failure> {
+    let mut document = session.ask(ReadCall::Jobs).await?;
     document::retain(&mut document, |job| selector.as_ref().is_none_or(|selector| selector.matches(job)));
-    out.print(&document, |list: &List<JobSummary>| match selector {
+    session.out.print(&document, |list: &List<JobSummary>| match selector {
         Some(selector) if list.items.is_empty() => format!("no job has {selector}"),
         _ => output::jobs(list, all),
     })
@@ -34,31 +39,26 @@ pub(super) async fn jobs(
 
 /// The jobs of all owners that match.
 pub(super) async fn select(selector: &Selector, session: &Session) -> Result<Vec<JobSummary>, Failure> {
-    let mut document = session.ask(Call::Read(ReadCall::Jobs)).await?;
+    let mut document = session.ask(ReadCall::Jobs).await?;
     document::retain(&mut document, |job| selector.matches(job));
     Ok(document::read::<List<JobSummary>>(&document)?.items)
 }
 
-pub(super) async fn job(
-    job: JobName,
-    show_env: bool,
-    session: &Session,
-    out: &mut Output,
-) -> Result<(), Failure> {
-    let mut document = session.ask(Call::Read(ReadCall::Job { job })).await?;
+pub(super) async fn job(job: JobName, show_env: bool, session: &Session) -> Result<(), Failure> {
+    let mut document = session.ask(ReadCall::Job { job }).await?;
     if !show_env {
         hide_env(&mut document);
     }
-    out.print(&document, |job| {
+    session.out.print(&document, |job| {
         let environment = if show_env { output::environment(job) } else { String::new() };
         output::job(job, SystemTime::now()) + &environment
     })
 }
 
-pub(super) async fn tasks(args: args::Tasks, session: &Session, out: &mut Output) -> Result<(), Failure> {
+pub(super) async fn tasks(args: args::Tasks, session: &Session) -> Result<(), Failure> {
     let args::Tasks { job, selector, all, wide } = args;
     let all = all || job.is_some();
-    let mut document = session.ask(Call::Read(ReadCall::Tasks { job })).await?;
+    let mut document = session.ask(ReadCall::Tasks { job }).await?;
     if let Some(selector) = selector {
         let jobs = select(&selector, session).await?;
         let names: BTreeSet<_> = jobs.iter().map(|job| (Some(&*job.owner), Some(&*job.name))).collect();
@@ -66,55 +66,49 @@ pub(super) async fn tasks(args: args::Tasks, session: &Session, out: &mut Output
             names.contains(&(task["owner"].as_str(), task["job"].as_str()))
         });
     }
-    out.print(&document, |tasks| output::tasks(tasks, all, wide.is_wide(), SystemTime::now()))
+    session.out.print(&document, |tasks| output::tasks(tasks, all, wide.is_wide(), SystemTime::now()))
 }
 
-pub(super) async fn task(task: TaskName, session: &Session, out: &mut Output) -> Result<(), Failure> {
+pub(super) async fn task(task: TaskName, session: &Session) -> Result<(), Failure> {
     let (job, index) = (task.job.clone(), task.index);
-    let document = session.ask(Call::Read(ReadCall::Task { job: job.clone(), index })).await?;
-    out.print(&document, |task| output::task(task, SystemTime::now()))?;
-    if out.is_json() {
+    let document = session.ask(ReadCall::Task { job: job.clone(), index }).await?;
+    session.out.print(&document, |task| output::task(task, SystemTime::now()))?;
+    if session.out.is_json() {
         return Ok(());
     }
     let call = EventsCall { job: Some(job), index: Some(index), last: Some(200), ..EventsCall::default() };
-    out.print(&session.ask(Call::Events(call)).await?, |events| {
-        output::task_history(events, &task.to_string())
-    })
+    let answer = session.ask(Call::Events(call)).await?;
+    session.out.print(&answer, |events| output::task_history(events, &task.to_string()))
 }
 
-pub(super) async fn nodes(wide: bool, session: &Session, out: &mut Output) -> Result<(), Failure> {
-    let list = session.ask(Call::Read(ReadCall::Nodes)).await?;
+pub(super) async fn nodes(wide: bool, session: &Session) -> Result<(), Failure> {
+    let list = session.ask(ReadCall::Nodes).await?;
     if !session.is_local() {
-        context::save_node_addresses(&document::read(&list)?, session.nodes().into_iter().next());
+        context::save_node_addresses(&document::read(&list)?, session.endpoint.nodes().into_iter().next());
     }
-    out.print(&list, |list| output::nodes(list, wide))
+    session.out.print(&list, |list| output::nodes(list, wide))
 }
 
-pub(super) async fn why(target: Target, session: &Session, out: &mut Output) -> Result<(), Failure> {
+pub(super) async fn why(target: Target, session: &Session) -> Result<(), Failure> {
     let index = target.index;
-    let document = session.ask(Call::Read(ReadCall::Why { job: target.job.clone(), index })).await?;
+    let document = session.ask(ReadCall::Why { job: target.job.clone(), index }).await?;
     if index.is_some() {
-        return out.print(&document, output::why);
+        return session.out.print(&document, output::why);
     }
-    if out.is_json() {
-        return out.print_json(&document);
+    if session.out.is_json() {
+        return session.out.print_json(&document);
     }
-    let job = session.ask(Call::Read(ReadCall::Job { job: target.job })).await?;
+    let job = session.ask(ReadCall::Job { job: target.job }).await?;
     // A job that was stopped has no tasks, nor has one with a count of 0.
     if document::read::<List<Why>>(&document)?.items.is_empty() {
-        return out.print(&job, output::why_no_tasks);
+        return session.out.print(&job, output::why_no_tasks);
     }
     let taken_back = output::taken_back(&document::read(&job)?);
-    out.print(&document, |list| output::why_job(list) + &taken_back)
+    session.out.print(&document, |list| output::why_job(list) + &taken_back)
 }
 
-pub(super) async fn fit(session: &Session, out: &mut Output) -> Result<(), Failure> {
-    out.print(&session.ask(Call::Read(ReadCall::Fit)).await?, output::fit)
-}
-
-pub(super) async fn problems(session: &Session, out: &mut Output) -> Result<(), Failure> {
-    let document = session.ask(Call::Read(ReadCall::Problems)).await?;
-    out.print(&document, |problems| output::problems(problems, SystemTime::now()))
+pub(super) async fn problems(session: &Session) -> Result<(), Failure> {
+    session.show(ReadCall::Problems, |problems| output::problems(problems, SystemTime::now())).await
 }
 
 /// What the verb does, for errors.
@@ -124,4 +118,34 @@ pub(super) fn describe_why(target: Option<&Target>, fit: bool) -> String {
         None if fit => "show what fits".into(),
         None => "show the problems of the cell".into(),
     }
+}
+
+/// Exits with 1 if something is wrong.
+pub(super) async fn doctor(session: &Session) -> Result<(), Failure> {
+    let document = session.ask(Call::Doctor).await?;
+    session.out.print(&document, output::doctor)?;
+    let findings = document::read::<Doctor>(&document)?.list.items;
+    let wrong = findings.iter().filter(|finding| finding.severity.is(Severity::Wrong)).count();
+    if wrong == 0 { Ok(()) } else { Err(Failure::ProblemsFound { wrong }) }
+}
+
+pub(super) async fn usage(args: &Usage, session: &Session) -> Result<(), Failure> {
+    if let Some(since) = &args.since {
+        let call = Call::UsageSince(UsageSinceCall { by: args.by, since_ms: since.0 });
+        return session.show(call, output::past_usage).await;
+    }
+    let answer = session.ask(Call::Usage { by: args.by }).await?;
+    session.out.print(&answer, |usage| output::usage(usage, args.wide.is_wide()))
+}
+
+pub(super) async fn sql(args: Sql, session: &Session) -> Result<(), Failure> {
+    let example = EXAMPLES.iter().find(|example| Some(example.name) == args.example.as_deref());
+    let Some(sql) = args.statement.or(example.map(|example| example.sql.to_owned())) else {
+        return session.out.print(&json!(query::catalog()), output::sql_catalog);
+    };
+    if example.is_some() && !session.out.is_json() {
+        say!("{sql}\n");
+    }
+    let call = SqlCall { sql, timeout_ms: args.timeout.map(|timeout| timeout.millis()) };
+    session.show(Call::Sql(call), |answer| output::sql_answer(answer, args.wide.is_wide())).await
 }

@@ -17,13 +17,13 @@ use crate::{
     args::snapshot::{Save, Snapshot, Source},
     document,
     failure::Failure,
-    new_file::{NewFile, unwritable},
+    new_file::NewFile,
     output::{self, Output, printable},
     session::Session,
     snapshot_file,
 };
 
-pub(super) async fn snapshot(args: Snapshot, session: &Session, out: &mut Output) -> Result<(), Failure> {
+pub(super) async fn snapshot(args: Snapshot, session: &Session) -> Result<(), Failure> {
     match args {
         Snapshot::Save(Save { file: Some(file), password_file, key, .. }) => {
             let call = match (password_file, key) {
@@ -34,21 +34,19 @@ pub(super) async fn snapshot(args: Snapshot, session: &Session, out: &mut Output
                 (_, Some(recipient)) => Call::Backup(BackupCall::SaveSnapshot { recipient, key: None }),
                 (None, None) => Call::Snapshot,
             };
-            save(&file, download(call, session).await?, out)
+            save(&file, download(call, session).await?, &session.out)
         }
         Snapshot::Save(_) => {
-            out.print(&session.ask(Call::Backup(BackupCall::StoreSnapshot)).await?, output::snapshot_stored)
+            session.show(Call::Backup(BackupCall::StoreSnapshot), output::snapshot_stored).await
         }
-        Snapshot::Show(source) => show(&load(&source, session).await?, out),
-        Snapshot::Restore(args) => restore::restore(args, session, out).await,
-        Snapshot::Ls => {
-            out.print(&session.ask(Call::Backup(BackupCall::ListSnapshots)).await?, output::backups)
-        }
+        Snapshot::Show(source) => show(&load(&source, session).await?, &session.out),
+        Snapshot::Restore(args) => restore::restore(args, session).await,
+        Snapshot::Ls => session.show(Call::Backup(BackupCall::ListSnapshots), output::backups).await,
         Snapshot::Schedule { schedule, keep } => {
             let schedule = (schedule != "never")
                 .then_some(SnapshotSchedule { schedule: BackupSchedule(schedule), keep });
-            let call = Call::Change(ChangeCall::Backup(BackupChange::ScheduleSnapshots(schedule)));
-            out.print(&session.ask(call).await?, output::store)
+            let call = ChangeCall::Backup(BackupChange::ScheduleSnapshots(schedule));
+            session.show(call, output::store).await
         }
     }
 }
@@ -87,10 +85,16 @@ async fn load(source: &Source, session: &Session) -> Result<CellSnapshot, Failur
             (download(call, session).await?, Path::new("the stored snapshot"))
         }
     };
-    Ok(snapshot_file::parse_unchanged(&bytes, name)?)
+    let snapshot = snapshot_file::parse(&bytes, name)?;
+    if !::agent::is_unchanged_snapshot(&bytes) {
+        let message = format!("{} was changed after it was saved: its checksum is wrong", name.display());
+        let hint = "use the file as covey wrote it, and change jobs afterwards";
+        return Err(Failure::new("invalid", message, Some(hint)));
+    }
+    Ok(snapshot)
 }
 
-fn show(snapshot: &CellSnapshot, out: &mut Output) -> Result<(), Failure> {
+fn show(snapshot: &CellSnapshot, out: &Output) -> Result<(), Failure> {
     let (ledger, secrets) = (&snapshot.ledger, snapshot.secrets.as_ref());
     let live = ledger.jobs.iter().filter(|(_, record)| !record.is_ended() && record.run.is_none());
     let jobs =
@@ -105,10 +109,10 @@ fn show(snapshot: &CellSnapshot, out: &mut Output) -> Result<(), Failure> {
     out.print_either(&document, &output::snapshot(snapshot))
 }
 
-fn save(path: &Path, bytes: Vec<u8>, out: &mut Output) -> Result<(), Failure> {
+fn save(path: &Path, bytes: Vec<u8>, out: &Output) -> Result<(), Failure> {
     let (snapshot, file) = (snapshot_file::parse(&bytes, path)?, path.display().to_string());
     let write = |new: NewFile| new.file().write_all(&bytes).and_then(|()| new.finish());
-    NewFile::create(path).and_then(write).map_err(|why| unwritable(path, why))?;
+    NewFile::create(path).and_then(write).map_err(Failure::file("write", path))?;
     let (jobs, nodes, missing) = (snapshot.ledger.jobs.len(), snapshot.reports.len(), snapshot.missing());
     let tasks: usize = snapshot.reports.iter().map(|report| report.tasks.len()).sum();
     let mut text = match nodes {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use placement::{job::stack::STACK_LABEL, ledger::Refusal};
+use placement::job::stack::STACK_LABEL;
 use serde_json::json;
 use wire::{
     Call, ChangeCall, JobName, ReadCall,
@@ -18,10 +18,8 @@ use crate::{
     args::stack::{Compose, Stack},
     compose_file::{self, Places, Purpose, Request},
     configuration::{self, Described},
-    document,
     failure::Failure,
-    names::JobDisplay,
-    output::{self, Output, current_user, printable},
+    output::{self, current_user, printable},
     session::Session,
 };
 
@@ -52,7 +50,7 @@ pub(super) async fn prepare(
     Ok((jobs, places))
 }
 
-pub(super) async fn convert(args: Compose, session: &Session, out: &mut Output) -> Result<(), Failure> {
+pub(super) async fn convert(args: Compose, session: &Session) -> Result<(), Failure> {
     let Compose::Convert { files, options } = args;
     let request = Request { files: &files, options: &options, owner: None, sets: &[] };
     let converted = compose_file::read(&request, Purpose::Show, session).await?;
@@ -60,40 +58,37 @@ pub(super) async fn convert(args: Compose, session: &Session, out: &mut Output) 
         say!("note: these job files need a secret: covey secret set {} < FILE", printable(name));
     }
     let jobs: Vec<_> = converted.files.iter().filter_map(|file| file.document.as_object().cloned()).collect();
-    render::print_jobs(&jobs, out)
+    render::print_jobs(&jobs, &session.out)
 }
 
 pub(super) fn describe(args: &Stack) -> String {
     match args {
         Stack::Ls => "list stacks".into(),
-        Stack::Stop { stack } => format!("stop the stack {}", JobDisplay(stack)),
-        Stack::Rm { stack } => format!("remove the stack {}", JobDisplay(stack)),
+        Stack::Stop { stack } => format!("stop the stack {stack}"),
+        Stack::Rm { stack } => format!("remove the stack {stack}"),
     }
 }
 
-pub(super) async fn stack(args: Stack, session: &Session, out: &mut Output) -> Result<(), Failure> {
+pub(super) async fn stack(args: Stack, session: &Session) -> Result<(), Failure> {
     let List { as_of, coverage, items } = session.read(ReadCall::Jobs).await?;
     let items = stacks(items);
     let (stack, removes) = match args {
-        Stack::Ls => return out.print(&json!(List { as_of, coverage, items }), output::stacks),
+        Stack::Ls => return session.out.print(&json!(List { as_of, coverage, items }), output::stacks),
         Stack::Stop { stack } => (stack, false),
         Stack::Rm { stack } => (stack, true),
     };
-    let (owner, shown) = (stack.owner.as_deref().unwrap_or(current_user()), JobDisplay(&stack));
+    let owner = stack.owner.as_deref().unwrap_or(current_user());
     let Some(found) = items.into_iter().find(|other| other.owner == owner && other.name == stack.name) else {
-        return Err(
-            Refusal::new("not_found", "there is no such stack", Some("`covey stack ls` lists them")).into()
-        );
+        return Err(Failure::new("not_found", "there is no such stack", Some("`covey stack ls` lists them")));
     };
     let named = |name: &str| JobName { owner: stack.owner.clone(), name: name.to_owned() };
     let mut changed = removes;
     for job in &found.jobs {
-        let done = session.ask(Call::Change(ChangeCall::Stop { job: named(job), index: None })).await?;
-        changed |= document::read::<Changed>(&done)?.changed;
+        changed |= session.read::<Changed>(ChangeCall::Stop { job: named(job), index: None }).await?.changed;
     }
     let jobs = found.jobs.join(", ");
     let mut text =
-        format!("the stack {shown} is {}: {jobs}", if changed { "stopping" } else { "already stopped" });
+        format!("the stack {stack} is {}: {jobs}", if changed { "stopping" } else { "already stopped" });
     if removes {
         // Before the jobs: the command can then be repeated after a failure.
         let secrets = session.ask(Call::SecretLs).await?;
@@ -103,7 +98,7 @@ pub(super) async fn stack(args: Stack, session: &Session, out: &mut Output) -> R
         for name in
             of_owner.filter_map(|secret| secret["name"].as_str()).filter(|name| name.starts_with(&prefix))
         {
-            match session.ask(Call::Change(ChangeCall::RemoveSecret { secret: named(name) })).await {
+            match session.ask(ChangeCall::RemoveSecret { secret: named(name) }).await {
                 Err(Failure::Refused(why)) => {
                     say!("the secret {} stays: {}", printable(name), printable(&why.message))
                 }
@@ -111,14 +106,14 @@ pub(super) async fn stack(args: Stack, session: &Session, out: &mut Output) -> R
             }
         }
         for job in &found.jobs {
-            session.ask(Call::Change(ChangeCall::Delete { job: named(job) })).await?;
+            session.ask(ChangeCall::Delete { job: named(job) }).await?;
         }
         text = format!(
-            "the stack {shown} is removed: {jobs}\nits volumes are deleted after a day, unless it runs again"
+            "the stack {stack} is removed: {jobs}\nits volumes are deleted after a day, unless it runs again"
         );
     }
     let document = json!({"name": found.name, "owner": owner, "jobs": found.jobs, "changed": changed});
-    out.print_either(&document, &text)
+    session.out.print_either(&document, &text)
 }
 
 fn stacks(jobs: Vec<JobSummary>) -> Vec<StackSummary> {

@@ -9,61 +9,48 @@ use placement::{
 };
 use serde_json::json;
 use wire::{
-    Call, ChangeCall,
+    ChangeCall,
     documents::{self, cell::NewToken},
 };
 
 use crate::{
     args::{access::TokenVerb, cell},
-    document,
     failure::Failure,
-    output::{Output, printable},
+    output::printable,
     session::{self, Session},
 };
 
-pub(super) async fn token(args: cell::Token, session: &Session, out: &mut Output) -> Result<(), Failure> {
+pub(super) async fn token(args: cell::Token, session: &Session) -> Result<(), Failure> {
+    let (role, uses, ttl_ms) = (args.role, args.uses(), args.ttl.millis());
     if args.metrics {
-        let (token, made) =
-            make(|hash| ChangeCall::MetricsToken { hash, ttl_ms: args.ttl.millis() }, session).await?;
-        return out.print_either(&json!(NewToken::new(token.clone(), made)), &token);
+        let (token, made) = create(|hash| ChangeCall::MetricsToken { hash, ttl_ms }, session).await?;
+        return session.out.print_either(&json!(NewToken::new(token.clone(), made)), &token);
     }
     if let (Role::Node | Role::Worker, Some(name)) = (args.role, &args.name) {
         let hint = format!("for a user: covey token --role user --name {name}; a node brings its own name");
         return Err(Refusal::new("invalid", "a token for nodes has no name", Some(&hint)).into());
     }
-    let (role, uses) = (args.role, args.uses());
-    let (token, made) = create(role, args.name, uses, args.ttl.millis(), session).await?;
-    if !out.is_json() && stderr().is_terminal() {
+    let call = |hash| ChangeCall::Token { hash, role, name: args.name, uses, ttl_ms };
+    let (token, made) = create(call, session).await?;
+    if !session.out.is_json() && stderr().is_terminal() {
         say!("{}", how(role, &made, &token));
     }
     if let Some(name) = made.name.as_deref().filter(|_| made.is_team).map(printable) {
         say!("covey: warning: `{name}` is a team: who logs in with this token owns its jobs and volumes");
         say!("  hint: if you did not mean that, end the token: `covey token ls`, `covey token rm ID`");
     }
-    out.print_either(&json!(NewToken::new(token.clone(), made)), &token)
+    session.out.print_either(&json!(NewToken::new(token.clone(), made)), &token)
 }
 
-/// Returns the text of a new token, and what the cell has stored about it.
+/// Returns the text of a new token, and what the cell has stored about it. `call` stores the hash of the new secret.
 pub(super) async fn create(
-    role: Role,
-    name: Option<String>,
-    uses: u32,
-    ttl_ms: u64,
-    session: &Session,
-) -> Result<(String, documents::cell::Token), Failure> {
-    make(|hash| ChangeCall::Token { hash, role, name, uses, ttl_ms }, session).await
-}
-
-/// The same with the call that stores the hash of the new secret.
-async fn make(
     call: impl FnOnce(String) -> ChangeCall,
     session: &Session,
 ) -> Result<(String, documents::cell::Token), Failure> {
     let secret = session::random_bits()?;
     // The hash does not depend on the cell's id, which is only known from the answer.
     let hash = Token::hash(Token::new(CellId(String::new()), secret).secret());
-    let made = session.ask(Call::Change(call(hash))).await?;
-    let made: documents::cell::Token = document::read(&made)?;
+    let made: documents::cell::Token = session.read(call(hash)).await?;
     let cell = made.cell.clone().unwrap_or_else(|| CellId(String::new()));
     Ok((Token::new(cell, secret).to_string(), made))
 }

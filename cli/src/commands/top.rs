@@ -14,27 +14,27 @@ use crate::{
     args::usage::Top,
     document,
     failure::Failure,
-    output::{self, Line, NO_TERMINAL, Output, Sort},
+    output::{self, Line, NO_TERMINAL, Sort},
     session::Session,
 };
 
-pub(super) async fn top(args: &Top, session: &Session, out: &mut Output) -> Result<(), Failure> {
+pub(super) async fn top(args: &Top, session: &Session) -> Result<(), Failure> {
     // Before the screen is cleared, so that an error stays visible.
     let first = session.ask(Call::Top).await?;
-    let screen = if out.is_json() { None } else { Screen::begin()? };
+    let screen = if session.out.is_json() { None } else { Screen::begin()? };
     match screen {
         Some(screen) => run_live(args, first, session, &screen).await,
-        None => print_pages(args, first, session, out).await,
+        None => print_pages(args, first, session).await,
     }
 }
 
 /// Without a terminal: prints one document per line, or one page after another.
-async fn print_pages(args: &Top, first: Value, session: &Session, out: &mut Output) -> Result<(), Failure> {
+async fn print_pages(args: &Top, first: Value, session: &Session) -> Result<(), Failure> {
     let mut document = first;
     let mut left = args.count;
     let mut next = Instant::now();
     loop {
-        out.print(&document, |document| page(&output::top(document, args.sort, NO_TERMINAL)))?;
+        session.out.print(&document, |document| page(&output::top(document, args.sort, NO_TERMINAL)))?;
         left = left.map(|left| left.saturating_sub(1));
         if left == Some(0) {
             return Ok(());

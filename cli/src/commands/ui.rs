@@ -2,7 +2,7 @@
 
 mod processes;
 
-use std::{env, io, net::Ipv4Addr, process::Stdio, sync::Arc, thread};
+use std::{env, io, process::Stdio, sync::Arc, thread};
 
 use futures_util::{
     FutureExt, StreamExt,
@@ -15,7 +15,6 @@ use placement::ids::Principal;
 use qrcodegen::{QrCode, QrCodeEcc};
 use serde_json::json;
 use tokio::{
-    net::TcpListener,
     process::Command,
     signal::unix::{SignalKind, signal},
     sync::mpsc,
@@ -34,11 +33,11 @@ use crate::{
     args::Ui,
     endpoint::{Endpoint, SendError},
     failure::Failure,
-    output::{self, Output, printable},
+    output::{self, printable},
     session::Session,
 };
 
-pub(super) async fn ui(args: Ui, session: &Session, out: &mut Output) -> Result<(), Failure> {
+pub(super) async fn ui(args: Ui, session: &Session) -> Result<(), Failure> {
     let options = NewKey { for_page: !args.key, read_only: args.read_only, ttl_ms: args.ttl.millis() };
     if args.end {
         let processes =
@@ -46,41 +45,39 @@ pub(super) async fn ui(args: Ui, session: &Session, out: &mut Output) -> Result<
         let ended = session.ask(Call::EndHttpKeys).await;
         let mut ended = ended.inspect_err(|_| say!("covey: processes ended on this machine: {processes}"))?;
         ended["processes"] = processes.into();
-        out.print(&ended, |KeysEnded { keys }| {
+        session.out.print(&ended, |KeysEnded { keys }| {
             format!("processes ended on this machine: {processes}\nkeys ended on the node: {keys}")
         })
     } else if args.on_node || args.qr {
-        out.print(&session.ask(Call::NewHttpKey(options)).await?, |link: &Link| {
+        session.out.print(&session.ask(Call::NewHttpKey(options)).await?, |link: &Link| {
             args.qr.then(|| qr_code(&link.url)).flatten().unwrap_or_default() + &describe(link)
         })
     } else {
-        serve(&args, options, session, out).await
+        serve(&args, options, session).await
     }
 }
 
-async fn serve(args: &Ui, options: NewKey, session: &Session, out: &mut Output) -> Result<(), Failure> {
+async fn serve(args: &Ui, options: NewKey, session: &Session) -> Result<(), Failure> {
     // A missing agent or login is reported here, not in the browser.
     let nodes: List<Node> = session.read(ReadCall::Nodes).await?;
     // It runs for hours, so it must also know the nodes that have joined since the login.
     let alive = nodes.items.into_iter().filter(|node| node.state.is(NodeState::Alive));
-    session.endpoint().add_nodes(alive.filter_map(|node| node.addr));
-    let port = args.port.unwrap_or(0);
-    let failed = |source| Failure::Listen { port, source };
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await.map_err(failed)?;
-    let port = listener.local_addr().map_err(failed)?.port();
+    session.endpoint.add_nodes(alive.filter_map(|node| node.addr));
+    let (listener, address) = super::attach::listen(args.port.unwrap_or(0)).await?;
+    let port = address.port();
     let mut ended =
         Box::pin(processes::register(port).map_err(Failure::system("listen for `covey ui --end`"))?);
     let mut interrupt = signal(SignalKind::interrupt()).map_err(Failure::system("handle signals"))?;
     let keys = Arc::new(Keys::default());
-    tokio::spawn(Server::listen(listener, None, Arc::new(Cell(session.endpoint())), keys.clone()));
-    let print_link = |out: &mut Output| {
+    tokio::spawn(Server::listen(listener, None, Arc::new(Cell(session.endpoint.clone())), keys.clone()));
+    let print_link = || {
         let caller = Caller { user: Principal(output::current_user().into()), login: None };
         let link = Link::new(&format!("http://127.0.0.1:{port}"), options, keys.create(caller, options)?);
-        out.print(&json!(link), describe).map(|()| link.url)
+        session.out.print(&json!(link), describe).map(|()| link.url)
     };
-    let url = print_link(out)?;
+    let url = print_link()?;
     let (pressed, mut enter) = mpsc::channel(1);
-    if !out.is_json() {
+    if !session.out.is_json() {
         if options.for_page && (args.no_open || !open_browser(&url)) {
             say!("covey: for a browser on another machine, run there: {}", ssh_command(port));
         }
@@ -95,7 +92,7 @@ async fn serve(args: &Ui, options: NewKey, session: &Session, out: &mut Output) 
     }
     loop {
         tokio::select! {
-            Some(()) = enter.recv() => drop(print_link(out)?),
+            Some(()) = enter.recv() => drop(print_link()?),
             _ = interrupt.recv() => return Ok(()),
             () = &mut ended => return Ok(()),
         }
@@ -149,7 +146,8 @@ impl Backend for Cell {
     fn call(&self, _: &Caller, request: Request) -> BoxStream<'static, Reply> {
         // It would go to any node.
         if matches!((&request.call, &*self.0), (Call::Leave { .. }, Endpoint::Remote(_))) {
-            let refusal = Failure::LocalOnly("send `leave` to the socket or the port of that node").refusal();
+            let refusal =
+                Failure::local_only("send `leave` to the socket or the port of that node").refusal();
             return stream::iter([Reply::Error(refusal)]).boxed();
         }
         let replies =

@@ -3,26 +3,13 @@
 use std::time::SystemTime;
 
 use placement::{job::document::hide_env, ledger::UpdateVerb};
-use wire::{Call, ChangeCall, JobName, ReadCall, documents::change::Changed};
+use wire::{ChangeCall, JobName, ReadCall, documents::change::Changed};
 
-use crate::{
-    configuration,
-    failure::Failure,
-    jobfile::DocumentOverride,
-    names::JobDisplay,
-    output::{self, Output},
-    session::Session,
-};
+use crate::{args::update::Diff, configuration, failure::Failure, output, session::Session};
 
-pub(super) async fn diff(
-    files: &[String],
-    sets: &[DocumentOverride],
-    owner: Option<String>,
-    session: &Session,
-    out: &mut Output,
-) -> Result<(), Failure> {
-    let jobs = configuration::read(files, sets, session).await?;
-    out.print(&changes(&jobs, owner, session).await?, output::diff)
+pub(super) async fn diff(args: Diff, session: &Session) -> Result<(), Failure> {
+    let jobs = configuration::read(&args.files, &args.set, session).await?;
+    session.out.print(&changes(&jobs, args.owner, session).await?, output::diff)
 }
 
 /// What a submission of these jobs would change. It is refused as the submission would be.
@@ -32,19 +19,14 @@ pub(super) async fn changes(
     session: &Session,
 ) -> Result<serde_json::Value, Failure> {
     let documents = jobs.iter().map(|job| job.file.document.clone()).collect();
-    session.ask(Call::Read(ReadCall::Diff { documents, owner, keep_images: false })).await
+    session.ask(ReadCall::Diff { documents, owner, keep_images: false }).await
 }
 
 /// Decides about the update of a job, and says what follows.
-pub(super) async fn control(
-    job: JobName,
-    verb: UpdateVerb,
-    session: &Session,
-    out: &mut Output,
-) -> Result<(), Failure> {
-    let name = JobDisplay(&job).to_string();
-    let done = session.ask(Call::Change(ChangeCall::Update { job, verb })).await?;
-    out.print(&done, |done: &Changed| {
+pub(super) async fn control(job: JobName, verb: UpdateVerb, session: &Session) -> Result<(), Failure> {
+    let name = job.to_string();
+    let done = session.ask(ChangeCall::Update { job, verb }).await?;
+    session.out.print(&done, |done: &Changed| {
         let version = output::version(done.version.unwrap_or_default());
         match (verb, done.changed) {
             (UpdateVerb::Pause, _) if done.scheduled => {
@@ -68,8 +50,8 @@ pub(super) async fn control(
     })
 }
 
-pub(super) async fn history(job: JobName, session: &Session, out: &mut Output) -> Result<(), Failure> {
-    let mut document = session.ask(Call::Read(ReadCall::History { job })).await?;
+pub(super) async fn history(job: JobName, session: &Session) -> Result<(), Failure> {
+    let mut document = session.ask(ReadCall::History { job }).await?;
     hide_env(&mut document);
-    out.print(&document, |list| output::history(list, SystemTime::now()))
+    session.out.print(&document, |list| output::history(list, SystemTime::now()))
 }

@@ -20,7 +20,7 @@ use super::wait::Display;
 use crate::{
     args, document,
     failure::Failure,
-    output::{self, Output, printable},
+    output::{self, printable},
     session::Session,
     upload,
 };
@@ -31,16 +31,14 @@ const RESTART_TIMEOUT: Duration = Duration::from_secs(240);
 /// The first version that has `covey upgrade`.
 const FIRST_VERSION: &str = "0.2.0-0";
 
-pub(super) async fn upgrade(args: args::Upgrade, session: &Session, out: &mut Output) -> Result<(), Failure> {
+pub(super) async fn upgrade(args: args::Upgrade, session: &Session) -> Result<(), Failure> {
     let done = match args {
-        args::Upgrade { status: true, .. } => show(Call::UpgradeStatus, output::upgrade, session, out).await,
-        args::Upgrade { abort: true, .. } => {
-            show(change(UpgradeCall::Abort), output::aborted, session, out).await
-        }
+        args::Upgrade { status: true, .. } => session.show(Call::UpgradeStatus, output::upgrade).await,
+        args::Upgrade { abort: true, .. } => session.show(change(UpgradeCall::Abort), output::aborted).await,
         args::Upgrade { finish: true, .. } => {
-            show(change(UpgradeCall::Finish), output::finished, session, out).await
+            session.show(change(UpgradeCall::Finish), output::finished).await
         }
-        _ => roll(args, session, out).await,
+        _ => roll(args, session).await,
     };
     // Such a node only says that it cannot read the request.
     if matches!(&done, Err(Failure::Refused(refusal)) if refusal.code == "invalid") {
@@ -56,15 +54,6 @@ fn change(call: UpgradeCall) -> Call {
     Call::Change(ChangeCall::Upgrade(call))
 }
 
-async fn show(
-    call: Call,
-    text: fn(&Upgrade) -> String,
-    session: &Session,
-    out: &mut Output,
-) -> Result<(), Failure> {
-    out.print(&session.ask(call).await?, text)
-}
-
 /// The names of the nodes with such a version.
 async fn nodes_with(session: &Session, is_such: impl Fn(&str) -> bool) -> Result<String, Failure> {
     let list: List<Node> = session.read(ReadCall::Nodes).await?;
@@ -72,7 +61,7 @@ async fn nodes_with(session: &Session, is_such: impl Fn(&str) -> bool) -> Result
     Ok(output::some_names(such.map(|node| node.name.as_str())))
 }
 
-async fn roll(args: args::Upgrade, session: &Session, out: &mut Output) -> Result<(), Failure> {
+async fn roll(args: args::Upgrade, session: &Session) -> Result<(), Failure> {
     let is_own = args.binaries.is_empty();
     let paths = if is_own { vec![super::agent::exe()?] } else { args.binaries };
     let release = release(&paths, &args.digest)?;
@@ -92,7 +81,7 @@ async fn roll(args: args::Upgrade, session: &Session, out: &mut Output) -> Resul
         say!("covey: warning: {}", printable(&warning));
     }
     if args.dry_run {
-        return out.print(&plan, output::upgrade_plan);
+        return session.out.print(&plan, output::upgrade_plan);
     }
     let mut source = None;
     for (path, binary) in paths.iter().zip(&release.binaries) {
@@ -107,19 +96,13 @@ async fn roll(args: args::Upgrade, session: &Session, out: &mut Output) -> Resul
     }
     let started = session.ask(change(UpgradeCall::Start { release, source })).await?;
     if args.no_wait {
-        return out.print(&started, output::upgrade);
+        return session.out.print(&started, output::upgrade);
     }
-    let (id, mut display) = (document::read::<Upgrade>(&started)?.id, Display::new());
-    let hint = "`covey upgrade --status` shows it, `covey upgrade --abort` ends it".to_owned();
-    let ended = tokio::select! {
-        biased;
-        _ = tokio::signal::ctrl_c() => Err(Failure::Interrupted { goes_on: "the upgrade continues".into(), hint }),
-        ended = until_ended(id, session, &mut display) => ended,
-    };
-    display.clear();
-    let ended = ended?;
+    let (id, display) = (document::read::<Upgrade>(&started)?.id, Display::new());
+    let hint = "`covey upgrade --status` shows it, `covey upgrade --abort` ends it";
+    let ended = display.during(until_ended(id, session, &display), "the upgrade continues", hint).await?;
     check_complete(&document::read(&ended)?)?;
-    out.print(&ended, output::upgrade)
+    session.out.print(&ended, output::upgrade)
 }
 
 /// Reads the binaries, which must be of one version.
@@ -150,7 +133,7 @@ fn release(paths: &[PathBuf], digests: &[String]) -> Result<Release, Refusal> {
 }
 
 /// Returns the last state of the upgrade `id`.
-async fn until_ended(id: u64, session: &Session, display: &mut Display) -> Result<Value, Failure> {
+async fn until_ended(id: u64, session: &Session, display: &Display) -> Result<Value, Failure> {
     let (mut answered, mut shown) = (Instant::now(), String::new());
     loop {
         match session.ask(Call::UpgradeStatus).await {

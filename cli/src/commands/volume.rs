@@ -12,29 +12,28 @@ use crate::{
     args::{Volume, volume::Store},
     failure::Failure,
     names::TaskName,
-    output::{self, Output},
+    output,
     session::Session,
 };
 
-pub(super) async fn volume(args: Volume, session: &Session, out: &mut Output) -> Result<(), Failure> {
-    let ask =
-        |TaskName { job, index }, verb| session.ask(Call::Backup(BackupCall::Volumes { job, index, verb }));
+pub(super) async fn volume(args: Volume, session: &Session) -> Result<(), Failure> {
+    let of = |TaskName { job, index }, verb| Call::Backup(BackupCall::Volumes { job, index, verb });
     match args {
-        Volume::Backup { task } => out.print(&ask(task, VolumeVerb::Backup).await?, output::backed_up),
-        Volume::Backups { task } => out.print(&ask(task, VolumeVerb::List).await?, output::backups),
-        Volume::Restore { task, backup, on, replace } => out
-            .print(&ask(task, VolumeVerb::Restore { backup, on, replace }).await?, output::volumes_restored),
+        Volume::Backup { task } => session.show(of(task, VolumeVerb::Backup), output::backed_up).await,
+        Volume::Backups { task } => session.show(of(task, VolumeVerb::List), output::backups).await,
+        Volume::Restore { task, backup, on, replace } => {
+            let verb = VolumeVerb::Restore { backup, on, replace };
+            session.show(of(task, verb), output::volumes_restored).await
+        }
         Volume::Move { task, to } => {
-            out.print(&ask(task, VolumeVerb::Move { to }).await?, output::volumes_moved)
+            session.show(of(task, VolumeVerb::Move { to }), output::volumes_moved).await
         }
-        Volume::Store(verb) => out.print(&session.ask(store_call(verb)?).await?, output::store),
-        Volume::Ls => {
-            out.print(&volumes_of(session.ask(Call::Read(ReadCall::Nodes)).await?), output::volumes)
-        }
+        Volume::Store(verb) => session.show(store_call(verb)?, output::store).await,
+        Volume::Ls => session.out.print(&volumes_of(session.ask(ReadCall::Nodes).await?), output::volumes),
         Volume::Rm { volume, on } => {
             let TaskName { job, index } = volume.task;
             let call = Call::VolumeRm { job, index, name: volume.name, on };
-            out.print(&session.ask(call).await?, output::volumes_removed)
+            session.show(call, output::volumes_removed).await
         }
     }
 }
@@ -52,13 +51,8 @@ fn store_call(verb: Store) -> Result<Call, Failure> {
             };
             let (key_id, secret_key) =
                 (variable("AWS_ACCESS_KEY_ID")?, Secret(variable("AWS_SECRET_ACCESS_KEY")?));
-            BackupChange::SetStore(NewStore {
-                url,
-                password: Secret(first_line(&password_file)?),
-                region,
-                key_id,
-                secret_key,
-            })
+            let password = Secret(first_line(&password_file)?);
+            BackupChange::SetStore(NewStore { url, password, region, key_id, secret_key })
         }
     };
     Ok(Call::Change(ChangeCall::Backup(change)))

@@ -3,7 +3,7 @@
 mod excerpt;
 mod progress;
 
-use std::{future::pending, io::IsTerminal, ops::ControlFlow, time::Duration};
+use std::{io::IsTerminal, ops::ControlFlow, time::Duration};
 
 use indicatif::ProgressBar;
 use placement::job::document::hide_env;
@@ -12,18 +12,11 @@ use tokio::{
     sync::watch,
     time::{Instant, sleep, timeout},
 };
-use wire::{Call, Reply};
+use wire::Call;
 
 pub(super) use self::progress::Target;
 use self::progress::{Progress, UnreadyTask, Verdict};
-use crate::{
-    document,
-    failure::Failure,
-    names::JobDisplay,
-    output::{Output, bar},
-    session::{ReplyReader, Session},
-    times::DurationArg,
-};
+use crate::{document, failure::Failure, output::bar, session::Session, times::DurationArg};
 
 /// How long to wait for an active placer that knows the new version.
 const PLACER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -38,42 +31,31 @@ pub(super) async fn until_settled(
     target: Target,
     timeout: Option<DurationArg>,
     session: &Session,
-    out: &mut Output,
 ) -> Result<(), Failure> {
-    let mut watch = Watch { target, last: None, display: Display::new() };
-    let ending = tokio::select! {
-        // Polled in this order, so that the signal handler is installed before anything is shown.
-        biased;
-        _ = tokio::signal::ctrl_c() => Err(interrupted(&watch.target)),
-        done = watch.run(session) => done.map(|()| None),
-        within = expired(timeout) => Ok(Some(within)),
-    };
-    watch.display.clear();
-    let late = ending?;
-    let name = JobDisplay(&watch.target.job).to_string();
-    match watch.last {
+    let (name, display, mut last) = (&target.job, Display::new(), None);
+    let hint = format!(
+        "`covey job {name}` shows how it stands; `covey abort {name}` undoes an update, `covey stop {name}` ends the job"
+    );
+    let work = limited(timeout, watch(&target, &mut last, &display, session));
+    let late = display.during(work, &format!("the job {name} continues"), &hint).await?;
+    match last {
         Some((mut document, Progress { verdict: Verdict::Settled(how), .. })) => {
             hide_env(&mut document);
-            out.print(&document, |_: &Value| format!("{name} is settled: {how}"))
+            session.out.print(&document, |_: &Value| format!("{name} is settled: {how}"))
         }
-        last => Err(unsettled(&watch.target, last.map(|(_, progress)| progress), late, session).await),
+        last => Err(unsettled(&target, last.map(|(_, progress)| progress), late, session).await),
     }
 }
 
-/// Returns `within TIME` when that time has passed. Without a time it never returns.
-pub(super) async fn expired(timeout: Option<DurationArg>) -> String {
-    let Some(DurationArg(time)) = timeout else { return pending().await };
-    sleep(time).await;
-    format!("within {}", humantime::format_duration(time))
-}
-
-fn interrupted(target: &Target) -> Failure {
-    let name = JobDisplay(&target.job);
-    Failure::Interrupted {
-        goes_on: format!("the job {name} continues"),
-        hint: format!(
-            "`covey job {name}` shows how it stands; `covey abort {name}` undoes an update, `covey stop {name}` ends the job"
-        ),
+/// Waits for `work`. Returns `within TIME` if that time passes first.
+pub(super) async fn limited(
+    time: Option<DurationArg>,
+    work: impl Future<Output = Result<(), Failure>>,
+) -> Result<Option<String>, Failure> {
+    let time = time.map_or(Duration::MAX, |time| time.0);
+    match timeout(time, work).await {
+        Ok(done) => done.map(|()| None),
+        Err(_) => Ok(Some(format!("within {}", humantime::format_duration(time)))),
     }
 }
 
@@ -83,7 +65,7 @@ async fn unsettled(
     late: Option<String>,
     session: &Session,
 ) -> Failure {
-    let name = JobDisplay(&target.job);
+    let name = &target.job;
     let late = late.map_or(String::new(), |late| format!(" {late}"));
     let hint =
         format!("the job continues; `covey why {name}` shows how to fix it, `covey stop {name}` stops it");
@@ -117,47 +99,33 @@ async fn unsettled(
     Failure::Unsettled { message, hint }
 }
 
-struct Watch {
-    target: Target,
-    last: Option<(Value, Progress)>,
-    display: Display,
-}
-
-impl ReplyReader for Watch {
-    fn call(&self) -> Call {
-        Call::Watch { job: self.target.job.clone() }
-    }
-
-    fn read(&mut self, part: Reply) -> Result<ControlFlow<()>, Failure> {
-        let Reply::Item(document) = part else { return Ok(ControlFlow::Continue(())) };
-        let progress = Progress::of(&document::read(&document)?, &self.target);
-        let done = progress.verdict != Verdict::InProgress;
-        if !done {
-            self.display.show(format!("{}: {progress}", JobDisplay(&self.target.job)));
-        }
-        self.last = Some((document, progress));
-        Ok(if done { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
-    }
-}
-
-impl Watch {
-    /// Watches until the target version is settled, or cannot settle.
-    async fn run(&mut self, session: &Session) -> Result<(), Failure> {
-        let mut left = PLACER_TIMEOUT;
-        loop {
-            let decided = |watch: &Watch| {
-                watch.last.as_ref().is_some_and(|(_, progress)| progress.verdict != Verdict::InProgress)
-            };
-            match session.follow(self).await {
-                Ok(()) if decided(self) || left.is_zero() => return Ok(()),
-                // The placer has not applied the change yet, or there is none yet.
-                Ok(()) => {}
-                Err(Failure::Refused(refusal)) if refusal.code == "no_quorum" && !left.is_zero() => {}
-                Err(why) => return Err(why),
+/// Watches until the target version is settled, or cannot settle. `last` gets each new state.
+async fn watch(
+    target: &Target,
+    last: &mut Option<(Value, Progress)>,
+    display: &Display,
+    session: &Session,
+) -> Result<(), Failure> {
+    let (mut left, mut decided) = (PLACER_TIMEOUT, false);
+    loop {
+        let take = |document| {
+            let progress = Progress::of(&document::read(&document)?, target);
+            decided = progress.verdict != Verdict::InProgress;
+            if !decided {
+                display.show(format!("{}: {progress}", target.job));
             }
-            sleep(POLL_INTERVAL).await;
-            left = left.saturating_sub(POLL_INTERVAL);
+            *last = Some((document, progress));
+            Ok(if decided { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+        };
+        match session.each_item(Call::Watch { job: target.job.clone() }, take).await {
+            Ok(()) if decided || left.is_zero() => return Ok(()),
+            // The placer has not applied the change yet, or there is none yet.
+            Ok(()) => {}
+            Err(Failure::Refused(refusal)) if refusal.code == "no_quorum" && !left.is_zero() => {}
+            Err(why) => return Err(why),
         }
+        sleep(POLL_INTERVAL).await;
+        left = left.saturating_sub(POLL_INTERVAL);
     }
 }
 
@@ -179,7 +147,7 @@ impl Display {
         Display::Live(bar)
     }
 
-    pub(super) fn show(&mut self, line: String) {
+    pub(super) fn show(&self, line: String) {
         match self {
             Display::Live(bar) => bar.set_message(line),
             // Without a receiver nobody is left who reads it.
@@ -187,10 +155,23 @@ impl Display {
         }
     }
 
-    pub(super) fn clear(&self) {
+    /// Waits for `work`, or fails at Ctrl-C with `goes_on` and `hint`. Then the progress is removed.
+    pub(super) async fn during<T>(
+        &self,
+        work: impl Future<Output = Result<T, Failure>>,
+        goes_on: &str,
+        hint: &str,
+    ) -> Result<T, Failure> {
+        let ended = tokio::select! {
+            // Polled in this order, so that the signal handler is installed before anything is shown.
+            biased;
+            _ = tokio::signal::ctrl_c() => Err(Failure::Interrupted { goes_on: goes_on.into(), hint: hint.into() }),
+            ended = work => ended,
+        };
         if let Display::Live(bar) = self {
             bar.finish_and_clear();
         }
+        ended
     }
 }
 

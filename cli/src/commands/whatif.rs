@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use placement::ledger::Refusal;
 use serde_json::Value;
-use wire::{Call, ReadCall, WhatIfCall};
+use wire::{ReadCall, WhatIfCall};
 
 use crate::{
     args::whatif::{FileOptions, Nodes, WhatIf},
@@ -12,7 +12,7 @@ use crate::{
     failure::Failure,
     jobfile::DocumentOverride,
     names::parse_job,
-    output::{self, Output},
+    output,
     session::Session,
     snapshot_file,
 };
@@ -21,7 +21,6 @@ pub(super) async fn whatif(
     change: Option<WhatIf>,
     snapshot: Option<PathBuf>,
     session: &Session,
-    out: &mut Output,
 ) -> Result<(), Failure> {
     let is_more = matches!(change, Some(WhatIf::More { .. }));
     let call = match change {
@@ -30,12 +29,16 @@ pub(super) async fn whatif(
     };
     let answer = match (snapshot, call) {
         (Some(path), call) => agent::whatif_on_snapshot(snapshot_file::read(&path)?, call)?,
-        (None, Some(call)) => session.ask(Call::Read(ReadCall::WhatIf(call))).await?,
+        (None, Some(call)) => session.ask(ReadCall::WhatIf(call)).await?,
         (None, None) => {
             return Err(Failure::Arguments("name a change: crash, drain, add, run or more".into()));
         }
     };
-    if is_more { out.print(&answer, output::more) } else { out.print(&answer, output::whatif) }
+    if is_more {
+        session.out.print(&answer, output::more)
+    } else {
+        session.out.print(&answer, output::whatif)
+    }
 }
 
 async fn call(change: WhatIf, session: &Session) -> Result<WhatIfCall, Failure> {

@@ -2,6 +2,8 @@
 
 use std::{fmt, ops::Range};
 
+use crate::printable::printable;
+
 /// In characters. Longer lines are cut, since a file may have no line ends at all.
 const MAX_WIDTH: usize = 100;
 
@@ -21,38 +23,22 @@ pub struct Excerpt {
 impl Excerpt {
     /// The line in which `span` (in bytes) begins. A longer span is marked to the end of the line.
     pub fn of(text: &str, span: Range<usize>) -> Self {
-        let start = floor(text, span.start);
+        let start = text.floor_char_boundary(span.start);
         let head = &text[..start];
         let begin = head.rfind('\n').map_or(0, |at| at + 1);
         let rest = &text[begin..];
         let whole = rest.split('\n').next().unwrap_or(rest).trim_end_matches('\r');
         let column = text[begin..start].chars().count();
-        let end = floor(text, span.end.max(start)).min(begin + whole.len());
+        let end = text.floor_char_boundary(span.end.max(start)).min(begin + whole.len());
         let marked = if end > start { text[start..end].chars().count() } else { 1 };
         // A long line is cut so that the marked part is about in the middle.
         let skip = if column + 20 < MAX_WIDTH { 0 } else { column - MAX_WIDTH / 2 };
-        let shown: String = whole.chars().skip(skip).take(MAX_WIDTH).map(printable).collect();
+        let shown: String = whole.chars().skip(skip).take(MAX_WIDTH).collect();
+        // Tabs would shift the mark, and control characters could control the terminal.
+        let shown = printable(&shown).into_owned();
         let before = column - skip;
         let marked = marked.min(shown.chars().count().saturating_sub(before)).max(1);
         Excerpt { line: head.matches('\n').count() + 1, column: column + 1, text: shown, before, marked }
-    }
-}
-
-/// The last character boundary at or before `at`.
-fn floor(text: &str, at: usize) -> usize {
-    let mut at = at.min(text.len());
-    while !text.is_char_boundary(at) {
-        at -= 1;
-    }
-    at
-}
-
-/// Replaces tabs, which would shift the mark, and control characters, which could control the terminal.
-fn printable(c: char) -> char {
-    match c {
-        '\t' => ' ',
-        c if c.is_control() => '\u{fffd}',
-        c => c,
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::{
     fs::{self, File},
-    io::{self, Read as _},
+    io,
     os::unix::fs::PermissionsExt as _,
     path::Path,
 };
@@ -32,11 +32,8 @@ pub(crate) fn entries(source: &Path, target: &str) -> Result<Vec<Value>, String>
             rest.extend(names.iter().rev().map(|name| (at.join(name), format!("{path}/{}", name.display()))));
             found.push(json!({"path": path, "directory": true}));
         } else if meta.is_file() {
-            let mut bytes = Vec::new();
-            File::open(&at)
-                .and_then(|file| file.take(left as u64 + 1).read_to_end(&mut bytes))
-                .map_err(failed)?;
-            let (key, text) = match String::from_utf8(bytes) {
+            let bytes = File::open(&at).and_then(|file| super::read_limited(file, left as u64));
+            let (key, text) = match String::from_utf8(bytes.map_err(failed)?) {
                 Ok(text) if !text.contains('\0') => ("content", text),
                 Ok(text) => ("base64", wire::Secret::encode(text.as_bytes()).0),
                 Err(other) => ("base64", wire::Secret::encode(other.as_bytes()).0),

@@ -2,12 +2,10 @@
 
 use std::{collections::BTreeSet, ops::Range};
 
+use placement::job::PathSegment;
 use serde_json::Value;
 
-use super::{
-    TextError,
-    spans::{Children, Entry, SpanTree},
-};
+use super::{TextError, spans::SpanTree};
 
 pub(super) fn read(text: &str) -> Result<(Value, SpanTree), TextError> {
     let value: Value = serde_json::from_str(text).map_err(|why| syntax(text, &why))?;
@@ -92,12 +90,12 @@ impl Scanner<'_> {
             }
         }
         self.at += 1;
-        Ok(SpanTree { span: start..self.at, children: Children::Array(items) })
+        Ok(SpanTree::array(start..self.at, items))
     }
 
     fn object(&mut self) -> Result<SpanTree, TextError> {
         let start = self.at;
-        let mut entries: Vec<Entry> = Vec::new();
+        let mut entries = Vec::new();
         let mut keys = BTreeSet::new();
         self.at += 1;
         while self.peek() == b'"' {
@@ -110,13 +108,12 @@ impl Scanner<'_> {
             if self.peek() == b':' {
                 self.at += 1;
             }
-            let value = self.value()?;
-            entries.push(Entry { key, key_span: at, value });
+            entries.push((PathSegment::Key(key), at, self.value()?));
             if self.peek() == b',' {
                 self.at += 1;
             }
         }
         self.at += 1;
-        Ok(SpanTree { span: start..self.at, children: Children::Table(entries) })
+        Ok(SpanTree::table(start..self.at, entries))
     }
 }

@@ -2,26 +2,24 @@
 
 use std::ops::Range;
 
-use placement::job::keys::{Form, JOB, Keys};
+use placement::job::{
+    PathSegment,
+    keys::{Form, JOB, Keys},
+};
 use serde_json::{Map, Number, Value};
 use serde_spanned::Spanned;
 use toml::de::{DeTable, DeValue};
 
-use super::{
-    TextError,
-    spans::{Children, Entry, SpanTree},
-};
+use super::{TextError, spans::SpanTree};
 
 pub(super) fn read(text: &str) -> Result<(Value, SpanTree), TextError> {
     let table = DeTable::parse(text).map_err(|why| syntax(text, &why))?;
-    let (map, inside) = convert_table(table.get_ref())?;
-    Ok((Value::Object(map), SpanTree { span: 0..text.len(), children: inside }))
+    convert_table(table.get_ref(), 0..text.len())
 }
 
 /// Parses a single value, for `--set`.
 pub(super) fn value(text: &str) -> Option<Value> {
-    let value = DeValue::parse(text).ok()?;
-    convert(value.get_ref(), &value.span()).ok().map(|(value, _)| value)
+    convert(&DeValue::parse(text).ok()?).ok().map(|(value, _)| value)
 }
 
 /// Parses the steps of a dotted key: `a."b.c".d`.
@@ -33,10 +31,7 @@ pub(super) fn key(text: &str) -> Option<Vec<String>> {
     let mut here = Some(table.get_ref());
     while let Some((step, value)) = here.take().and_then(|table| table.iter().next()) {
         steps.push(step.get_ref().to_string());
-        here = match value.get_ref() {
-            DeValue::Table(table) => Some(table),
-            _ => None,
-        };
+        here = value.get_ref().as_table();
     }
     Some(steps)
 }
@@ -110,9 +105,10 @@ fn syntax(text: &str, why: &toml::de::Error) -> TextError {
     }
 }
 
-fn convert(value: &DeValue<'_>, span: &Range<usize>) -> Result<(Value, SpanTree), TextError> {
+fn convert(value: &Spanned<DeValue<'_>>) -> Result<(Value, SpanTree), TextError> {
+    let span = value.span();
     let leaf = |value| Ok((value, SpanTree::leaf(span.clone())));
-    match value {
+    match value.get_ref() {
         DeValue::String(text) => leaf(Value::String(text.to_string())),
         DeValue::Boolean(is) => leaf(Value::Bool(*is)),
         DeValue::Integer(number) => match i64::from_str_radix(number.as_str(), number.radix()) {
@@ -129,25 +125,20 @@ fn convert(value: &DeValue<'_>, span: &Range<usize>) -> Result<(Value, SpanTree)
         DeValue::Datetime(_) => Err(TextError::new(span.clone(), "a job has no values of type date or time")
             .hint("quote it if it is text")),
         DeValue::Array(items) => {
-            let converted: Result<Vec<_>, _> =
-                items.iter().map(|item| convert(item.get_ref(), &item.span())).collect();
-            let (values, trees) = converted?.into_iter().unzip();
-            Ok((Value::Array(values), SpanTree { span: span.clone(), children: Children::Array(trees) }))
+            let (values, trees) = items.iter().map(convert).collect::<Result<_, _>>()?;
+            Ok((Value::Array(values), SpanTree::array(span, trees)))
         }
-        DeValue::Table(table) => {
-            let (map, inside) = convert_table(table)?;
-            Ok((Value::Object(map), SpanTree { span: span.clone(), children: inside }))
-        }
+        DeValue::Table(table) => convert_table(table, span),
     }
 }
 
-fn convert_table(table: &DeTable<'_>) -> Result<(Map<String, Value>, Children), TextError> {
+fn convert_table(table: &DeTable<'_>, span: Range<usize>) -> Result<(Value, SpanTree), TextError> {
     let mut map = Map::new();
     let mut entries = Vec::new();
     for (key, value) in table {
-        let (converted, tree) = convert(value.get_ref(), &value.span())?;
+        let (converted, tree) = convert(value)?;
         map.insert(key.get_ref().to_string(), converted);
-        entries.push(Entry { key: key.get_ref().to_string(), key_span: Spanned::span(key), value: tree });
+        entries.push((PathSegment::Key(key.get_ref().to_string()), key.span(), tree));
     }
-    Ok((map, Children::Table(entries)))
+    Ok((Value::Object(map), SpanTree::table(span, entries)))
 }

@@ -13,42 +13,31 @@ use wire::documents::{
 use super::{
     full_name,
     job::version,
-    notes, printable,
+    notes, optional, printable,
     table::{RowStyle, Table},
-    units::{Format, bytes, cpu},
+    text,
+    units::{Format, bytes, cpu, rough_time},
 };
 
 pub(crate) fn advice(document: &Advice) -> String {
-    let mut table = Table::new(&[
-        "JOB",
-        ">TASKS",
-        ">MEASURED",
-        ">CPU LIMIT",
-        ">RECOMMENDED",
-        ">THROTTLED",
-        ">MEMORY LIMIT",
-        ">RECOMMENDED",
-        ">OOM/DAY",
-        "ADVICE",
-    ]);
     let items = &document.list.items;
-    for item in items {
-        let enough = is_old_enough(item);
-        let mut row = vec![name(item), item.count.to_string(), time(item.measured_s)];
-        for (of, unit) in [(&item.cpu, cpu as Format), (&item.memory, bytes)] {
-            row.push(unit(of.limit));
-            let known = enough && is_known(of);
-            row.push(if known { unit(of.advised) } else { "-".to_owned() });
-            row.push(if known { risks(of) } else { "-".to_owned() });
-        }
-        row.push(explanation(item, document.enough_s));
-        let look = match item.advice.known() {
+    let if_known = |item, of, cell| optional((is_old_enough(item) && is_known(of)).then_some(cell));
+    let table = Table::new(items)
+        .style(|item| match item.advice.known() {
             Some(Verdict::Raise | Verdict::Change) => RowStyle::InProgress,
             Some(Verdict::NotEnoughHistory) => RowStyle::Done,
             Some(Verdict::Keep | Verdict::Lower) | None => RowStyle::Plain,
-        };
-        table.row(look, row);
-    }
+        })
+        .column("JOB", name)
+        .column(">TASKS", |item| text(item.count))
+        .column(">MEASURED", |item| time(item.measured_s))
+        .column(">CPU LIMIT", |item| cpu(item.cpu.limit))
+        .column(">RECOMMENDED", |item| if_known(item, &item.cpu, cpu(item.cpu.advised)))
+        .column(">THROTTLED", |item| if_known(item, &item.cpu, risks(&item.cpu)))
+        .column(">MEMORY LIMIT", |item| bytes(item.memory.limit))
+        .column(">RECOMMENDED", |item| if_known(item, &item.memory, bytes(item.memory.advised)))
+        .column(">OOM/DAY", |item| if_known(item, &item.memory, risks(&item.memory)))
+        .column("ADVICE", |item| explanation(item, document.enough_s));
     table.render("no jobs") + &legend(items) + &total_savings(items) + &notes(&document.list.coverage)
 }
 
@@ -87,10 +76,7 @@ fn legend(items: &[JobAdvice]) -> String {
 /// The risk at the current limit, and at the recommended one if it differs.
 fn risks(of: &LimitAdvice) -> String {
     let now = percent(of.risk_now);
-    match of.set {
-        None => now,
-        Some(_) => format!("{now} → {}", percent(of.risk)),
-    }
+    if of.set.is_some() { format!("{now} → {}", percent(of.risk)) } else { now }
 }
 
 /// A probability as a percentage; `?` if it is unknown.
@@ -222,10 +208,6 @@ pub(crate) fn applied(item: &AppliedAdvice) -> String {
 }
 
 fn time(s: u64) -> String {
-    match s {
-        0..120 => format!("{s}s"),
-        120..7_200 if !s.is_multiple_of(3_600) => format!("{}m", s / 60),
-        120..172_800 => format!("{}h", s / 3_600),
-        _ => format!("{}d", s / 86_400),
-    }
+    let (time, unit) = if s == 3_600 { (1, "hour") } else { rough_time(s) };
+    format!("{time}{unit:.1}")
 }

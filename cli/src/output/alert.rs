@@ -14,46 +14,48 @@ use super::{
 const NO_RECEIVER: &str = "the cell has no receiver, so nothing is sent: see `covey alert set --help`";
 
 pub(crate) fn alerts(all: &Alerts) -> String {
-    let mut alerts = Table::fitting(&["ALERT", "ABOUT", "STATUS", "SINCE", "CAUSE"], false);
-    for item in &all.list.items {
-        let style = match item.status.known() {
+    let alerts = Table::fitting(&all.list.items, false)
+        .style(|item| match item.status.known() {
             Some(AlertStatus::Firing) => RowStyle::Error,
             Some(AlertStatus::Resolved) => RowStyle::Done,
             Some(AlertStatus::Pending) | None => RowStyle::InProgress,
-        };
-        let about =
-            item.job.as_ref().map_or_else(|| text(&item.subject), |job| full_name(&item.owner, job, None));
-        let since = age(&item.since, SystemTime::now());
-        alerts.row(style, [text(&item.rule), about, text(&item.status), since, text(&item.cause)]);
-    }
-    let (mut rules, mut errors) = (Table::fitting(&["RULE", "JOB", "FROM", "WHEN"], false), String::new());
-    for rule in &all.rules {
-        let name = full_name(&rule.owner, &rule.name, None);
-        let style = if rule.error.is_some() { RowStyle::Error } else { RowStyle::Plain };
-        rules.row(style, [name, optional(rule.job.as_ref()), text(&rule.source), text(&rule.condition)]);
-        errors.extend(rule.error.as_ref().map(|why| format!("note: {}\n", text(why))));
-    }
+        })
+        .column("ALERT", |item| text(&item.rule))
+        .column("ABOUT", |item| {
+            item.job.as_ref().map_or_else(|| text(&item.subject), |job| full_name(&item.owner, job, None))
+        })
+        .column("STATUS", |item| text(&item.status))
+        .column("SINCE", |item| age(&item.since, SystemTime::now()))
+        .column("CAUSE", |item| text(&item.cause));
+    let rules = Table::fitting(&all.rules, false)
+        .style(|rule| if rule.error.is_some() { RowStyle::Error } else { RowStyle::Plain })
+        .column("RULE", |rule| full_name(&rule.owner, &rule.name, None))
+        .column("JOB", |rule| optional(rule.job.as_ref()))
+        .column("FROM", |rule| text(&rule.source))
+        .column("WHEN", |rule| text(&rule.condition));
+    let errors = all.rules.iter().filter_map(|rule| rule.error.as_ref());
+    let errors: String = errors.map(|why| format!("note: {}\n", text(why))).collect();
     let tables =
         [alerts.render("no alert fires"), rules.render("no rules") + &errors, receivers(&all.receivers)];
     tables.join("\n") + &notes(&all.list.coverage)
 }
 
 fn receivers(all: &[ReceiverItem]) -> String {
-    let (mut table, mut errors) =
-        (Table::fitting(&["RECEIVER", "KIND", ">WAITING", "OWNERS", "AT"], false), String::new());
+    let mut lines = Table::fitting(all, false)
+        .style(|it| if it.error.is_some() { RowStyle::Error } else { RowStyle::Plain })
+        .column("RECEIVER", |it| text(&it.name))
+        .column("KIND", |it| text(&it.kind))
+        .column(">WAITING", |it| text(it.waiting))
+        .column("OWNERS", |it| if it.owners.is_empty() { "all".into() } else { joined(&it.owners, " ") })
+        .column("AT", |it| optional(it.origin.as_ref()))
+        .render(NO_RECEIVER);
     for it in all {
-        let owners = if it.owners.is_empty() { "all".into() } else { joined(&it.owners, " ") };
-        let style = if it.error.is_some() { RowStyle::Error } else { RowStyle::Plain };
-        table.row(
-            style,
-            [text(&it.name), text(&it.kind), it.waiting.to_string(), owners, optional(it.origin.as_ref())],
-        );
         if let (Some(why), Some(since)) = (&it.error, &it.failing_since) {
             let since = age(since, SystemTime::now());
-            errors += &format!("note: requests to {} began to fail {since}: {}\n", text(&it.name), text(why));
+            lines += &format!("note: requests to {} began to fail {since}: {}\n", text(&it.name), text(why));
         }
     }
-    table.render(NO_RECEIVER) + &errors
+    lines
 }
 
 /// `verb`: what was done.
@@ -70,20 +72,16 @@ pub(crate) fn alerts_changed(done: &AlertsChanged, verb: &str) -> String {
 
 pub(crate) fn metrics(all: &TaskMetrics) -> String {
     let is_kept = !all.times_ms.is_empty();
-    let head: &[&str] =
-        if is_kept { &[">VALUE", ">NOW", ">MIN", ">MAX", "SERIES"] } else { &[">VALUE", "SERIES"] };
-    let mut table = Table::fitting(head, false);
-    for MetricSeries { name, counter, value, points } in &all.items {
-        let known = || points.iter().flatten().copied();
-        let recent = [points.last().copied().flatten(), known().reduce(f32::min), known().reduce(f32::max)];
-        let shown = |point: f32| format!("{}{}", number(point.into()), if *counter { "/s" } else { "" });
-        let recent = recent.into_iter().filter(|_| is_kept).map(|point| optional(point.map(shown)));
-        table.row(
-            RowStyle::Plain,
-            [optional(value.map(number))].into_iter().chain(recent).chain([text(name)]),
-        );
-    }
-    let mut all_text = table.render(&format!("none of the task's {} series is selected", all.series));
+    let shown = |of: &MetricSeries, point: Option<f32>| {
+        optional(point.map(|point| number(point.into()) + if of.counter { "/s" } else { "" }))
+    };
+    let mut all_text = Table::fitting(&all.items, false)
+        .column(">VALUE", |it| optional(it.value.map(number)))
+        .column_if(is_kept, ">NOW", |it| shown(it, it.points.last().copied().flatten()))
+        .column_if(is_kept, ">MIN", |it| shown(it, it.points.iter().flatten().copied().reduce(f32::min)))
+        .column_if(is_kept, ">MAX", |it| shown(it, it.points.iter().flatten().copied().reduce(f32::max)))
+        .column("SERIES", |it| text(&it.name))
+        .render(&format!("none of the task's {} series is selected", all.series));
     if all.truncated {
         let hint =
             if is_kept { "`keep` in its `metrics` chooses others" } else { "add conditions on labels" };

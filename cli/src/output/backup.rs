@@ -15,8 +15,8 @@ use wire::{
 };
 
 use super::{
-    first_names, full_name, joined,
-    table::{RowStyle, Table, paragraph},
+    first_names, full_name, joined, optional,
+    table::{Table, paragraph},
     text,
     units::bytes,
 };
@@ -35,21 +35,15 @@ fn time(backup: &Backup) -> String {
 }
 
 pub(crate) fn backups(list: &List<Backup>) -> String {
-    let mut table = Table::new(&["ID", "TIME", "NODE", "ORIGIN", ">SIZE", ">ADDED", ">PAUSE"]);
-    for it in &list.items {
-        let pause = it.pause_ms.map_or_else(|| "-".into(), |ms| format!("{ms} ms"));
-        let cells = [
-            short(it),
-            time(it),
-            text(&it.node),
-            text(&it.origin),
-            bytes(it.bytes),
-            bytes(it.added_bytes),
-            pause,
-        ];
-        table.row(RowStyle::Plain, cells);
-    }
-    table.render("the store has none")
+    Table::new(&list.items)
+        .column("ID", short)
+        .column("TIME", time)
+        .column("NODE", |it| text(&it.node))
+        .column("ORIGIN", |it| text(&it.origin))
+        .column(">SIZE", |it| bytes(it.bytes))
+        .column(">ADDED", |it| bytes(it.added_bytes))
+        .column(">PAUSE", |it| optional(it.pause_ms.map(|ms| format!("{ms} ms"))))
+        .render("the store has none")
 }
 
 pub(crate) fn store(store: &Store) -> String {
@@ -65,32 +59,20 @@ pub(crate) fn store(store: &Store) -> String {
 fn copied(done: &VolumesCopied, verb: &str, what: String) -> String {
     let (names, task) =
         (joined(&done.backup.names, ", "), full_name(&done.owner, &done.job, Some(done.index)));
-    let warning = done
-        .warning
-        .as_ref()
-        .map(|warning| paragraph(&format!("note: {}", text(warning))))
-        .unwrap_or_default();
-    paragraph(&format!("{verb} {names} of {task} ({}) {what}", bytes(done.backup.bytes))) + &warning
+    let mut lines = paragraph(&format!("{verb} {names} of {task} ({}) {what}", bytes(done.backup.bytes)));
+    lines.extend(done.warning.iter().map(|warning| paragraph(&format!("note: {}", text(warning)))));
+    lines
 }
 
 pub(crate) fn backed_up(done: &VolumesCopied) -> String {
-    let pause = done
-        .backup
-        .pause_ms
-        .map_or_else(|| "no task ran".into(), |ms| format!("the task paused for {ms} ms"));
-    copied(
-        done,
-        "backed up",
-        format!("as {}: {} added, {pause}", short(&done.backup), bytes(done.backup.added_bytes)),
-    )
+    let backup = &done.backup;
+    let pause = backup.pause_ms.map_or("no task ran".into(), |ms| format!("the task paused for {ms} ms"));
+    copied(done, "backed up", format!("as {}: {} added, {pause}", short(backup), bytes(backup.added_bytes)))
 }
 
 pub(crate) fn volumes_restored(done: &VolumesCopied) -> String {
-    copied(
-        done,
-        "restored",
-        format!("on {}, as of {} ({})", text(&done.node), time(&done.backup), short(&done.backup)),
-    )
+    let VolumesCopied { node, backup, .. } = done;
+    copied(done, "restored", format!("on {}, as of {} ({})", text(node), time(backup), short(backup)))
 }
 
 pub(crate) fn volumes_moved(done: &VolumesCopied) -> String {
@@ -106,20 +88,14 @@ pub(crate) fn snapshot_stored(backup: &Backup) -> String {
 pub(crate) fn taken(snapshot: &CellSnapshot) -> String {
     /// The end of the year 9999.
     const MAX_MS: u64 = 253_402_300_799_000;
-    humantime::format_rfc3339_seconds(
-        SystemTime::UNIX_EPOCH + Duration::from_millis(snapshot.taken_ms.min(MAX_MS)),
-    )
-    .to_string()
+    let time = SystemTime::UNIX_EPOCH + Duration::from_millis(snapshot.taken_ms.min(MAX_MS));
+    humantime::format_rfc3339_seconds(time).to_string()
 }
 
 fn title(snapshot: &CellSnapshot) -> String {
     let cell = snapshot.ledger.cell.as_ref().map_or("?", |cell| &cell.name);
-    format!(
-        "snapshot of the cell {}, taken at {} by covey {}\n",
-        text(cell),
-        taken(snapshot),
-        text(&snapshot.covey_snapshot.version)
-    )
+    let version = text(&snapshot.covey_snapshot.version);
+    format!("snapshot of the cell {}, taken at {} by covey {version}\n", text(cell), taken(snapshot))
 }
 
 pub(crate) fn snapshot(snapshot: &CellSnapshot) -> String {
@@ -129,10 +105,10 @@ pub(crate) fn snapshot(snapshot: &CellSnapshot) -> String {
         let [jobs, tasks] = owners.entry(&job.owner).or_default();
         (*jobs, *tasks) = (*jobs + 1, *tasks + record.desired_indexes().count() as u64);
     }
-    let mut table = Table::new(&["OWNER", ">JOBS", ">TASKS"]);
-    for (owner, [jobs, tasks]) in owners {
-        table.row(RowStyle::Plain, [text(owner), jobs.to_string(), tasks.to_string()]);
-    }
+    let table = Table::new(owners)
+        .column("OWNER", |(owner, _)| text(owner))
+        .column(">JOBS", |(_, [jobs, _])| text(jobs))
+        .column(">TASKS", |(_, [_, tasks])| text(tasks));
     let secrets = match &snapshot.secrets {
         Some(saved) => {
             format!("{}, sealed to a {}", saved.count, if saved.key.is_some() { "password" } else { "key" })
@@ -141,11 +117,8 @@ pub(crate) fn snapshot(snapshot: &CellSnapshot) -> String {
         None => "0".into(),
     };
     let (users, quotas) = (ledger.principals.len(), ledger.quotas.len());
-    format!(
-        "{}users: {users}, owners with quotas: {quotas}, secrets: {secrets}\n{}",
-        title(snapshot),
-        table.render("no jobs")
-    )
+    let counts = format!("users: {users}, owners with quotas: {quotas}, secrets: {secrets}\n");
+    title(snapshot) + &counts + &table.render("no jobs")
 }
 
 fn named(jobs: &[JobKey]) -> String {
@@ -161,11 +134,7 @@ pub(crate) fn restore_plan(
 ) -> String {
     let mut lines = Vec::new();
     for (verb, jobs) in [("starts", &plan.start), ("changes", &plan.change), ("stops", &plan.stop)] {
-        lines.push(if jobs.is_empty() {
-            format!("{verb}: no job")
-        } else {
-            format!("{verb}: {}", named(jobs))
-        });
+        lines.push(format!("{verb}: {}", if jobs.is_empty() { "no job".into() } else { named(jobs) }));
     }
     lines.push(format!(
         "jobs that stay as they are: {}; ended jobs that are left out: {}",
@@ -186,13 +155,9 @@ pub(crate) fn restore_plan(
         let names: Vec<String> = names.into_iter().map(text).collect();
         lines.extend((!names.is_empty()).then(|| format!("{what}: {}", names.join(", "))));
     }
-    lines.extend(
-        snapshot
-            .ledger
-            .freeze
-            .is_some()
-            .then(|| "note: that cell was frozen; the freeze is not restored".into()),
-    );
+    if snapshot.ledger.freeze.is_some() {
+        lines.push("note: that cell was frozen; the freeze is not restored".into());
+    }
     if !plan.with_volumes.is_empty() {
         let jobs = named(&plan.with_volumes);
         lines.push(format!(

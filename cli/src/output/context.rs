@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use wire::documents::List;
 
 use super::{
-    joined, optional, printable,
+    optional,
     table::{RowStyle, Table},
     text,
 };
@@ -40,24 +40,14 @@ pub(crate) struct ContextCredentials {
 }
 
 pub(crate) fn contexts(list: &List<ContextItem>) -> String {
-    let mut table = Table::new(&["", "CONTEXT", "CELL", "AS", "ROLE", "UNTIL", "NODES"]);
-    for context in &list.items {
-        let of = context.credentials.as_ref();
-        let (cell, look) = match &context.error {
-            None => (optional(of.map(|of| &of.cell)), RowStyle::Plain),
-            Some(why) => (printable(why).into_owned(), RowStyle::Error),
-        };
-        let until = of.and_then(|of| of.until.as_ref()).and_then(|until| until.split('T').next());
-        let row = [
-            if context.current { "*" } else { "" }.to_owned(),
-            text(&context.name),
-            cell,
-            optional(of.map(|of| &of.principal.0)),
-            optional(of.map(|of| of.role)),
-            optional(until),
-            text(joined(of.iter().flat_map(|of| &of.nodes), ", ")),
-        ];
-        table.row(look, row);
-    }
-    table.render("no contexts")
+    Table::new(list.items.iter().map(|context| (context, context.credentials.as_ref())))
+        .style(|(context, _)| if context.error.is_some() { RowStyle::Error } else { RowStyle::Plain })
+        .column("", |(context, _)| if context.current { "*" } else { "" }.to_owned())
+        .column("CONTEXT", |(context, _)| text(&context.name))
+        .column("CELL", |(context, of)| optional(context.error.as_ref().or(of.map(|of| &of.cell))))
+        .column("AS", |(_, of)| optional(of.map(|of| &of.principal.0)))
+        .column("ROLE", |(_, of)| optional(of.map(|of| of.role)))
+        .column("UNTIL", |(_, of)| optional(of.and_then(|of| of.until.as_ref()?.split('T').next())))
+        .column("NODES", |(_, of)| optional(of.map(|of| of.nodes.join(", "))))
+        .render("no contexts")
 }

@@ -3,6 +3,7 @@
 use wire::documents::doctor::{Doctor, ExaminedNode, Finding, Severity};
 
 use super::{
+    node::role,
     optional,
     table::{RowStyle, Table},
     text,
@@ -35,38 +36,18 @@ pub(crate) fn doctor(document: &Doctor) -> String {
 }
 
 fn nodes(nodes: &[ExaminedNode]) -> String {
-    let mut table = Table::new(&[
-        "NODE",
-        "ANSWERS",
-        "ROLE",
-        "VERSION",
-        ">LEDGER",
-        ">BEHIND",
-        ">CLOCK",
-        ">DISK FREE",
-        "CERTIFICATE",
-    ]);
-    for node in nodes {
-        let role = match (node.placer, node.voter) {
-            (true, _) => "placer",
-            (false, true) => "voter",
-            (false, false) if node.worker => "worker",
-            (false, false) => "-",
-        };
-        let row = [
-            text(&node.name),
-            if node.answers { "yes" } else { "no" }.to_owned(),
-            role.to_owned(),
-            optional(node.version.as_ref()),
-            optional(node.applied),
-            optional(node.behind),
-            optional(node.clock_ahead_ms.map(|ms| format!("{ms:+} ms"))),
-            known(node.disk.map(|disk| disk.free_bytes), bytes),
-            certificate(node),
-        ];
-        table.row(if node.answers { RowStyle::Plain } else { RowStyle::Error }, row);
-    }
-    table.render("no nodes")
+    Table::new(nodes)
+        .style(|node| if node.answers { RowStyle::Plain } else { RowStyle::Error })
+        .column("NODE", |node| text(&node.name))
+        .column("ANSWERS", |node| text(if node.answers { "yes" } else { "no" }))
+        .column("ROLE", |node| role(node.placer, node.voter, node.worker))
+        .column("VERSION", |node| optional(node.version.as_ref()))
+        .column(">LEDGER", |node| optional(node.applied))
+        .column(">BEHIND", |node| optional(node.behind))
+        .column(">CLOCK", |node| optional(node.clock_ahead_ms.map(|ms| format!("{ms:+} ms"))))
+        .column(">DISK FREE", |node| known(node.disk.map(|disk| disk.free_bytes), bytes))
+        .column("CERTIFICATE", certificate)
+        .render("no nodes")
 }
 
 /// The last day on which the node's certificate is valid.
@@ -85,25 +66,19 @@ fn connections(document: &Doctor) -> String {
         let cut = pairs.iter().filter(|pair| pair.rtt_us.is_none()).count();
         return format!("{} connections between nodes were tested, {cut} of them fail\n\n", pairs.len());
     }
-    let heads: Vec<String> = nodes.iter().map(|node| format!(">{}", text(&node.name))).collect();
-    let head: Vec<&str> = ["ms, FROM \\ TO"].into_iter().chain(heads.iter().map(String::as_str)).collect();
-    let mut table = Table::new(&head);
-    for from in nodes.iter().map(|node| &node.name) {
-        let mut look = RowStyle::Plain;
-        let mut cells = vec![text(from)];
-        for to in nodes.iter().map(|node| &node.name) {
-            let pair = pairs.iter().find(|pair| pair.from == *from && pair.to == *to);
-            cells.push(match pair.map(|pair| pair.rtt_us) {
-                _ if from == to => "-".to_owned(),
-                Some(Some(us)) => format!("{}.{}", us / 1000, us % 1000 / 100),
-                Some(None) => {
-                    look = RowStyle::Error;
-                    "fails".to_owned()
-                }
-                None => "?".to_owned(),
-            });
-        }
-        table.row(look, cells);
+    let names = || nodes.iter().map(|node| node.name.as_str());
+    let rtt_us = |from, to| Some(pairs.iter().find(|pair| pair.from == from && pair.to == to)?.rtt_us);
+    let is_cut = |from| names().any(|to| from != to && rtt_us(from, to) == Some(None));
+    let mut table = Table::new(names())
+        .style(|from| if is_cut(from) { RowStyle::Error } else { RowStyle::Plain })
+        .column("ms, FROM \\ TO", text);
+    for to in names() {
+        table = table.column(&format!(">{}", text(to)), |from| match rtt_us(from, to) {
+            _ if from == to => "-".to_owned(),
+            Some(Some(us)) => format!("{}.{}", us / 1000, us % 1000 / 100),
+            Some(None) => "fails".to_owned(),
+            None => "?".to_owned(),
+        });
     }
     table.render("") + "\n"
 }

@@ -5,22 +5,15 @@ use wire::documents::{
     endpoint::{Endpoint, Service},
 };
 
-use super::{
-    full_name,
-    job::version,
-    notes,
-    table::{RowStyle, Table},
-    text,
-};
+use super::{full_name, job::version, notes, table::Table, text};
 
 pub(crate) fn endpoints(list: &List<Endpoint>) -> String {
-    let mut table = Table::new(&["TASK", "PORT", "ADDRESS", "NODE", ">VERSION"]);
-    for item in &list.items {
-        let task = full_name(&item.owner, &item.job, Some(item.index));
-        let address = format!("{}:{}", text(&item.addr), item.port);
-        let row = [task, text(&item.name), address, text(&item.node), version(item.version)];
-        table.row(RowStyle::Plain, row);
-    }
+    let table = Table::new(&list.items)
+        .column("TASK", |item| full_name(&item.owner, &item.job, Some(item.index)))
+        .column("PORT", |item| text(&item.name))
+        .column("ADDRESS", |item| format!("{}:{}", text(&item.addr), item.port))
+        .column("NODE", |item| text(&item.node))
+        .column(">VERSION", |item| version(item.version));
     table.render("no task with ports is ready") + &notes(&list.coverage)
 }
 

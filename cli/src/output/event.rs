@@ -33,12 +33,8 @@ pub(crate) fn task_history(list: &List<EventRecord>, task: &str) -> String {
     let line = |event: &&EventRecord| {
         // The placer records what users do, wherever the task is.
         let node = text(if event.generation.is_some() { event.node.as_str() } else { "" });
-        format!(
-            "  {}  {node:<width$}  {:<12}  {}\n",
-            whole_seconds(&event.time),
-            text(&event.kind),
-            text(&event.text)
-        )
+        let (time, kind) = (whole_seconds(&event.time), text(&event.kind));
+        format!("  {time}  {node:<width$}  {kind:<12}  {}\n", text(&event.text))
     };
     head + &latest.iter().map(line).collect::<String>() + &notes(&list.coverage)
 }
@@ -48,11 +44,5 @@ pub(crate) fn event_line(event: &EventRecord) -> String {
     let time = whole_seconds(&event.time);
     let owner = event.owner.as_deref().unwrap_or_default();
     let task = event.job.as_ref().map_or_else(|| "-".to_owned(), |job| full_name(owner, job, event.index));
-    format!(
-        "{time}  {:<10}  {:<12}  {:<12}  {}",
-        text(&event.node),
-        task,
-        text(&event.kind),
-        text(&event.text)
-    )
+    format!("{time}  {:<10}  {task:<12}  {:<12}  {}", text(&event.node), text(&event.kind), text(&event.text))
 }

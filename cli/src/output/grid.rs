@@ -2,11 +2,11 @@
 
 /// A column of a table.
 pub(super) struct Column {
-    head: String,
+    pub(super) head: String,
     /// Columns with larger numbers are left out first.
     drop_order: u8,
-    right: bool,
-    cells: Vec<String>,
+    pub(super) right: bool,
+    pub(super) cells: Vec<String>,
 }
 
 impl Column {
@@ -16,7 +16,7 @@ impl Column {
         Column { head, drop_order: spare, right, cells: cells.collect() }
     }
 
-    fn width(&self) -> usize {
+    pub(super) fn width(&self) -> usize {
         self.cells.iter().chain([&self.head]).map(|cell| cell.chars().count()).max().unwrap_or(0)
     }
 

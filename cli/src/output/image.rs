@@ -6,22 +6,21 @@ use wire::documents::{
 };
 
 use super::{
-    joined, notes, optional, printable,
-    table::{RowStyle, Table},
+    notes, optional, printable,
+    table::Table,
     text,
     units::{bytes, known},
 };
 
 pub(crate) fn images(list: &List<Image>) -> String {
-    let mut table = Table::new(&["REFERENCE", "DIGEST", ">SIZE", "NODES"]);
-    for image in &list.items {
-        let digest = text(&image.digest);
-        let short = digest.strip_prefix("sha256:").and_then(|hex| hex.get(..12)).unwrap_or(&digest);
-        let (size, nodes) = (known(image.size_bytes, bytes), text(joined(&image.nodes, ", ")));
-        table.row(RowStyle::Plain, [text(&image.reference), short.to_owned(), size, nodes]);
-    }
-    let mut lines =
-        table.render("no images; `covey image load FILE` loads one, `covey image pull REF` pulls one");
+    let short =
+        |digest: &str| text(digest.strip_prefix("sha256:").and_then(|hex| hex.get(..12)).unwrap_or(digest));
+    let mut lines = Table::new(&list.items)
+        .column("REFERENCE", |image| text(&image.reference))
+        .column("DIGEST", |image| short(&image.digest))
+        .column(">SIZE", |image| known(image.size_bytes, bytes))
+        .column("NODES", |image| text(image.nodes.join(", ")))
+        .render("no images; `covey image load FILE` loads one, `covey image pull REF` pulls one");
     for image in &list.items {
         for trouble in image.trouble.iter().flatten() {
             let (reference, trouble) = (text(&image.reference), printable(trouble));
@@ -38,12 +37,11 @@ pub(crate) fn removed(done: &ImageRemoved, reference: &str) -> String {
 
 /// The result of `image prune` for each node.
 pub(crate) fn pruned(done: &ImagesPruned) -> String {
-    let mut table = Table::new(&["NODE", ">FREED", "REMOVED"]);
-    for node in &done.list.items {
-        let images = text(joined(&node.images, ", "));
-        table.row(RowStyle::Plain, [text(&node.node), bytes(node.freed_bytes), images]);
-    }
-    let mut lines = table.render("no node answered\n");
+    let mut lines = Table::new(&done.list.items)
+        .column("NODE", |node| text(&node.node))
+        .column(">FREED", |node| bytes(node.freed_bytes))
+        .column("REMOVED", |node| text(node.images.join(", ")))
+        .render("no node answered\n");
     for node in &done.list.items {
         if let Some(trouble) = &node.trouble {
             lines.push_str(&format!("note: {}: {}\n", text(&node.node), printable(trouble)));

@@ -9,7 +9,7 @@ use wire::documents::{
 };
 
 use super::{
-    full_name, hidden_note, notes, printable,
+    counted, full_name, hidden_note, joined, notes, pairs, printable,
     table::{RowStyle, Table, paragraph},
     task::task_table,
     text,
@@ -21,17 +21,13 @@ pub(crate) fn version(number: u64) -> String {
 }
 
 pub(crate) fn stacks(list: &List<StackSummary>) -> String {
-    let mut table = Table::new(&["NAME", "STATE", ">JOBS", ">COUNT", ">RUNNING"]);
-    for StackSummary { name, owner, state, count, running, jobs } in &list.items {
-        let row = [
-            full_name(owner, name, None),
-            text(state),
-            jobs.len().to_string(),
-            count.to_string(),
-            running.to_string(),
-        ];
-        table.row(RowStyle::of_job(state), row);
-    }
+    let table = Table::new(&list.items)
+        .style(|stack| RowStyle::of_job(&stack.state))
+        .column("NAME", |stack| full_name(&stack.owner, &stack.name, None))
+        .column("STATE", |stack| text(&stack.state))
+        .column(">JOBS", |stack| text(stack.jobs.len()))
+        .column(">COUNT", |stack| text(stack.count))
+        .column(">RUNNING", |stack| text(stack.running));
     table.render("no stacks; `covey run compose.yaml` creates one") + &notes(&list.coverage)
 }
 
@@ -45,31 +41,17 @@ pub(crate) fn jobs(list: &List<JobSummary>, all: bool) -> String {
     let (hidden, shown): (Vec<&JobSummary>, Vec<&JobSummary>) = list.items.iter().partition(ended);
     let failed = hidden.iter().filter(|job| job.state.is(JobState::Failed)).count();
     let none = if hidden.is_empty() { "no jobs; `covey run FILE` creates one" } else { "no jobs run" };
-    let mut table = Table::new(&[
-        "NAME",
-        "STATE",
-        "KIND",
-        "BAND",
-        ">PRIORITY",
-        ">COUNT",
-        ">RUNNING",
-        ">PENDING",
-        ">VERSION",
-    ]);
-    for job in shown {
-        let row = [
-            full_name(&job.owner, &job.name, None),
-            state(job),
-            kind(job),
-            text(&job.band),
-            job.priority.to_string(),
-            job.count.to_string(),
-            job.running.to_string(),
-            job.pending.to_string(),
-            version(job.version),
-        ];
-        table.row(RowStyle::of_job(&job.state), row);
-    }
+    let table = Table::new(shown)
+        .style(|job| RowStyle::of_job(&job.state))
+        .column("NAME", |job| full_name(&job.owner, &job.name, None))
+        .column("STATE", state)
+        .column("KIND", kind)
+        .column("BAND", |job| text(&job.band))
+        .column(">PRIORITY", |job| text(job.priority))
+        .column(">COUNT", |job| text(job.count))
+        .column(">RUNNING", |job| text(job.running))
+        .column(">PENDING", |job| text(job.pending))
+        .column(">VERSION", |job| version(job.version));
     let ways = "`covey jobs --all` lists them, `covey rm JOB` removes one";
     table.render(none) + &hidden_note("job", hidden.len(), failed, ways) + &notes(&list.coverage)
 }
@@ -79,8 +61,7 @@ fn state(job: &JobSummary) -> String {
     match job.stopped {
         0 => text(&job.state),
         all if all == job.count && job.state.is(JobState::Running) => "all tasks stopped".to_owned(),
-        1 => format!("{}, 1 task stopped", text(&job.state)),
-        some => format!("{}, {some} tasks stopped", text(&job.state)),
+        some => format!("{}, {} stopped", text(&job.state), counted(some, "task")),
     }
 }
 
@@ -90,11 +71,9 @@ fn kind(job: &JobSummary) -> String {
 
 /// The configuration that describes the job.
 fn from(origin: &Origin) -> String {
-    let arguments: Vec<String> =
-        origin.arguments.iter().map(|(name, value)| format!("{name}={value}")).collect();
-    let given = if arguments.is_empty() { String::new() } else { format!(" with {}", arguments.join(", ")) };
-    let digest: String = origin.digest.chars().take(12).collect();
-    text(format!("from {}{given} (sha256 {digest})", origin.file))
+    let Origin { file, digest, arguments, .. } = origin;
+    let with = if arguments.is_empty() { "" } else { " with " };
+    text(format!("from {file}{with}{} (sha256 {digest:.12})", pairs(arguments, ", ")))
 }
 
 pub(crate) fn job(details: &JobDetails, now: SystemTime) -> String {
@@ -103,23 +82,13 @@ pub(crate) fn job(details: &JobDetails, now: SystemTime) -> String {
     let is_said = |reason: &&String| update.is_some_and(|update| update.text.contains(reason.as_str()));
     let reason = job.reason.as_ref().filter(|reason| !is_said(reason));
     let reason = reason.map_or(String::new(), |reason| format!(" ({})", printable(reason)));
-    let running = if details.schedule.is_some() {
-        String::new()
-    } else {
-        format!(", {} of {} running", job.running, job.count)
-    };
-    let mut text = format!(
-        "{}  {}{reason}{running}, {}\n{}, band {}, priority {}\n",
-        full_name(&job.owner, &job.name, None),
-        state(job),
-        version(job.version),
-        kind(job),
-        text(&job.band),
-        job.priority,
-    );
+    let name = full_name(&job.owner, &job.name, None);
+    let running = format!(", {} of {} running", job.running, job.count);
+    let running = if details.schedule.is_some() { "" } else { &running };
+    let class = format!("{}, band {}, priority {}", kind(job), text(&job.band), job.priority);
+    let mut text = format!("{name}  {}{reason}{running}, {}\n{class}\n", state(job), version(job.version));
     if !job.labels.is_empty() {
-        let labels: Vec<String> = job.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
-        text.push_str(&paragraph(&format!("labels: {}", printable(&labels.join(" ")))));
+        text.push_str(&paragraph(&format!("labels: {}", pairs(&job.labels, " "))));
     }
     let domain = &details.document["domain"];
     let routes = domain.as_array().map_or(std::slice::from_ref(domain), Vec::as_slice);
@@ -134,19 +103,16 @@ pub(crate) fn job(details: &JobDetails, now: SystemTime) -> String {
         text.push_str(&paragraph(&from(origin)));
     }
     if let Some(summary) = &details.summary {
-        text.push_str(&format!(
-            "only its result is kept; its document had the hash {:.12}\n",
-            printable(&summary.hash)
-        ));
+        let hash = printable(&summary.hash);
+        text += &format!("only its result is kept; its document had the hash {hash:.12}\n");
     }
     if let Some(update) = update {
         let (from, to) = (version(update.from), version(update.to));
         text.push_str(&paragraph(&format!("update {from} → {to}: {}", printable(&update.text))));
         let down = &update.unavailable;
         if down.now > 0 {
-            let by: Vec<String> = down.by.iter().map(|by| printable(by).into_owned()).collect();
             let most = format!("{} of {} tasks may be down at a time, {} are", down.max, job.count, down.now);
-            text.push_str(&paragraph(&format!("{most}: {}", by.join("; "))));
+            text.push_str(&paragraph(&format!("{most}: {}", joined(&down.by, "; "))));
         }
     }
     if !details.preempted_by.is_empty() {
@@ -155,10 +121,9 @@ pub(crate) fn job(details: &JobDetails, now: SystemTime) -> String {
     }
     text += &match &details.schedule {
         Some(schedule) => super::schedule::schedule(&job.owner, schedule),
-        None => format!("\n{}", task_table(&details.tasks, false, now).render("no tasks")),
+        None => format!("\n{}", task_table(&details.tasks, false, now, "no tasks")),
     };
     if details.versions.len() > 1 {
-        let name = full_name(&job.owner, &job.name, None);
         text.push_str(&format!("\n{} versions: `covey history {name}`\n", details.versions.len()));
     }
     text

@@ -2,7 +2,7 @@
 
 use placement::{
     node::DETECTED_LABELS,
-    resources::{CPU, DISK, MEMORY, Resources},
+    resources::{DISK, MEMORY, Resources},
 };
 use wire::documents::{
     List,
@@ -10,53 +10,35 @@ use wire::documents::{
 };
 
 use super::{
-    full_name, notes, optional, printable,
+    full_name, notes, optional, pairs, printable,
     table::{RowStyle, Table, paragraph},
     text,
-    units::{Format, amount, bytes, cpu},
+    units::{RESOURCES, amount, bytes},
 };
 
 pub(crate) fn nodes(list: &List<Node>, wide: bool) -> String {
-    let head = [
-        "NAME",
-        "STATE",
-        "ROLE",
-        "+ADDRESS",
-        ">TASKS",
-        ">CPU USED",
-        "+>RESERVED",
-        "+>PEAK",
-        "+>LIMITS",
-        ">AVAILABLE",
-        ">MEMORY USED",
-        "+>RESERVED",
-        "+>PEAK",
-        "+>LIMITS",
-        ">AVAILABLE",
-        "VERSION",
-        "LABELS",
-    ];
-    let mut table = Table::fitting(&head, wide);
-    for node in &list.items {
-        let role = match (node.placer, node.voter) {
-            (true, _) => "placer",
-            (false, true) => "voter",
-            (false, false) if node.worker => "worker",
-            (false, false) => "-",
-        };
-        let mut state = text(&node.state);
-        if !node.admin.is(AdminState::Active) {
-            state.push_str(&format!(", {}", text(&node.admin)));
-        }
-        let mut row = vec![text(&node.name), state, role.to_owned(), optional(node.addr.as_ref())];
-        let figures = [node.tasks.to_string()].into_iter();
-        let figures =
-            figures.chain(resource_cells(node, CPU, cpu)).chain(resource_cells(node, MEMORY, bytes));
-        // Of a node that is gone they are from its last report.
-        row.extend(figures.map(|cell| if node.state.is(NodeState::Gone) { "-".to_owned() } else { cell }));
-        row.extend([optional(node.version.as_ref()), labels(node)]);
-        table.row(RowStyle::of_node(&node.state), row);
+    let mut table = Table::fitting(&list.items, wide)
+        .style(|node| RowStyle::of_node(&node.state))
+        .column("NAME", |node| text(&node.name))
+        .column("STATE", |node| match node.admin.is(AdminState::Active) {
+            true => text(&node.state),
+            false => format!("{}, {}", text(&node.state), text(&node.admin)),
+        })
+        .column("ROLE", |node| role(node.placer, node.voter, node.worker))
+        .column_if(wide, "ADDRESS", |node| optional(node.addr.as_ref()))
+        .column(">TASKS", figure(|node| text(node.tasks)));
+    for (name, resource, unit) in RESOURCES {
+        let amount = |of: &Resources| amount(of, resource, unit);
+        let capacity = |node: &Node| node.capacity.as_ref().map_or(0, |capacity| capacity.get(resource));
+        let used = |node: &Node| format!("{} of {}", amount(&node.usage), unit(capacity(node)));
+        table = table
+            .column(&format!(">{name} USED"), figure(used))
+            .column_if(wide, ">RESERVED", figure(|node| amount(&node.reserved)))
+            .column_if(wide, ">PEAK", figure(|node| optional(node.predicted.as_ref().map(amount))))
+            .column_if(wide, ">LIMITS", figure(|node| unit(node.limits.get(resource))))
+            .column(">AVAILABLE", figure(|node| amount(&node.available.non_prod)));
     }
+    let table = table.column("VERSION", |node| optional(node.version.as_ref())).column("LABELS", labels);
     let kept = if wide { kept_free(&list.items) } else { String::new() };
     let draining = list.items.iter().filter(|node| node.admin.is(AdminState::Draining));
     let drains: String =
@@ -103,23 +85,17 @@ fn kept_free(nodes: &[Node]) -> String {
     )
 }
 
-/// The cells USED, RESERVED, PEAK, LIMITS and AVAILABLE of a resource.
-fn resource_cells(node: &Node, resource: &str, unit: Format) -> [String; 5] {
-    let amount = |of: &Resources| amount(of, resource, unit);
-    let capacity = node.capacity.as_ref().map_or(0, |capacity| capacity.get(resource));
-    [
-        format!("{} of {}", amount(&node.usage), unit(capacity)),
-        amount(&node.reserved),
-        node.predicted.as_ref().map_or_else(|| "-".to_owned(), amount),
-        unit(node.limits.get(resource)),
-        amount(&node.available.non_prod),
-    ]
+/// Hides the figure of a node that is gone: it is from its last report.
+fn figure(cell: impl Fn(&Node) -> String) -> impl Fn(&Node) -> String {
+    move |node| if node.state.is(NodeState::Gone) { "-".to_owned() } else { cell(node) }
+}
+
+/// The highest of a node's roles.
+pub(super) fn role(placer: bool, voter: bool, worker: bool) -> String {
+    optional(placer.then_some("placer").or(voter.then_some("voter")).or(worker.then_some("worker")))
 }
 
 /// The labels that were set by people. Only `--json` shows the detected ones.
 fn labels(node: &Node) -> String {
-    let labels = node.labels.iter().filter(|(name, _)| !DETECTED_LABELS.contains(&name.as_str()));
-    let labels: Vec<_> =
-        labels.map(|(name, value)| format!("{}={}", printable(name), printable(value))).collect();
-    labels.join(",")
+    pairs(node.labels.iter().filter(|(name, _)| !DETECTED_LABELS.contains(&name.as_str())), ",")
 }

@@ -1,43 +1,27 @@
 //! The comparison of overcommit policies (`covey simulate overcommit`).
 
-use estimate::Policy;
-use serde::{Deserialize, Serialize};
-use wire::documents::List;
+use estimate::{CPU, Policy, PolicyScore};
 
 use super::{
     table::{RowStyle, Table},
     text,
 };
 
-/// How a policy did for one resource (`covey simulate overcommit --json`).
-#[derive(Debug, Default, Serialize, Deserialize)]
-pub(crate) struct PolicyScore {
-    pub(crate) policy: String,
-    pub(crate) resource: String,
-    pub(crate) savings_ratio: f64,
-    pub(crate) violation_rate: f64,
-    pub(crate) violation_severity: f64,
-    /// How many predictions were compared.
-    pub(crate) samples: usize,
+/// The resource for which a policy has this score.
+pub(crate) fn scored_resource(score: &PolicyScore) -> String {
+    if score.resource == CPU { "cpu" } else { "memory" }.to_owned()
 }
 
-pub(crate) fn overcommit(list: &List<PolicyScore>) -> String {
-    let mut table = Table::new(&["RESOURCE", "POLICY", ">SAVED", ">TOO LOW", ">MISSED", ">PREDICTIONS"]);
-    for item in &list.items {
-        // Bounds that know the future, not real policies.
-        let look = match [Policy::Const, Policy::Oracle].iter().any(|bound| item.policy == bound.as_str()) {
-            true => RowStyle::Done,
-            false => RowStyle::Plain,
-        };
-        let row = [
-            text(&item.resource),
-            text(&item.policy),
-            format!("{:.1} %", 100.0 * item.savings_ratio),
-            format!("{:.2} %", 100.0 * item.violation_rate),
-            format!("{:.2} %", 100.0 * item.violation_severity),
-            item.samples.to_string(),
-        ];
-        table.row(look, row);
-    }
-    table.render("no predictions")
+pub(crate) fn overcommit(scores: &[PolicyScore]) -> String {
+    // Bounds that know the future, not real policies.
+    let bounds = [Policy::Const, Policy::Oracle];
+    Table::new(scores)
+        .style(|score| if bounds.contains(&score.policy) { RowStyle::Done } else { RowStyle::Plain })
+        .column("RESOURCE", scored_resource)
+        .column("POLICY", |score| text(score.policy.as_str()))
+        .column(">SAVED", |score| format!("{:.1} %", 100.0 * score.savings_ratio))
+        .column(">TOO LOW", |score| format!("{:.2} %", 100.0 * score.violation_rate))
+        .column(">MISSED", |score| format!("{:.2} %", 100.0 * score.violation_severity))
+        .column(">PREDICTIONS", |score| text(score.samples))
+        .render("no predictions")
 }

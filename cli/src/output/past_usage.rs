@@ -17,25 +17,21 @@ pub(crate) fn past_usage(usage: &PastUsage) -> String {
     if usage.items.is_empty() {
         return format!("no task was measured since {since}\n") + &notes(&usage.coverage);
     }
-    let by = usage.by.as_str().to_uppercase();
-    let mut table = Table::new(&[
-        &by,
-        ">HOURS",
-        ">CPU LIMIT",
-        ">RESERVED",
-        ">USED",
-        ">PEAK",
-        ">MEM LIMIT",
-        ">RESERVED",
-        ">USED",
-        ">PEAK",
-    ]);
-    for item in &usage.items {
-        let is_owned = matches!(usage.by, UsageBy::Job | UsageBy::Task);
-        let name = if is_owned { task_name(&item.name) } else { text(&item.name) };
-        table.row(RowStyle::Plain, row(name, std::slice::from_ref(item)));
-    }
-    table.row(RowStyle::Done, row("total".to_owned(), &usage.items));
+    let is_owned = matches!(usage.by, UsageBy::Job | UsageBy::Task);
+    let name = |name| if is_owned { task_name(name) } else { text(name) };
+    let rows = usage.items.iter().map(|item| (Some(item.name.as_str()), std::slice::from_ref(item)));
+    let table = Table::new(rows.chain([(None, usage.items.as_slice())]))
+        .style(|(of, _)| if of.is_some() { RowStyle::Plain } else { RowStyle::Done })
+        .column(&usage.by.as_str().to_uppercase(), |(of, _)| of.map_or_else(|| "total".to_owned(), name))
+        .column(">HOURS", sum(|item| item.task_seconds as f64 / 3600.0))
+        .column(">CPU LIMIT", sum(|item| item.cpu_core_hours.limit))
+        .column(">RESERVED", sum(|item| item.cpu_core_hours.reservation))
+        .column(">USED", sum(|item| item.cpu_core_hours.usage))
+        .column(">PEAK", |(_, items)| cpu(items.iter().map(|it| it.peak_cpu_milli).max().unwrap_or(0)))
+        .column(">MEM LIMIT", sum(|item| item.memory_gib_hours.limit))
+        .column(">RESERVED", sum(|item| item.memory_gib_hours.reservation))
+        .column(">USED", sum(|item| item.memory_gib_hours.usage))
+        .column(">PEAK", |(_, items)| bytes(items.iter().map(|it| it.peak_memory_bytes).max().unwrap_or(0)));
     let truncated = if usage.truncated { "note: there are more; the last names are left out\n" } else { "" };
     format!(
         "{}\nSince {since}. CPU is in core-hours, memory in GiB-hours.\n\
@@ -45,23 +41,13 @@ pub(crate) fn past_usage(usage: &PastUsage) -> String {
     )
 }
 
-fn row(name: String, items: &[PastUsageItem]) -> [String; 10] {
-    let peak = |of: fn(&PastUsageItem) -> u64| items.iter().map(of).max().unwrap_or(0);
-    let sum = |of: fn(&PastUsageItem) -> f64| match items.iter().map(of).sum::<f64>() {
+/// A name (None: the total), and the items that count for it.
+type Row<'a> = (Option<&'a str>, &'a [PastUsageItem]);
+
+fn sum(of: fn(&PastUsageItem) -> f64) -> impl Fn(Row<'_>) -> String {
+    move |(_, items)| match items.iter().map(of).sum::<f64>() {
         hours @ 100.0.. => format!("{hours:.0}"),
         hours @ 1.0.. => format!("{hours:.1}"),
         hours => format!("{hours:.3}"),
-    };
-    [
-        name,
-        sum(|item| item.task_seconds as f64 / 3600.0),
-        sum(|item| item.cpu_core_hours.limit),
-        sum(|item| item.cpu_core_hours.reservation),
-        sum(|item| item.cpu_core_hours.usage),
-        cpu(peak(|item| item.peak_cpu_milli)),
-        sum(|item| item.memory_gib_hours.limit),
-        sum(|item| item.memory_gib_hours.reservation),
-        sum(|item| item.memory_gib_hours.usage),
-        bytes(peak(|item| item.peak_memory_bytes)),
-    ]
+    }
 }

@@ -62,16 +62,10 @@ pub(crate) fn recovered(done: &Recovered) -> String {
 /// What an operator has decided after a recovery.
 pub(crate) fn resolved(verb: Resolution, done: &Resolved) -> String {
     let names = joined(&done.names, ", ");
+    let unheard = first_names(&done.unheard, MAX_LISTED_NODES);
     match verb {
-        Resolution::Off if done.unheard.is_empty() => {
-            format!("{names}: off; strict singletons wait for no node")
-        }
-        Resolution::Off => {
-            format!(
-                "{names}: off; strict singletons still wait for {}",
-                first_names(&done.unheard, MAX_LISTED_NODES)
-            )
-        }
+        Resolution::Off if unheard.is_empty() => format!("{names}: off; strict singletons wait for no node"),
+        Resolution::Off => format!("{names}: off; strict singletons still wait for {unheard}"),
         _ if done.names.is_empty() => "nothing is held".to_owned(),
         Resolution::Adopt => format!("adopted {names}"),
         Resolution::Drop => format!("dropped {names}"),

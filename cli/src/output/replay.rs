@@ -45,12 +45,9 @@ pub(crate) fn replayed(result: &Replayed, lists: bool) -> String {
         let count = result.unrecorded;
         lines += &format!("note: not recorded, since the placer's disk was short or slow: {count}\n");
     }
-    lines.extend(
-        result
-            .damage
-            .iter()
-            .map(|why| paragraph(&format!("the rest of the file is not replayed: {}", text(why)))),
-    );
+    if let Some(why) = &result.damage {
+        lines += &paragraph(&format!("the rest of the file is not replayed: {}", text(why)));
+    }
     lines
 }
 

@@ -12,21 +12,15 @@ use super::{
 };
 
 pub(super) fn schedule(owner: &str, schedule: &JobSchedule) -> String {
-    let mut table = Table::fitting(&["RUN", "TIME", "STATE", ">TOOK", ">VERSION", "REASON"], false);
-    for run in &schedule.runs {
-        let took =
-            optional(run.duration_ms.map(|ms| format_duration(if ms < 1000 { ms } else { ms - ms % 1000 })));
-        let reason = optional(run.reason.as_deref().or(run.manual.then_some("started by hand")));
-        let row = [
-            full_name(owner, &run.job, None),
-            text(&run.time),
-            text(&run.state),
-            took,
-            version(run.version),
-            reason,
-        ];
-        table.row(RowStyle::of_job(&run.state), row);
-    }
+    let rounded = |ms| format_duration(if ms < 1000 { ms } else { ms - ms % 1000 });
+    let table = Table::fitting(&schedule.runs, false)
+        .style(|run| RowStyle::of_job(&run.state))
+        .column("RUN", |run| full_name(owner, &run.job, None))
+        .column("TIME", |run| text(&run.time))
+        .column("STATE", |run| text(&run.state))
+        .column(">TOOK", |run| optional(run.duration_ms.map(rounded)))
+        .column(">VERSION", |run| version(run.version))
+        .column("REASON", |run| optional(run.reason.as_deref().or(run.manual.then_some("started by hand"))));
     let mut out = format!("schedule \"{}\" in {}\n\n", text(&schedule.cron), text(&schedule.timezone));
     out += &table.render("no runs; `covey trigger JOB` starts one now");
     for times in &schedule.skipped {

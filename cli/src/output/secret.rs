@@ -8,26 +8,21 @@ use wire::documents::{
 };
 
 use super::{
-    joined, notes, optional,
-    table::{RowStyle, Table},
+    notes, optional,
+    table::Table,
     text,
     units::{age, bytes},
 };
 
 pub(crate) fn secrets(list: &List<KnownSecret>) -> String {
-    let mut table = Table::fitting(&["SECRET", ">VERSION", ">SIZE", "SET", "BY", "JOBS"], false);
-    for item in &list.items {
-        let cells = [
-            format!("{}/{}", text(&item.owner), text(&item.name)),
-            item.version.to_string(),
-            if item.lost { "lost".into() } else { bytes(item.bytes) },
-            age(&item.set, SystemTime::now()),
-            optional(item.by.as_ref()),
-            text(joined(&item.jobs, " ")),
-        ];
-        table.row(RowStyle::Plain, cells);
-    }
-    let mut all = table.render("no secrets; `covey secret set NAME < FILE` creates one");
+    let mut all = Table::fitting(&list.items, false)
+        .column("SECRET", |item| format!("{}/{}", text(&item.owner), text(&item.name)))
+        .column(">VERSION", |item| text(item.version))
+        .column(">SIZE", |item| if item.lost { "lost".into() } else { bytes(item.bytes) })
+        .column("SET", |item| age(&item.set, SystemTime::now()))
+        .column("BY", |item| optional(item.by.as_ref()))
+        .column("JOBS", |item| text(item.jobs.join(" ")))
+        .render("no secrets; `covey secret set NAME < FILE` creates one");
     if list.items.iter().any(|item| item.lost) {
         all.push_str("lost: the cell has a new authority, so set the secret again\n");
     }

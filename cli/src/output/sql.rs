@@ -3,10 +3,7 @@
 use serde_json::Value;
 use wire::sql::{SqlAnswer, SqlCatalog};
 
-use super::{
-    notes, printable,
-    table::{RowStyle, Table},
-};
+use super::{notes, printable, table::Table};
 
 /// The width that a result keeps to if cutting its texts is enough, and the least that is left of a text.
 const WIDTH: usize = 100;
@@ -28,13 +25,10 @@ pub(crate) fn sql_answer(answer: &SqlAnswer, wide: bool) -> String {
     if !wide {
         cut_texts(&mut columns);
     }
-    let head: Vec<String> = columns
-        .iter()
-        .map(|(is_number, cells)| format!("{}{}", if *is_number { ">" } else { "" }, cells[0]))
-        .collect();
-    let mut table = Table::new(&head.iter().map(String::as_str).collect::<Vec<_>>());
-    for row in 1..=answer.items.len() {
-        table.row(RowStyle::Plain, columns.iter().map(|(_, cells)| cells[row].clone()));
+    let mut table = Table::new(1..=answer.items.len());
+    for (is_number, cells) in columns {
+        let head = format!("{}{}", if is_number { ">" } else { "" }, cells[0]);
+        table = table.column(&head, |row| cells[row].clone());
     }
     let more =
         if answer.truncated { "note: there are more rows; `covey export` writes all of them\n" } else { "" };

@@ -5,6 +5,8 @@ use comfy_table::{CellAlignment, ContentArrangement, TableStyle};
 use placement::task::State;
 use wire::documents::{OpenEnum, job::JobState, node::NodeState};
 
+use super::grid::Column;
+
 /// The colour of a row on a terminal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum RowStyle {
@@ -60,79 +62,68 @@ const WIDTH: usize = 100;
 const MIN_LAST: usize = 24;
 const GAP: u16 = 2;
 
-/// A table with a heading. A column whose name begins with `>` is aligned to the right.
-pub(super) struct Table {
-    head: Vec<String>,
-    /// For each given column, whether it is shown.
-    shown: Vec<bool>,
-    rows: Vec<(RowStyle, Vec<String>)>,
+/// A table with a heading, and a row for each item.
+pub(super) struct Table<T> {
+    items: Vec<T>,
+    styles: Vec<RowStyle>,
+    columns: Vec<Column>,
     /// The last column is cut so that the table fits `WIDTH`.
     narrow: bool,
 }
 
-impl Table {
-    pub(super) fn new(head: &[&str]) -> Self {
-        let head: Vec<String> = head.iter().map(|name| (*name).to_owned()).collect();
-        Table { shown: vec![true; head.len()], head, rows: Vec::new(), narrow: false }
+impl<T: Copy> Table<T> {
+    pub(super) fn new(items: impl IntoIterator<Item = T>) -> Self {
+        Table::fitting(items, true)
     }
 
-    /// Columns whose name begins with `+` are only shown if `wide`. Otherwise texts of the last column may be cut, with `…` at
-    /// their end.
-    pub(super) fn fitting(head: &[&str], wide: bool) -> Self {
-        let shown = head.iter().map(|name| wide || !name.starts_with('+')).collect();
-        let names = head.iter().filter(|name| wide || !name.starts_with('+'));
-        let head = names.map(|name| name.trim_start_matches('+').to_owned()).collect();
-        Table { head, shown, rows: Vec::new(), narrow: !wide }
+    /// Unless it is `wide`, texts of the last column may be cut, with `…` at their end.
+    pub(super) fn fitting(items: impl IntoIterator<Item = T>, wide: bool) -> Self {
+        let items = Vec::from_iter(items);
+        Table { styles: vec![RowStyle::Plain; items.len()], items, columns: Vec::new(), narrow: !wide }
     }
 
-    /// Adds a row, with cells for all columns that were given.
-    pub(super) fn row(&mut self, look: RowStyle, cells: impl IntoIterator<Item = String>) {
-        let cells = cells.into_iter().zip(&self.shown).filter(|(_, shown)| **shown).map(|(cell, _)| cell);
-        self.rows.push((look, cells.collect()));
+    pub(super) fn style(self, style: impl Fn(T) -> RowStyle) -> Self {
+        Table { styles: self.items.iter().copied().map(style).collect(), ..self }
+    }
+
+    /// Adds a column. If its heading begins with `>`, it is aligned to the right.
+    pub(super) fn column(self, head: &str, cell: impl Fn(T) -> String) -> Self {
+        self.column_if(true, head, cell)
+    }
+
+    pub(super) fn column_if(mut self, is_shown: bool, head: &str, cell: impl Fn(T) -> String) -> Self {
+        self.columns.extend(is_shown.then(|| Column::new(0, head, self.items.iter().copied().map(cell))));
+        self
     }
 
     /// The text of the table, or `none` if it has no rows.
-    pub(super) fn render(&self, none: &str) -> String {
-        if self.rows.is_empty() {
-            return format!("{none}\n");
+    pub(super) fn render(self, none: &str) -> String {
+        if self.items.is_empty() {
+            format!("{none}\n")
+        } else {
+            lay_out(self.columns, &self.styles, self.narrow)
         }
-        let mut inner = comfy_table::Table::new();
-        inner.load_style(TableStyle::new()).set_content_arrangement(ContentArrangement::Disabled);
-        inner.set_header(self.head.iter().map(|name| name.trim_start_matches('>')));
-        for (column, name) in inner.column_iter_mut().zip(&self.head) {
-            column.set_padding((0, GAP));
-            if name.starts_with('>') {
-                column.set_cell_alignment(CellAlignment::Right);
-            }
-        }
-        let most = if self.narrow { self.room_for_last() } else { usize::MAX };
-        for (_, cells) in &self.rows {
-            let mut cells = cells.clone();
-            if let Some(last) = cells.last_mut() {
-                *last = clause(last, most);
-            }
-            inner.add_row(cells);
-        }
-        let mut text = String::new();
-        let bold = Style::new().bold();
-        let styles = std::iter::once(bold).chain(self.rows.iter().map(|(look, _)| look.style()));
-        for (line, style) in inner.lines().zip(styles) {
-            let line = line.trim_end();
-            text.push_str(&format!("{style}{line}{style:#}\n"));
-        }
-        text
     }
+}
 
-    /// How wide the last column may be.
-    fn room_for_last(&self) -> usize {
-        let others = 0..self.head.len().saturating_sub(1);
-        let width = |column: usize| {
-            let cells = self.rows.iter().filter_map(|(_, cells)| cells.get(column)).map(String::as_str);
-            let head = self.head[column].trim_start_matches('>');
-            cells.chain([head]).map(|cell| cell.chars().count()).max().unwrap_or(0) + usize::from(GAP)
-        };
-        WIDTH.saturating_sub(others.map(width).sum()).max(MIN_LAST)
+fn lay_out(mut columns: Vec<Column>, styles: &[RowStyle], narrow: bool) -> String {
+    if narrow && let Some((last, others)) = columns.split_last_mut() {
+        let taken = others.iter().map(|column| column.width() + usize::from(GAP)).sum();
+        let most = WIDTH.saturating_sub(taken).max(MIN_LAST);
+        last.cells.iter_mut().for_each(|cell| *cell = clause(cell, most));
     }
+    let mut inner = comfy_table::Table::new();
+    inner.load_style(TableStyle::new()).set_content_arrangement(ContentArrangement::Disabled);
+    inner.set_header(columns.iter().map(|column| &column.head));
+    for (column, given) in inner.column_iter_mut().zip(&columns) {
+        column.set_padding((0, GAP));
+        if given.right {
+            column.set_cell_alignment(CellAlignment::Right);
+        }
+    }
+    inner.add_rows((0..styles.len()).map(|row| columns.iter().map(move |column| &column.cells[row])));
+    let styles = std::iter::once(Style::new().bold()).chain(styles.iter().map(|look| look.style()));
+    inner.lines().zip(styles).map(|(line, style)| format!("{style}{}{style:#}\n", line.trim_end())).collect()
 }
 
 /// Cuts a text to `most` characters, if possible at the end of a clause or word. `…` marks that there is more.

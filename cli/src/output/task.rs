@@ -11,7 +11,7 @@ use wire::documents::{List, task::Task};
 use super::{
     full_name, hidden_note,
     job::version,
-    notes, optional, printable,
+    notes, optional, pairs, printable,
     table::{RowStyle, Table},
     text,
     units::{Format, age, amount, bytes, cpu, describe_exit},
@@ -23,44 +23,36 @@ pub(crate) fn tasks(list: &List<Task>, all: bool, wide: bool, now: SystemTime) -
     let (hidden, shown): (Vec<&Task>, Vec<&Task>) = list.items.iter().partition(ended);
     let failed = hidden.iter().filter(|task| task.state.is(State::Failed)).count();
     let none = if hidden.is_empty() { "no tasks" } else { "no tasks run" };
-    task_table(shown, wide, now).render(none)
+    task_table(shown, wide, now, none)
         + &hidden_note("task", hidden.len(), failed, "`covey tasks --all` lists them")
         + &notes(&list.coverage)
 }
 
+/// `none` is the text if there are no tasks.
 pub(super) fn task_table<'a>(
     tasks: impl IntoIterator<Item = &'a Task>,
     wide: bool,
     now: SystemTime,
-) -> Table {
-    let head =
-        ["TASK", "STATE", "NODE", "PORTS", "+>CPU", "+>MEMORY", ">RESTARTS", ">VERSION", "SINCE", "REASON"];
-    let mut table = Table::fitting(&head, wide);
-    for task in tasks {
-        let task = &without_old_figures(task);
-        let look = match (RowStyle::of_task(&task.state), task.healthy) {
+    none: &str,
+) -> String {
+    let tasks: Vec<Task> = tasks.into_iter().map(without_old_figures).collect();
+    Table::fitting(&tasks, wide)
+        .style(|task| match (RowStyle::of_task(&task.state), task.healthy) {
             _ if task.stopped => RowStyle::Done,
             (RowStyle::Plain, Some(false)) => RowStyle::Error,
             (look, _) => look,
-        };
-        let row = [
-            name(task),
-            match task.healthy {
-                Some(false) => format!("{}, unhealthy", state(task)),
-                _ => state(task),
-            },
-            optional(task.node.as_ref()),
-            ports(task),
-            usage_of_limit(task, CPU, cpu),
-            usage_of_limit(task, MEMORY, bytes),
-            task.restarts.to_string(),
-            version(task.version),
-            since(task, now),
-            reason(task).unwrap_or_default(),
-        ];
-        table.row(look, row);
-    }
-    table
+        })
+        .column("TASK", name)
+        .column("STATE", |task| state(task) + if task.healthy == Some(false) { ", unhealthy" } else { "" })
+        .column("NODE", |task| optional(task.node.as_ref()))
+        .column("PORTS", |task| text(pairs(&task.ports, ",")))
+        .column_if(wide, ">CPU", |task| usage_of_limit(task, CPU, cpu))
+        .column_if(wide, ">MEMORY", |task| usage_of_limit(task, MEMORY, bytes))
+        .column(">RESTARTS", |task| text(task.restarts))
+        .column(">VERSION", |task| version(task.version))
+        .column("SINCE", |task| since(task, now))
+        .column("REASON", |task| reason(task).unwrap_or_default())
+        .render(none)
 }
 
 /// All details of one task.
@@ -69,10 +61,10 @@ pub(crate) fn task(task: &Task, now: SystemTime) -> String {
     let age = task.since.as_ref().map(|_| format!(", {}", since(task, now))).unwrap_or_default();
     let mut rows = vec![
         ("state", state(task) + &age),
-        ("health", health(task.healthy).to_owned()),
+        ("health", optional(task.healthy.map(|healthy| if healthy { "healthy" } else { "unhealthy" }))),
         ("node", optional(task.node.as_ref())),
         ("pid", optional(task.pid)),
-        ("ports", ports(task)),
+        ("ports", text(pairs(&task.ports, ","))),
         ("address", optional(task.address.as_ref())),
         ("image", text(&task.image)),
         ("version", version(task.version)),
@@ -133,20 +125,6 @@ fn reason(task: &Task) -> Option<String> {
         _ if task.state.is(State::Running) => exit.map(|how| format!("previous run: {how}")),
         _ => exit,
     }
-}
-
-fn health(healthy: Option<bool>) -> &'static str {
-    match healthy {
-        Some(true) => "healthy",
-        Some(false) => "unhealthy",
-        None => "-",
-    }
-}
-
-fn ports(task: &Task) -> String {
-    let ports: Vec<_> =
-        task.ports.iter().map(|(name, number)| format!("{}={number}", printable(name))).collect();
-    if ports.is_empty() { "-".to_owned() } else { ports.join(",") }
 }
 
 /// `USED / LIMIT` of a resource.

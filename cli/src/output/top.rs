@@ -6,7 +6,7 @@ use placement::resources::{CPU, MEMORY};
 use wire::documents::usage::{BandUsage, NodeUsage, Share, TaskUsage, Top};
 
 use super::{
-    full_name,
+    counted, full_name,
     grid::{Column, cut, grid},
     notes, optional, text,
     units::{Format, RESOURCES, amount, bytes, cpu, known},
@@ -86,10 +86,7 @@ fn summary(document: &Top) -> String {
     };
     let time = text(&document.as_of);
     let clock = time.get(11..19).unwrap_or(&time);
-    let tasks = match total.tasks {
-        1 => "1 task".to_owned(),
-        tasks => format!("{tasks} tasks"),
-    };
+    let tasks = counted(total.tasks, "task");
     format!("{clock}  {tasks}  CPU {}  memory {}", of(CPU, cpu), of(MEMORY, bytes))
 }
 
@@ -111,26 +108,20 @@ fn node_columns(nodes: &[NodeUsage]) -> Vec<Column> {
 }
 
 fn band_columns(bands: &[&BandUsage]) -> Vec<Column> {
-    let column = |spare, head: &str, cell: &dyn Fn(&BandUsage) -> String| {
-        Column::new(spare, head, bands.iter().map(|band| cell(band)))
-    };
-    let mut columns = vec![column(0, "BAND", &|band| text(&band.band))];
-    columns.push(column(4, ">TASKS", &|band| band.share.tasks.to_string()));
+    let mut columns = vec![Column::new(0, "BAND", bands.iter().map(|band| text(&band.band)))];
+    columns.push(Column::new(4, ">TASKS", bands.iter().map(|band| band.share.tasks.to_string())));
     resource_columns(&mut columns, &bands.iter().map(|band| &band.share).collect::<Vec<_>>());
-    columns.push(column(6, ">EVICTED", &|band| band.evicted.day.to_string()));
+    columns.push(Column::new(6, ">EVICTED", bands.iter().map(|band| band.evicted.day.to_string())));
     columns
 }
 
 fn task_columns(tasks: &[&TaskUsage]) -> Vec<Column> {
-    let column = |spare, head: &str, cell: &dyn Fn(&TaskUsage) -> String| {
-        Column::new(spare, head, tasks.iter().map(|task| cell(task)))
-    };
-    let name = |task: &TaskUsage| full_name(&task.owner, &task.job, Some(task.index));
-    let mut columns = vec![column(0, "TASK", &name)];
+    let names = tasks.iter().map(|task| full_name(&task.owner, &task.job, Some(task.index)));
+    let mut columns = vec![Column::new(0, "TASK", names)];
     resource_columns(&mut columns, &tasks.iter().map(|task| &task.share).collect::<Vec<_>>());
-    columns.push(column(4, "NODE", &|task| optional(task.node.as_ref())));
-    columns.push(column(5, "BAND", &|task| optional(task.band.as_ref())));
-    columns.push(column(6, "STATE", &|task| optional(task.state.as_ref())));
+    columns.push(Column::new(4, "NODE", tasks.iter().map(|task| optional(task.node.as_ref()))));
+    columns.push(Column::new(5, "BAND", tasks.iter().map(|task| optional(task.band.as_ref()))));
+    columns.push(Column::new(6, "STATE", tasks.iter().map(|task| optional(task.state.as_ref()))));
     columns
 }
 

@@ -3,7 +3,7 @@
 use std::time::SystemTime;
 
 use placement::{resources::Resources, task::Cause};
-use wire::documents::{OpenEnum, task::Exit};
+use wire::documents::task::Exit;
 
 use super::text;
 
@@ -54,12 +54,17 @@ pub(super) fn known(amount: Option<u64>, unit: Format) -> String {
 pub(super) fn age(time: &str, now: SystemTime) -> String {
     let Ok(time) = humantime::parse_rfc3339_weak(time) else { return "-".to_owned() };
     // The time may be slightly in the future, as clocks of machines differ.
-    let s = now.duration_since(time).unwrap_or_default().as_secs();
+    let (age, unit) = rough_time(now.duration_since(time).unwrap_or_default().as_secs());
+    format!("{age}{unit:.1} ago")
+}
+
+/// Seconds in the largest unit of which they are at least two.
+pub(super) fn rough_time(s: u64) -> (u64, &'static str) {
     match s {
-        0..=119 => format!("{s}s ago"),
-        120..=7199 => format!("{}m ago", s / 60),
-        7200..=172_799 => format!("{}h ago", s / 3600),
-        _ => format!("{}d ago", s / 86400),
+        0..120 => (s, "seconds"),
+        120..7_200 => (s / 60, "minutes"),
+        7_200..172_800 => (s / 3_600, "hours"),
+        _ => (s / 86_400, "days"),
     }
 }
 
@@ -78,20 +83,18 @@ pub(crate) fn describe_exit(exit: Option<&Exit>) -> Option<String> {
         (None, None) if exit.cause.is(Cause::Exited) => return None,
         (None, None) => "ended".to_owned(),
     };
-    let cause = match &exit.cause {
-        OpenEnum::Known(cause) => match cause {
-            Cause::Exited => return Some(how),
-            Cause::Stopped => "stopped on request",
-            Cause::Unhealthy => "its health checks failed",
-            Cause::OomLimit => "memory limit reached",
-            Cause::Reclaimed => "evicted, the node needed its resources for other tasks",
-            Cause::OomHost => "the machine ran out of memory",
-            Cause::Preempted => "preempted by a task of higher priority",
-            Cause::Disk => "disk limit reached",
-            Cause::NodeLost => "its lease has ended",
-            Cause::ShimLost => "exit status unknown: its machine went down, or its shim was killed",
-        },
-        OpenEnum::Unknown(other) => &text(other),
+    let Some(cause) = exit.cause.known() else { return Some(format!("{how}: {}", text(&exit.cause))) };
+    let cause = match cause {
+        Cause::Exited => return Some(how),
+        Cause::Stopped => "stopped on request",
+        Cause::Unhealthy => "its health checks failed",
+        Cause::OomLimit => "memory limit reached",
+        Cause::Reclaimed => "evicted, the node needed its resources for other tasks",
+        Cause::OomHost => "the machine ran out of memory",
+        Cause::Preempted => "preempted by a task of higher priority",
+        Cause::Disk => "disk limit reached",
+        Cause::NodeLost => "its lease has ended",
+        Cause::ShimLost => "exit status unknown: its machine went down, or its shim was killed",
     };
     Some(format!("{how}: {cause}"))
 }

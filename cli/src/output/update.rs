@@ -11,7 +11,7 @@ use wire::documents::{
 use super::{
     full_name,
     job::version,
-    notes, optional, printable,
+    joined, notes, optional, printable,
     table::{RowStyle, Table, paragraph},
     task_name, text,
     units::age,
@@ -36,27 +36,15 @@ fn job_diff(job: &JobDiff) -> String {
         text.push_str(&paragraph(&format!("  {}", printable(&job.changed))));
     }
     if !job.stages.is_empty() {
-        let stages: Vec<String> = job.stages.iter().map(|stage| printable(stage).into_owned()).collect();
-        text.push_str(&format!("  stages: {}, then the others\n", stages.join(", ")));
+        text.push_str(&format!("  stages: {}, then the others\n", joined(&job.stages, ", ")));
     }
-    let mut table = Table::fitting(&["TASK", "CHANGE", "NODE", "TO", "NOTE"], false);
-    let mut same = 0;
-    for task in &job.tasks {
-        if !changes(&task) {
-            same += 1;
-            continue;
-        }
-        let change = text_of(task);
-        let to = optional(task.to.as_ref().filter(|to| task.node.as_ref() != Some(*to)));
-        let cells = [
-            full_name(&job.owner, &job.job, Some(task.index)),
-            change,
-            optional(task.node.as_ref()),
-            to,
-            printable(&task.text).into_owned(),
-        ];
-        table.row(RowStyle::Plain, cells);
-    }
+    let table = Table::fitting(job.tasks.iter().filter(changes), false)
+        .column("TASK", |task| format!("{name}/{}", task.index))
+        .column("CHANGE", text_of)
+        .column("NODE", |task| optional(task.node.as_ref()))
+        .column("TO", |task| optional(task.to.as_ref().filter(|_| task.to != task.node)))
+        .column("NOTE", |task| printable(&task.text).into_owned());
+    let same = job.tasks.iter().filter(|task| !changes(task)).count();
     if same < job.tasks.len() {
         text.push_str(&table.render(""));
     } else if same > 0 && job.from != job.to {
@@ -73,38 +61,31 @@ fn job_diff(job: &JobDiff) -> String {
 }
 
 fn text_of(task: &TaskDiff) -> String {
-    match task.change.known() {
-        Some(TaskChange::InPlace) => "in place".to_owned(),
-        _ => text(&task.change),
-    }
+    if task.change.is(TaskChange::InPlace) { "in place".to_owned() } else { text(&task.change) }
 }
 
 pub(crate) fn history(list: &List<HistoryItem>, now: SystemTime) -> String {
-    let mut table = Table::fitting(&["VERSION", "STATE", "CREATED", "BY", "NODE", "CHANGED"], false);
-    let mut reasons = String::new();
-    for item in &list.items {
-        let (state, look) = match item.state.known() {
-            Some(VersionState::TakenBack) => ("taken back".to_owned(), RowStyle::Error),
-            Some(VersionState::Updating) => (text(&item.state), RowStyle::InProgress),
-            Some(VersionState::Replaced) => (text(&item.state), RowStyle::Done),
-            Some(VersionState::Running) | None => (text(&item.state), RowStyle::Plain),
-        };
-        // A version that runs again has the reason for which it was once left.
-        if let Some(reason) = item.reason.as_ref().filter(|_| look != RowStyle::Plain) {
-            reasons +=
-                &paragraph(&format!("{} was taken back: {}", version(item.version), printable(reason)));
-        }
-        let by = optional(item.by.as_ref().map(|by| &by.0));
-        let node = optional(item.node.as_ref());
-        let cells = [
-            version(item.version),
-            state,
-            age(&item.time, now),
-            by,
-            node,
-            printable(&item.changed).into_owned(),
-        ];
-        table.row(look, cells);
+    let style = |item: &HistoryItem| match item.state.known() {
+        Some(VersionState::TakenBack) => RowStyle::Error,
+        Some(VersionState::Updating) => RowStyle::InProgress,
+        Some(VersionState::Replaced) => RowStyle::Done,
+        Some(VersionState::Running) | None => RowStyle::Plain,
+    };
+    let mut lines = Table::fitting(&list.items, false)
+        .style(style)
+        .column("VERSION", |item| version(item.version))
+        .column("STATE", |item| {
+            if item.state.is(VersionState::TakenBack) { "taken back".to_owned() } else { text(&item.state) }
+        })
+        .column("CREATED", |item| age(&item.time, now))
+        .column("BY", |item| optional(item.by.as_ref().map(|by| &by.0)))
+        .column("NODE", |item| optional(item.node.as_ref()))
+        .column("CHANGED", |item| printable(&item.changed).into_owned())
+        .render("no versions");
+    // A version that runs again has the reason for which it was once left.
+    for item in list.items.iter().filter(|item| style(item) != RowStyle::Plain) {
+        let Some(reason) = &item.reason else { continue };
+        lines += &paragraph(&format!("{} was taken back: {}", version(item.version), printable(reason)));
     }
-    table.render("no versions") + &reasons + &notes(&list.coverage)
+    lines + &notes(&list.coverage)
 }

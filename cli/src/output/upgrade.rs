@@ -4,7 +4,7 @@ use wire::documents::upgrade::{Upgrade, UpgradeState, UpgradedNodeState};
 
 use super::{
     first_names, optional,
-    table::{RowStyle, Table, paragraph},
+    table::{Table, paragraph},
     text,
 };
 
@@ -23,12 +23,12 @@ pub(crate) fn upgrade_plan(plan: &Upgrade) -> String {
     if plan.state.is(UpgradeState::Running) {
         return upgrade(plan);
     }
-    let mut table = Table::fitting(&[">TURN", "NODE", "ROLE", "VERSION", "RACK"], false);
-    for node in &plan.nodes {
-        let turn = node.turn.map_or_else(|| "away".to_owned(), |turn| turn.to_string());
-        let about = [&node.role, &node.version, &node.rack].map(|cell| optional(cell.as_ref()));
-        table.row(RowStyle::Plain, [turn, text(&node.name)].into_iter().chain(about));
-    }
+    let table = Table::fitting(&plan.nodes, false)
+        .column(">TURN", |node| node.turn.map_or_else(|| "away".to_owned(), text))
+        .column("NODE", |node| text(&node.name))
+        .column("ROLE", |node| optional(node.role.as_ref()))
+        .column("VERSION", |node| optional(node.version.as_ref()))
+        .column("RACK", |node| optional(node.rack.as_ref()));
     let version = optional(plan.version.as_ref());
     format!("the nodes would get covey {version} in this order:\n{}", table.render("no nodes"))
 }
@@ -74,13 +74,9 @@ pub(crate) fn aborted(done: &Upgrade) -> String {
 }
 
 pub(crate) fn finished(done: &Upgrade) -> String {
+    let level = done.ledger_level;
     match done.changed {
-        true => {
-            format!("the ledger has level {} now; a downgrade is not possible any more", done.ledger_level)
-        }
-        false => format!(
-            "nothing to finish: the ledger has level {}, and no node knows a newer one",
-            done.ledger_level
-        ),
+        true => format!("the ledger has level {level} now; a downgrade is not possible any more"),
+        false => format!("nothing to finish: the ledger has level {level}, and no node knows a newer one"),
     }
 }

@@ -2,102 +2,67 @@
 
 use std::borrow::Cow;
 
-use placement::{
-    resources::{CPU, MEMORY, Resources},
-    task::ResourcePressure,
-};
+use placement::resources::{CPU, MEMORY, Resources};
 use wire::documents::usage::{
-    BandUsage, Evictions, JobUsage, NodeUsage, Notice, NoticeCount, Share, TaskUsage, Usage, UsageItems,
+    BandUsage, Evictions, NodeUsage, Notice, NoticeCount, Share, TaskUsage, Usage, UsageItems,
 };
 
 use super::{
     counted, full_name, notes, optional, printable,
     table::{RowStyle, Table, paragraph},
     text,
-    units::{Format, RESOURCES, bytes, cpu, known},
+    units::{Format, RESOURCES, amount, bytes, cpu, known, rough_time},
 };
 
-/// An amount of a resource. `None` if it is unknown.
-type Amount = fn(&Share, &str) -> Option<u64>;
-
-/// The amounts that are shown for each resource, with their headings.
-const AMOUNTS: [(&str, Amount); 4] = [
-    ("LIMIT", |share, resource| share.limit.0.get(resource).copied()),
-    ("RESERVED", |share, resource| share.reservation.0.get(resource).copied()),
-    ("USED", |share, resource| share.used(resource)),
-    ("RECLAIMED", |share, resource| share.reclaimed.0.get(resource).copied()),
-];
+struct Row<'a> {
+    name: String,
+    share: &'a Share,
+    evicted: Option<&'a Evictions>,
+    style: RowStyle,
+}
 
 pub(crate) fn usage(document: &Usage, wide: bool) -> String {
     let total = &document.cell.total;
-    let (by, rows): (&str, Vec<Vec<String>>) = match &document.items {
-        UsageItems::Band(items) => return usage_by_band(document, items, wide),
+    let row = |name, share, evicted| Row { name, share, evicted, style: RowStyle::Plain };
+    let (mut reasons, mut of_bands) = (String::new(), String::new());
+    let (by, mut rows): (&str, Vec<Row<'_>>) = match &document.items {
+        UsageItems::Band(items) => {
+            of_bands = pressure(items) + &termination_notice(&total.notice);
+            ("BAND", items.iter().map(|it| row(text(&it.band), &it.share, Some(&it.evicted))).collect())
+        }
         UsageItems::Owner(items) => {
-            ("OWNER", items.iter().map(|item| row(&text(&item.owner), &item.share, None)).collect())
+            ("OWNER", items.iter().map(|it| row(text(&it.owner), &it.share, None)).collect())
         }
-        UsageItems::Job(items) => {
-            let name = |job: &JobUsage| full_name(&job.owner, &job.job, None);
-            ("JOB", items.iter().map(|item| row(&name(item), &item.share, None)).collect())
-        }
+        UsageItems::Job(items) => (
+            "JOB",
+            items.iter().map(|it| row(full_name(&it.owner, &it.job, None), &it.share, None)).collect(),
+        ),
         UsageItems::Node(items) => {
-            ("NODE", items.iter().map(|item| row(&optional(item.node.as_ref()), &item.share, None)).collect())
+            reasons = predictions(items);
+            ("NODE", items.iter().map(|it| row(optional(it.node.as_ref()), &it.share, None)).collect())
         }
         UsageItems::Task(items) => {
             let name = |task: &TaskUsage| full_name(&task.owner, &task.job, Some(task.index));
-            ("TASK", items.iter().map(|item| row(&name(item), &item.share, None)).collect())
+            ("TASK", items.iter().map(|it| row(name(it), &it.share, None)).collect())
         }
     };
-    let reasons = match &document.items {
-        UsageItems::Node(nodes) => predictions(nodes),
-        _ => String::new(),
-    };
-    let mut table = table(by, false, wide);
-    rows.into_iter().for_each(|row| table.row(RowStyle::Plain, row));
-    table.row(RowStyle::Done, row("total", &total.share, None));
-    table.render("")
-        + &reasons
-        + &other_resources(&total.share)
-        + &capacity(document)
-        + &notes(&document.coverage)
-}
-
-/// With evictions, pressure and termination notices.
-fn usage_by_band(document: &Usage, bands: &[BandUsage], wide: bool) -> String {
-    let mut table = table("BAND", true, wide);
-    for band in bands {
-        table.row(RowStyle::Plain, row(&text(&band.band), &band.share, Some(&band.evicted)));
-    }
-    let cell = &document.cell;
-    table.row(RowStyle::Done, row("total", &cell.total.share, Some(&cell.total.evicted)));
-    table.render("")
-        + &other_resources(&cell.total.share)
-        + &capacity(document)
-        + &pressure(bands)
-        + &termination_notice(&cell.total.notice)
-        + &notes(&document.coverage)
-}
-
-fn table(by: &str, evictions: bool, wide: bool) -> Table {
-    let mut head = vec![by.to_owned(), ">TASKS".to_owned()];
-    for (resource, ..) in RESOURCES {
-        head.extend(AMOUNTS.iter().enumerate().map(|(n, (name, _))| match n {
-            0 => format!(">{resource} {name}"),
+    rows.push(Row { style: RowStyle::Done, ..row("total".to_owned(), &total.share, Some(&total.evicted)) });
+    let mut table = Table::fitting(&rows, wide)
+        .style(|row| row.style)
+        .column(by, |row| row.name.clone())
+        .column(">TASKS", |row| text(row.share.tasks));
+    for (name, resource, unit) in RESOURCES {
+        table = table
+            .column(&format!(">{name} LIMIT"), |row| amount(&row.share.limit, resource, unit))
+            .column(">RESERVED", |row| amount(&row.share.reservation, resource, unit))
+            .column(">USED", |row| known(row.share.used(resource), unit))
             // The difference of two others.
-            3 => format!("+>{name}"),
-            _ => format!(">{name}"),
-        }));
+            .column_if(wide, ">RECLAIMED", |row| amount(&row.share.reclaimed, resource, unit));
     }
-    head.extend(evictions.then(|| ">EVICTED".to_owned()));
-    Table::fitting(&head.iter().map(String::as_str).collect::<Vec<_>>(), wide)
-}
-
-fn row(name: &str, share: &Share, evicted: Option<&Evictions>) -> Vec<String> {
-    let mut cells = vec![name.to_owned(), share.tasks.to_string()];
-    for (_, resource, unit) in RESOURCES {
-        cells.extend(AMOUNTS.iter().map(|(_, amount)| known(amount(share, resource), unit)));
-    }
-    cells.extend(evicted.map(|evicted| evicted.day.to_string()));
-    cells
+    let is_by_band = matches!(document.items, UsageItems::Band(_));
+    let table = table.column_if(is_by_band, ">EVICTED", |row| optional(row.evicted.map(|it| it.day)));
+    let of_cell = other_resources(&total.share) + &capacity(document);
+    table.render("") + &reasons + &of_cell + &of_bands + &notes(&document.coverage)
 }
 
 /// One line for each node: the most that its tasks are expected to use, and why.
@@ -105,7 +70,7 @@ fn predictions(nodes: &[NodeUsage]) -> String {
     let line = |node: &NodeUsage| {
         let (peak, measured) = (node.predicted.as_ref()?, node.measured.as_ref()?);
         let untested = node.untested.as_ref()?;
-        let one = |(name, resource, unit): &(&str, &str, Format)| {
+        let one = |name: &str, resource: &str, unit: Format| {
             let [peak, measured, untested] = [peak, measured, untested].map(|of| of.get(resource));
             let why = match peak >= node.share.limit.get(resource) {
                 true => "the tasks' limits".to_owned(),
@@ -113,35 +78,24 @@ fn predictions(nodes: &[NodeUsage]) -> String {
             };
             format!("{} {name} ({why})", unit(peak))
         };
-        let both =
-            [("CPU", CPU, cpu as Format), ("memory", MEMORY, bytes)].iter().map(one).collect::<Vec<_>>();
+        let both = [one("CPU", CPU, cpu), one("memory", MEMORY, bytes)].join(", ");
         let idle = node.idle_cpu_milli.map(|idle| {
             format!("  {} of that CPU is idle now, and available to batch and free tasks\n", cpu(idle))
         });
-        Some(format!(
-            "{} expects at most {}\n{}",
-            optional(node.node.as_ref()),
-            both.join(", "),
-            idle.unwrap_or_default()
-        ))
+        Some(format!("{} expects at most {both}\n{}", optional(node.node.as_ref()), idle.unwrap_or_default()))
     };
     nodes.iter().filter(|node| node.share.tasks > 0).filter_map(line).collect()
 }
 
 /// The parts of a prediction: `peak of 3 days + 12 % margin + 4 % for young tasks`.
 fn reason(peak: u64, measured: u64, untested: u64, observed_s: u64) -> String {
-    let time = match observed_s {
-        0..=119 => format!("{observed_s} seconds"),
-        120..=7199 => format!("{} minutes", observed_s / 60),
-        7200..=172_799 => format!("{} hours", observed_s / 3600),
-        _ => format!("{} days", observed_s / 86_400),
-    };
+    let (time, unit) = rough_time(observed_s);
     let part = |amount: u64, of: &str| match (100 * amount).checked_div(measured) {
         Some(percent @ 1..) => format!(" + {percent} % {of}"),
         _ => String::new(),
     };
     let margin = peak.saturating_sub(measured).saturating_sub(untested);
-    format!("peak of {time}{}{}", part(margin, "margin"), part(untested, "for young tasks"))
+    format!("peak of {time} {unit}{}{}", part(margin, "margin"), part(untested, "for young tasks"))
 }
 
 /// One line for each further resource that has limits.
@@ -160,11 +114,16 @@ fn other_resources(total: &Share) -> String {
 fn pressure(bands: &[BandUsage]) -> String {
     let of = |band: &BandUsage| {
         let pressure = band.pressure.unwrap_or_default();
-        let share = |(what, permille): &(&str, Waiting)| {
-            let percent = permille(&pressure).unwrap_or(0) / 10;
-            (percent > 0).then(|| format!("{what} {percent} %"))
-        };
-        let all: Vec<String> = WAITING.iter().filter_map(share).collect();
+        let waiting = [
+            ("CPU", pressure.waits_for_cpu_permille),
+            ("memory", pressure.waits_for_memory_permille),
+            ("IO", pressure.waits_for_io_permille),
+        ];
+        let percents = waiting.into_iter().map(|(what, permille)| (what, permille.unwrap_or(0) / 10));
+        let all: Vec<_> = percents
+            .filter(|(_, percent)| *percent > 0)
+            .map(|(what, percent)| format!("{what} {percent} %"))
+            .collect();
         (!all.is_empty()).then(|| format!("{} {}", text(&band.band), all.join(", ")))
     };
     let all: Vec<String> = bands.iter().filter_map(of).collect();
@@ -174,15 +133,6 @@ fn pressure(bands: &[BandUsage]) -> String {
     }
 }
 
-/// A share of time, in thousandths.
-type Waiting = fn(&ResourcePressure) -> Option<u64>;
-
-const WAITING: [(&str, Waiting); 3] = [
-    ("CPU", |pressure| pressure.waits_for_cpu_permille),
-    ("memory", |pressure| pressure.waits_for_memory_permille),
-    ("IO", |pressure| pressure.waits_for_io_permille),
-];
-
 /// How many terminated tasks had their whole grace period.
 fn termination_notice(notice: &Notice) -> String {
     let NoticeCount { terminated, with_full_grace } = notice.all;
@@ -191,17 +141,14 @@ fn termination_notice(notice: &Notice) -> String {
     }
     // Rounded down, so that 100 % means all.
     let permille = u64::from(with_full_grace) * 1000 / u64::from(terminated);
-    let percent = match permille % 10 {
-        0 => format!("{} %", permille / 10),
-        tenths => format!("{}.{tenths} %", permille / 10),
-    };
+    let percent = permille as f64 / 10.0;
     let short = notice.causes.iter().filter(|(_, sum)| sum.with_full_grace < sum.terminated);
     let short: Vec<String> = short
         .map(|(cause, sum)| format!("{} {}", sum.terminated - sum.with_full_grace, cause_name(cause)))
         .collect();
     let short = if short.is_empty() { String::new() } else { format!("; exceptions: {}", short.join(", ")) };
     paragraph(&format!(
-        "notice: {with_full_grace} of {terminated} tasks terminated in the last 24 hours had their full grace period ({percent}){short}"
+        "notice: {with_full_grace} of {terminated} tasks terminated in the last 24 hours had their full grace period ({percent} %){short}"
     ))
 }
 

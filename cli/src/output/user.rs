@@ -18,18 +18,14 @@ use super::{
 };
 
 pub(crate) fn users(list: &List<User>) -> String {
-    let mut table = Table::new(&["USER", "ROLE", "SINCE", "LOGINS", "RIGHTS"]);
-    for user in &list.items {
-        let rights = match &user.rights {
-            Some(of) if of.role.is(Role::Admin) => "all".to_owned(),
-            _ => rights(user),
-        };
-        let (role, created) =
-            (user.rights.as_ref().map(|of| &of.role), user.rights.as_ref().map(|of| &of.created));
-        let logins = text(joined(user.rights.iter().flat_map(|of| &of.logins), " "));
-        table.row(RowStyle::Plain, [text(&user.name), optional(role), optional(created), logins, rights]);
-    }
-    table.render("no user has logged in yet; `covey token --role user --name NAME` creates a token for one")
+    let is_admin = |user: &User| user.rights.as_ref().is_some_and(|of| of.role.is(Role::Admin));
+    Table::new(&list.items)
+        .column("USER", |user| text(&user.name))
+        .column("ROLE", |user| optional(user.rights.as_ref().map(|of| &of.role)))
+        .column("SINCE", |user| optional(user.rights.as_ref().map(|of| &of.created)))
+        .column("LOGINS", |user| optional(user.rights.as_ref().map(|of| joined(&of.logins, " "))))
+        .column("RIGHTS", |user| if is_admin(user) { "all".to_owned() } else { rights(user) })
+        .render("no user has logged in yet; `covey token --role user --name NAME` creates a token for one")
         + &notes(&list.coverage)
 }
 
@@ -51,24 +47,14 @@ pub(crate) fn login_removed(user: &Removed) -> String {
 }
 
 pub(crate) fn tokens(list: &List<KnownToken>) -> String {
-    let mut table = Table::fitting(&["ID", "ROLE", "NAME", "USED", "EXPIRES", "BY", "NODES"], false);
-    for token in &list.items {
-        let has_ended = token.expires.is_empty();
-        let cells = [
-            text(&token.id),
-            text(&token.role),
-            optional(token.name.as_ref()),
-            if token.uses == 0 {
-                token.used.to_string()
-            } else {
-                format!("{} of {}", token.used, token.uses)
-            },
-            text(if has_ended { "ended" } else { &token.expires }),
-            optional(token.by.as_ref()),
-            text(joined(&token.nodes, " ")),
-        ];
-        table.row(RowStyle::Plain, cells);
-    }
+    let table = Table::fitting(&list.items, false)
+        .column("ID", |it| text(&it.id))
+        .column("ROLE", |it| text(&it.role))
+        .column("NAME", |it| optional(it.name.as_ref()))
+        .column("USED", |it| if it.uses == 0 { text(it.used) } else { format!("{} of {}", it.used, it.uses) })
+        .column("EXPIRES", |it| text(if it.expires.is_empty() { "ended" } else { &it.expires }))
+        .column("BY", |it| optional(it.by.as_ref()))
+        .column("NODES", |it| text(joined(&it.nodes, " ")));
     table.render("no tokens; `covey token` creates one") + &notes(&list.coverage)
 }
 
@@ -84,17 +70,14 @@ pub(crate) fn token_removed(token: &Removed, with_nodes: bool) -> String {
 }
 
 pub(crate) fn bounds(owners: &[Bounds]) -> String {
-    let mut table = Table::new(&["OWNER", "JOBS", "TASKS", "LEDGER"]);
-    for Bounds { owner, limits, used } in owners {
-        let row = [
-            text(owner),
-            format!("{} of {}", used.jobs, limits.jobs),
-            format!("{} of {}", used.tasks, limits.tasks),
-            format!("{}KiB of {}", used.ledger_bytes.div_ceil(1024), format_bytes(limits.ledger_bytes)),
-        ];
-        table.row(RowStyle::Plain, row);
-    }
-    table.render("no jobs, and the default bounds: `covey quota bounds --help`")
+    Table::new(owners)
+        .column("OWNER", |it| text(&it.owner))
+        .column("JOBS", |it| format!("{} of {}", it.used.jobs, it.limits.jobs))
+        .column("TASKS", |it| format!("{} of {}", it.used.tasks, it.limits.tasks))
+        .column("LEDGER", |it| {
+            format!("{}KiB of {}", it.used.ledger_bytes.div_ceil(1024), format_bytes(it.limits.ledger_bytes))
+        })
+        .render("no jobs, and the default bounds: `covey quota bounds --help`")
 }
 
 /// `cpu 12 of 20`, for each resource that a quota names.
@@ -107,36 +90,37 @@ fn usage(quota: &Quota) -> String {
 }
 
 pub(crate) fn quotas(quotas: &Quotas) -> String {
-    let mut table = Table::fitting(&["OWNER", "BAND", "USED", "UNTIL"], false);
-    for quota in &quotas.items {
-        let row = [text(&quota.owner), text(&quota.band), usage(quota), optional(quota.until.as_ref())];
-        table.row(RowStyle::Plain, row);
-    }
-    table.render("no quotas; `covey quota set OWNER BAND cpu=20 memory=64GiB` sets one")
+    Table::fitting(&quotas.items, false)
+        .column("OWNER", |quota| text(&quota.owner))
+        .column("BAND", |quota| text(&quota.band))
+        .column("USED", usage)
+        .column("UNTIL", |quota| optional(quota.until.as_ref()))
+        .render("no quotas; `covey quota set OWNER BAND cpu=20 memory=64GiB` sets one")
 }
 
 pub(crate) fn quota_capacity(quotas: &Quotas) -> String {
-    let mut table = Table::fitting(&["RESOURCE", "CAPACITY", "PROMISED"], false);
-    let mut all: Resources = quotas.capacity.clone();
-    all.add(&quotas.promised);
-    for name in all.0.keys() {
-        let (has, promised) = (quotas.capacity.get(name), quotas.promised.get(name));
-        let look = if promised > has { RowStyle::Error } else { RowStyle::Plain };
-        table.row(look, [text(resource_name(name)), format_amount(name, has), format_amount(name, promised)]);
-    }
-    table.render("no node has reported yet")
+    let Quotas { capacity, promised, .. } = quotas;
+    let mut all = capacity.clone();
+    all.add(promised);
+    Table::fitting(all.0.keys(), false)
+        .style(|name| if promised.get(name) > capacity.get(name) { RowStyle::Error } else { RowStyle::Plain })
+        .column("RESOURCE", |name| text(resource_name(name)))
+        .column("CAPACITY", |name| format_amount(name, capacity.get(name)))
+        .column("PROMISED", |name| format_amount(name, promised.get(name)))
+        .render("no node has reported yet")
 }
 
 pub(crate) fn quota_changed(quota: &QuotaChange, limits: &Resources) -> String {
-    let limits =
-        limits.0.iter().map(|(name, most)| format!("{} {}", resource_name(name), format_amount(name, *most)));
-    let limits = limits.collect::<Vec<_>>().join(", ");
+    let (owner, band, limits) = (text(&quota.owner), text(&quota.band), amounts(limits));
     let already = if quota.changed { "" } else { "already " };
-    format!(
-        "{} {already}has this quota in the band {}: {limits}; other resources have no limit",
-        text(&quota.owner),
-        text(&quota.band)
-    )
+    format!("{owner} {already}has this quota in the band {band}: {limits}; other resources have no limit")
+}
+
+/// Each resource with its amount.
+pub(crate) fn amounts(of: &Resources) -> String {
+    let one =
+        |(name, amount): (&String, &u64)| format!("{} {}", resource_name(name), format_amount(name, *amount));
+    joined(of.0.iter().map(one), ", ")
 }
 
 pub(crate) fn quota_removed(quota: &QuotaChange) -> String {

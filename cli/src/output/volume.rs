@@ -14,16 +14,15 @@ use super::{
 };
 
 pub(crate) fn volumes(list: &List<Volumes>) -> String {
-    let mut table = Table::new(&["TASK", "VOLUMES", ">SIZE", "NODE"]);
-    for item in &list.items {
-        let of = &item.volumes;
-        let task = full_name(&of.owner, &of.job, Some(of.index));
-        let node = match item.state.is(NodeState::Alive) {
+    let table = Table::new(&list.items)
+        .style(|item| RowStyle::of_node(&item.state))
+        .column("TASK", |item| full_name(&item.volumes.owner, &item.volumes.job, Some(item.volumes.index)))
+        .column("VOLUMES", |item| joined(&item.volumes.names, ", "))
+        .column(">SIZE", |item| bytes(item.volumes.bytes))
+        .column("NODE", |item| match item.state.is(NodeState::Alive) {
             true => text(&item.node),
             false => format!("{} ({})", text(&item.node), text(&item.state)),
-        };
-        table.row(RowStyle::of_node(&item.state), [task, joined(&of.names, ", "), bytes(of.bytes), node]);
-    }
+        });
     table.render("no volumes") + &notes(&list.coverage)
 }
 

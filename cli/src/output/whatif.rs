@@ -17,7 +17,7 @@ const MAX_REASONS: usize = 10;
 
 pub(crate) fn whatif(Single { coverage, document: answer }: &Single<WhatIf>) -> String {
     let name = |task: &TaskOutcome| full_name(&task.owner, &task.job, Some(task.index));
-    let change = |task: &TaskOutcome| text(&task.change).replace('_', " ");
+    let waits = |task: &TaskOutcome| task.change.is(Outcome::Pending) || task.change.is(Outcome::Blocked);
     let mut out = String::new();
     if answer.loses_quorum {
         out += &paragraph(
@@ -25,15 +25,14 @@ pub(crate) fn whatif(Single { coverage, document: answer }: &Single<WhatIf>) -> 
              majority is back",
         );
     }
-    let mut table = Table::fitting(&["TASK", "CHANGE", "NODE", "TO", "EVICTED BY"], false);
-    for task in answer.tasks.iter().take(MAX_ROWS) {
-        let waits = task.change.is(Outcome::Pending) || task.change.is(Outcome::Blocked);
-        let to = optional(task.to.as_ref().filter(|_| task.to != task.node));
-        let by = optional(task.evicted_by.as_deref().map(task_name));
-        let look = if waits { RowStyle::Error } else { RowStyle::Plain };
-        table.row(look, [name(task), change(task), optional(task.node.as_ref()), to, by]);
-    }
-    out += &table.render("no task would change");
+    out += &Table::fitting(answer.tasks.iter().take(MAX_ROWS), false)
+        .style(|task| if waits(task) { RowStyle::Error } else { RowStyle::Plain })
+        .column("TASK", name)
+        .column("CHANGE", |task| text(&task.change).replace('_', " "))
+        .column("NODE", |task| optional(task.node.as_ref()))
+        .column("TO", |task| optional(task.to.as_ref().filter(|_| task.to != task.node)))
+        .column("EVICTED BY", |task| optional(task.evicted_by.as_deref().map(task_name)))
+        .render("no task would change");
     match answer.tasks.len().saturating_sub(MAX_ROWS) + answer.omitted {
         0 => {}
         more => out += &format!("and {more} more; --json lists {}\n", answer.tasks.len()),

@@ -14,33 +14,24 @@ use wire::documents::{
 };
 
 use super::{
-    full_name, joined, notes, printable,
-    table::{RowStyle, Table, paragraph},
+    full_name, joined, notes, pairs, printable,
+    table::{Table, paragraph},
     text,
 };
 
 /// The largest tasks that fit, with amounts as in job files.
 pub(crate) fn fit(list: &List<Fit>) -> String {
-    let mut table =
-        Table::fitting(&["BAND", ">PRIORITY", ">CPU", ">MEMORY", ">DISK", "NODE", "EVICTS", "OTHER"], false);
-    for fit in &list.items {
-        let [cpu, memory, disk] = [CPU, MEMORY, DISK].map(|name| exact_amount(name, fit.limit.get(name)));
-        let others = fit.limit.0.iter().filter(|(name, _)| ![CPU, MEMORY, DISK].contains(&name.as_str()));
-        let others: Vec<String> =
-            others.map(|(name, amount)| format!("{}={amount}", printable(name))).collect();
-        let evicts = text(if fit.evicts { "yes" } else { "no" });
-        let cells = [
-            text(&fit.band),
-            text(fit.priority),
-            cpu,
-            memory,
-            disk,
-            text(&fit.node),
-            evicts,
-            others.join(","),
-        ];
-        table.row(RowStyle::Plain, cells);
-    }
+    let table = Table::fitting(&list.items, false)
+        .column("BAND", |fit| text(&fit.band))
+        .column(">PRIORITY", |fit| text(fit.priority))
+        .column(">CPU", |fit| exact_amount(CPU, fit.limit.get(CPU)))
+        .column(">MEMORY", |fit| exact_amount(MEMORY, fit.limit.get(MEMORY)))
+        .column(">DISK", |fit| exact_amount(DISK, fit.limit.get(DISK)))
+        .column("NODE", |fit| text(&fit.node))
+        .column("EVICTS", |fit| text(if fit.evicts { "yes" } else { "no" }))
+        .column("OTHER", |fit| {
+            pairs(fit.limit.0.iter().filter(|(name, _)| ![CPU, MEMORY, DISK].contains(&name.as_str())), ",")
+        });
     let is_full = |band: &Band| !list.items.iter().any(|fit| fit.band.is(*band));
     let full =
         Band::ALL.into_iter().rev().filter(is_full).map(|band| format!("no task fits in the band {band}\n"));
@@ -152,11 +143,7 @@ fn why_group(tasks: &[&Why]) -> String {
         text.push_str("  the reason is not known yet; try again in a moment\n");
     }
     for obstacle in obstacles {
-        text.push_str(&format!(
-            "  {}{}\n",
-            printable(&obstacle.text),
-            nodes(&obstacle.nodes, &obstacle.text)
-        ));
+        text += &format!("  {}{}\n", printable(&obstacle.text), nodes(&obstacle.nodes, &obstacle.text));
     }
     if !fixes.is_empty() {
         text.push_str("possible fixes, cheapest first:\n");
@@ -176,8 +163,5 @@ fn why_group(tasks: &[&Why]) -> String {
 /// The nodes with this obstacle. Empty if its text (`said`) already names them.
 fn nodes(nodes: &[String], said: &str) -> String {
     let names_it = |name: &String| said.split([' ', ':', ',']).any(|word| word == name);
-    match nodes.iter().all(names_it) {
-        true => String::new(),
-        false => format!(" (on {})", joined(nodes, ", ")),
-    }
+    if nodes.iter().all(names_it) { String::new() } else { format!(" (on {})", joined(nodes, ", ")) }
 }

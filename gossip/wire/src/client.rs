@@ -264,11 +264,30 @@ pub enum ReadCall {
     NodeOverview { node: String },
 }
 
+impl From<ReadCall> for Call {
+    fn from(call: ReadCall) -> Call {
+        Call::Read(call)
+    }
+}
+
+impl From<ChangeCall> for Call {
+    fn from(call: ChangeCall) -> Call {
+        Call::Change(call)
+    }
+}
+
 /// A job's name as users write it: `NAME` for their own jobs, `OWNER/NAME` for any.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct JobName {
     pub owner: Option<String>,
     pub name: String,
+}
+
+impl std::fmt::Display for JobName {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.owner.iter().try_for_each(|owner| write!(f, "{owner}/"))?;
+        f.write_str(&self.name)
+    }
 }
 
 /// One of several jobs. The fields are those of `ChangeCall::Run`.

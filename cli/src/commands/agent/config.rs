@@ -157,11 +157,8 @@ pub(super) fn config(
     let path = args.config.unwrap_or_default();
     let file = if path.as_os_str().is_empty() { ConfigFile::default() } else { read(&path)? };
     let value = |why| ConfigError::Value { path: path.clone(), why };
-    let mut labels = BTreeMap::new();
-    for (key, text) in file.label {
-        let Label(key, text) = Label::new(&key, &text).map_err(value)?;
-        labels.insert(key, text);
-    }
+    let mut labels = file.label;
+    labels.iter().try_for_each(|(key, text)| Label::new(key, text).map(drop)).map_err(value)?;
     labels.extend(args.label.into_iter().map(|Label(key, value)| (key, value)));
     let mut capacity = capacity(file.capacity).map_err(value)?;
     for (name, amount) in args.capacity.map(|Capacity(given)| given.0).unwrap_or_default() {
@@ -245,26 +242,21 @@ fn capacity(file: BTreeMap<String, Amount>) -> Result<Resources, String> {
 
 fn devices(
     file: &BTreeMap<String, Vec<String>>,
-    options: Vec<Device>,
+    mut all: Vec<Device>,
 ) -> Result<Vec<(String, String)>, String> {
-    let written =
-        file.iter().flat_map(|(name, paths)| paths.iter().map(move |path| format!("{name}={path}").parse()));
-    options
-        .into_iter()
-        .map(Ok)
-        .chain(written)
-        .map(|device| device.map(|Device(name, path)| (name, path)))
-        .collect()
+    for (name, paths) in file {
+        for path in paths {
+            all.push(format!("{name}={path}").parse()?);
+        }
+    }
+    Ok(all.into_iter().map(|Device(name, path)| (name, path)).collect())
 }
 
 impl RegistryTable {
     fn settings(self) -> Settings {
         let usual = Settings::default();
         Settings {
-            default: match self.default {
-                Some(none) if none.is_empty() => None,
-                given => given.or(usual.default),
-            },
+            default: self.default.or(usual.default).filter(|name| !name.is_empty()),
             plain_http: self.insecure,
             allowed: self.allow,
             ca_files: self.ca,
@@ -278,18 +270,14 @@ impl RegistryTable {
 impl CollectTable {
     fn rules(self) -> Result<GcPolicy, String> {
         let usual = GcPolicy::default();
-        let time = |key, text: Option<String>, usual| match text {
-            None => Ok(usual),
-            Some(text) => {
-                text.parse::<DurationArg>().map(|it| it.0).map_err(|why| format!("collect.{key}: {why}"))
-            }
+        let time = |key, text: Option<String>, usual| {
+            let Some(text) = text else { return Ok(usual) };
+            text.parse::<DurationArg>().map(|it| it.0).map_err(|why| format!("collect.{key}: {why}"))
         };
         let max_unused_age = time("unused", self.unused, usual.max_unused_age)?;
         let max_ended_age = time("ended", self.ended, usual.max_ended_age)?;
-        let (above, below) = (
-            self.above.unwrap_or(usual.high_threshold_percent),
-            self.below.unwrap_or(usual.low_threshold_percent),
-        );
+        let above = self.above.unwrap_or(usual.high_threshold_percent);
+        let below = self.below.unwrap_or(usual.low_threshold_percent);
         if above > 100 || below > above {
             return Err(format!(
                 "collect.above = {above}, collect.below = {below}: both are percentages of the disk, and below must not exceed above"

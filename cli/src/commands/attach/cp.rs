@@ -1,6 +1,7 @@
 //! `covey cp`.
 
 use std::{
+    collections::VecDeque,
     io::{self, Read, Write},
     path::{Path, PathBuf},
     thread,
@@ -23,13 +24,13 @@ use wire::{
     documents::attach::{Copied, CopyStarted},
 };
 
-use super::{CHUNK_SIZE, SendWindow, connection_lost, part_sender};
+use super::{CHUNK_SIZE, SendWindow, next_part, part_sender};
 use crate::{
     args::attach::{CopyPath, Cp},
     document,
     failure::Failure,
     names::TaskName,
-    output::{self, Output},
+    output,
     session::Session,
 };
 
@@ -38,42 +39,28 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 const PROGRESS: &str = "{spinner} {bytes} copied, {bytes_per_sec}";
 
-pub(in crate::commands) async fn cp(args: Cp, session: &Session, out: &mut Output) -> Result<(), Failure> {
+pub(in crate::commands) async fn cp(args: Cp, session: &Session) -> Result<(), Failure> {
     let previous = args.previous;
+    let refuse = |why: &str| Err(Failure::Arguments(why.into()));
     let copied = match (args.source, args.destination) {
         (CopyPath::Task(task, path), CopyPath::Local(to)) => {
-            download(session, task, path, previous, Some(to)).await?
+            download(session, task, path, previous, Some(to)).await
         }
         (CopyPath::Task(task, path), CopyPath::Stream) => {
             // Standard output is the archive, so no summary is printed.
             return download(session, task, path, previous, None).await.map(drop);
         }
         (_, CopyPath::Task(..)) if previous => {
-            return Err(Failure::Arguments(
-                "--previous only copies from a task: nothing can be copied into a run that has ended".into(),
-            ));
+            refuse("--previous only copies from a task: nothing can be copied into a run that has ended")
         }
-        (CopyPath::Local(from), CopyPath::Task(task, path)) => {
-            upload(session, Some(from), task, path).await?
-        }
-        (CopyPath::Stream, CopyPath::Task(task, path)) => upload(session, None, task, path).await?,
+        (CopyPath::Local(from), CopyPath::Task(task, path)) => upload(session, Some(from), task, path).await,
+        (CopyPath::Stream, CopyPath::Task(task, path)) => upload(session, None, task, path).await,
         (CopyPath::Task(..), CopyPath::Task(..)) => {
-            return Err(Failure::Arguments(
-                "cannot copy between two tasks: copy to a local path first".into(),
-            ));
+            refuse("cannot copy between two tasks: copy to a local path first")
         }
-        _ => {
-            return Err(Failure::Arguments(
-                "SRC or DST must be a path in a task: JOB/INDEX:PATH, for example web/0:/etc/hosts".into(),
-            ));
-        }
+        _ => refuse("SRC or DST must be a path in a task: JOB/INDEX:PATH, for example web/0:/etc/hosts"),
     };
-    out.print(&copied, output::copied)
-}
-
-/// The JSON document of a finished copy.
-fn document(copied: CopyStats) -> Value {
-    json!(Copied { files: copied.files, bytes: copied.bytes, skipped: copied.skipped })
+    session.out.print(&copied?, output::copied)
 }
 
 fn interrupts() -> Result<tokio::signal::unix::Signal, Failure> {
@@ -107,12 +94,12 @@ async fn download(
     if over && !previous {
         say!("covey: {task} does not run on any node that answers: copying the files of its last run there");
     }
-    let (pieces, received) = mpsc::channel::<io::Result<Vec<u8>>>(4);
+    let (pieces, received) = mpsc::channel(4);
     let (done, unpacked) = oneshot::channel();
     let bar = output::bar(PROGRESS);
     let shown = bar.clone();
     thread::spawn(move || {
-        let mut archive = ArchiveReader { pieces: received, current: Vec::new(), position: 0, ended: false };
+        let mut archive = ArchiveReader { pieces: received, current: VecDeque::new(), ended: false };
         let copied = match to {
             Some(to) => copy::unpack(archive, &Destination::Place(to), None, &mut |bytes| shown.inc(bytes)),
             None => {
@@ -127,53 +114,48 @@ async fn download(
     let mut interrupts = interrupts()?;
     let ended = loop {
         let part = tokio::select! {
-            part = parts.next() => part,
+            part = next_part(&mut parts) => part,
             Some(()) = interrupts.recv() => break Err(interrupted()),
         };
         match part {
             // If unpacking has failed, `unpacked` has the error.
-            Ok(Some(Part::Out(bytes))) => {
-                if pieces.send(Ok(bytes)).await.is_err() {
+            Ok(Part::Out(bytes)) => {
+                if pieces.send(bytes).await.is_err() {
                     break Ok(());
                 }
             }
-            Ok(Some(Part::End(_))) => {
-                let _ = pieces.send(Ok(Vec::new())).await;
+            Ok(Part::End(_)) => {
+                let _ = pieces.send(Vec::new()).await;
                 break Ok(());
             }
-            Ok(Some(Part::Failed(refusal))) => break Err(refusal.into()),
-            Ok(Some(_)) => {}
-            Ok(None) => break Err(connection_lost("it closed the connection")),
-            Err(error) => break Err(connection_lost(&error.to_string())),
+            Ok(_) => {}
+            Err(why) => break Err(why),
         }
     };
     // Without the empty piece that marks the end, this makes the unpacking fail.
     drop((pieces, to_node));
-    let copied = unpacked.await.map_err(|_| connection_lost("the copy was interrupted"));
+    let copied = unpacked.await.map_err(|_| Failure::stream_broke("the copy was interrupted"));
     bar.finish_and_clear();
     ended?;
-    copied?.map(document).map_err(Failure::Copy)
+    let CopyStats { files, bytes, skipped } = copied??;
+    Ok(json!(Copied { files, bytes, skipped }))
 }
 
 /// Reads an archive from a channel. An empty piece marks the end; a closed channel before that is an error.
 struct ArchiveReader {
-    pieces: mpsc::Receiver<io::Result<Vec<u8>>>,
-    /// The piece that is being read, and the position in it.
-    current: Vec<u8>,
-    position: usize,
+    pieces: mpsc::Receiver<Vec<u8>>,
+    /// The rest of the piece that is being read.
+    current: VecDeque<u8>,
     ended: bool,
 }
 
 impl Read for ArchiveReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        while self.position == self.current.len() && !self.ended {
-            self.current = self.pieces.blocking_recv().ok_or(io::ErrorKind::UnexpectedEof)??;
-            (self.position, self.ended) = (0, self.current.is_empty());
+        if self.current.is_empty() && !self.ended {
+            self.current = self.pieces.blocking_recv().ok_or(io::ErrorKind::UnexpectedEof)?.into();
+            self.ended = self.current.is_empty();
         }
-        let read = buffer.len().min(self.current.len() - self.position);
-        buffer[..read].copy_from_slice(&self.current[self.position..self.position + read]);
-        self.position += read;
-        Ok(read)
+        self.current.read(buffer)
     }
 }
 
@@ -212,36 +194,29 @@ async fn upload(
 /// Waits for the result of an upload. `hang_up` closes the stream if the upload must be aborted.
 async fn upload_result(
     answers: Box<dyn AsyncRead + Send + Unpin>,
-    packed: oneshot::Receiver<Result<(), copy::Error>>,
+    mut packed: oneshot::Receiver<Result<(), copy::Error>>,
     window: &SendWindow,
     hang_up: impl FnOnce(),
 ) -> Result<Value, Failure> {
     let mut parts = Parts::new(answers);
     let mut interrupts = interrupts()?;
-    let mut packed = Some(packed);
     let ended = loop {
         tokio::select! {
-            part = parts.next() => match part {
-                Ok(Some(Part::Taken(bytes))) => window.release(bytes),
-                Ok(Some(Part::End(copied))) => return Ok(copied),
-                Ok(Some(Part::Failed(refusal))) => return Err(refusal.into()),
-                Ok(Some(_)) => {}
-                Ok(None) => return Err(connection_lost("it closed the connection")),
-                Err(error) => return Err(connection_lost(&error.to_string())),
+            part = next_part(&mut parts) => match part? {
+                Part::Taken(bytes) => window.release(bytes),
+                Part::End(copied) => return Ok(copied),
+                _ => {}
             },
-            done = async { match &mut packed { Some(packed) => packed.await, None => std::future::pending().await } } => {
-                packed = None;
-                match done {
-                    Ok(Ok(())) => {}
-                    // The node stopped reading, and sends the reason.
-                    Ok(Err(error)) if is_broken_pipe(&error) => match timeout(CLOSE_TIMEOUT, read_refusal(&mut parts)).await {
-                        Ok(Some(refusal)) => return Err(refusal.into()),
-                        _ => break Failure::Copy(error),
-                    },
-                    Ok(Err(error)) => break Failure::Copy(error),
-                    Err(_) => break connection_lost("the copy was interrupted"),
-                }
-            }
+            done = &mut packed, if !packed.is_terminated() => match done {
+                Ok(Ok(())) => {}
+                // The node stopped reading, and sends the reason.
+                Ok(Err(error)) if is_broken_pipe(&error) => match timeout(CLOSE_TIMEOUT, read_refusal(&mut parts)).await {
+                    Ok(Some(refusal)) => return Err(refusal.into()),
+                    _ => break Failure::Copy(error),
+                },
+                Ok(Err(error)) => break Failure::Copy(error),
+                Err(_) => break Failure::stream_broke("the copy was interrupted"),
+            },
             Some(()) = interrupts.recv() => break interrupted(),
         }
     };
@@ -259,10 +234,8 @@ fn is_broken_pipe(error: &copy::Error) -> bool {
 /// Reads parts until the node's error.
 async fn read_refusal<R: AsyncRead + Unpin>(parts: &mut Parts<R>) -> Option<Refusal> {
     loop {
-        match parts.next().await {
-            Ok(Some(Part::Failed(refusal))) => return Some(refusal),
-            Ok(Some(_)) => {}
-            Ok(None) | Err(_) => return None,
+        if let Part::Failed(refusal) = parts.next().await.ok()?? {
+            return Some(refusal);
         }
     }
 }

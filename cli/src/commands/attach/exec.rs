@@ -2,7 +2,7 @@
 
 use std::{
     env, fs,
-    io::{self, Read, Write},
+    io::{self, Read},
     os::unix::fs::FileTypeExt as _,
     thread,
     time::Duration,
@@ -18,18 +18,19 @@ use tokio::{
 use wire::{AttachCall, Call, documents::attach::ExecEnded};
 
 use super::{
-    CHUNK_SIZE, SendWindow, connection_lost, part_sender,
+    CHUNK_SIZE, SendWindow, next_part, part_sender,
     terminal::{RawMode, size},
 };
 use crate::{
-    args::attach::Exec, commands::task, document, failure::Failure, names::TaskName, session::Session,
+    args::attach::Exec, document, failure::Failure, names::TaskName, output::write_now, session::Session,
 };
 
 /// How long the node has to kill the command and confirm it, after an error or an interrupt.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(in crate::commands) async fn exec(args: Exec, session: &Session) -> Result<(), Failure> {
-    let TaskName { job, index } = task::running(args.target, session).await?;
+    let Exec { target, command, user, workdir, .. } = args;
+    let TaskName { job, index } = super::running_task(target, session).await?;
     let mut env: std::collections::BTreeMap<String, String> =
         args.env.into_iter().map(|variable| (variable.0, variable.1)).collect();
     // A terminal would change the bytes of a file, and take some of them for Ctrl-C. Through a pipe, a program may be typing.
@@ -44,15 +45,7 @@ pub(in crate::commands) async fn exec(args: Exec, session: &Session) -> Result<(
         env.entry("TERM".to_owned()).or_insert(term);
     }
     let terminal = tty.then(size);
-    let call = Call::Attach(AttachCall::Exec {
-        job,
-        index,
-        command: args.command,
-        env,
-        user: args.user,
-        workdir: args.workdir,
-        terminal,
-    });
+    let call = Call::Attach(AttachCall::Exec { job, index, command, env, user, workdir, terminal });
     let (_, (from, to)) = session.open_stream(call).await?;
 
     let _raw = if tty { RawMode::begin() } else { None };
@@ -110,15 +103,12 @@ async fn run_until_exit(
     let mut interrupted = false;
     loop {
         tokio::select! {
-            part = parts.next() => match part {
-                Ok(Some(Part::Out(bytes))) => write(&mut io::stdout().lock(), &bytes)?,
-                Ok(Some(Part::Err(bytes))) => write(&mut io::stderr().lock(), &bytes)?,
-                Ok(Some(Part::Taken(bytes))) => window.release(bytes),
-                Ok(Some(Part::End(status))) => return Ok(exit_code(document::read(&status)?)),
-                Ok(Some(Part::Failed(refusal))) => return Err(refusal.into()),
-                Ok(Some(_)) => {}
-                Ok(None) => return Err(connection_lost("it closed the connection")),
-                Err(error) => return Err(connection_lost(&error.to_string())),
+            part = next_part(parts) => match part? {
+                Part::Out(bytes) => write_now(io::stdout(), &bytes)?,
+                Part::Err(bytes) => write_now(io::stderr(), &bytes)?,
+                Part::Taken(bytes) => window.release(bytes),
+                Part::End(status) => return Ok(exit_code(document::read(&status)?)),
+                _ => {}
             },
             Some(()) = resized.recv(), if tty => drop(sender.send(Part::Resize(size())).await),
             Some(()) = interrupts.recv() => {
@@ -135,17 +125,7 @@ async fn run_until_exit(
     }
 }
 
-fn write(to: &mut impl Write, bytes: &[u8]) -> Result<(), Failure> {
-    to.write_all(bytes)?;
-    Ok(to.flush()?)
-}
-
 /// The exit code by the convention of shells: 128 plus the number of the signal that killed the command.
 fn exit_code(status: ExecEnded) -> u8 {
-    let number = match (status.code, status.signal) {
-        (Some(code), _) => code,
-        (None, Some(signal)) => 128 + signal,
-        (None, None) => 125,
-    };
-    u8::try_from(number).unwrap_or(255)
+    u8::try_from(status.code.or(status.signal.map(|signal| 128 + signal)).unwrap_or(125)).unwrap_or(255)
 }

@@ -1,6 +1,12 @@
 //! `covey port-forward`.
 
-use std::{future::poll_fn, net::Ipv4Addr, pin::pin, task::Poll};
+use std::{
+    future::poll_fn,
+    io::ErrorKind,
+    net::{Ipv4Addr, SocketAddr},
+    pin::pin,
+    task::Poll,
+};
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use gossip::client::StreamHalves;
@@ -14,45 +20,34 @@ use tokio::{
 };
 use wire::{AttachCall, Call, ReadCall, documents::task::Task};
 
-use super::{CHUNK_SIZE, connection_lost, part_sender};
+use super::{CHUNK_SIZE, next_part, part_sender};
 use crate::{
     args::attach::{PortForward, PortMapping},
-    commands::task,
     failure::Failure,
     names::TaskName,
-    output::{Output, printable},
+    output::joined,
     session::Session,
 };
 
-pub(in crate::commands) async fn port_forward(
-    args: PortForward,
-    session: &Session,
-    out: &mut Output,
-) -> Result<(), Failure> {
-    let name = task::running(args.target, session).await?;
+pub(in crate::commands) async fn port_forward(args: PortForward, session: &Session) -> Result<(), Failure> {
+    let name = super::running_task(args.target, session).await?;
     let TaskName { job, index } = name.clone();
     // Checks the names of task and ports now, instead of at the first connection.
     let task: Task = session.read(ReadCall::Task { job, index }).await?;
     let mut listeners = Vec::new();
     for mapping in args.ports {
         if mapping.port.parse::<u16>().is_err() && !task.ports.contains_key(&mapping.port) {
-            let names: Vec<_> = task.ports.keys().map(|name| printable(name)).collect();
-            return Err(Failure::Arguments(format!(
-                "{} has no port `{}`; its ports are: {}",
-                name,
-                mapping.port,
-                if names.is_empty() { "none".to_owned() } else { names.join(", ") }
-            )));
+            let ports = if task.ports.is_empty() { "none".into() } else { joined(task.ports.keys(), ", ") };
+            let message = format!("{name} has no port `{}`; its ports are: {ports}", mapping.port);
+            return Err(Failure::Arguments(message));
         }
         // Otherwise the first connection would find out that the user may not.
         session.open_stream(call(&name, &mapping, true)).await?;
-        let listen = TcpListener::bind((Ipv4Addr::LOCALHOST, mapping.local)).await;
-        let listener = listen.map_err(|source| Failure::Listen { port: mapping.local, source })?;
-        let address =
-            listener.local_addr().map_err(|source| Failure::Listen { port: mapping.local, source })?;
+        let (listener, address) = listen(mapping.local).await?;
         let document =
             json!({"address": address.to_string(), "task": name.to_string(), "port": mapping.port});
-        out.print_either(&document, &format!("forwarding {address} to port {} of {name}", mapping.port))?;
+        let text = format!("forwarding {address} to port {} of {name}", mapping.port);
+        session.out.print_either(&document, &text)?;
         listeners.push((listener, mapping));
     }
     let mut connections = FuturesUnordered::new();
@@ -67,6 +62,19 @@ pub(in crate::commands) async fn port_forward(
             _ = &mut interrupted => return Ok(()),
         }
     }
+}
+
+/// Listens on a port of the loopback address; 0 selects a free one.
+pub(in crate::commands) async fn listen(port: u16) -> Result<(TcpListener, SocketAddr), Failure> {
+    let bound = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await;
+    bound.and_then(|listener| listener.local_addr().map(|address| (listener, address))).map_err(|why| {
+        let message = match why.kind() {
+            ErrorKind::AddrInUse => format!("port {port} is already in use on this machine"),
+            ErrorKind::PermissionDenied => format!("only root may listen on port {port}"),
+            _ => format!("cannot listen on port {port}: {why}"),
+        };
+        Failure::new("io", message, Some("0 as the local port selects a free one"))
+    })
 }
 
 /// Accepts the next connection to any of the listeners.
@@ -128,19 +136,14 @@ async fn copy_both_directions((from, to): StreamHalves, stream: TcpStream) -> Re
     let down = async {
         let mut parts = Parts::new(from);
         loop {
-            match parts.next().await {
-                Ok(Some(Part::Out(bytes))) => {
-                    if write.write_all(&bytes).await.is_err() {
-                        return Ok(());
-                    }
+            match next_part(&mut parts).await? {
+                Part::Out(bytes) => {
+                    let Ok(()) = write.write_all(&bytes).await else { return Ok(()) };
                 }
-                Ok(Some(Part::OutEnd)) => drop(write.shutdown().await),
-                Ok(Some(Part::Taken(bytes))) => window.add_permits(bytes as usize),
-                Ok(Some(Part::End(_))) => return Ok(()),
-                Ok(Some(Part::Failed(refusal))) => return Err(refusal.into()),
-                Ok(Some(_)) => {}
-                Ok(None) => return Err(connection_lost("it closed the connection")),
-                Err(error) => return Err(connection_lost(&error.to_string())),
+                Part::OutEnd => drop(write.shutdown().await),
+                Part::Taken(bytes) => window.add_permits(bytes as usize),
+                Part::End(_) => return Ok(()),
+                _ => {}
             }
         }
     };

@@ -1,6 +1,6 @@
 //! The terminal in which the command runs.
 
-use std::io::{self, IsTerminal};
+use std::io;
 
 use gossip::parts::TerminalSize;
 use nix::sys::termios::{SetArg, Termios, cfmakeraw, tcgetattr, tcsetattr};
@@ -27,9 +27,6 @@ impl RawMode {
     /// Returns `None` if standard input is not a terminal.
     pub(in crate::commands) fn begin() -> Option<RawMode> {
         let stdin = io::stdin();
-        if !stdin.is_terminal() {
-            return None;
-        }
         let before = tcgetattr(&stdin).ok()?;
         let mut raw = before.clone();
         cfmakeraw(&mut raw);

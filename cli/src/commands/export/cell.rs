@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 use wire::sql::ExportPart;
 
 use super::download::{Destination, Download};
-use crate::{args::sql::Export, failure::Failure, new_file::unwritable, output::printable};
+use crate::{args::sql::Export, failure::Failure, output::printable};
 
 /// By then all nodes have recorded a moment.
 const DEFAULT_AGE_S: u64 = 30;
@@ -45,7 +45,7 @@ pub(super) async fn export(
         return Err(Refusal::new("not_found", format_args!("no node has recorded {time}"), Some(hint)).into());
     }
     let tasks = tasks(download, at_s, &then, args.reservations).await?;
-    fs::create_dir_all(directory).map_err(|why| unwritable(directory, why))?;
+    fs::create_dir_all(directory).map_err(Failure::file("write", directory))?;
     let nodes = write(&directory.join("nodes.csv"), &[], &nodes)?;
     Ok(json!({"nodes": nodes, "tasks": write(&directory.join("tasks.csv"), &["band", "priority"], &tasks)?}))
 }

@@ -18,12 +18,7 @@ use wire::{
     sql::{ExportPart, SqlCall},
 };
 
-use crate::{
-    document,
-    failure::Failure,
-    new_file::{NewFile, unwritable},
-    session::Session,
-};
+use crate::{document, failure::Failure, new_file::NewFile, session::Session};
 
 pub(super) struct Download<'a> {
     session: &'a Session,
@@ -86,7 +81,7 @@ impl Destination {
         table: Option<&'static Table>,
     ) -> Result<Self, Failure> {
         let file = match path {
-            Some(path) => Some(NewFile::create(path).map_err(|why| unwritable(path, why))?),
+            Some(path) => Some(NewFile::create(path).map_err(Failure::file("write", path))?),
             None if format == Format::Avro && io::stdout().is_terminal() => {
                 return Err(Failure::Arguments("Avro is not for a terminal: give -o FILE".into()));
             }
@@ -103,7 +98,7 @@ impl Destination {
         bytes.extend(encoder.rows(&part.rows)?);
         (self.encoder, self.rows) = (Some(encoder), self.rows + part.rows.len() as u64);
         match &self.file {
-            Some(new) => new.file().write_all(&bytes).map_err(|why| unwritable(&new.path, why))?,
+            Some(new) => new.file().write_all(&bytes).map_err(Failure::file("write", &new.path))?,
             None => io::stdout().write_all(&bytes)?,
         }
         Ok(())
@@ -114,7 +109,7 @@ impl Destination {
         match self.file {
             Some(new) => {
                 let path = new.path.clone();
-                new.finish().map_err(|why| unwritable(&path, why))?;
+                new.finish().map_err(Failure::file("write", &path))?;
             }
             None => io::stdout().flush()?,
         }

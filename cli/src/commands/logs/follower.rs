@@ -1,8 +1,7 @@
 //! Receives the log of one task, and prints it.
 
 use std::{
-    cell::RefCell,
-    io::{self, IsTerminal as _, Write},
+    io::{self, IsTerminal as _},
     ops::ControlFlow,
 };
 
@@ -10,7 +9,12 @@ use serde_json::json;
 use wire::{Call, LogPosition, LogStream, Reply};
 
 use super::terminal_filter::TerminalFilter;
-use crate::{failure::Failure, names::TaskName, output::Output, session::ReplyReader, times::TimeArg};
+use crate::{
+    failure::Failure,
+    names::TaskName,
+    output::{Output, write_now},
+    session::Session,
+};
 
 /// An unfinished line is printed at this size, so that a program that writes no newlines cannot fill the memory. In bytes.
 const MAX_LINE: usize = 64 << 10;
@@ -21,43 +25,54 @@ pub(in crate::commands) struct LogOptions {
     pub(in crate::commands) follow: bool,
     pub(in crate::commands) previous: bool,
     pub(in crate::commands) tail: Option<u64>,
-    pub(in crate::commands) since: Option<TimeArg>,
+    pub(in crate::commands) since_ms: Option<u64>,
 }
 
-pub(in crate::commands) struct Follower<'a, 'o> {
+struct Follower<'a> {
     task: TaskName,
-    options: LogOptions,
     /// The position after the last output that was received; `None` before the first.
     place: Option<LogPosition>,
     /// The unfinished lines of stdout and stderr, if each line begins with the task's name. Otherwise output is passed on as it is.
     lines: Option<[Vec<u8>; 2]>,
     /// For stdout and stderr, if they are terminals.
     filters: [Option<TerminalFilter>; 2],
-    out: &'a RefCell<&'o mut Output>,
+    out: &'a Output,
 }
 
-impl ReplyReader for Follower<'_, '_> {
-    fn call(&self) -> Call {
-        let (TaskName { job, index }, options) = (self.task.clone(), self.options);
-        Call::Logs {
-            job,
-            index,
-            follow: options.follow,
-            previous: options.previous,
-            tail: options.tail,
-            from: self.place.clone(),
-            since_ms: options.since.map(|since| since.0),
+/// Prints the log of a task. With `labelled` each line begins with the task's name.
+pub(in crate::commands) async fn print_log(
+    task: TaskName,
+    options: LogOptions,
+    labelled: bool,
+    session: &Session,
+) -> Result<(), Failure> {
+    let (TaskName { job, index }, LogOptions { follow, previous, tail, since_ms }) = (task.clone(), options);
+    let filters =
+        [io::stdout().is_terminal(), io::stderr().is_terminal()].map(|is| is.then(Default::default));
+    let mut log =
+        Follower { task, place: None, lines: labelled.then(Default::default), filters, out: &session.out };
+    let read = |part, again: &mut Call| {
+        log.read(part)?;
+        if let Call::Logs { from, .. } = again {
+            from.clone_from(&log.place);
         }
+        Ok(ControlFlow::Continue(()))
+    };
+    session.follow(Call::Logs { job, index, follow, previous, tail, from: None, since_ms }, read).await?;
+    // An empty log that is not followed is a document, too.
+    if log.place.is_none() && !follow && session.out.is_json() {
+        log.print_json(json!({"stream": "stdout", "offset": 0, "text": "", "run": null, "lost": 0}))?;
     }
+    Ok(())
+}
 
-    fn read(&mut self, part: Reply) -> Result<ControlFlow<()>, Failure> {
-        let Reply::Log { run, stream, offset, text, bytes, lost, time_ms } = part else {
-            return Ok(ControlFlow::Continue(()));
-        };
+impl Follower<'_> {
+    fn read(&mut self, part: Reply) -> Result<(), Failure> {
+        let Reply::Log { run, stream, offset, text, bytes, lost, time_ms } = part else { return Ok(()) };
         let raw = if bytes.is_empty() { text.as_bytes() } else { &bytes };
         let known = self.advance(&run, stream, offset, raw.len());
         let raw = &raw[known..];
-        if self.out.borrow().is_json() {
+        if self.out.is_json() {
             let offset = offset + known as u64;
             let text = String::from_utf8_lossy(raw);
             let mut document =
@@ -65,73 +80,41 @@ impl ReplyReader for Follower<'_, '_> {
             if let Some(time_ms) = time_ms {
                 document["time_ms"] = json!(time_ms);
             }
-            if self.lines.is_some() {
-                document["index"] = json!(self.task.index);
-            }
             // A reply without new output is only worth printing if it reports lost bytes.
-            if !raw.is_empty() || lost > 0 {
-                self.out.borrow_mut().print_json(&document)?;
-            }
-            return Ok(ControlFlow::Continue(()));
+            return if !raw.is_empty() || lost > 0 { self.print_json(document) } else { Ok(()) };
         }
         if lost > 0 && known == 0 {
             say!(
                 "covey: {lost} bytes before this point are missing: the node keeps only the newest part of a log"
             );
         }
-        match &mut self.lines {
-            None => self.write(stream, raw)?,
-            Some(lines) => {
-                let unfinished = &mut lines[usize::from(stream == LogStream::Stderr)];
-                unfinished.extend_from_slice(raw);
-                let end = match unfinished.iter().rposition(|byte| *byte == b'\n') {
-                    Some(newline) => newline + 1,
-                    None if unfinished.len() > MAX_LINE => unfinished.len(),
-                    None => 0,
-                };
-                let complete = unfinished.drain(..end).collect::<Vec<u8>>();
-                self.write(stream, &labelled(&self.task, &complete))?;
-            }
-        }
-        Ok(ControlFlow::Continue(()))
-    }
-}
-
-impl<'a, 'o> Follower<'a, 'o> {
-    /// With `labelled` each line begins with the task's name.
-    pub(in crate::commands) fn new(
-        task: TaskName,
-        options: LogOptions,
-        labelled: bool,
-        out: &'a RefCell<&'o mut Output>,
-    ) -> Self {
-        let filters =
-            [io::stdout().is_terminal(), io::stderr().is_terminal()].map(|is| is.then(Default::default));
-        Follower { task, options, place: None, lines: labelled.then(Default::default), filters, out }
+        let Some(lines) = &mut self.lines else { return self.write(stream, raw) };
+        let unfinished = &mut lines[usize::from(stream == LogStream::Stderr)];
+        unfinished.extend_from_slice(raw);
+        let end = match unfinished.iter().rposition(|byte| *byte == b'\n') {
+            Some(newline) => newline + 1,
+            None if unfinished.len() > MAX_LINE => unfinished.len(),
+            None => 0,
+        };
+        let complete = unfinished.drain(..end).collect::<Vec<u8>>();
+        self.write(stream, &labelled(&self.task, &complete))
     }
 
-    /// To be called at the end of a log that is not followed: an empty one is a document, too.
-    pub(in crate::commands) fn finish(&self) -> Result<(), Failure> {
-        if self.place.is_some() || self.options.follow || !self.out.borrow().is_json() {
-            return Ok(());
-        }
-        let mut document = json!({"stream": "stdout", "offset": 0, "text": "", "run": null, "lost": 0});
+    fn print_json(&self, mut document: serde_json::Value) -> Result<(), Failure> {
         if self.lines.is_some() {
             document["index"] = json!(self.task.index);
         }
-        self.out.borrow_mut().print_json(&document)
+        self.out.print_json(&document)
     }
 
     fn write(&mut self, stream: LogStream, bytes: &[u8]) -> Result<(), Failure> {
         let filtered =
             self.filters[usize::from(stream == LogStream::Stderr)].as_mut().map(|filter| filter.pass(bytes));
         let bytes = filtered.as_deref().unwrap_or(bytes);
-        if stream == LogStream::Stdout {
-            return self.out.borrow_mut().write_bytes(bytes);
+        match stream {
+            LogStream::Stdout => Ok(write_now(io::stdout(), bytes)?),
+            LogStream::Stderr => Ok(write_now(io::stderr(), bytes)?),
         }
-        let mut err = io::stderr().lock();
-        err.write_all(bytes)?;
-        Ok(err.flush()?)
     }
 
     /// Records that `len` bytes from `offset` were received. Returns how many of them had been received before a reconnect.
@@ -150,7 +133,7 @@ impl<'a, 'o> Follower<'a, 'o> {
     }
 }
 
-impl Drop for Follower<'_, '_> {
+impl Drop for Follower<'_> {
     /// Prints the last lines, which have no newline.
     fn drop(&mut self) {
         let Some(lines) = self.lines.take() else { return };

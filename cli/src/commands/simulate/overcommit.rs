@@ -6,23 +6,21 @@ use std::{
     time::SystemTime,
 };
 
-use estimate::{CPU, Policy, Replay, replay};
+use estimate::{Policy, Replay, replay};
 use serde_json::json;
 
 use crate::{
     args::simulate::Overcommit,
     failure::Failure,
-    output::{self, Output, PolicyScore},
-    trace::{TraceFileError, read},
+    output::{self, Output},
+    trace::read,
 };
 
-pub(in crate::commands) fn overcommit(args: &Overcommit, out: &mut Output) -> Result<(), Failure> {
+pub(in crate::commands) fn overcommit(args: &Overcommit, out: &Output) -> Result<(), Failure> {
     let policies = args.policy.map_or_else(|| Policy::ALL.to_vec(), |policy| vec![policy]);
     // Created first, so that an unusable path fails before the long computation.
-    let predictions = args.predictions.as_ref().map(|path| {
-        File::create(path).map_err(|source| TraceFileError::Write { path: path.clone(), source })
-    });
-    let predictions = predictions.transpose()?;
+    let create = |path| File::create(path).map_err(Failure::file("write", path));
+    let predictions = args.predictions.as_deref().map(create).transpose()?;
     let trace =
         read(&args.trace, &output::bar("{bar:30} {bytes}/{total_bytes} {msg}").with_message("reads"))?;
     let bar = output::bar("{bar:30} {percent}% {msg}").with_message("replays");
@@ -30,8 +28,9 @@ pub(in crate::commands) fn overcommit(args: &Overcommit, out: &mut Output) -> Re
     let replay = replay(&trace, args.horizon.millis(), &policies, || bar.inc(1));
     bar.finish_and_clear();
     if let (Some(file), Some(path)) = (predictions, &args.predictions) {
-        write(&replay, file).map_err(|source| TraceFileError::Write { path: path.clone(), source })?;
+        write(&replay, file).map_err(Failure::file("write", path))?;
     }
+    let scores = replay.scores();
     let document = json!({
         "as_of": humantime::format_rfc3339_millis(SystemTime::now()).to_string(),
         "stale": false,
@@ -40,20 +39,20 @@ pub(in crate::commands) fn overcommit(args: &Overcommit, out: &mut Output) -> Re
         "horizon_s": args.horizon.0.as_secs(),
         "nodes": trace.nodes(),
         "rows": trace.rows(),
-        "items": replay.scores().iter().map(item).collect::<Vec<_>>(),
+        "items": scores.iter().map(item).collect::<Vec<_>>(),
     });
-    out.print(&document, output::overcommit)
+    out.print_either(&document, &output::overcommit(&scores))
 }
 
-fn item(score: &estimate::PolicyScore) -> PolicyScore {
-    PolicyScore {
-        policy: score.policy.as_str().to_owned(),
-        resource: if score.resource == CPU { "cpu" } else { "memory" }.to_owned(),
-        savings_ratio: score.savings_ratio,
-        violation_rate: score.violation_rate,
-        violation_severity: score.violation_severity,
-        samples: score.samples,
-    }
+fn item(score: &estimate::PolicyScore) -> serde_json::Value {
+    json!({
+        "policy": score.policy.as_str(),
+        "resource": output::scored_resource(score),
+        "savings_ratio": score.savings_ratio,
+        "violation_rate": score.violation_rate,
+        "violation_severity": score.violation_severity,
+        "samples": score.samples,
+    })
 }
 
 fn write(replay: &Replay<'_>, file: File) -> std::io::Result<()> {

@@ -1,34 +1,27 @@
 //! `covey simulate placement`: submits a list of tasks to a list of nodes.
 
-use std::{path::Path, time::Instant};
+use std::time::Instant;
 
-use placement::{
-    ledger::Refusal,
-    simulate::{compact, place},
-};
+use placement::simulate::{compact, place};
 use serde_json::json;
 
 use crate::{
     args::simulate::Placement,
-    cell_files::{self, CellFileError},
+    cell_files,
     failure::Failure,
     output::{self, Output, Packing},
     snapshot_file,
 };
 
-pub(in crate::commands) fn placement(args: &Placement, out: &mut Output) -> Result<(), Failure> {
+pub(in crate::commands) fn placement(args: &Placement, out: &Output) -> Result<(), Failure> {
     let snapshot = args.snapshot.as_deref().map(snapshot_file::read).transpose()?;
     let (nodes, tasks) = snapshot.map(snapshot_file::workload).unwrap_or_default();
     let nodes = args.nodes.as_deref().map_or(Ok(nodes), cell_files::nodes)?;
     let tasks = args.tasks.as_deref().map_or(Ok(tasks), cell_files::tasks)?;
     if args.snapshot.is_some() && (nodes.is_empty() || tasks.is_empty()) {
         let message = "the snapshot has no nodes, or no tasks that should run";
-        return Err(Refusal::new(
-            "invalid",
-            message,
-            Some("save it without secrets; or --nodes and --tasks take them from CSV files"),
-        )
-        .into());
+        let hint = "save it without secrets; or --nodes and --tasks take them from CSV files";
+        return Err(Failure::new("invalid", message, Some(hint)));
     }
     let progress = output::bar("{bar:30} {pos}/{len} {msg}").with_message("places");
     progress.set_length(tasks.len() as u64);
@@ -38,17 +31,16 @@ pub(in crate::commands) fn placement(args: &Placement, out: &mut Output) -> Resu
     progress.finish_and_clear();
     if let Some(path) = &args.plan {
         let placed = tasks.iter().zip(&outcome.nodes).filter_map(|(task, at)| Some((task, &nodes[(*at)?])));
-        write(path, placed.map(|(task, node)| format!("{},{}\n", task.name, node.name)).collect())?;
+        let lines: String = placed.map(|(task, node)| format!("{},{}\n", task.name, node.name)).collect();
+        std::fs::write(path, lines).map_err(Failure::file("write", path))?;
     }
     let compaction = args.compact.then(|| {
         let progress = output::bar("{spinner} {msg}: {human_pos} tasks submitted").with_message("compacts");
         let found = compact(&nodes, &tasks, (args.policy, args.seed), &mut || progress.inc(1));
         progress.finish_and_clear();
-        let why = "cannot compact: more than 0.2 % of the tasks fit on no node, even in a cloned cell".into();
-        found.ok_or(CellFileError::Invalid {
-            path: args.tasks.clone().or(args.snapshot.clone()).unwrap_or_default(),
-            why,
-        })
+        let why = "cannot compact: more than 0.2 % of the tasks fit on no node, even in a cloned cell";
+        let path = args.tasks.clone().or(args.snapshot.clone()).unwrap_or_default();
+        found.ok_or_else(|| cell_files::invalid(&path, why))
     });
     let compaction = compaction.transpose()?;
     let result = Packing {
@@ -65,12 +57,4 @@ pub(in crate::commands) fn placement(args: &Placement, out: &mut Output) -> Resu
         lower_bound: compaction.map(|found| found.lower_bound),
     };
     out.print(&json!(result), output::packing)
-}
-
-fn write(path: &Path, text: String) -> Result<(), CellFileError> {
-    std::fs::write(path, text).map_err(|source| CellFileError::Io {
-        verb: "write",
-        path: path.to_owned(),
-        source,
-    })
 }

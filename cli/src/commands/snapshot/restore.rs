@@ -17,12 +17,12 @@ use crate::{
     args::snapshot::Restore,
     commands::{recover::confirm, secret},
     failure::Failure,
-    output::{self, Output},
+    output,
     session::Session,
     snapshot_file,
 };
 
-pub(super) async fn restore(args: Restore, session: &Session, out: &mut Output) -> Result<(), Failure> {
+pub(super) async fn restore(args: Restore, session: &Session) -> Result<(), Failure> {
     let snapshot = load(&args.source, session).await?;
     let Opened { secrets, receivers } = open_secrets(&args, &snapshot)?;
     let present = download(Call::Snapshot, session).await?;
@@ -41,7 +41,7 @@ pub(super) async fn restore(args: Restore, session: &Session, out: &mut Output) 
     let planned = output::restore_plan(&snapshot, &plan, (secrets.len(), omitted), &named);
     if args.dry_run {
         document["parts"] = json!(plan.parts);
-        return out.print_either(&document, &planned);
+        return session.out.print_either(&document, &planned);
     }
     say!("{}", planned.trim_end());
     if !args.yes {
@@ -64,13 +64,13 @@ pub(super) async fn restore(args: Restore, session: &Session, out: &mut Output) 
     changes.splice(first..first, secrets.into_iter().map(set));
     changes.extend(receivers.map(|document| ChangeCall::SetAlerts { owner: None, document }));
     for (sent, change) in changes.into_iter().enumerate() {
-        session.ask(Call::Change(change)).await.inspect_err(|_| {
+        session.ask(change).await.inspect_err(|_| {
             if sent > 0 {
                 say!("covey: a part of the snapshot was restored; the same command restores the rest");
             }
         })?;
     }
-    out.print_either(&document, &done)
+    session.out.print_either(&document, &done)
 }
 
 fn open_secrets(args: &Restore, snapshot: &CellSnapshot) -> Result<Opened, Failure> {

@@ -1,7 +1,7 @@
 //! The terminal's alternate screen, for a page that is redrawn. When it is dropped the terminal is as before.
 
 use std::{
-    io::{self, IsTerminal, Read, Write},
+    io::{self, IsTerminal, Read},
     thread,
 };
 
@@ -9,7 +9,7 @@ use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
 use crate::{
     commands::attach::terminal::{RawMode, size},
-    output::{Line, ScreenSize},
+    output::{Line, ScreenSize, write_now},
 };
 
 /// Alternate screen on, cursor off, line wrapping off.
@@ -29,7 +29,7 @@ impl Screen {
         }
         let Some(raw) = RawMode::begin() else { return Ok(None) };
         let screen = Screen { _raw: raw };
-        put(ENTER)?;
+        write_now(io::stdout(), ENTER)?;
         Ok(Some(screen))
     }
 
@@ -40,41 +40,26 @@ impl Screen {
 
     /// Writes all lines at once, so that the screen does not flicker.
     pub(super) fn draw(&self, lines: &[Line]) -> io::Result<()> {
-        let mut text = String::from("\x1b[H");
-        for (n, line) in lines.iter().take(self.space().rows).enumerate() {
-            if n > 0 {
-                text.push_str("\r\n");
-            }
+        let shown = |line: &Line| {
             let (on, off) = if line.head { ("\x1b[1m", "\x1b[0m") } else { ("", "") };
-            text.push_str(&format!("{on}{}{off}\x1b[K", line.text));
-        }
-        text.push_str("\x1b[J");
-        put(text.as_bytes())
+            format!("{on}{}{off}\x1b[K", line.text)
+        };
+        let lines: Vec<String> = lines.iter().take(self.space().rows).map(shown).collect();
+        write_now(io::stdout(), format!("\x1b[H{}\x1b[J", lines.join("\r\n")).as_bytes())
     }
 }
 
 impl Drop for Screen {
     fn drop(&mut self) {
-        let _ = put(LEAVE);
+        let _ = write_now(io::stdout(), LEAVE);
     }
-}
-
-fn put(bytes: &[u8]) -> io::Result<()> {
-    let mut out = io::stdout().lock();
-    out.write_all(bytes)?;
-    out.flush()
 }
 
 /// The pressed keys. The thread that reads them runs until the process ends.
 pub(super) fn keys() -> UnboundedReceiver<u8> {
     let (sender, keys) = unbounded_channel();
     thread::spawn(move || {
-        let mut key = [0];
-        while let Ok(1) = io::stdin().read(&mut key) {
-            if sender.send(key[0]).is_err() {
-                return;
-            }
-        }
+        io::stdin().lock().bytes().map_while(Result::ok).try_for_each(|key| sender.send(key))
     });
     keys
 }

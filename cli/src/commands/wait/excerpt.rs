@@ -12,11 +12,7 @@ use wire::{
     documents::{job::JobDetails, task::Task},
 };
 
-use crate::{
-    failure::Failure,
-    output::printable,
-    session::{ReplyReader, Session},
-};
+use crate::{output::printable, session::Session};
 
 const MAX_LINES: usize = 5;
 /// The log is only additional information, so the command does not wait longer for it.
@@ -57,38 +53,22 @@ impl Runs {
 /// The last lines of the newest run, or else of the one before; indented. None: neither is among `runs` and has written something.
 pub(super) async fn last_lines(job: &JobName, index: u32, runs: &Runs, session: &Session) -> Option<String> {
     for previous in [false, true] {
-        let mut log = Log { job, index, runs, previous, text: String::new() };
-        let _ = timeout(TIMEOUT, session.follow(&mut log)).await;
-        let lines: Vec<_> = log.text.lines().collect();
+        let (job, tail, mut log) = (job.clone(), Some(MAX_LINES as u64), String::new());
+        let call = Call::Logs { job, index, follow: false, previous, tail, from: None, since_ms: None };
+        let read = session.follow(call, |part, _| {
+            if let Reply::Log { run, text, time_ms, .. } = part
+                && runs.have_written(&run, previous, time_ms)
+            {
+                log.push_str(&text);
+            }
+            Ok(ControlFlow::Continue(()))
+        });
+        let _ = timeout(TIMEOUT, read).await;
+        let lines: Vec<_> = log.lines().collect();
         let skip = lines.len().saturating_sub(MAX_LINES);
         if !lines.is_empty() {
             return Some(lines[skip..].iter().map(|line| format!("\n    {}", printable(line))).collect());
         }
     }
     None
-}
-
-struct Log<'a> {
-    job: &'a JobName,
-    index: u32,
-    runs: &'a Runs,
-    previous: bool,
-    text: String,
-}
-
-impl ReplyReader for Log<'_> {
-    fn call(&self) -> Call {
-        let (job, index, previous, tail) =
-            (self.job.clone(), self.index, self.previous, Some(MAX_LINES as u64));
-        Call::Logs { job, index, follow: false, previous, tail, from: None, since_ms: None }
-    }
-
-    fn read(&mut self, part: Reply) -> Result<ControlFlow<()>, Failure> {
-        if let Reply::Log { run, text, time_ms, .. } = part
-            && self.runs.have_written(&run, self.previous, time_ms)
-        {
-            self.text.push_str(&text);
-        }
-        Ok(ControlFlow::Continue(()))
-    }
 }

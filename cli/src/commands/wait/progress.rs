@@ -16,10 +16,7 @@ use wire::{
 };
 
 use super::excerpt::Runs;
-use crate::{
-    names::JobDisplay,
-    output::{counted, describe_exit, printable},
-};
+use crate::output::{counted, describe_exit, printable};
 
 /// The version of a job that `run --wait` waits for.
 pub(in crate::commands) struct Target {
@@ -158,17 +155,14 @@ impl Progress {
         }
         let halted = open.filter(|update| update.state.is(UpdateState::Halted));
         if let Some(update) = gone.or(halted) {
+            let task = details.tasks.iter().find(|task| Some(task.index) == update.failed);
             let failed = update.failed.map(|index| UnreadyTask {
                 task: format!("{}/{index}", target.job.name),
                 index,
                 text: String::new(),
                 has_details: false,
                 ran: true,
-                runs: Runs::of(
-                    details,
-                    details.tasks.iter().find(|task| task.index == index),
-                    target.version,
-                ),
+                runs: Runs::of(details, task, target.version),
             });
             let counts = match halted {
                 Some(_) => "the update has stopped".to_owned(),
@@ -180,11 +174,8 @@ impl Progress {
             // It says what the update waits for, which may be a person.
             counts = printable(&update.text).into_owned();
         }
-        Progress {
-            verdict,
-            counts,
-            unready: other.into_iter().map(|task| unready_task(details, target, task)).collect(),
-        }
+        let unready = other.into_iter().map(|task| unready_task(details, target, task)).collect();
+        Progress { verdict, counts, unready }
     }
 }
 
@@ -192,10 +183,7 @@ impl Progress {
 fn closed_ports(details: &JobDetails, target: &Target) -> String {
     let is_closed = |task: &Task| task.state.is(State::Running) && !task.ports.is_empty() && !task.ready;
     match target.kind == Kind::Service && details.tasks.iter().any(is_closed) {
-        true => format!(
-            "\nnote: not all ports accept connections yet; see `covey why {}`",
-            JobDisplay(&target.job)
-        ),
+        true => format!("\nnote: not all ports accept connections yet; see `covey why {}`", target.job),
         false => String::new(),
     }
 }
