@@ -222,8 +222,9 @@ fn mount_rootfs(bundle: &Bundle, config: &BundleConfig) -> Result<(), Failure> {
         None => mount(),
         // Overlayfs writes with the capabilities of the process that mounted it. CAP_SYS_RESOURCE would ignore the
         // quota.
-        Some(_) => capability::without(caps::Capability::CAP_SYS_RESOURCE, mount)
-            .step("enforce the container's disk limit")?,
+        Some(_) => {
+            capability::without(capability::SYS_RESOURCE, mount).step("enforce the container's disk limit")?
+        }
     };
     mounted.step("mount the image")
 }

@@ -1,21 +1,68 @@
-//! Capabilities of the calling process (capabilities(7)).
+//! Capabilities of the calling process (capabilities(7)), by number.
+//!
+//! Not through the crate `caps`: for one change it makes seven system calls and six hash sets, and a start waits for this.
 
-use caps::errors::CapsError;
-use caps::{CapSet, Capability};
+use std::io;
+
+use nix::errno::Errno;
+
+pub(super) const SYS_ADMIN: u32 = 21;
+/// A process with it may exceed quotas, and so may all who write to a file system that it has mounted.
+pub(super) const SYS_RESOURCE: u32 = 24;
+
+#[repr(C)]
+struct Header {
+    version: u32,
+    pid: i32,
+}
+
+#[repr(C)]
+#[derive(Clone, Copy, Default)]
+struct Part {
+    effective: u32,
+    permitted: u32,
+    inheritable: u32,
+}
+
+/// 64 bits in two parts.
+type Sets = [Part; 2];
+static HEADER: Header = Header { version: 0x2008_0522, pid: 0 };
+
+fn get() -> io::Result<Sets> {
+    let mut sets = Sets::default();
+    // SAFETY: both have the layout that this version of the call needs.
+    Errno::result(unsafe { libc::syscall(libc::SYS_capget, &raw const HEADER, sets.as_mut_ptr()) })?;
+    Ok(sets)
+}
+
+fn set(sets: &Sets) -> io::Result<()> {
+    // SAFETY: as above.
+    Errno::result(unsafe { libc::syscall(libc::SYS_capset, &raw const HEADER, sets.as_ptr()) })?;
+    Ok(())
+}
 
 /// Drop a capability of the calling process permanently.
-pub(super) fn drop_capability(capability: Capability) -> Result<(), CapsError> {
-    // In this order: an effective capability must be permitted.
-    let sets = [CapSet::Effective, CapSet::Inheritable, CapSet::Permitted];
-    sets.into_iter().try_for_each(|set| caps::drop(None, set, capability))
+pub(super) fn drop_capability(capability: u32) -> io::Result<()> {
+    let mut sets = get()?;
+    if let Some(part) = sets.get_mut(capability as usize / 32) {
+        let others = !(1 << (capability % 32));
+        part.effective &= others;
+        part.permitted &= others;
+        part.inheritable &= others;
+    }
+    set(&sets)
 }
 
 /// Run `act` without a capability, and restore it.
-pub(super) fn without<T>(capability: Capability, act: impl FnOnce() -> T) -> Result<T, CapsError> {
-    let before = caps::read(None, CapSet::Effective)?;
-    caps::drop(None, CapSet::Effective, capability)?;
+pub(super) fn without<T>(capability: u32, act: impl FnOnce() -> T) -> io::Result<T> {
+    let before = get()?;
+    let mut sets = before;
+    if let Some(part) = sets.get_mut(capability as usize / 32) {
+        part.effective &= !(1 << (capability % 32));
+    }
+    set(&sets)?;
     let done = act();
-    caps::set(None, CapSet::Effective, &before)?;
+    set(&before)?;
     Ok(done)
 }
 
@@ -26,9 +73,9 @@ mod tests {
 
     #[test]
     fn a_capability_is_restored() {
-        let has = || caps::has_cap(None, CapSet::Effective, Capability::CAP_SYS_ADMIN).unwrap();
+        let has = || get().unwrap()[0].effective & (1 << SYS_ADMIN) != 0;
         assert!(has());
-        assert!(!without(Capability::CAP_SYS_ADMIN, has).unwrap());
+        assert!(!without(SYS_ADMIN, has).unwrap());
         assert!(has());
     }
 }

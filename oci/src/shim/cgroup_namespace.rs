@@ -47,9 +47,6 @@ impl CgroupNamespace {
 
     pub(super) fn enter(&self) -> io::Result<()> {
         unshare(CloneFlags::CLONE_NEWCGROUP)?;
-        if self.granted {
-            return Ok(());
-        }
-        capability::drop_capability(caps::Capability::CAP_SYS_ADMIN).map_err(io::Error::other)
+        if self.granted { Ok(()) } else { capability::drop_capability(capability::SYS_ADMIN) }
     }
 }
