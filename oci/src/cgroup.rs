@@ -231,6 +231,7 @@ impl Placement {
     /// [`Tree::placement_with_devices`].
     pub fn allow_devices(&self, more: &[Device]) -> Result<(), Error> {
         self.create()?;
+        // If no mechanism works, nothing is forbidden either.
         devices::by_any_mechanism(|hierarchy, restrict| Some(restrict(&self.dir(hierarchy)?, more)))
     }
 

@@ -128,14 +128,14 @@ pub fn remove(bundle: &Bundle) -> Result<(), Error> {
     delete_tree(bundle.dir()).map_err(|source| cannot_delete(bundle, source))
 }
 
-fn cannot_delete(bundle: &Bundle, source: io::Error) -> Error {
-    Error::Io { step: format!("delete the bundle {}", bundle.dir().display()), source }
-}
-
 /// The same, but the pool may reuse the directory.
 pub fn recycle(bundle: &Bundle, pool: &BundlePool) -> Result<(), Error> {
     stop(bundle)?;
     pool.recycle(bundle).map_err(|source| cannot_delete(bundle, source))
+}
+
+fn cannot_delete(bundle: &Bundle, source: io::Error) -> Error {
+    Error::Io { step: format!("delete the bundle {}", bundle.dir().display()), source }
 }
 
 /// Kill the run's processes and remove its cgroups.

@@ -180,8 +180,9 @@ impl Unpacking<'_> {
         let aside = aside(path.parent().unwrap_or(Path::new(".")));
         let written = self.write(entry, &aside, mode, mtime);
         let named = written.and_then(|()| fs::rename(&aside, path).map_err(Error::io("write", path)));
+        named.inspect_err(|_| drop(fs::remove_file(&aside)))?;
         self.copied.files += 1;
-        named.inspect_err(|_| drop(fs::remove_file(&aside)))
+        Ok(())
     }
 
     fn write(&mut self, entry: &mut impl Read, path: &Path, mode: u32, mtime: u64) -> Result<(), Error> {
