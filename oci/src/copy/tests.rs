@@ -196,3 +196,20 @@ fn chunks_tell_their_end() {
         assert_eq!(broken.unwrap_err().kind(), io::ErrorKind::UnexpectedEof);
     }
 }
+
+#[test]
+fn an_impossible_time_is_ignored() {
+    let temp = tempfile::tempdir().unwrap();
+    let mut archive = tar::Builder::new(Vec::new());
+    for (kind, name) in [(tar::EntryType::Directory, "top"), (tar::EntryType::Regular, "top/file")] {
+        let mut header = tar::Header::new_gnu();
+        header.set_entry_type(kind);
+        header.set_size(0);
+        header.set_mode(0o755);
+        header.set_mtime(u64::MAX);
+        assert_eq!(header.mtime().unwrap(), u64::MAX);
+        archive.append_data(&mut header, name, io::empty()).unwrap();
+    }
+    into(&archive.into_inner().unwrap(), temp.path()).unwrap();
+    assert_eq!(names(&temp.path().join("top")), ["file"]);
+}

@@ -197,7 +197,7 @@ impl Unpacking<'_> {
         // Without setuid, setgid and sticky bits: users differ on the two sides.
         let permissions = Permissions::from_mode(mode & 0o777);
         file.set_permissions(permissions).map_err(Error::io("change the mode of", path))?;
-        let _ = file.set_modified(SystemTime::UNIX_EPOCH + Duration::from_secs(mtime));
+        set_time(&file, mtime);
         Ok(())
     }
 
@@ -212,7 +212,7 @@ impl Unpacking<'_> {
             let permissions = Permissions::from_mode(mode & 0o777);
             fs::set_permissions(&path, permissions).map_err(Error::io("change the mode of", &path))?;
             if let Ok(dir) = File::open(&path) {
-                let _ = dir.set_modified(SystemTime::UNIX_EPOCH + Duration::from_secs(mtime));
+                set_time(&dir, mtime);
             }
         }
         if let Some(Place { at, finally: Some(finally), .. }) = &self.place {
@@ -226,6 +226,13 @@ impl Unpacking<'_> {
         if let Some(Place { at, finally: Some(_), .. }) = &self.place {
             let _ = crate::os::remove_all(at);
         }
+    }
+}
+
+/// Best effort. An archive can name a time that the system cannot represent.
+fn set_time(file: &File, mtime: u64) {
+    if let Some(time) = SystemTime::UNIX_EPOCH.checked_add(Duration::from_secs(mtime)) {
+        let _ = file.set_modified(time);
     }
 }
 
