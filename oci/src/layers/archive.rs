@@ -53,6 +53,8 @@ struct Extensions {
     gid: Option<u64>,
     mtime: Option<(i64, u32)>,
     xattrs: Vec<(Vec<u8>, Vec<u8>)>,
+    /// Their size, in all headers together.
+    xattr_bytes: usize,
 }
 
 pub(crate) struct Archive<'l, R> {
@@ -256,7 +258,6 @@ impl<'l, R: Read> Archive<'l, R> {
         }
         let records = self.read_small(size)?;
         let mut rest = records.as_slice();
-        let mut xattr_bytes = 0;
         while !rest.is_empty() {
             let (key, value, after) = pax_record(rest).ok_or(Fault::Malformed("a PAX record is broken"))?;
             rest = after;
@@ -272,13 +273,14 @@ impl<'l, R: Read> Archive<'l, R> {
                 _ if key.starts_with(b"GNU.sparse.") => return Err(Fault::Sparse),
                 _ => {
                     if let Some(name) = key.strip_prefix(b"SCHILY.xattr.") {
-                        xattr_bytes += name.len() + value.len();
+                        // Empty ones take memory too.
+                        extensions.xattr_bytes += (name.len() + value.len()).max(1);
                         extensions.xattrs.push((name.to_vec(), value.to_vec()));
                     }
                 }
             }
         }
-        match xattr_bytes > self.limits.xattrs {
+        match extensions.xattr_bytes > self.limits.xattrs {
             true => Err(Fault::LargeXattrs { limit: self.limits.xattrs }),
             false => Ok(()),
         }

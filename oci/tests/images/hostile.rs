@@ -205,6 +205,14 @@ fn sizes_and_headers() -> Vec<Case> {
             t().pax(&[("SCHILY.xattr.user.a", &[7; 4095])]).file("f", ""),
             r#", entry "PaxHeaders/x": the extended attributes take more than 4096 bytes"#,
         ),
+        (
+            (0..2).fold(t(), |tar, _| tar.pax(&[("SCHILY.xattr.user.a", &[7; 3000])])).file("f", ""),
+            r#", entry "PaxHeaders/x": the extended attributes take more than 4096 bytes"#,
+        ),
+        (
+            (0..5).fold(t(), |tar, _| tar.pax(&[("SCHILY.xattr.", &b""[..]); 1000])).file("f", ""),
+            r#", entry "PaxHeaders/x": the extended attributes take more than 4096 bytes"#,
+        ),
         (t().pax(&[("path", b"")]).file("f", ""), r#", entry "": the path is empty"#),
         (
             t().entry(sized(XHeader, "f", 10), b"99 path=a\n"),
