@@ -16,7 +16,7 @@ use nix::sys::signal::{SigHandler, Signal, signal};
 use nix::unistd::dup2;
 use oci_spec::runtime::LinuxSeccomp;
 
-use super::start::{self, failed};
+use super::start::{self, Step as _, failed};
 use super::vfork::Stack;
 use super::{mounts, report};
 use crate::bundle::Failure;
@@ -51,8 +51,7 @@ impl Prewarmed {
     pub(super) fn filter(&self, profile: &LinuxSeccomp) -> Result<Filter, Failure> {
         match &self.filter {
             Some((known, filter)) if known == profile => Ok(filter.clone()),
-            _ => Filter::compile(profile)
-                .map_err(|e| failed("filter system calls", e, "use a build with the feature `seccomp`")),
+            _ => Filter::compile(profile).step("filter system calls"),
         }
     }
 }
