@@ -14,7 +14,7 @@ const V1_CONTROLLERS: [&str; 4] = ["pids", "freezer", "memory", "cpu"];
 const REAP_TIME: Duration = Duration::from_millis(10);
 
 /// It exists in one hierarchy only. In the others the command is in the run's own cgroup, and everywhere under the
-/// run's limits.
+/// run's limits. Dropping it kills its processes and removes it.
 pub(crate) struct ExecCgroup(PathBuf);
 
 impl Placement {
@@ -30,9 +30,7 @@ impl Placement {
             dirs.insert(dir.clone());
             cgroup = Some(ExecCgroup(dir));
         }
-        let procs = CgroupProcs::open(&dirs, "cgroup.procs")
-            .inspect_err(|_| cgroup.iter().for_each(ExecCgroup::remove))?;
-        Ok((cgroup, procs))
+        Ok((cgroup, CgroupProcs::open(&dirs, "cgroup.procs")?))
     }
 }
 
@@ -49,9 +47,12 @@ impl ExecCgroup {
         let without_parents = |pids: &mut BTreeSet<i32>| pids.retain(|pid| !has_children(*pid));
         kill_in_rounds(|| pids_in(&self.0), patience, REAP_TIME..=REAP_TIME, without_parents);
     }
+}
 
-    /// Remove it; it must be empty. If that fails, it is removed together with the run.
-    pub(crate) fn remove(&self) {
+impl Drop for ExecCgroup {
+    fn drop(&mut self) {
+        self.kill();
+        // If this fails, it is removed together with the run.
         let _ = remove_tree(&self.0);
     }
 }
@@ -60,4 +61,16 @@ impl ExecCgroup {
 fn has_children(pid: i32) -> bool {
     let mut threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
     threads.any(|thread| fs::read(thread.path().join("children")).is_ok_and(|pids| !pids.is_empty()))
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    #[test]
+    fn a_cgroup_that_never_got_a_command_is_removed() {
+        let dir = tempfile::tempdir().unwrap();
+        drop(super::ExecCgroup(dir.path().into()));
+        assert!(!dir.path().exists());
+    }
 }

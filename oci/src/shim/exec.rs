@@ -125,6 +125,8 @@ impl Command {
         // SAFETY: this process has one thread, so that the child may run any code.
         let ForkResult::Parent { child } = unsafe { fork() }.step("make a process")? else {
             drop(errors);
+            // Only the parent removes it, even if the child panics.
+            std::mem::forget(cgroup);
             let report = Reporter::new(&errors_write);
             let Err(failure) = enter(report);
             report.failed(failure);
@@ -137,7 +139,6 @@ impl Command {
         // The pipe is closed by execve, or before a copy begins.
         let Some(failure) = report::read(errors) else { return Ok(command) };
         let _ = waitpid(child, None);
-        command.kill();
         Err(failure)
     }
 
@@ -177,7 +178,7 @@ impl Command {
             }
         };
         // Kill what it has left running.
-        self.kill();
+        drop(self.cgroup);
         let (code, signal) = match status {
             Ok(WaitStatus::Exited(_, code)) => (Some(code), None),
             Ok(WaitStatus::Signaled(_, signal, _)) => (None, Some(signal as i32)),
@@ -196,14 +197,6 @@ impl Command {
             Ending::ChildrenFirst => {
                 self.cgroup.iter().for_each(|cgroup| cgroup.kill_children_first(TERM_TIMEOUT))
             }
-        }
-    }
-
-    /// Kill everything that the command has started.
-    fn kill(&self) {
-        if let Some(cgroup) = &self.cgroup {
-            cgroup.kill();
-            cgroup.remove();
         }
     }
 
