@@ -42,10 +42,8 @@ pub struct BundleConfig {
     /// The image's unpacked layers, topmost first.
     pub layers: Vec<PathBuf>,
     /// The id mapping of the container's user namespace; `None`: no user namespace.
-    #[serde(default)]
     pub idmap: Option<IdMap>,
     /// `USER[:GROUP]` as the image or the job names them. The shim looks them up in the container's own files.
-    #[serde(default)]
     pub user: Option<String>,
     /// The run's cgroups.
     pub cgroup: Placement,
@@ -110,7 +108,7 @@ pub struct Failure {
 }
 
 /// How a run ended. Exactly one of `code`, `signal` and `error` is set.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExitRecord {
     /// [`VERSION`].
     pub version: u32,
@@ -125,7 +123,6 @@ pub struct ExitRecord {
     /// Time of the exit, in milliseconds since 1970.
     pub finished_at_ms: u64,
     /// The container did not start.
-    #[serde(default)]
     pub error: Option<Failure>,
     /// Log bytes that could not be stored (a full disk), of both streams together.
     #[serde(default)]

@@ -45,9 +45,7 @@ pub enum Error {
 struct About {
     #[serde(default)]
     schema_version: u32,
-    #[serde(default)]
     media_type: Option<String>,
-    #[serde(default)]
     manifests: Option<serde::de::IgnoredAny>,
 }
 

@@ -36,9 +36,9 @@ mod table;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddrV4};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use netlink_sys::protocols::NETLINK_ROUTE;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 pub use self::access::NodeAccess;
@@ -157,8 +157,7 @@ impl Networks {
     /// Take over the runs that an earlier agent attached, and its services, and remove everything else it has left.
     /// Must be called once, before anything else. `runs`: name, attachment, and whether the run is still running.
     pub fn adopt(&self, runs: impl IntoIterator<Item = (String, Attachment, bool)>) -> Result<(), Error> {
-        let mut state = self.lock();
-        let state = &mut *state;
+        let state = &mut *self.state.lock();
         let (mut needed, mut subnet) = (Vec::new(), None);
         for (run, mut attachment, running) in runs {
             match running {
@@ -194,8 +193,7 @@ impl Networks {
         ports: Vec<Published>,
         near: u32,
     ) -> Result<Attachment, Error> {
-        let mut state = self.lock();
-        let state = &mut *state;
+        let state = &mut *self.state.lock();
         let active = match &mut state.active {
             Some(active) => active,
             none => none.insert(ActiveNetwork::new(self.choose()?)?),
@@ -232,8 +230,7 @@ impl Networks {
     /// attached is no error.
     pub fn detach(&self, run: &str) -> Result<(), Error> {
         let link = {
-            let mut state = self.lock();
-            let state = &mut *state;
+            let state = &mut *self.state.lock();
             let Some(attachment) = state.attached.get_mut(run) else { return Ok(()) };
             let had_ports = !std::mem::take(&mut attachment.ports).is_empty();
             let link = self.link(attachment);
@@ -244,19 +241,19 @@ impl Networks {
         };
         // This takes the kernel tens of milliseconds, during which the address must stay reserved.
         links::remove(&mut host_socket()?, &link)?;
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.attached.remove(run).map_or(Ok(()), |_| self.release(&mut state))
     }
 
     /// The address of an attached run. The node's own programs reach all of its ports there.
     pub fn address(&self, run: &str) -> Option<Ipv4Addr> {
-        self.lock().attached.get(run).map(|attachment| attachment.address)
+        self.state.lock().attached.get(run).map(|attachment| attachment.address)
     }
 
     /// Put the packet rules and the route to services back if somebody has removed them, and adapt forwarding to new
     /// links and to `ip_forward`. Returns whether the rules were missing. [`Monitor`] tells when to call it.
     pub fn restore(&self) -> Result<bool, Error> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let closed = state.closed.as_mut().map_or(Ok(false), Table::restore);
         let restored = state.table.as_mut().map_or(Ok(false), Table::restore)? | closed?;
         if state.active.is_some() || state.services.is_some() {
@@ -267,10 +264,6 @@ impl Networks {
             links::set_service_route(&mut host_socket()?, &services.range, services.node, self.metric())?;
         }
         Ok(restored)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn link(&self, attachment: &Attachment) -> String {

@@ -13,16 +13,14 @@ use super::{Error, Hierarchy, Placement};
 pub(super) const BLKIO: &str = "blkio";
 
 /// Limits that apply to reads and to writes separately; `None` is no limit.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IoLimits {
     /// Operations per second.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub iops: Option<u64>,
     /// Bytes per second.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bandwidth: Option<u64>,
     /// The disk. `None` (a file system in memory or over a network): nothing is limited.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk: Option<Disk>,
 }
 
@@ -34,7 +32,8 @@ impl IoLimits {
 }
 
 /// The device number of a whole disk, not of a partition.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
+#[display("{major}:{minor}")]
 pub struct Disk {
     /// The major number.
     pub major: u32,
@@ -60,12 +59,6 @@ impl Disk {
         let disk = fs::read_to_string(entry.parent()?.join("dev")).ok()?;
         let (major, minor) = disk.trim().split_once(':')?;
         Some(Disk { major: major.parse().ok()?, minor: minor.parse().ok()? })
-    }
-}
-
-impl std::fmt::Display for Disk {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}:{}", self.major, self.minor)
     }
 }
 

@@ -1,10 +1,8 @@
 //! Groups of runs that share a CPU quota: `BAND/group-NAME/RUN`. A run in a group has a weight and no quota of its own, so it can use
 //! what the others leave. All other limits are still its own. A group exists while it has runs.
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::{MutexGuard, PoisonError};
 
 use super::{Band, Error, Placement, Tree, UNIFIED, apply, tree::enable_controllers};
 
@@ -23,15 +21,11 @@ pub(super) fn runs_in(band: &Path) -> Vec<String> {
 }
 
 impl Tree {
-    fn groups(&self) -> MutexGuard<'_, BTreeMap<String, String>> {
-        self.groups.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Reads the groups that an earlier agent has left, and removes the empty ones.
     pub(super) fn find_groups(&self) {
         let dirs = self.band_dirs().into_iter().flat_map(|(_, dir)| subdirectories(&dir));
         for (group, dir) in dirs.filter(|(name, _)| name.starts_with(PREFIX)) {
-            self.groups().extend(subdirectories(&dir).map(|(run, _)| (run, group.clone())));
+            self.groups.lock().extend(subdirectories(&dir).map(|(run, _)| (run, group.clone())));
             let _ = fs::remove_dir(dir);
         }
     }
@@ -39,18 +33,18 @@ impl Tree {
     /// The path of a run below its band.
     pub fn path_of(&self, run: &str) -> String {
         // No group is in another one. `leave_group` holds the lock while it asks for its path.
-        let group = (!run.starts_with(PREFIX)).then(|| self.groups().get(run).cloned());
+        let group = (!run.starts_with(PREFIX)).then(|| self.groups.lock().get(run).cloned());
         group.flatten().map_or_else(|| run.into(), |group| format!("{group}/{run}"))
     }
 
     /// From now on the run's placements are in this group. Nothing is created yet.
     pub fn join_group(&self, run: &str, group: &str) {
-        self.groups().insert(run.into(), format!("{PREFIX}{group}"));
+        self.groups.lock().insert(run.into(), format!("{PREFIX}{group}"));
     }
 
     /// Forgets a run that was removed. Removes its group, if it was the last one there.
     pub fn leave_group(&self, run: &str) -> Result<(), Error> {
-        let mut groups = self.groups();
+        let mut groups = self.groups.lock();
         if let Some(group) = groups.get(run)
             && groups.values().filter(|other| *other == group).count() == 1
         {

@@ -7,7 +7,9 @@ use std::ffi::CString;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use super::block_io::BLKIO;
 use super::hierarchies::{HierarchyMount, own_hierarchies};

@@ -12,9 +12,9 @@ use std::fs;
 use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
 use oci_spec::runtime::Spec;
+use parking_lot::Mutex;
 
 use crate::bundle::{self, Bundle, BundleConfig};
 use crate::delete_tree;
@@ -48,7 +48,7 @@ impl BundlePool {
 
     /// As [`Bundle::create`], with a reused directory if there is one.
     pub fn create(&self, dir: PathBuf, config: &BundleConfig, spec: &Spec) -> Result<Bundle, bundle::Error> {
-        let ready = self.state().ready.pop();
+        let ready = self.state.lock().ready.pop();
         if let Some(used) = ready {
             let bundle = Bundle::at(&used);
             let made = bundle.write_documents(config, spec).is_ok() && !dir.exists();
@@ -64,23 +64,19 @@ impl BundlePool {
     /// Take over the directory of a run that was stopped, or delete it if the pool is full.
     pub(super) fn recycle(&self, bundle: &Bundle) -> io::Result<()> {
         let place = {
-            let mut shelf = self.state();
+            let mut shelf = self.state.lock();
             shelf.next += 1;
             (shelf.ready.len() < MAX_POOLED).then(|| self.root.join(shelf.next.to_string()))
         };
         match place {
             Some(place) if fs::rename(bundle.dir(), &place).is_ok() => match reset(&place) {
-                Ok(()) => self.state().ready.push(place),
+                Ok(()) => self.state.lock().ready.push(place),
                 Err(_) => delete_tree::delete(&place)?,
             },
             // The directory may have been removed before.
             _ => delete_tree::delete(bundle.dir())?,
         }
         Ok(())
-    }
-
-    fn state(&self) -> std::sync::MutexGuard<'_, PoolState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -178,7 +174,7 @@ mod tests {
         assert_eq!(listed(&root).len(), MAX_POOLED);
 
         // A directory that cannot be reused.
-        let newest = pool.state().ready.last().unwrap().clone();
+        let newest = pool.state.lock().ready.last().unwrap().clone();
         fs::remove_file(newest.join("config.json")).unwrap();
         fs::create_dir(newest.join("config.json")).unwrap();
         let bundle = pool.create(temp.path().join("again"), &config(), &Spec::default()).unwrap();

@@ -6,9 +6,9 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
 
 use nix::errno::Errno;
+use parking_lot::Mutex;
 
 use super::Error;
 use crate::cgroup::{Placement, Tree};
@@ -43,7 +43,7 @@ impl ForkServer {
 
     /// Execute it again if it has died. Call this regularly, so that a start need not wait for it.
     pub fn ensure_running(&self) -> Result<(), Error> {
-        let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut running = self.running.lock();
         let lives = running.as_mut().is_some_and(|server| matches!(server.child.try_wait(), Ok(None)));
         if lives || self.is_stopped.load(Ordering::SeqCst) {
             return Ok(());
@@ -57,7 +57,7 @@ impl ForkServer {
     /// End the server. From now on only the start of a container executes a new one.
     pub fn stop(&self) {
         self.is_stopped.store(true, Ordering::SeqCst);
-        *self.running.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.running.lock() = None;
     }
 
     /// Start a shim for the bundle in `dir`, and create its cgroups. Returns the announcement pipe: it delivers one
@@ -68,7 +68,7 @@ impl ForkServer {
         cgroup.create()?;
         let failed = |source| self.failed(source);
         let (announcement, channel) = io::pipe().map_err(failed)?;
-        let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut running = self.running.lock();
         // Try the running server first, then a new one.
         let asked = running.as_ref().is_some_and(|server| server.request(dir, channel.as_raw_fd()).is_ok());
         if !asked {

@@ -61,7 +61,7 @@ impl Store {
         in_use: &[Digest],
     ) -> Result<(Vec<StoredImage>, Collected), Error> {
         let (went, kept) = {
-            let state = self.state();
+            let state = self.state.lock();
             let may_go = |held: &StoredImage| {
                 let listed = gone.iter().any(|g| g.digest == held.digest && g.used_ms == held.used_ms);
                 listed && !in_use.contains(&held.digest) && !state.pins.contains_key(&held.digest)
@@ -148,7 +148,7 @@ impl Store {
         let mut trash = Vec::new();
         {
             // Loads and unpackings pin their content under this lock, so nothing that is being created is deleted.
-            let state = self.state();
+            let state = self.state.lock();
             let needed = self.needed(in_use, &state)?;
             let garbage = |digest: &Digest| candidate(digest) && !needed.contains(digest);
             for (digest, path) in entries(&self.blobs())? {

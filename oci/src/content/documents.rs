@@ -77,7 +77,6 @@ pub(crate) struct Index {
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Manifest {
     pub(crate) schema_version: u32,
-    #[serde(default)]
     pub(crate) media_type: Option<String>,
     pub(crate) config: Descriptor,
     pub(crate) layers: Vec<Descriptor>,
@@ -98,7 +97,6 @@ impl Manifest {
 pub(crate) struct ImageConfig {
     pub(crate) architecture: String,
     pub(crate) os: String,
-    #[serde(default)]
     pub(crate) config: Option<RunConfig>,
     pub(crate) rootfs: RootFs,
 }
@@ -111,24 +109,17 @@ pub(crate) struct RootFs {
 }
 
 /// The `config` object. Docker writes `null` for what is empty.
+#[serde_with::apply(_ => #[serde(deserialize_with = "null_is_empty")])]
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub(crate) struct RunConfig {
-    #[serde(deserialize_with = "null_is_empty")]
     pub(crate) entrypoint: Vec<String>,
-    #[serde(deserialize_with = "null_is_empty")]
     pub(crate) cmd: Vec<String>,
-    #[serde(deserialize_with = "null_is_empty")]
     pub(crate) env: Vec<String>,
-    #[serde(deserialize_with = "null_is_empty")]
     pub(crate) working_dir: String,
-    #[serde(deserialize_with = "null_is_empty")]
     pub(crate) user: String,
-    #[serde(deserialize_with = "null_is_empty")]
     pub(crate) exposed_ports: BTreeMap<String, serde_json::Value>,
-    #[serde(deserialize_with = "null_is_empty")]
     pub(crate) volumes: BTreeMap<String, serde_json::Value>,
-    #[serde(deserialize_with = "null_is_empty")]
     pub(crate) labels: BTreeMap<String, String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) stop_signal: Option<String>,

@@ -23,8 +23,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirBuilder, File};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+
+use parking_lot::{Condvar, Mutex};
 
 pub(crate) use blobs::Flush;
 pub use collect::{Collected, StoredImage};
@@ -118,19 +120,10 @@ impl Store {
         TempPath::at(self.tmp().join(number.to_string()))
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        locked(&self.state)
-    }
-
     /// A lease protects the content of an image from garbage collection until it has a name.
     pub fn lease(&self) -> Lease {
         Lease { state: Arc::clone(&self.state), held: Vec::new(), fresh: BTreeSet::new() }
     }
-}
-
-fn locked(state: &Mutex<State>) -> MutexGuard<'_, State> {
-    // The state is consistent after each statement, so a panic of another thread does not matter.
-    state.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// A path under `tmp` or `partial`. Deleted when dropped, unless it was renamed or kept.
@@ -172,7 +165,7 @@ pub struct Lease {
 impl Lease {
     /// Protect `digest`, whether it exists already or not.
     pub fn pin(&mut self, digest: &Digest) {
-        *locked(&self.state).pins.entry(*digest).or_default() += 1;
+        *self.state.lock().pins.entry(*digest).or_default() += 1;
         self.held.push(*digest);
     }
 
@@ -191,7 +184,7 @@ impl Lease {
 
 impl Drop for Lease {
     fn drop(&mut self) {
-        let mut state = locked(&self.state);
+        let mut state = self.state.lock();
         for digest in &self.held {
             if let Some(count) = state.pins.get_mut(digest) {
                 *count -= 1;

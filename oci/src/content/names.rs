@@ -117,7 +117,7 @@ impl Store {
 
     /// Delete a name, and return the digest it referred to. The content stays until [`Store::collect`].
     pub fn remove(&self, reference: &Reference) -> Result<Digest, Error> {
-        let _state = self.state();
+        let _state = self.state.lock();
         let path = self.name_path(reference);
         // If the reference has a digest, the name must refer to it. Otherwise another image would lose its name.
         let record = read_record(&path)?.map(named).filter(|image| image.is_meant_by(reference));
@@ -161,7 +161,7 @@ impl Store {
         let text = serde_json::to_vec(record)
             .map_err(|error| Error::NameRecord { path: path.clone(), why: error.to_string() })?;
         // Locked, so that a collection sees either the lease or the name.
-        let _state = self.state();
+        let _state = self.state.lock();
         let written = File::create_new(temp.path()).and_then(|mut file| {
             file.write_all(&text)?;
             // If the content is not flushed, its name need not be either.

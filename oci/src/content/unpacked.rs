@@ -8,7 +8,6 @@ use std::fs::{self, File};
 use std::io;
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
-use std::sync::PoisonError;
 
 use nix::unistd::syncfs;
 
@@ -99,7 +98,7 @@ impl Store {
 
     /// Whether this thread has to unpack the layer. Waits while another thread does so.
     fn claim(&self, layer: &Layer, path: &Path) -> bool {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         loop {
             if path.exists() {
                 return false;
@@ -107,7 +106,7 @@ impl Store {
             if state.unpacking.insert(layer.chain_id) {
                 return true;
             }
-            state = self.unpacked.wait(state).unwrap_or_else(PoisonError::into_inner);
+            self.unpacked.wait(&mut state);
         }
     }
 
@@ -146,7 +145,7 @@ struct Claim<'a> {
 
 impl Drop for Claim<'_> {
     fn drop(&mut self) {
-        self.store.state().unpacking.remove(self.chain_id);
+        self.store.state.lock().unpacking.remove(self.chain_id);
         self.store.unpacked.notify_all();
     }
 }

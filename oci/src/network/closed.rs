@@ -160,8 +160,7 @@ impl Networks {
         &self,
         decide: impl FnOnce(BTreeSet<u16>, &BTreeMap<u16, SocketAddrV4>) -> ClosedPorts,
     ) -> Result<(), Error> {
-        let mut state = self.lock();
-        let state = &mut *state;
+        let state = &mut *self.state.lock();
         let is_first = state.closed.is_none();
         let table = match &mut state.closed {
             Some(table) => Ok(table),
@@ -195,7 +194,7 @@ impl Networks {
 
     /// Remove the rules for closed ports, also those that an earlier agent has left. For a node without containers.
     pub fn open_all_ports(&self) -> Result<(), Error> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let mut table = state.closed.take().map_or_else(|| self.adopt_closed(), Ok)?;
         table.update(Layout::default(), &Change::default())
     }

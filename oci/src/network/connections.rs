@@ -59,15 +59,14 @@ impl Networks {
             return Ok(());
         }
         let containers: Vec<Ipv4Addr> =
-            self.lock().attached.values().map(|attachment| attachment.address).collect();
+            self.state.lock().attached.values().map(|attachment| attachment.address).collect();
         abort_clients(nodes, ports, &containers)
             .map_err(Error::diagnosis("end connections from a lost node", "inet_diag tcp_diag"))
     }
 
     fn forget(&self, endpoints: &[SocketAddrV4], established: bool) -> Result<Vec<Connection>, Error> {
         let endpoints: BTreeSet<SocketAddrV4> = {
-            let mut state = self.lock();
-            let state = &mut *state;
+            let state = &mut *self.state.lock();
             let (Some(services), Some(table)) = (&state.services, &mut state.table) else {
                 return Ok(Vec::new());
             };

@@ -32,7 +32,7 @@ fn a_container_reaches_only_the_open_ports_of_its_node_and_no_agent() {
     let access = NodeAccess { ports: vec![20000..=31999], agent_port: Some(25000), metadata: false };
     node.networks = Networks::new(1, None).with_access(access);
     let container = node.container("task", 20001);
-    let gateway = node.networks.lock().attached["task"].gateway();
+    let gateway = node.networks.state.lock().attached["task"].gateway();
     for (port, open) in [(53, true), (19999, false), (20000, true), (31999, true), (32000, false)] {
         serve(&node.path, port, 'n');
         let errors = within(&container.path(), || {
@@ -97,7 +97,7 @@ fn only_coveys_packets_are_forwarded_as_long_as_nobody_else_wants_forwarding() {
     only_own(&node);
 
     // The next agent knows it, too.
-    let attached = node.networks.lock().attached["task"].clone();
+    let attached = node.networks.state.lock().attached["task"].clone();
     node.networks = Networks::new(1, None);
     node.agent(|networks| networks.adopt([("task".into(), attached, true)])).unwrap();
     only_own(&node);

@@ -6,9 +6,9 @@ use std::io;
 use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
 use nix::sched::{CloneFlags, setns, unshare};
+use parking_lot::Mutex;
 
 use super::error::{Error, Feature};
 use super::links;
@@ -106,16 +106,15 @@ const POOL_SIZE: usize = 2;
 impl NamespacePool {
     /// Take a namespace from the pool, or create one. Call [`NamespacePool::refill`] later.
     pub fn take(&self) -> Result<Namespace, Error> {
-        let ready = self.0.lock().unwrap_or_else(PoisonError::into_inner).pop();
+        let ready = self.0.lock().pop();
         ready.map_or_else(Namespace::create, Ok)
     }
 
     /// Create namespaces until the pool is full.
     pub fn refill(&self) -> Result<(), Error> {
-        let ready = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        while ready().len() < POOL_SIZE {
+        while self.0.lock().len() < POOL_SIZE {
             let made = Namespace::create()?;
-            ready().push(made);
+            self.0.lock().push(made);
         }
         Ok(())
     }

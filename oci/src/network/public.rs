@@ -30,8 +30,7 @@ pub(super) fn left_targets(left: &Elements) -> Option<BTreeSet<SocketAddrV4>> {
 impl Networks {
     /// Replace all public ports, in one step. Has no effect while services are not enabled.
     pub fn set_public_ports(&self, ports: &[PublicPort]) -> Result<(), Error> {
-        let mut state = self.lock();
-        let state = &mut *state;
+        let state = &mut *self.state.lock();
         let (Some(services), Some(table)) = (&state.services, &mut state.table) else { return Ok(()) };
         let node = services.node;
         let inside =

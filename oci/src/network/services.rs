@@ -190,7 +190,7 @@ impl Networks {
     /// Lead connections to service addresses to their endpoints, as [`Networks::set_services`] says. Those that an
     /// earlier agent has set stay. Has no effect if nothing has changed, except that it restores the route.
     pub fn enable_services(&self, network: &ServiceNetwork) -> Result<(), Error> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         links::set_service_route(&mut host_socket()?, &network.range, network.node, self.metric())?;
         let earlier = state.services.replace(network.clone());
         if let Err(error) = self.write(&mut state, Change::default()) {
@@ -207,8 +207,7 @@ impl Networks {
     /// Change where connections to these addresses go, in one step. A service without ports is removed. A task on a
     /// private network of this node must be attached before it is an endpoint.
     pub fn set_services(&self, changed: &[Service]) -> Result<(), Error> {
-        let mut state = self.lock();
-        let state = &mut *state;
+        let state = &mut *self.state.lock();
         let (Some(services), Some(table)) = (&state.services, &mut state.table) else {
             return Err(Error::step("set the endpoints of services")(not_enabled()));
         };
@@ -232,8 +231,7 @@ impl Networks {
         if changes.is_empty() {
             return Ok(());
         }
-        let mut state = self.lock();
-        let state = &mut *state;
+        let state = &mut *self.state.lock();
         let (Some(services), Some(table)) = (&state.services, &mut state.table) else {
             return Err(Error::step("redirect the ports of tasks that have left")(not_enabled()));
         };
@@ -260,12 +258,12 @@ impl Networks {
 
     /// The ports that are redirected, and where to. After a start: what an earlier agent has set.
     pub fn redirects(&self) -> BTreeMap<u16, SocketAddrV4> {
-        self.lock().redirects.clone()
+        self.state.lock().redirects.clone()
     }
 
     /// The addresses that have endpoints or wait for one. After a start: what an earlier agent has set.
     pub fn services(&self) -> BTreeSet<Ipv4Addr> {
-        let state = self.lock();
+        let state = self.state.lock();
         let elements = state.table.iter().flat_map(|table| {
             table.elements().of(Set::Endpoints, &[]).chain(table.elements().of(Set::Waiting, &[]))
         });
@@ -275,8 +273,7 @@ impl Networks {
     /// Remove all service addresses, also those that an earlier agent has left ([`Networks::adopt`] finds them). No error
     /// if there are none.
     pub fn disable_services(&self) -> Result<(), Error> {
-        let mut state = self.lock();
-        let state = &mut *state;
+        let state = &mut *self.state.lock();
         state.services = None;
         state.redirects.clear();
         state.siblings.clear();

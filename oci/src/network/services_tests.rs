@@ -164,7 +164,7 @@ fn every_client_reaches_every_endpoint() {
     }
     let mut wrong = Vec::new();
     for ((node, container), letters) in nodes.iter().zip(&containers).zip(LETTERS) {
-        let gateway = node.agent(|n| n.lock().active.as_ref().unwrap().subnet.gateway());
+        let gateway = node.agent(|n| n.state.lock().active.as_ref().unwrap().subnet.gateway());
         for (client, path) in [("node", &node.path), ("container", &container.path())] {
             for letter in ['A', 'a', 'B', 'b'] {
                 let address = Ipv4Addr::new(240, 3, 0, letter as u8);
@@ -265,7 +265,7 @@ fn tasks_ask_the_resolver_at_port_53_which_stays_free() {
     let container = node.container("task", 20002);
     node.enable();
     let own = node.networks.address("task").unwrap();
-    let gateway = node.networks.lock().active.as_ref().unwrap().subnet.gateway();
+    let gateway = node.networks.state.lock().active.as_ref().unwrap().subnet.gateway();
     serve(&node.path, 5399, 'R');
     let patience = Duration::from_secs(5);
     let local = Ipv4Addr::new(127, 77, 3, 4);

@@ -1,6 +1,5 @@
 //! Ranges of IPv4 addresses: the subnets of private networks, and the addresses in them.
 
-use std::fmt;
 use std::net::Ipv4Addr;
 use std::str::FromStr;
 
@@ -8,7 +7,8 @@ use std::str::FromStr;
 const MAX_CONTAINERS: u32 = 0xfff0;
 
 /// A range of IPv4 addresses, such as `10.200.16.0/20`. Its first usable address is the node's.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
+#[display("{}/{prefix}", self.base())]
 pub struct Subnet {
     base: u32,
     prefix: u8,
@@ -112,12 +112,6 @@ impl Subnet {
 
 fn mask(prefix: u8) -> u32 {
     u32::MAX.checked_shl(32 - u32::from(prefix)).unwrap_or(0)
-}
-
-impl fmt::Display for Subnet {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.base(), self.prefix)
-    }
 }
 
 impl FromStr for Subnet {

@@ -236,15 +236,8 @@ fn clean_up(bundle: &Bundle, config: &BundleConfig, failure: &Failure) {
     if outside {
         let _ = config.cgroup.kill();
     }
-    let record = ExitRecord {
-        version: VERSION,
-        code: None,
-        signal: None,
-        oom: false,
-        finished_at_ms: now_ms(),
-        error: Some(failure.clone()),
-        log_bytes_lost: 0,
-    };
+    let error = Some(failure.clone());
+    let record = ExitRecord { version: VERSION, finished_at_ms: now_ms(), error, ..ExitRecord::default() };
     // The agent also gets the error by the announcement.
     let _ = bundle.write_exit_record(&record);
     if outside {
