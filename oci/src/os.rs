@@ -13,6 +13,14 @@ pub(crate) fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
+/// `None` instead of the error with this number.
+pub(crate) fn tolerate<T>(errno: i32, result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.raw_os_error() == Some(errno) => Ok(None),
+        other => other.map(Some),
+    }
+}
+
 /// Delete a file or a tree, without following links.
 pub(crate) fn remove_all(path: &Path) -> io::Result<()> {
     if fs::symlink_metadata(path)?.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) }

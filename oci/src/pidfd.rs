@@ -7,7 +7,7 @@ use std::os::fd::{AsRawFd as _, OwnedFd};
 
 use serde::{Deserialize, Serialize};
 
-use crate::os::{done, owned};
+use crate::os::{done, owned, tolerate};
 
 /// Open a pidfd for `pid`. It polls as readable once the process has ended.
 pub fn open(pid: i32) -> io::Result<OwnedFd> {
@@ -32,10 +32,7 @@ pub fn signal(process: &OwnedFd, signal: i32) -> io::Result<()> {
 
 /// `None` instead of the error for a process that has ended.
 pub(crate) fn if_alive<T>(result: io::Result<T>) -> io::Result<Option<T>> {
-    match result {
-        Err(error) if error.raw_os_error() == Some(libc::ESRCH) => Ok(None),
-        other => other.map(Some),
-    }
+    tolerate(libc::ESRCH, result)
 }
 
 /// A process, identified by pid and start time: a later process with the same pid is another one.

@@ -13,7 +13,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use crate::bundle::Bundle;
-use crate::os::{done, now_ms};
+use crate::os::{done, now_ms, tolerate};
 
 /// The quotas of one file system.
 #[derive(Debug)]
@@ -83,10 +83,7 @@ impl Quotas {
     pub fn limit_bundle(&self, bundle: &Bundle, project: u32, bytes: u64) -> io::Result<()> {
         self.set_limit(project, Some(bytes))?;
         // Overlayfs renames files from the work directory to the upper one, which fails between different projects.
-        match fs::DirBuilder::new().mode(0o700).create(bundle.work()) {
-            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
-            _ => {}
-        }
+        tolerate(libc::EEXIST, fs::DirBuilder::new().mode(0o700).create(bundle.work()))?;
         [bundle.upper(), bundle.work()].iter().try_for_each(|dir| set_project(&File::open(dir)?, project))
     }
 

@@ -110,7 +110,7 @@ impl Supervisor {
         let grace = Duration::from_millis(processes.grace_ms);
         for init in &processes.init {
             let ended = match self.spawn(&init.command) {
-                Ok(pid) => self.wait_for(pid, None),
+                Ok(pid) => self.wait_for(pid, None, &mut []),
                 Err(why) => return fail(127, format!("init process {} {why}", init.name)),
             };
             if self.told_to_stop.is_some() {
@@ -133,7 +133,7 @@ impl Supervisor {
         let now = Instant::now();
         let side = |of| Side { of, pid: None, begun: now, due: now, delay: MIN_RESTART_DELAY };
         let mut sides: Vec<Side> = processes.side.into_iter().map(side).collect();
-        let ended = self.run_sides_until(main, &mut sides);
+        let ended = self.wait_for(main, None, &mut sides);
 
         let still: Vec<i32> = sides.iter().filter_map(|side| side.pid).collect();
         still.iter().for_each(|pid| signal(*pid, libc::SIGTERM));
@@ -145,7 +145,7 @@ impl Supervisor {
         while unsafe { libc::waitpid(-1, std::ptr::null_mut(), 0) } > 0 {}
         for (steps, last) in (1..steps).rev().zip(&processes.last) {
             let most = step_timeout(grace, self.told_to_stop, steps);
-            match self.spawn(&last.command).map(|pid| self.wait_for(pid, Some(most))) {
+            match self.spawn(&last.command).map(|pid| self.wait_for(pid, Some(most), &mut [])) {
                 Ok(ended) if ended.is_success() => {}
                 Ok(ended) => log(&format!("final process {} {ended}", last.name)),
                 Err(why) => log(&format!("final process {} {why}", last.name)),
@@ -154,8 +154,10 @@ impl Supervisor {
         ended.shell_code()
     }
 
-    /// Run the side processes until the main process has ended.
-    fn run_sides_until(&mut self, main: i32, sides: &mut [Side]) -> ExitStatus {
+    /// Wait until the process `main` has ended, and run `sides` meanwhile. With a timeout (final processes, which have no
+    /// sides) it is killed after that, and gets no signals: it runs because the container is being stopped.
+    fn wait_for(&mut self, main: i32, most: Option<Duration>, sides: &mut [Side]) -> ExitStatus {
+        let mut until = most.map(|most| Instant::now() + most);
         loop {
             for side in sides.iter_mut().filter(|s| s.pid.is_none() && s.due <= Instant::now()) {
                 side.begun = Instant::now();
@@ -165,9 +167,13 @@ impl Supervisor {
                 }
             }
             let due = sides.iter().filter(|s| s.pid.is_none()).map(|s| s.due).min();
-            match self.wait(due) {
-                WaitResult::Timeout => {}
-                WaitResult::Signal(number) => signal(main, number),
+            match self.wait(until.or(due)) {
+                WaitResult::Timeout if until.is_some() => {
+                    until = None;
+                    signal(main, libc::SIGKILL);
+                }
+                WaitResult::Signal(number) if most.is_none() => signal(main, number),
+                WaitResult::Timeout | WaitResult::Signal(_) => {}
                 WaitResult::Ended(all) => {
                     for (pid, status) in &all {
                         if let Some(side) = sides.iter_mut().find(|s| s.pid == Some(*pid)) {
@@ -175,27 +181,6 @@ impl Supervisor {
                         }
                     }
                     if let Some((_, status)) = all.iter().find(|(pid, _)| *pid == main) {
-                        return *status;
-                    }
-                }
-            }
-        }
-    }
-
-    /// Wait until one process has ended. With a timeout (final processes) it is killed after that, and gets no
-    /// signals: it runs because the container is being stopped.
-    fn wait_for(&mut self, pid: i32, most: Option<Duration>) -> ExitStatus {
-        let mut until = most.map(|most| Instant::now() + most);
-        loop {
-            match self.wait(until) {
-                WaitResult::Timeout => {
-                    until = None;
-                    signal(pid, libc::SIGKILL);
-                }
-                WaitResult::Signal(number) if most.is_none() => signal(pid, number),
-                WaitResult::Signal(_) => {}
-                WaitResult::Ended(all) => {
-                    if let Some((_, status)) = all.iter().find(|(ended, _)| *ended == pid) {
                         return *status;
                     }
                 }
@@ -220,11 +205,8 @@ impl Supervisor {
                 return WaitResult::Ended(all);
             }
             let left = until.map(|until| until.saturating_duration_since(Instant::now()));
-            let time = left.map(|left| libc::timespec {
-                tv_sec: left.as_secs() as libc::time_t,
-                tv_nsec: left.subsec_nanos().into(),
-            });
-            let time = time.as_ref().map_or(std::ptr::null(), |time| time as *const _);
+            let time = left.map(nix::sys::time::TimeSpec::from_duration);
+            let time = time.as_ref().map_or(std::ptr::null(), |time| std::ptr::from_ref(time.as_ref()));
             // SAFETY: the set and the time, if there is one, outlive the call.
             match unsafe { libc::sigtimedwait(self.signals.as_ref(), std::ptr::null_mut(), time) } {
                 libc::SIGCHLD => {}

@@ -5,7 +5,7 @@ use std::io;
 use std::net::{Ipv4Addr, SocketAddrV4, UdpSocket};
 use std::ops::RangeInclusive;
 
-use netlink_sys::protocols::{NETLINK_NETFILTER, NETLINK_SOCK_DIAG};
+use netlink_sys::protocols::NETLINK_SOCK_DIAG;
 
 use super::conntrack::{self, Connection};
 use super::error::Error;
@@ -34,8 +34,7 @@ impl Networks {
         // Answers from the same port of another machine still need their record.
         let is_meant =
             |to: SocketAddrV4| numbers.contains(&to.port()) && UdpSocket::bind((*to.ip(), 0)).is_ok();
-        Socket::open(NETLINK_NETFILTER)
-            .and_then(|mut socket| conntrack::forget_untranslated(&mut socket, is_meant))
+        conntrack::forget_untranslated(is_meant)
             .map(|gone| gone.len())
             .map_err(Error::diagnosis("remove records of connections", "nf_conntrack_netlink"))
     }
@@ -73,8 +72,7 @@ impl Networks {
             let inside = services::inside(state.attached.values(), table, services.node, endpoints.iter())?;
             endpoints.iter().map(|endpoint| *inside.get(endpoint).unwrap_or(endpoint)).collect()
         };
-        Socket::open(NETLINK_NETFILTER)
-            .and_then(|mut socket| conntrack::forget(&mut socket, &endpoints, established))
+        conntrack::forget(&endpoints, established)
             .map_err(Error::diagnosis("remove records of connections", "nf_conntrack_netlink"))
     }
 }

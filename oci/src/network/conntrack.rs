@@ -7,8 +7,10 @@ use std::io;
 use std::net::{Ipv4Addr, SocketAddrV4};
 
 use netlink_packet_core::{NLM_F_ACK, NLM_F_DUMP};
+use netlink_sys::protocols::NETLINK_NETFILTER;
 
 use super::netlink::{Raw, Socket, add_attribute, attribute};
+use crate::os::tolerate;
 
 /// A connection as its client sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,32 +40,18 @@ pub(super) fn make_room() {
 /// Remove the records that lead to these endpoints, those of established TCP connections only with `established`. The next
 /// packet chooses again.
 /// Connections that have ended do not count: a new one from the same port gets a new record.
-pub(super) fn forget(
-    socket: &mut Socket,
-    endpoints: &BTreeSet<SocketAddrV4>,
-    established: bool,
-) -> io::Result<Vec<Connection>> {
+pub(super) fn forget(endpoints: &BTreeSet<SocketAddrV4>, established: bool) -> io::Result<Vec<Connection>> {
     let hosts: BTreeSet<Ipv4Addr> = endpoints.iter().map(|endpoint| *endpoint.ip()).collect();
     // For each request the kernel walks its whole hash table, which takes 10 ms even if that is empty. A filter takes one host.
     let requests = match hosts.len() {
         0..=2 => hosts.into_iter().map(answered_by).collect(),
         _ => vec![message(GET)],
     };
-    let mut found = Vec::new();
-    for request in requests {
-        socket.ask(request, NLM_F_DUMP, |answer| {
-            let record = answer.content.get(4..).unwrap_or_default();
-            found.extend(parse(record, endpoints, established));
-        })?;
-    }
-    delete(socket, found)
+    delete(requests, |record| parse(record, endpoints, established))
 }
 
 /// Remove the records of UDP clients whose packets no rule has translated, if `is_meant` accepts the address to which they send.
-pub(super) fn forget_untranslated(
-    socket: &mut Socket,
-    mut is_meant: impl FnMut(SocketAddrV4) -> bool,
-) -> io::Result<Vec<Connection>> {
+pub(super) fn forget_untranslated(is_meant: impl Fn(SocketAddrV4) -> bool) -> io::Result<Vec<Connection>> {
     let untranslated = |record: &[u8]| {
         let asked = attribute(record, &[ASKED])?;
         let is_udp = attribute(asked, &[2, 1])?.first() == Some(&(libc::IPPROTO_UDP as u8));
@@ -71,26 +59,25 @@ pub(super) fn forget_untranslated(
         (is_udp && end(attribute(record, &[ANSWERED])?, 1)? == connection.server)
             .then(|| (asked.to_vec(), connection))
     };
-    let mut found = Vec::new();
-    socket.ask(message(GET), NLM_F_DUMP, |answer| {
-        let record = untranslated(answer.content.get(4..).unwrap_or_default());
-        found.extend(record.filter(|(_, connection)| is_meant(connection.server)));
-    })?;
-    delete(socket, found)
+    delete(vec![message(GET)], |record| untranslated(record).filter(|(_, it)| is_meant(it.server)))
 }
 
-/// Returns those that were still there.
-fn delete(socket: &mut Socket, found: Vec<(Vec<u8>, Connection)>) -> io::Result<Vec<Connection>> {
+/// The part of a record that identifies it, and what the client sees.
+type Record = (Vec<u8>, Connection);
+
+/// Remove the records that `select` finds in the answers to `requests`. Returns those that were still there.
+fn delete(requests: Vec<Raw>, select: impl Fn(&[u8]) -> Option<Record>) -> io::Result<Vec<Connection>> {
+    let mut socket = Socket::open(NETLINK_NETFILTER)?;
+    let mut found = Vec::new();
+    for request in requests {
+        socket.ask(request, NLM_F_DUMP, |answer| found.extend(answer.content.get(4..).and_then(&select)))?;
+    }
     let mut gone = Vec::new();
     for (asked, connection) in found {
         let mut delete = message(DELETE);
         add_attribute(&mut delete.content, ASKED | NESTED, &asked);
-        match socket.ask(delete, NLM_F_ACK, |_| {}) {
-            Ok(()) => gone.push(connection),
-            // It has ended by itself.
-            Err(error) if error.raw_os_error() == Some(libc::ENOENT) => {}
-            Err(error) => return Err(error),
-        }
+        // It may have ended by itself.
+        gone.extend(tolerate(libc::ENOENT, socket.ask(delete, NLM_F_ACK, |_| {}))?.map(|()| connection));
     }
     Ok(gone)
 }
@@ -121,12 +108,8 @@ fn answered_by(host: Ipv4Addr) -> Raw {
     message
 }
 
-/// A record of a connection to one of the endpoints: the part that identifies it, and what the client sees.
-fn parse(
-    record: &[u8],
-    endpoints: &BTreeSet<SocketAddrV4>,
-    established: bool,
-) -> Option<(Vec<u8>, Connection)> {
+/// A record of a connection to one of the endpoints.
+fn parse(record: &[u8], endpoints: &BTreeSet<SocketAddrV4>, established: bool) -> Option<Record> {
     let asked = attribute(record, &[ASKED])?;
     let endpoint = end(attribute(record, &[ANSWERED])?, 1)?;
     let state = attribute(record, &[4, 1, 1]).and_then(|state| state.first());

@@ -24,6 +24,7 @@ use super::error::{Error, Feature};
 use super::namespace::Namespace;
 use super::netlink::Socket;
 use super::subnet::Subnet;
+use crate::os::tolerate;
 
 /// The name of the link in the container.
 const CONTAINER_LINK: &str = "eth0";
@@ -125,12 +126,8 @@ fn route(index: u32, to: Option<Subnet>) -> RouteMessage {
 /// Remove a link, and with it the other end. A missing one is no error.
 pub(super) fn remove(host: &mut Socket, name: &str) -> Result<(), Error> {
     let gone = link(0, vec![LinkAttribute::IfName(name.into())]);
-    match host.request(vec![(CHANGE, Message::DelLink(gone))]).map_err(|refused| refused.source) {
-        Err(error) if error.raw_os_error() != Some(libc::ENODEV) => {
-            Err(Error::step(format!("remove the link {name}"))(error))
-        }
-        _ => Ok(()),
-    }
+    let removed = host.request(vec![(CHANGE, Message::DelLink(gone))]).map_err(|refused| refused.source);
+    tolerate(libc::ENODEV, removed).map(drop).map_err(|e| Error::step(format!("remove the link {name}"))(e))
 }
 
 /// The names of all links.

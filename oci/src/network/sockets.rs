@@ -10,6 +10,7 @@ use std::ops::RangeInclusive;
 use netlink_packet_core::{NLM_F_ACK, NLM_F_DUMP};
 
 use super::netlink::{Raw, Socket};
+use crate::os::tolerate;
 
 const FIND: u16 = 20;
 const DESTROY: u16 = 21;
@@ -29,10 +30,8 @@ pub(super) fn check(socket: &mut Socket) -> io::Result<()> {
 pub(super) fn abort(socket: &mut Socket, local: SocketAddrV4, remote: SocketAddrV4) -> io::Result<bool> {
     const ANY: [u8; 8] = [u8::MAX; 8];
     let mut found = None;
-    match socket.ask(request(FIND, local, remote, ANY), NLM_F_ACK, |answer| found = Found::read(&answer)) {
-        Err(error) if error.raw_os_error() == Some(libc::ENOENT) => return Ok(false),
-        answered => answered?,
-    }
+    let asked = request(FIND, local, remote, ANY);
+    tolerate(libc::ENOENT, socket.ask(asked, NLM_F_ACK, |answer| found = Found::read(&answer)))?;
     found
         .filter(|found| OPEN.contains(&found.state))
         .map_or(Ok(false), |found| destroy(socket, &Found { local, remote, ..found }))
@@ -59,10 +58,8 @@ pub(super) fn abort_from(
 
 /// Returns whether it still existed.
 fn destroy(socket: &mut Socket, found: &Found) -> io::Result<bool> {
-    match socket.ask(request(DESTROY, found.local, found.remote, found.cookie), NLM_F_ACK, |_| {}) {
-        Err(error) if error.raw_os_error() == Some(libc::ENOENT) => Ok(false),
-        answered => answered.map(|()| true),
-    }
+    let asked = request(DESTROY, found.local, found.remote, found.cookie);
+    Ok(tolerate(libc::ENOENT, socket.ask(asked, NLM_F_ACK, |_| {}))?.is_some())
 }
 
 fn request(kind: u16, local: SocketAddrV4, remote: SocketAddrV4, cookie: [u8; 8]) -> Raw {

@@ -19,6 +19,7 @@ use super::elements::{Change, Data, Elements, Key, Set};
 use super::error::{Error, Feature};
 use super::netlink::{Raw, Socket, add_attribute, attribute, attributes};
 use super::rules::{Chain, ENDPOINT, Layout, MAX_WAIT, Schema, SetType};
+use crate::os::tolerate;
 
 /// A table of one agent. It exists in the kernel while the layout asks for any rules.
 pub(super) struct Table<L = Layout> {
@@ -94,11 +95,8 @@ impl<L: Schema> Table<L> {
                 }
             }
         });
-        match answered {
-            // No such table, or no such set in it.
-            Err(error) if error.raw_os_error() == Some(libc::ENOENT) => Ok(()),
-            answered => answered,
-        }
+        // No such table, or no such set in it.
+        tolerate(libc::ENOENT, answered).map(drop)
     }
 
     /// Change the rules and the elements in one step.
@@ -157,15 +155,10 @@ impl<L: Schema> Table<L> {
     /// Remove the whole table. A missing one is no error.
     fn remove(&mut self) -> Result<(), Error> {
         let gone = TableMessage { attributes: vec![TableAttribute::Name(self.name.clone())] };
-        match self.commit(vec![(NLM_F_ACK, NfTablesMessage::DeleteTable(gone))]) {
-            Err(error) if error.raw_os_error() != Some(libc::ENOENT) => {
-                Err(Error::step(format!("remove the table {} of packet rules", self.name))(error))
-            }
-            _ => {
-                (self.handle, self.layout, self.elements) = Default::default();
-                Ok(())
-            }
-        }
+        tolerate(libc::ENOENT, self.commit(vec![(NLM_F_ACK, NfTablesMessage::DeleteTable(gone))]))
+            .map_err(Error::step(format!("remove the table {} of packet rules", self.name)))?;
+        (self.handle, self.layout, self.elements) = Default::default();
+        Ok(())
     }
 
     /// The names and handles of all tables of its family.

@@ -9,6 +9,7 @@ use libc::{MOUNT_ATTR_NODEV, MOUNT_ATTR_NOSUID, MOUNT_ATTR_RDONLY};
 
 use super::{Error, namespace_for, syscalls, user_namespace};
 use crate::bundle::IdMap;
+use crate::os::tolerate;
 
 /// A detached clone of a mount (open_tree(2)).
 pub(crate) struct DetachedMount(OwnedFd);
@@ -30,10 +31,7 @@ impl DetachedMount {
     pub(crate) fn writable(path: &Path, idmap: Option<&IdMap>) -> io::Result<DetachedMount> {
         let part = syscalls::clone_mounts(path)?;
         if let Some(idmap) = idmap {
-            match syscalls::set_idmap(part.as_fd(), user_namespace::make(idmap)?.as_fd()) {
-                Err(error) if error.raw_os_error() != Some(libc::EINVAL) => return Err(error),
-                _ => {}
-            }
+            tolerate(libc::EINVAL, syscalls::set_idmap(part.as_fd(), user_namespace::make(idmap)?.as_fd()))?;
         }
         syscalls::restrict(part.as_fd(), MOUNT_ATTR_NOSUID | MOUNT_ATTR_NODEV)?;
         Ok(DetachedMount(part))

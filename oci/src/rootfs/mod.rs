@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 use crate::bundle::IdMap;
 use crate::delete_tree;
 use crate::disk::hint;
-use crate::os::{fd_path, if_found};
+use crate::os::{fd_path, if_found, tolerate};
 pub(crate) use detached_mount::DetachedMount;
 use syscalls::FsContext;
 
@@ -131,10 +131,8 @@ pub fn can_map_ids(dir: &Path) -> Result<(), Error> {
 /// not a mount point.
 pub fn restrict_mount(path: &Path) -> io::Result<()> {
     let dir = syscalls::open_path(syscalls::CWD, path)?;
-    match syscalls::restrict(dir.as_fd(), libc::MOUNT_ATTR_NOSUID | libc::MOUNT_ATTR_NODEV) {
-        Err(error) if error.raw_os_error() == Some(libc::EINVAL) => Ok(()),
-        done => done,
-    }
+    let restricted = syscalls::restrict(dir.as_fd(), libc::MOUNT_ATTR_NOSUID | libc::MOUNT_ATTR_NODEV);
+    tolerate(libc::EINVAL, restricted).map(drop)
 }
 
 /// The directories of an overlay. Descriptors avoid limits on the number of layers and the length of paths, and the

@@ -16,11 +16,10 @@ use nix::sched::{CloneFlags, setns};
 use nix::sys::statfs::{SYSFS_MAGIC, statfs};
 use oci_spec::runtime::Spec;
 
+use super::mounts::{CGROUPS, NONE, SAFE_FLAGS};
 use crate::cgroup::Placement;
 use crate::rootfs::DetachedMount;
 
-const NONE: Option<&str> = None;
-const CGROUPS: &str = "/sys/fs/cgroup";
 /// The controllers that runtimes read: a JVM ignores all limits if one is missing. Each costs about 50 µs per start.
 const CONTROLLERS: [&str; 4] = ["cpu", "cpuacct", "cpuset", "memory"];
 /// A run has no cgroup in this hierarchy: it shares the agent's.
@@ -61,8 +60,7 @@ impl CgroupView {
                 return Err(io::ErrorKind::InvalidInput.into());
             }
         }
-        let quiet = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
-        mount(Some("tmpfs"), CGROUPS, Some("tmpfs"), quiet, Some("mode=0755,size=4k"))?;
+        mount(Some("tmpfs"), CGROUPS, Some("tmpfs"), SAFE_FLAGS, Some("mode=0755,size=4k"))?;
         let root = Path::new(CGROUPS);
         for (name, part) in self.parts {
             let target = root.join(&name);
@@ -73,7 +71,7 @@ impl CgroupView {
                 std::os::unix::fs::symlink(&name, root.join(single))?;
             }
         }
-        let closed = quiet | MsFlags::MS_REMOUNT | MsFlags::MS_BIND | MsFlags::MS_RDONLY;
+        let closed = SAFE_FLAGS | MsFlags::MS_REMOUNT | MsFlags::MS_BIND | MsFlags::MS_RDONLY;
         mount(NONE, CGROUPS, NONE, closed, NONE)?;
         // Mount events must not propagate in either direction.
         Ok(mount(NONE, CGROUPS, NONE, MsFlags::MS_REC | MsFlags::MS_PRIVATE, NONE)?)

@@ -34,10 +34,10 @@ pub(super) const SYSFS: &str = "/sys/host";
 pub(super) const STATE: &str = "/sys/state";
 pub(super) const ETC: &str = "/sys/etc";
 pub(super) const BINDS: &str = "/sys/binds";
-const CGROUPS: &str = "/sys/fs/cgroup";
+pub(super) const CGROUPS: &str = "/sys/fs/cgroup";
 
-const NONE: Option<&str> = None;
-const SAFE_FLAGS: MsFlags = MsFlags::MS_NOSUID.union(MsFlags::MS_NODEV).union(MsFlags::MS_NOEXEC);
+pub(super) const NONE: Option<&str> = None;
+pub(super) const SAFE_FLAGS: MsFlags = MsFlags::MS_NOSUID.union(MsFlags::MS_NODEV).union(MsFlags::MS_NOEXEC);
 
 /// The host's mount namespace, and the one prepared from it.
 pub(super) struct PreparedMounts {
