@@ -57,7 +57,7 @@ impl Tree {
     /// Sets the quota of a group, in thousandths of a CPU. Nothing happens if the group does not exist.
     pub fn limit_group(&self, band: Band, group: &str, cpu_milli: u64) -> Result<(), Error> {
         let group = self.placement(band, &format!("{PREFIX}{group}"));
-        if !group.dirs().iter().any(|dir| dir.exists()) {
+        if !group.exists() {
             return Ok(());
         }
         if let Some(path) = group.dir(UNIFIED) {

@@ -27,7 +27,8 @@ pub fn pack(path: &Path, to: impl Write, progress: &mut dyn FnMut(u64)) -> Resul
         // None: deleted since it was listed.
         let Some(meta) = meta.map_err(Error::io("read", &from))? else { continue };
         if meta.is_dir() {
-            packing.directory(&name, &meta)?;
+            let mut header = header(&meta, EntryType::Directory, 0);
+            packing.to.append_data(&mut header, &name, std::io::empty()).map_err(Error::Archive)?;
             let mut entries = list(&from).map_err(Error::io("list", &from))?;
             // Sorted in reverse, since the last one is taken first.
             entries.sort_unstable_by(|a, b| b.cmp(a));
@@ -56,11 +57,6 @@ struct Packing<'a, W: Write> {
 }
 
 impl<W: Write> Packing<'_, W> {
-    fn directory(&mut self, name: &Path, meta: &fs::Metadata) -> Result<(), Error> {
-        let mut header = header(meta, EntryType::Directory, 0);
-        self.to.append_data(&mut header, name, std::io::empty()).map_err(Error::Archive)
-    }
-
     fn link(&mut self, from: &Path, name: &Path, meta: &fs::Metadata) -> Result<(), Error> {
         let target = fs::read_link(from).map_err(Error::io("read", from))?;
         let mut header = header(meta, EntryType::Symlink, 0);

@@ -58,13 +58,14 @@ struct Extensions {
 }
 
 pub(crate) struct Archive<'l, R> {
-    reader: R,
+    pub(crate) reader: R,
     /// Skips this many bytes, and returns how many there were.
     skip: fn(&mut R, u64) -> io::Result<u64>,
     limits: &'l Limits,
-    entries: u64,
+    /// The number of entries so far.
+    pub(super) entries: u64,
     /// Unread bytes of the current entry's content, and of the zeros that fill its last block.
-    content: u64,
+    pub(crate) content: u64,
     padding: u64,
 }
 
@@ -80,24 +81,6 @@ impl<'l, R: Read> Archive<'l, R> {
     /// For a reader that can skip without reading.
     pub(crate) fn seeking(reader: R, limits: &'l Limits, skip: fn(&mut R, u64) -> io::Result<u64>) -> Self {
         Self { reader, skip, limits, entries: 0, content: 0, padding: 0 }
-    }
-
-    pub(crate) fn reader(&self) -> &R {
-        &self.reader
-    }
-
-    /// The number of unread bytes in the current entry's content.
-    pub(crate) fn content_left(&self) -> u64 {
-        self.content
-    }
-
-    /// The number of entries so far.
-    pub(crate) fn entries(&self) -> u64 {
-        self.entries
-    }
-
-    pub(crate) fn into_reader(self) -> R {
-        self.reader
     }
 
     /// The next entry. Skips the unread content of the previous one.

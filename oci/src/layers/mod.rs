@@ -84,10 +84,9 @@ pub fn unpack(
         applied.map_err(|fault| Error { layer, entry: Some(fault::shown(&entry.path).into()), fault })?;
     }
     applier.finish().map_err(whole)?;
-    let entries = archive.entries();
-    let (found, bytes) = archive.into_reader().finish().map_err(|error| whole(Fault::read(error, limits)))?;
+    let (found, bytes) = archive.reader.finish().map_err(|error| whole(Fault::read(error, limits)))?;
     compare(source, &found)?;
-    Ok(LayerSize { bytes, entries })
+    Ok(LayerSize { bytes, entries: archive.entries })
 }
 
 /// Verify the layer in `blob` without unpacking it.

@@ -189,9 +189,8 @@ fn decompress(path: &Path, file: File, to: &Path) -> Result<File, Error> {
 fn members(path: &Path, file: &File) -> Result<BTreeMap<String, Member>, Error> {
     let at = |source| Error::Io { doing: "read", path: path.to_owned(), source };
     let len = file.metadata().map_err(at)?.len();
-    let reader = Seeking { reader: BufReader::new(file), position: 0, len };
     let limits = Limits { entries: MAX_MEMBERS, xattrs: 4096, ..Limits::default() };
-    let mut archive = Archive::seeking(reader, &limits, Seeking::skip);
+    let mut archive = Archive::seeking(BufReader::new(file).take(len), &limits, skip);
     let mut members = BTreeMap::new();
     loop {
         let entry = archive.next_entry().map_err(|(fault, entry)| match entry {
@@ -202,7 +201,7 @@ fn members(path: &Path, file: &File) -> Result<BTreeMap<String, Member>, Error> 
         let name = normal(&String::from_utf8_lossy(&entry.path));
         let member = match &entry.kind {
             Kind::File => {
-                let (offset, size) = (archive.reader().position, archive.content_left());
+                let (offset, size) = (len - archive.reader.limit(), archive.content);
                 if size > len.saturating_sub(offset) {
                     return Err(Error::Truncated { path: path.to_owned(), file: name });
                 }
@@ -232,26 +231,10 @@ fn normal(path: &str) -> String {
     names.join("/")
 }
 
-/// Skips by seeking instead of reading, and tracks its position.
-struct Seeking<'f> {
-    reader: BufReader<&'f File>,
-    position: u64,
-    len: u64,
-}
-
-impl Seeking<'_> {
-    fn skip(&mut self, bytes: u64) -> io::Result<u64> {
-        let skipped = bytes.min(self.len.saturating_sub(self.position));
-        self.reader.seek_relative(i64::try_from(skipped).unwrap_or(i64::MAX))?;
-        self.position += skipped;
-        Ok(skipped)
-    }
-}
-
-impl Read for Seeking<'_> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let n = self.reader.read(buffer)?;
-        self.position += n as u64;
-        Ok(n)
-    }
+/// Skips by seeking instead of reading. The reader's limit is the rest of the file.
+fn skip(reader: &mut io::Take<BufReader<&File>>, bytes: u64) -> io::Result<u64> {
+    let skipped = bytes.min(reader.limit());
+    reader.get_mut().seek_relative(i64::try_from(skipped).unwrap_or(i64::MAX))?;
+    reader.set_limit(reader.limit() - skipped);
+    Ok(skipped)
 }

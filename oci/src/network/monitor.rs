@@ -9,7 +9,7 @@ use netlink_sys::protocols::{NETLINK_NETFILTER, NETLINK_ROUTE};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 use super::error::Error;
-use super::netlink::{Messages, attribute};
+use super::netlink::{attribute, messages};
 
 /// A protocol, the multicast groups to join, and the types of the messages that matter.
 type Source = (isize, &'static [u32], &'static [u16]);
@@ -72,7 +72,7 @@ fn has_arrived(socket: &Socket, types: &[u16]) -> io::Result<bool> {
     loop {
         match socket.recv_from_full() {
             Ok((news, _)) => {
-                seen |= Messages(&news).any(|(header, content)| {
+                seen |= messages(&news).any(|(header, content)| {
                     types.contains(&header.message_type) && !is_link_setting(header.message_type, content)
                 })
             }

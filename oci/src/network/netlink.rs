@@ -61,7 +61,7 @@ impl Socket {
         self.send(&datagram).map_err(failed)?;
         while waiting.contains(&true) {
             let answer = self.receive().map_err(failed)?;
-            for (header, said) in Messages(&answer) {
+            for (header, said) in messages(&answer) {
                 // An answer to an earlier request is ignored.
                 let at = header.sequence_number.wrapping_sub(first) as usize;
                 let (Some(wait), libc::NLMSG_ERROR) = (waiting.get_mut(at), i32::from(header.message_type))
@@ -97,7 +97,7 @@ impl Socket {
         self.send(&serialized(message, NLM_F_REQUEST | flags, self.sequence))?;
         loop {
             let answer = self.receive()?;
-            for (header, said) in Messages(&answer) {
+            for (header, said) in messages(&answer) {
                 if header.sequence_number != self.sequence {
                     continue;
                 }
@@ -177,19 +177,15 @@ impl NetlinkDeserializable for Raw {
 }
 
 /// The messages in a datagram, each with its header.
-pub(super) struct Messages<'a>(pub(super) &'a [u8]);
-
-impl<'a> Iterator for Messages<'a> {
-    type Item = (NetlinkHeader, &'a [u8]);
-
-    fn next(&mut self) -> Option<Self::Item> {
-        const HEADER: usize = 16;
-        let header = NetlinkHeader::parse(&NetlinkBuffer::new_checked(self.0).ok()?).ok()?;
+pub(super) fn messages(mut bytes: &[u8]) -> impl Iterator<Item = (NetlinkHeader, &[u8])> {
+    const HEADER: usize = 16;
+    std::iter::from_fn(move || {
+        let header = NetlinkHeader::parse(&NetlinkBuffer::new_checked(bytes).ok()?).ok()?;
         let length = header.length as usize;
-        let said = self.0.get(HEADER..length)?;
-        self.0 = self.0.get(length.next_multiple_of(4)..).unwrap_or_default();
+        let said = bytes.get(HEADER..length)?;
+        bytes = bytes.get(length.next_multiple_of(4)..).unwrap_or_default();
         Some((header, said))
-    }
+    })
 }
 
 /// The attributes in a message or in another attribute, each with its kind.

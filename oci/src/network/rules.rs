@@ -89,7 +89,27 @@ impl Schema for Layout {
     }
 
     fn rules(&self, links: &str) -> Vec<(&'static str, Rule)> {
-        rules(links, self)
+        let mut rules = Vec::new();
+        if let Some(services) = &self.services {
+            services_rules(&mut rules, links, services, self.subnet.as_ref());
+        }
+        for protocol in TCP_AND_UDP.map(protocol) {
+            for chain in [PREROUTING, OUTPUT] {
+                let here = local(DESTINATION, Operator::Equal);
+                rules.push((chain, joined([here, protocol.clone(), forward_port("ports")])));
+            }
+        }
+        if let Some(services) = self.services.as_ref().filter(|_| self.publishes) {
+            published_rules(&mut rules, services.node);
+        }
+        if let Some(subnet) = &self.subnet {
+            private_rules(&mut rules, links, subnet);
+            access_rules(&mut rules, links, &self.access);
+        }
+        // What the uplinks did not forward before stays so.
+        let foreign = [arrived_on("uplinks"), translated(false), unanswered(), discard()];
+        rules.push((FORWARD, joined(foreign)));
+        rules
     }
 
     fn feature(&self) -> Feature {
@@ -184,30 +204,6 @@ pub(super) const CHAINS: [Chain; 16] = [
 ];
 
 pub(super) const TCP_AND_UDP: [i32; 2] = [libc::IPPROTO_TCP, libc::IPPROTO_UDP];
-
-fn rules(links: &str, layout: &Layout) -> Vec<(&'static str, Rule)> {
-    let mut rules = Vec::new();
-    if let Some(services) = &layout.services {
-        services_rules(&mut rules, links, services, layout.subnet.as_ref());
-    }
-    for protocol in TCP_AND_UDP.map(protocol) {
-        for chain in [PREROUTING, OUTPUT] {
-            let here = local(DESTINATION, Operator::Equal);
-            rules.push((chain, joined([here, protocol.clone(), forward_port("ports")])));
-        }
-    }
-    if let Some(services) = layout.services.as_ref().filter(|_| layout.publishes) {
-        published_rules(&mut rules, services.node);
-    }
-    if let Some(subnet) = &layout.subnet {
-        private_rules(&mut rules, links, subnet);
-        access_rules(&mut rules, links, &layout.access);
-    }
-    // What the uplinks did not forward before stays so.
-    let foreign = [arrived_on("uplinks"), translated(false), unanswered(), discard()];
-    rules.push((FORWARD, joined(foreign)));
-    rules
-}
 
 fn published_rules(rules: &mut Vec<(&'static str, Rule)>, node: Ipv4Addr) {
     for number in TCP_AND_UDP {

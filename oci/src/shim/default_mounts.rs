@@ -3,7 +3,6 @@
 //! libcontainer could make them too, but would check each path with some fifty system calls. Here the path is opened
 //! once.
 
-use std::os::fd::AsRawFd as _;
 use std::path::Path;
 
 use nix::fcntl::OFlag;
@@ -41,7 +40,7 @@ pub(super) fn make(spec: &mut Spec, container_root: &ContainerRoot, base: u32) -
         left.remove(index);
         let made = container_root.make_dirs(path, base).and_then(|()| {
             let on = container_root.open_at(path, OFlag::O_PATH | OFlag::O_DIRECTORY)?;
-            let by_number = format!("/proc/self/fd/{}", on.as_raw_fd());
+            let by_number = crate::os::fd_path(&on);
             Ok(mount(Some(source), by_number.as_str(), Some(kind), flags, Some(options.as_str()))?)
         });
         made.step(format_args!("mount {target}"))?;

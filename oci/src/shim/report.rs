@@ -1,13 +1,12 @@
 //! Reports errors from the processes that build a container: through one pipe, which a successful `execve` closes.
 
 use std::ffi::c_int;
-use std::fmt::Write as _;
 use std::fs::File;
 use std::io::{Read as _, Write as _};
 use std::os::fd::{AsRawFd as _, BorrowedFd, OwnedFd, RawFd};
 
 use serde::{Deserialize, Serialize};
-use tracing::field::{Field, Visit};
+use tracing::field::Field;
 use tracing::{Event, Level, Metadata, Subscriber, span};
 
 use crate::bundle::{Announcement, Failure, State};
@@ -88,22 +87,12 @@ impl Subscriber for Events {
     fn enter(&self, _: &span::Id) {}
     fn exit(&self, _: &span::Id) {}
     fn event(&self, event: &Event<'_>) {
-        let mut text = Text::default();
-        event.record(&mut text);
-        self.0.send(&Line::Event(text.0));
-    }
-}
-
-#[derive(Default)]
-struct Text(String);
-
-impl Visit for Text {
-    fn record_debug(&mut self, field: &Field, value: &dyn std::fmt::Debug) {
-        let separator = if self.0.is_empty() { "" } else { ", " };
-        let _ = match field.name() {
-            "message" => write!(self.0, "{separator}{value:?}"),
-            name => write!(self.0, "{separator}{name} {value:?}"),
-        };
+        let mut parts = Vec::new();
+        event.record(&mut |field: &Field, value: &dyn std::fmt::Debug| match field.name() {
+            "message" => parts.push(format!("{value:?}")),
+            name => parts.push(format!("{name} {value:?}")),
+        });
+        self.0.send(&Line::Event(parts.join(", ")));
     }
 }
 
