@@ -24,7 +24,7 @@ impl OomKills {
         let name = node.scratch().file_name().unwrap_or_default().to_string_lossy().into_owned();
         let mut kills = Self { node: name, seen: BTreeSet::new(), at_own_limit: 0, others: Vec::new() };
         kills.read_new()?;
-        Ok(kills)
+        Ok(Self { at_own_limit: 0, others: Vec::new(), ..kills })
     }
 
     /// Reads new kills. The kernel's log is a ring buffer, so this must be called often.
