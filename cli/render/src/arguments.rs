@@ -34,7 +34,10 @@ impl Arguments {
             }
         };
         if let Some(among) = &among {
-            if !among.contains(&value) {
+            if !among
+                .iter()
+                .any(|known| *known == value || value.is_f64() && known.as_f64() == value.as_f64())
+            {
                 let (known, value) =
                     (among.iter().map(text_of).collect::<Vec<_>>().join(", "), text_of(&value));
                 return Err(format!("the argument {name} must be one of {known}, not `{value}`"));
@@ -63,6 +66,7 @@ fn parse(text: &str, like: Option<&Value>) -> Option<Value> {
     match like {
         None | Some(Value::String(_) | Value::Null) => Some(Value::String(text.to_owned())),
         Some(Value::Bool(_)) => text.to_ascii_lowercase().parse().ok().map(Value::Bool),
+        Some(like) if like.is_f64() => serde_json::from_str::<f64>(text).ok().map(Value::from),
         Some(like) => serde_json::from_str(text).ok().filter(|value| kind(Some(value)) == kind(Some(like))),
     }
 }

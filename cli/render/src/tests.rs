@@ -167,3 +167,11 @@ fn a_loaded_file_adds_no_jobs() {
     let found = problems(&[("a.star", "load('b.star', 'x')"), loaded], &[]);
     assert_eq!(found, ["b.star:1:1 a file that is loaded cannot add jobs: put job() into a function"]);
 }
+
+#[test]
+fn a_whole_number_is_accepted_for_a_fraction() {
+    for text in ["arg('x', 0.5)", "arg('x', among = [0.5, 1])", "arg('x', among = [0.5, 1.0])"] {
+        assert_eq!(run(&[("a.star", text)], &[("x", "1")], false).arguments["x"], json!(1.0), "{text}");
+        assert!(problems(&[("a.star", text)], &[("x", "true")])[0].contains("must be a number"));
+    }
+}
