@@ -41,7 +41,8 @@ pub(crate) fn load(input: &Input, disk: &dyn Disk) -> Result<(Node, Variables)> 
     for path in input.env_files.iter().chain(&usual) {
         loader.variables.read_file(&read(disk, path, base, None)?, false, &mut values)?;
     }
-    let defaults = values.keys().filter(|name| !input.variables.contains_key(*name)).cloned().collect();
+    let is_given = |name: &str| input.variables.contains_key(name) || name == PROJECT_NAME;
+    let defaults = values.keys().filter(|name| !is_given(name)).cloned().collect();
     values.append(&mut loader.variables.values);
     values.extend(input.stack.iter().map(|name| (PROJECT_NAME.into(), name.to_lowercase())));
     let (is_named, usual_name) = (values.contains_key(PROJECT_NAME), input.directory.to_lowercase());

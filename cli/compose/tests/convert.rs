@@ -264,6 +264,14 @@ fn an_env_file_overrides_the_file_of_the_project_but_not_the_environment() {
 }
 
 #[test]
+fn an_env_file_does_not_override_the_name_of_the_stack() {
+    let (text, lines) = (one("env_file: .env"), "COMPOSE_PROJECT_NAME=prod\nDB=$COMPOSE_PROJECT_NAME\n");
+    let files = [("c.yaml", text.as_str()), (".env", lines)];
+    let stack = with(&files, &Facts::default(), |input| input.stack = Some("test".into())).unwrap();
+    assert_eq!(job(&stack, "test-a")["task"]["env"]["DB"], "test");
+}
+
+#[test]
 fn the_name_of_the_stack_is_also_that_in_its_variable() {
     let text = format!("name: own\n{}", one("environment: {N: $COMPOSE_PROJECT_NAME}"));
     let env = "COMPOSE_PROJECT_NAME=set";
