@@ -91,7 +91,7 @@ pub struct Job {
     pub image: String,
     pub document: Value,
     pub build: Option<Build>,
-    /// `pull_policy: always`, unless the image is built.
+    /// `pull_policy: always`, unless the image is built or is a file.
     pub pulls: bool,
     /// What is worth saying when the job is new.
     pub remarks: Vec<Message>,

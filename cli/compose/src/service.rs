@@ -119,7 +119,6 @@ impl<'a> Service<'a> {
             Ok(keys) => errors.extend(keys.filter_map(|(key, node)| service.key(key, node, project).err())),
             Err(error) => errors.push(error),
         }
-        service.job.pulls &= service.job.build.is_none();
         service
     }
 

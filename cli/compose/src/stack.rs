@@ -38,6 +38,12 @@ pub fn convert(input: &Input, disk: &dyn Disk, facts: &Facts) -> std::result::Re
     if !errors.is_empty() {
         return Err(sorted(errors));
     }
+    // A service may use the image that another one builds.
+    let built: BTreeSet<_> =
+        finished.iter().filter(|job| job.build.is_some()).map(|job| job.image.clone()).collect();
+    for job in &mut finished {
+        job.pulls &= !built.contains(&job.image) && !job.image.starts_with("file://");
+    }
     let notes = sorted(project.notes.into_iter().chain(project.variables.warnings).collect());
     Ok(Stack { name: project.name, jobs: finished, secrets: project.secrets, notes })
 }

@@ -465,3 +465,13 @@ fn a_second_address_of_a_host_gets_a_note() {
     assert_eq!(job(&stack, "shop-a")["task"]["hosts"]["db"], "10.0.0.1");
     assert!(notes(&stack).contains("db stays 10.0.0.1"));
 }
+
+#[test]
+fn only_images_of_a_registry_are_pulled() {
+    for (image, pulls) in [("i", false), ("file:///i", false), ("other", true)] {
+        let text = one("build: ., pull_policy: always")
+            + &format!("  b: {{ image: '{image}', pull_policy: always }}\n");
+        let stack = stack(&[("c.yaml", &text), ("./Dockerfile", "")]);
+        assert_eq!([stack.jobs[0].pulls, stack.jobs[1].pulls], [false, pulls], "{image}");
+    }
+}
