@@ -2,12 +2,11 @@
 
 mod build;
 mod disk;
-mod upload;
 
 use std::{
     collections::BTreeMap,
     env,
-    path::{self, PathBuf},
+    path::{self, Path, PathBuf},
 };
 
 use compose::{Facts, ImageFacts, Input, Message, Place, Stack};
@@ -225,17 +224,23 @@ async fn pull_images(stack: &Stack, purpose: Purpose, session: &Session) -> Resu
             continue;
         }
         say!("pulling {}", printable(image));
-        let place = job.place_of(&["task".into(), "image".into()]);
-        session.ask_with_bar(Call::ImagePull { reference: image.clone() }).await.map_err(
-            |why| match why {
-                Failure::Refused(why) => {
-                    at(place, format!("`pull_policy` is `always`: {}", why.message), why.hint).into()
-                }
-                other => other,
-            },
-        )?;
+        let pulled = session.ask_with_bar(Call::ImagePull { reference: image.clone() }).await;
+        if let Err(Failure::Refused(why)) = pulled {
+            let message = format!("`pull_policy` is `always`: {}", why.message);
+            return Err(at(job.place_of_image(), message, why.hint).into());
+        }
+        pulled?;
     }
     Ok(())
+}
+
+/// Returns when the nodes have loaded the archive as the image `name`.
+async fn send_image(archive: &Path, name: &str, session: &Session) -> Result<(), Failure> {
+    let call = |bytes: u64| {
+        say!("sending the image {} ({} MiB)", printable(name), bytes.div_ceil(1 << 20));
+        Call::ImageUpload { name: name.into(), bytes }
+    };
+    crate::upload::send(archive, call, session).await.map(drop)
 }
 
 async fn describe_images(
@@ -246,7 +251,7 @@ async fn describe_images(
     let named = stack.jobs.iter().filter(|job| !job.image.starts_with("file://"));
     let images: BTreeMap<&String, &compose::Job> = named.map(|job| (&job.image, job)).collect();
     let ask = |(image, job): (&String, &compose::Job)| {
-        let (image, place) = (image.clone(), job.place_of(&["task".into(), "image".into()]).clone());
+        let (image, place) = (image.clone(), job.place_of_image().clone());
         async move { (image.clone(), place, session.ask(Call::ImagePorts { reference: image }).await) }
     };
     let answers: Vec<_> = stream::iter(images.into_iter().map(ask)).buffered(PARALLEL_IMAGES).collect().await;

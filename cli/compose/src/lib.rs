@@ -63,6 +63,14 @@ pub struct Facts {
     pub volumes: BTreeSet<(String, String)>,
 }
 
+impl Facts {
+    /// The volumes of the jobs of a stack.
+    fn volumes_of<'a>(&'a self, stack: &str) -> impl Iterator<Item = &'a (String, String)> + use<'a> {
+        let prefix = format!("{stack}-");
+        self.volumes.iter().filter(move |(job, _)| job.starts_with(&prefix))
+    }
+}
+
 /// What an image says of itself.
 #[derive(Debug, Clone, Default)]
 pub struct ImageFacts {
@@ -85,7 +93,7 @@ pub struct Stack {
 }
 
 /// The job of one service.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Job {
     pub name: String,
     pub image: String,
@@ -117,5 +125,10 @@ impl Job {
     /// The place in a file from which this part of the document comes. `path`: keys and positions.
     pub fn place_of(&self, path: &[String]) -> &Place {
         (1..=path.len()).rev().find_map(|n| self.places.get(&path[..n].join("."))).unwrap_or(&self.place)
+    }
+
+    /// Where `image` is written, or else `build`.
+    pub fn place_of_image(&self) -> &Place {
+        self.place_of(&["task".into(), "image".into()])
     }
 }

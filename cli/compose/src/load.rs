@@ -124,10 +124,7 @@ impl Loader<'_> {
         let mut file = written.with(Data::Map(Vec::new()));
         for item in written.items_of("include")? {
             if let Some((key, node)) = item.keys().into_iter().flatten().find(|(key, _)| *key != "path") {
-                return Err(node
-                    .at
-                    .says(format!("covey cannot include with `{key}`"))
-                    .hint("name only the path"));
+                return node.at.refuse(format!("covey cannot include with `{key}`"), "name only the path");
             }
             for path in item.get("path").unwrap_or(item).items()? {
                 merge("", &mut file, self.include(path)?);

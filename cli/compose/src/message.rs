@@ -34,7 +34,7 @@ pub struct Message {
     pub hint: Option<String>,
 }
 
-pub(crate) type Result<T = ()> = std::result::Result<T, Message>;
+pub(crate) type Result<T = (), E = Message> = std::result::Result<T, E>;
 
 impl Place {
     /// From 1.
@@ -44,6 +44,11 @@ impl Place {
 
     pub(crate) fn says(&self, text: impl fmt::Display) -> Message {
         Message { place: self.clone(), text: text.to_string(), hint: None }
+    }
+
+    /// An error at this place, with what the user can do.
+    pub(crate) fn refuse<T>(&self, text: impl fmt::Display, hint: impl fmt::Display) -> Result<T> {
+        Err(self.says(text).hint(hint))
     }
 
     /// A path that is written here, without `.` and, where possible, `..`.

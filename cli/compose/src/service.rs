@@ -60,25 +60,27 @@ pub(crate) struct Need<'a> {
     pub(crate) condition: &'static str,
     pub(crate) is_required: bool,
     pub(crate) alias: Option<&'a str>,
-    pub(crate) at: Place,
+    pub(crate) at: &'a Place,
 }
 
-impl Project<'_> {
+impl<'a> Project<'a> {
+    pub(crate) fn note(&mut self, at: &Place, text: impl std::fmt::Display) {
+        self.notes.push(at.says(text));
+    }
+
     /// Names the keys of a map that are not among the known ones.
     fn name_others(&mut self, what: &str, node: &Node, known: &[&str]) -> Result {
         for (key, node) in node.keys()?.filter(|(key, _)| !known.contains(key)) {
-            self.notes.push(node.at.says(format!("`{what}.{key}` has no effect here")));
+            self.note(&node.at, format!("`{what}.{key}` has no effect here"));
         }
         Ok(())
     }
 
     /// The entry of `volumes`, `secrets` or `configs` at the top level.
-    fn definition<'a>(top: &'a Node, kind: &str, name: &str, at: &Place) -> Result<&'a Node> {
-        let found = top.get(kind).and_then(|all| all.declared(name));
-        found.ok_or_else(|| {
-            at.says(format!("`{name}` is not defined"))
-                .hint(format!("add it below `{kind}:` at the top level"))
-        })
+    fn definition(&self, kind: &str, name: &str, at: &Place) -> Result<&'a Node> {
+        let found = self.top.get(kind).and_then(|all| all.declared(name));
+        let hint = format!("add it below `{kind}:` at the top level");
+        found.ok_or_else(|| at.says(format!("`{name}` is not defined")).hint(hint))
     }
 }
 
@@ -100,11 +102,8 @@ impl<'a> Service<'a> {
                 document: json!({"name": job, "stack": project.name, "task": task}),
                 image: format!("{job}:latest"),
                 name: job,
-                build: None,
-                pulls: false,
-                remarks: Vec::new(),
                 place: node.at.clone(),
-                places: BTreeMap::new(),
+                ..Job::default()
             },
             aliases: BTreeMap::from([(name.to_lowercase(), node.at.clone())]),
             needs: Vec::new(),
@@ -147,16 +146,9 @@ impl<'a> Service<'a> {
             "depends_on" => self.depends_on(node, project)?,
             "links" => {
                 for item in node.items()? {
-                    let text = item.text()?;
-                    let (service, alias) =
-                        text.split_once(':').map_or((text, None), |(to, alias)| (to, Some(alias)));
-                    self.needs.push(Need {
-                        service,
-                        condition: "started",
-                        is_required: true,
-                        alias,
-                        at: item.at.clone(),
-                    });
+                    let (service, alias) = units::split(item.text()?, ':');
+                    let at = &item.at;
+                    self.needs.push(Need { service, condition: "started", is_required: true, alias, at });
                 }
             }
             "ports" => node.items()?.iter().try_for_each(|item| self.port(item, project))?,
@@ -171,10 +163,7 @@ impl<'a> Service<'a> {
             }
             "volumes" => node.items()?.iter().try_for_each(|item| self.mount(item, project))?,
             "tmpfs" => node.items()?.iter().try_for_each(|item| self.tmpfs(item, project))?,
-            "shm_size" => {
-                let size = units::show_size(units::size(node)?);
-                self.push(&["task", "volumes"], json!({"path": "/dev/shm", "tmpfs": size}), at);
-            }
+            "shm_size" => self.in_memory("/dev/shm", Some(units::size(node)?), at),
             "secrets" | "configs" => {
                 node.items()?.iter().try_for_each(|item| self.file(key, item, project))?
             }
@@ -188,7 +177,7 @@ impl<'a> Service<'a> {
             "deploy" => self.deploy(node, project)?,
             "scale" => self.set(&["count"], node.whole()?, at),
             "cpus" | "mem_limit" | "pids_limit" => self.limit(key, node)?,
-            "gpus" => self.gpus(node)?,
+            "gpus" => node.items()?.iter().try_for_each(|item| self.gpu(item))?,
             "platform" => self.platform(node)?,
             _ => project.notes.extend(unsupported::judge(key, node)?),
         }
@@ -267,12 +256,17 @@ impl<'a> Service<'a> {
         self.job.remarks.push(at.says(text));
     }
 
+    /// A remark that begins with the name of the service.
+    pub(crate) fn remark_that_it(&mut self, at: &Place, text: &str) {
+        self.remark(at, format!("`{}` {text}", self.name));
+    }
+
     fn build(&mut self, node: &Node, project: &mut Project<'_>) -> Result {
         for key in ["dockerfile_inline", "secrets", "ssh", "additional_contexts"] {
             if let Some(node) = node.get(key) {
                 let hint =
                     "build the image yourself, load it with `covey image load`, and name it in `image`";
-                return Err(node.at.says(format!("covey cannot build with `{key}`")).hint(hint));
+                return node.at.refuse(format!("covey cannot build with `{key}`"), hint);
             }
         }
         project.name_others("build", node, &["context", "dockerfile", "target", "args"])?;
@@ -292,7 +286,7 @@ impl<'a> Service<'a> {
         let is_missing = !is_url && files.iter().all(|file| project.disk.is_directory(file).is_none());
         if is_missing && self.node.get("image").is_some() {
             let text = format!("there is no {}, so `image` is used as it is", files[0].display());
-            project.notes.push(node.at.says(text));
+            project.note(&node.at, text);
             return Ok(());
         }
         self.job.build = Some(Build { context, is_url, dockerfile, target, arguments });
@@ -308,11 +302,11 @@ impl<'a> Service<'a> {
                 Some("service_completed_successfully") => "succeeded",
                 Some(other) => {
                     let hint = "use service_started, service_healthy or service_completed_successfully";
-                    return Err(need.at.says(format!("`{other}` is not a condition")).hint(hint));
+                    return need.at.refuse(format!("`{other}` is not a condition"), hint);
                 }
             };
             let is_required = need.flag_of("required")?.unwrap_or(true);
-            self.needs.push(Need { service, condition, is_required, alias: None, at: need.at.clone() });
+            self.needs.push(Need { service, condition, is_required, alias: None, at: &need.at });
         }
         Ok(())
     }
@@ -322,13 +316,10 @@ impl<'a> Service<'a> {
 fn plain(node: &Node, as_text: bool) -> Value {
     match &node.data {
         Data::Null => Value::Null,
-        Data::Text(text) => {
-            let typed = text
-                .parse()
-                .ok()
-                .filter(|value: &Value| !as_text && (value.is_number() || value.is_boolean()));
-            typed.unwrap_or_else(|| text.as_str().into())
-        }
+        Data::Text(text) => match text.parse() {
+            Ok(typed @ (Value::Number(_) | Value::Bool(_))) if !as_text => typed,
+            _ => text.as_str().into(),
+        },
         Data::List(items) => items.iter().map(|item| plain(item, as_text)).collect(),
         Data::Map(entries) => {
             entries.iter().map(|(key, node)| (key.clone(), plain(node, key == "mode"))).collect()

@@ -20,7 +20,7 @@ const MAX_NAME: usize = 63;
 ///
 /// # Errors
 /// What is wrong in them, and what covey cannot do; in the order of their lines.
-pub fn convert(input: &Input, disk: &dyn Disk, facts: &Facts) -> std::result::Result<Stack, Vec<Message>> {
+pub fn convert(input: &Input, disk: &dyn Disk, facts: &Facts) -> Result<Stack, Vec<Message>> {
     let (top, variables) = load(input, disk).map_err(|error| vec![error])?;
     let name = variables.values.get(PROJECT_NAME).map(|name| label(name)).unwrap_or_default();
     let (notes, secrets) = (Vec::new(), BTreeMap::new());
@@ -64,12 +64,13 @@ fn active_services<'a>(input: &Input, project: &mut Project<'a>) -> Result<Vec<(
     for (key, node) in top.keys()? {
         match key {
             "version" | "name" | "services" | "include" | "volumes" | "secrets" | "configs" => {}
-            "networks" => project.notes.push(node.at.says(
+            "networks" => project.note(
+                &node.at,
                 "`networks` does not separate tasks here: every task of the cell reaches every job; only aliases count",
-            )),
+            ),
             _ => {
                 let hint = "services are below `services:`, and keys of your own begin with x-";
-                return Err(node.at.says(format!("covey does not know `{key}` at the top of a file")).hint(hint));
+                return node.at.refuse(format!("covey does not know `{key}` at the top of a file"), hint);
             }
         }
     }
@@ -90,7 +91,7 @@ fn active_services<'a>(input: &Input, project: &mut Project<'a>) -> Result<Vec<(
         }
     }
     match active.len() {
-        0 => Err(all.at.says("no service is to run").hint("--profile NAME selects those with a profile")),
+        0 => all.at.refuse("no service is to run", "--profile NAME selects those with a profile"),
         1..=MAX_SERVICES => Ok(active),
         _ => Err(all.at.says(format!("a stack may have {MAX_SERVICES} services"))),
     }
@@ -121,9 +122,7 @@ fn check_names(services: &mut [Service<'_>], project: &mut Project<'_>) -> Resul
         service.aliases.retain(|alias, at| {
             let first = *aliases.entry(alias.clone()).or_insert(name);
             if first != name {
-                project
-                    .notes
-                    .push(at.says(format!("the name {alias} means `{first}`, and not `{name}` too")));
+                project.note(at, format!("the name {alias} means `{first}`, and not `{name}` too"));
             }
             first == name
         });
@@ -153,16 +152,16 @@ fn link(services: &mut [Service<'_>], project: &mut Project<'_>) -> Result {
                     "`{}` has no `healthcheck` here: it is healthy once one of its ports is open",
                     to.name
                 );
-                project.notes.push(need.at.says(text));
+                project.note(need.at, text);
             }
             let job = to.job.name.clone();
             let service = &mut services[from];
             if need.condition == "succeeded" {
                 // Not `depends_on`: after a failed migration, the tasks of the old version must still be able to restart.
-                service.push(&["after"], job, &need.at);
+                service.push(&["after"], job, need.at);
             } else if need.condition != "started" || service.job.document["depends_on"][&job].is_null() {
                 // A link does not weaken a condition.
-                service.set(&["depends_on", &job], need.condition, &need.at);
+                service.set(&["depends_on", &job], need.condition, need.at);
             }
             service.needs.push(need);
         }
@@ -192,7 +191,7 @@ fn circle(services: &[Service<'_>]) -> Message {
         let next = service
             .needs
             .iter()
-            .find_map(|need| Some((services.iter().find(|s| s.name == need.service)?, &need.at)));
+            .find_map(|need| Some((services.iter().find(|s| s.name == need.service)?, need.at)));
         (service, at) = next.unwrap_or((service, at));
     }
     let circle: Vec<&str> =
@@ -214,21 +213,14 @@ fn share_volumes(services: &mut [Service<'_>], project: &mut Project<'_>) -> Res
     }
     for (members, names) in groups {
         let jobs: Vec<String> = members.iter().map(|n| services[*n].job.name.clone()).collect();
-        let (prefix, at) =
-            (format!("{}-", project.name), members.first().map(|n| services[*n].node.at.clone()));
-        let at = at.unwrap_or_default();
+        let at = members.first().map(|n| services[*n].node.at.clone()).unwrap_or_default();
         let mut holders = BTreeSet::new();
-        for (job, name) in project
-            .facts
-            .volumes
-            .iter()
-            .filter(|(job, name)| job.starts_with(&prefix) && names.contains(name))
-        {
+        for (job, name) in project.facts.volumes_of(&project.name).filter(|(_, name)| names.contains(name)) {
             match jobs.contains(job) {
                 true => _ = holders.insert(job),
-                false => project
-                    .notes
-                    .push(at.says(format!("the data in the volume {name} of the job {job} is not used"))),
+                false => {
+                    project.note(&at, format!("the data in the volume {name} of the job {job} is not used"))
+                }
             }
         }
         if let [one, other, ..] = holders.iter().collect::<Vec<_>>()[..] {
@@ -242,10 +234,7 @@ fn share_volumes(services: &mut [Service<'_>], project: &mut Project<'_>) -> Res
             if jobs.len() > 1 || service.job.document["count"].as_u64() > Some(1) {
                 let at = service.node.at.clone();
                 service.set(&["task", "volumes_of"], json!(holder), &at);
-                service.remark(
-                    &at,
-                    format!("`{}` shares volumes, so it runs on the node of {holder}/0", service.name),
-                );
+                service.remark_that_it(&at, &format!("shares volumes, so it runs on the node of {holder}/0"));
             }
         }
     }

@@ -55,3 +55,8 @@ pub(crate) fn label(name: &str) -> String {
 pub(crate) fn literal(text: &str) -> String {
     text.replace('$', "$$")
 }
+
+/// The text before a separator, and that after it if there is one.
+pub(crate) fn split(text: &str, separator: char) -> (&str, Option<&str>) {
+    text.split_once(separator).map_or((text, None), |(before, after)| (before, Some(after)))
+}

@@ -98,10 +98,8 @@ impl Variables {
                 self.expand(other, at, more, depth + 1)
             }
             (Some(("+", _)), None) => Ok(String::new()),
-            (Some(("?", "")), None) => Err(at.says(format!("the variable {name} is required")).hint(way)),
-            (Some(("?", why)), None) => {
-                Err(at.says(format!("the variable {name} is required: {why}")).hint(way))
-            }
+            (Some(("?", "")), None) => at.refuse(format!("the variable {name} is required"), way),
+            (Some(("?", why)), None) => at.refuse(format!("the variable {name} is required: {why}"), way),
             _ => Err(invalid()),
         }
     }

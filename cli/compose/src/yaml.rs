@@ -115,7 +115,7 @@ fn node(source: &Arc<Source>, raw: Located) -> Node {
 }
 
 impl<'de> Deserialize<'de> for Raw {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> std::result::Result<Raw, D::Error> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Raw, D::Error> {
         deserializer.deserialize_any(RawVisitor)
     }
 }
@@ -124,7 +124,7 @@ struct RawVisitor;
 
 macro_rules! plain {
     ($($visit:ident: $type:ty),*) => {$(
-        fn $visit<E: de::Error>(self, value: $type) -> std::result::Result<Raw, E> {
+        fn $visit<E: de::Error>(self, value: $type) -> Result<Raw, E> {
             Ok(Raw::Plain(value.to_string()))
         }
     )*};
@@ -139,28 +139,24 @@ impl<'de> Visitor<'de> for RawVisitor {
 
     plain!(visit_bool: bool, visit_i64: i64, visit_u64: u64, visit_i128: i128, visit_u128: u128, visit_f64: f64);
 
-    fn visit_str<E: de::Error>(self, text: &str) -> std::result::Result<Raw, E> {
+    fn visit_str<E: de::Error>(self, text: &str) -> Result<Raw, E> {
         Ok(Raw::Text(text.to_owned()))
     }
 
-    fn visit_unit<E: de::Error>(self) -> std::result::Result<Raw, E> {
+    fn visit_unit<E: de::Error>(self) -> Result<Raw, E> {
         Ok(Raw::Null)
     }
 
-    fn visit_none<E: de::Error>(self) -> std::result::Result<Raw, E> {
+    fn visit_none<E: de::Error>(self) -> Result<Raw, E> {
         Ok(Raw::Null)
     }
 
-    fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> std::result::Result<Raw, A::Error> {
-        std::iter::from_fn(|| list.next_element().transpose())
-            .collect::<std::result::Result<_, _>>()
-            .map(Raw::List)
+    fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Raw, A::Error> {
+        std::iter::from_fn(|| list.next_element().transpose()).collect::<Result<_, _>>().map(Raw::List)
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> std::result::Result<Raw, A::Error> {
-        std::iter::from_fn(|| map.next_entry().transpose())
-            .collect::<std::result::Result<_, _>>()
-            .map(Raw::Map)
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Raw, A::Error> {
+        std::iter::from_fn(|| map.next_entry().transpose()).collect::<Result<_, _>>().map(Raw::Map)
     }
 }
 

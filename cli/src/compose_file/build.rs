@@ -8,7 +8,7 @@ use std::{
 
 use compose::{Build, Job, Stack};
 
-use super::{at, upload};
+use super::{at, send_image};
 use crate::{failure::Failure, output::printable, session::Session};
 
 /// The builders, each with arguments that succeed if it can work.
@@ -24,7 +24,7 @@ pub(super) async fn all(stack: &Stack, session: &Session) -> Result<(), Failure>
     let Some((first, _)) = builds.first() else { return Ok(()) };
     let failed = |job: &Job, why: String, hint: &str| {
         let message = format!("cannot build the image {}: {why}", job.image);
-        Failure::from(at(job.place_of(&["task".into(), "image".into()]), message, Some(hint.to_owned())))
+        Failure::from(at(job.place_of_image(), message, Some(hint.to_owned())))
     };
     let way = "or push the image to a registry, and replace `build` by `image`";
     let works = |(program, args): &(&str, &[&str])| {
@@ -49,7 +49,7 @@ pub(super) async fn all(stack: &Stack, session: &Session) -> Result<(), Failure>
             };
             return Err(failed(job, why, "its output is above; nothing was started"));
         }
-        upload::send(Path::new(&archive), &job.image, session).await?;
+        send_image(Path::new(&archive), &job.image, session).await?;
     }
     Ok(())
 }

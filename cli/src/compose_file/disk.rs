@@ -15,7 +15,7 @@ use wire::{
     documents::{List, image::Image},
 };
 
-use super::upload;
+use super::send_image;
 use crate::{
     document,
     failure::Failure,
@@ -43,7 +43,7 @@ impl RealDisk {
         if !packed.is_empty() {
             let known: List<Image> = document::read(&session.ask(Call::ImageLs).await?)?;
             for new in packed.values().filter(|new| known.items.iter().all(|old| old.digest != new.digest)) {
-                upload::send(new.archive.path(), &format!("{}:latest", new.name), session).await?;
+                send_image(new.archive.path(), &format!("{}:latest", new.name), session).await?;
             }
         }
         Ok(())

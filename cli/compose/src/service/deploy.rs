@@ -65,19 +65,15 @@ impl Service<'_> {
         Ok(())
     }
 
-    pub(super) fn gpus(&mut self, node: &Node) -> Result {
-        node.items()?.iter().try_for_each(|item| self.gpu(item))
-    }
-
-    fn gpu(&mut self, node: &Node) -> Result {
+    pub(super) fn gpu(&mut self, node: &Node) -> Result {
         let count = match node.get("count").map(Node::whole) {
             Some(Ok(count)) => count,
             _ => node.items_of("device_ids")?.len().max(1) as u64,
         };
         self.set(&["task", "resources", "gpu"], count, &node.at);
-        self.remark(
+        self.remark_that_it(
             &node.at,
-            format!("`{}` gets {count} of a node's GPUs for itself, which covey chooses", self.name),
+            &format!("gets {count} of a node's GPUs for itself, which covey chooses"),
         );
         Ok(())
     }
@@ -92,23 +88,17 @@ impl Service<'_> {
             .filter_map(|word| units::bytes(word.strip_prefix("-Xmx")?))
             .max();
         let memory = show_size(DEFAULT_MEMORY_BYTES.max(heap.unwrap_or(0).saturating_mul(2)));
-        let missing = [("cpu", Value::from(DEFAULT_CPU)), ("memory", memory)];
-        let missing: Vec<_> = missing.into_iter().filter(|(key, _)| task[key].is_null()).collect();
-        let limits: Vec<String> = missing
-            .iter()
-            .map(|(key, value)| format!("{key} {}", value.to_string().trim_matches('"')))
-            .collect();
-        if !limits.is_empty() {
-            self.remark(
-                at,
-                format!(
-                    "`{}` is limited to {}; `cpus` and `mem_limit` change that",
-                    self.name,
-                    limits.join(", ")
-                ),
-            );
+        let mut limits = Vec::new();
+        for (key, value) in [("cpu", Value::from(DEFAULT_CPU)), ("memory", memory)] {
+            if self.job.document["task"][key].is_null() {
+                limits.push(format!("{key} {}", value.to_string().trim_matches('"')));
+                self.set(&["task", key], value, at);
+            }
         }
-        missing.into_iter().for_each(|(key, value)| self.set(&["task", key], value, at));
+        if !limits.is_empty() {
+            let limits = limits.join(", ");
+            self.remark_that_it(at, &format!("is limited to {limits}; `cpus` and `mem_limit` change that"));
+        }
     }
 
     /// `linux/arm64/v8` keeps the tasks on nodes of that architecture: covey emulates no other one.
@@ -130,9 +120,7 @@ impl Service<'_> {
             };
             match node_label(field.trim()) {
                 Some(label) => self.push(&["require"], format!("{label}{op}{}", value.trim()), &item.at),
-                None => project
-                    .notes
-                    .push(item.at.says(format!("`{text}` has no effect here: use node.labels.NAME"))),
+                None => project.note(&item.at, format!("`{text}` has no effect here: use node.labels.NAME")),
             }
         }
         for item in node.items_of("preferences")? {
@@ -155,7 +143,7 @@ impl Service<'_> {
                 ("order", order) => self.set(&["update", "start_first"], order == Some("start-first"), at),
                 ("monitor", _) => self.set(&["update", "watch"], units::time(node)?, at),
                 ("failure_action", Some("continue")) => {
-                    project.notes.push(at.says("`continue`: a failed update goes back here"))
+                    project.note(at, "`continue`: a failed update goes back here")
                 }
                 ("failure_action", action) => self.set(&["update", "rollback"], action != Some("pause"), at),
                 _ => {}
@@ -208,9 +196,10 @@ impl Service<'_> {
         if let Some(driver) =
             node.text_of("driver")?.filter(|driver| !["json-file", "local"].contains(driver))
         {
-            project.notes.push(node.at.says(format!(
-                "the `logging` driver {driver} has no effect here: `covey logs` shows the output"
-            )));
+            project.note(
+                &node.at,
+                format!("the `logging` driver {driver} has no effect here: `covey logs` shows the output"),
+            );
             return Ok(());
         }
         options.map_or(Ok(()), |options| {

@@ -45,7 +45,7 @@ impl Service<'_> {
         self.push(&["task", "volumes"], json!({"image": image, "path": target}), at);
         let text =
             "does not fit into the job, so it is sent as an image, which every user of the cell can read";
-        project.notes.push(at.says(format!("{} {text}", path.display())));
+        project.note(at, format!("{} {text}", path.display()));
         Ok(Vec::new())
     }
 
@@ -64,7 +64,7 @@ impl Service<'_> {
         let text = node.text()?;
         entry["mode"] = format!("{:0>4}", text.trim_start_matches("0o")).into();
         if !text.starts_with('0') {
-            project.notes.push(node.at.says(format!("the mode {text} is read as an octal number")));
+            project.note(&node.at, format!("the mode {text} is read as an octal number"));
         }
         let user = self.node.text_of("user")?.into_iter().flat_map(|user| user.split(':'));
         for (key, id) in ["uid", "gid"].into_iter().zip(user).filter(|(key, _)| item.get(key).is_none()) {
@@ -83,7 +83,7 @@ impl Service<'_> {
     /// An item of `secrets` or `configs`.
     pub(super) fn file(&mut self, kind: &str, item: &Node, project: &mut Project<'_>) -> Result {
         let (at, name) = (&item.at, item.as_text().map_or_else(|| item.need("source")?.text(), Ok)?);
-        let definition = Project::definition(project.top, kind, name, at)?;
+        let definition = project.definition(kind, name, at)?;
         project.name_others(kind, definition, &["file", "environment", "content", "external", "name"])?;
         let directory = Path::new(if kind == "secrets" { "/run/secrets" } else { "/" });
         let path = directory.join(item.text_of("target")?.unwrap_or(name)).display().to_string();
@@ -93,7 +93,7 @@ impl Service<'_> {
                 "uid" | "gid" => entry[key] = node.whole()?.into(),
                 "mode" => self.mode(&mut entry, node, item, project)?,
                 "source" | "target" => {}
-                _ => project.notes.push(node.at.says(format!("`{kind}.{key}` has no effect here"))),
+                _ => project.note(&node.at, format!("`{kind}.{key}` has no effect here")),
             }
         }
         let file =
@@ -111,9 +111,9 @@ impl Service<'_> {
                 let outside = definition.get("external").and_then(|external| external.get("name"));
                 let name = outside.or(definition.get("name")).map_or(Ok(name), Node::text)?;
                 entry["name"] = name.into();
-                self.remark(
+                self.remark_that_it(
                     at,
-                    format!("`{}` waits until the secret exists: covey secret set {name} < FILE", self.name),
+                    &format!("waits until the secret exists: covey secret set {name} < FILE"),
                 );
             }
             ("secrets", file, text) => {
@@ -136,10 +136,7 @@ impl Service<'_> {
                 return Ok(());
             }
             (_, None, None) => {
-                return Err(definition
-                    .at
-                    .says("covey has no external configs")
-                    .hint("use `file` or `content`"));
+                return definition.at.refuse("covey has no external configs", "use `file` or `content`");
             }
         }
         self.push(&["task", if kind == "secrets" { kind } else { "files" }], entry, at);

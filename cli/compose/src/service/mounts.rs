@@ -54,9 +54,7 @@ impl<'a> Mount<'a> {
         let (source, target, options) = match text.split(':').collect::<Vec<_>>()[..] {
             [target] => (None, target, ""),
             ["", ..] => {
-                return Err(at
-                    .says(format!("`{text}` names nothing to mount"))
-                    .hint("is a variable not set?"));
+                return at.refuse(format!("`{text}` names nothing to mount"), "is a variable not set?");
             }
             [source, target] => (Some(source), target, ""),
             [source, target, options] => (Some(source), target, options),
@@ -94,18 +92,13 @@ impl Service<'_> {
     pub(super) fn mount(&mut self, item: &Node, project: &mut Project<'_>) -> Result {
         let mount = Mount::read(item)?;
         if let Some(part) = item.get("volume").and_then(|options| options.get("subpath")) {
-            return Err(part
-                .at
-                .says("covey cannot mount a part of a volume")
-                .hint("use a volume of its own"));
+            return part.at.refuse("covey cannot mount a part of a volume", "use a volume of its own");
         }
         match item.text_of("type")? {
             None => {
                 let options = item.text()?.split(':').skip(2).flat_map(|options| options.split(','));
                 for option in options.filter(|option| !["ro", "rw"].contains(option)) {
-                    project
-                        .notes
-                        .push(item.at.says(format!("the option `{option}` of a mount has no effect here")));
+                    project.note(&item.at, format!("the option `{option}` of a mount has no effect here"));
                 }
             }
             Some("bind" | "volume") => {
@@ -119,10 +112,9 @@ impl Service<'_> {
                 return Ok(());
             }
             Some(other) => {
-                return Err(item
+                return item
                     .at
-                    .says(format!("covey cannot mount the type {other}"))
-                    .hint("use bind, volume or tmpfs"));
+                    .refuse(format!("covey cannot mount the type {other}"), "use bind, volume or tmpfs");
             }
         }
         match (mount.source, mount.beside()) {
@@ -142,8 +134,7 @@ impl Service<'_> {
 
     /// Compose keeps what is in the `VOLUME` of an image when it replaces a container. Several tasks are free to move instead.
     pub(super) fn volumes_of_image(&mut self, project: &Project<'_>) {
-        let (document, at) =
-            (&self.job.document, self.job.place_of(&["task".into(), "image".into()]).clone());
+        let (document, at) = (&self.job.document, self.job.place_of_image().clone());
         if document["count"].as_u64() > Some(1) || document["kind"] == "batch" {
             return;
         }
@@ -183,15 +174,14 @@ impl Service<'_> {
     }
 
     fn named(&mut self, mount: &Mount<'_>, name: &str, project: &mut Project<'_>) -> Result {
-        let definition = Project::definition(project.top, "volumes", name, mount.at)?;
+        let definition = project.definition("volumes", name, mount.at)?;
         let all = project.top.need("volumes")?.entries()?;
         if let Some((other, _)) =
             all.into_iter().find(|(other, _)| *other != name && volume_name(other) == volume_name(name))
         {
-            return Err(definition
+            return definition
                 .at
-                .says(format!("`{name}` and `{other}` would be the same volume"))
-                .hint("rename one of them"));
+                .refuse(format!("`{name}` and `{other}` would be the same volume"), "rename one of them");
         }
         let driver = definition.get("driver").filter(|driver| driver.as_text() != Some("local"));
         if let Some(options) = driver.or(definition.get("driver_opts")) {
@@ -207,7 +197,7 @@ impl Service<'_> {
                 }
                 _ => {
                     let hint = "mount it on the nodes, and name that absolute path in the service";
-                    Err(options.at.says("covey has no drivers for volumes").hint(hint))
+                    options.at.refuse("covey has no drivers for volumes", hint)
                 }
             };
         }
@@ -228,16 +218,14 @@ impl Service<'_> {
         let path = path.strip_prefix('~').map_or_else(|| path.to_owned(), |rest| format!("{home}{rest}"));
         if ["docker.sock", "podman.sock"].iter().any(|socket| path.ends_with(socket)) {
             let hint = "remove the line if the program can do without; `covey ui` shows what runs, and `x-covey: { domain: NAME }` replaces a proxy";
-            return Err(mount
+            return mount
                 .at
-                .says(format!("covey runs containers without Docker, so there is no {path}"))
-                .hint(hint));
+                .refuse(format!("covey runs containers without Docker, so there is no {path}"), hint);
         }
         // Docker would create it.
         if path == "/etc/timezone" && project.disk.is_directory(Path::new(&path)).is_none() {
-            project.notes.push(
-                mount.at.says("/etc/timezone is not mounted: newer systems, such as this one, have none"),
-            );
+            project
+                .note(mount.at, "/etc/timezone is not mounted: newer systems, such as this one, have none");
             return Ok(());
         }
         if path.starts_with("/dev/") && path != "/dev/shm" {
@@ -298,9 +286,7 @@ impl Service<'_> {
             return Err(error.hint("rename the directory: only ASCII letters and digits tell volumes apart"));
         }
         let name = self.volume(mount, &name, &format!("{source}, filled once,"))?;
-        let prefix = format!("{}-", project.name);
-        let exists =
-            project.facts.volumes.iter().any(|(job, volume)| job.starts_with(&prefix) && *volume == name);
+        let exists = project.facts.volumes_of(&project.name).any(|(_, volume)| *volume == name);
         match is_directory.map(|_| self.entries_or_image(path, &format!("{FILL}/{name}"), at, project)) {
             Some(Ok(seed)) if seed.len() > 1 => {
                 seed.into_iter().for_each(|entry| self.push(&["task", "files"], entry, at))
@@ -309,8 +295,9 @@ impl Service<'_> {
             _ => {}
         }
         if let Some(outer) = written.iter().find(|other| *other != path && path.starts_with(other)) {
-            project.notes.push(
-                at.says(format!("{source} is a volume of its own here, and no part of {}", outer.display())),
+            project.note(
+                at,
+                format!("{source} is a volume of its own here, and no part of {}", outer.display()),
             );
         }
         Ok(())
@@ -326,9 +313,9 @@ impl Service<'_> {
             .filter(|option| !["", "rw", "exec", "nosuid", "nodev", "mode=1777"].contains(option))
         {
             match option.strip_prefix("size=").and_then(units::bytes) {
-                None => project
-                    .notes
-                    .push(item.at.says(format!("the option `{option}` of `tmpfs` has no effect here"))),
+                None => {
+                    project.note(&item.at, format!("the option `{option}` of `tmpfs` has no effect here"))
+                }
                 bytes => size = bytes,
             }
         }
@@ -336,7 +323,7 @@ impl Service<'_> {
         Ok(())
     }
 
-    fn in_memory(&mut self, path: &str, bytes: Option<u64>, at: &Place) {
+    pub(super) fn in_memory(&mut self, path: &str, bytes: Option<u64>, at: &Place) {
         if bytes.is_none() {
             self.remark(
                 at,

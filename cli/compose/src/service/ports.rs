@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use super::{Project, Service};
 use crate::{
     message::{Place, Result},
+    units,
     yaml::Node,
 };
 
@@ -26,9 +27,9 @@ pub(crate) struct Published {
 fn range(text: &str, at: &Place) -> Result<RangeInclusive<u16>> {
     let (first, last) = text.split_once('-').unwrap_or((text, text));
     match (first.trim().parse::<u16>(), last.trim().parse::<u16>()) {
-        (Ok(first @ 1..), Ok(last)) if (first..=last).len() > MAX_PORTS => Err(at
-            .says(format!("a job has at most {MAX_PORTS} ports"))
-            .hint("for more, use `network_mode: host`")),
+        (Ok(first @ 1..), Ok(last)) if (first..=last).len() > MAX_PORTS => {
+            at.refuse(format!("a job has at most {MAX_PORTS} ports"), "for more, use `network_mode: host`")
+        }
         (Ok(first @ 1..), Ok(last)) if first <= last => Ok(first..=last),
         _ => Err(at.says(format!("`{text}` is not a port from 1 to 65535, nor a range of them"))),
     }
@@ -40,8 +41,7 @@ impl Service<'_> {
         let at = &item.at;
         let (address, outside, inside, protocol) = match item.as_text() {
             Some(text) => {
-                let (text, protocol) =
-                    text.split_once('/').map_or((text, None), |(text, name)| (text, Some(name)));
+                let (text, protocol) = units::split(text, '/');
                 let mut parts = text.rsplitn(3, ':');
                 let (inside, outside) = (parts.next().unwrap_or(text), parts.next());
                 (parts.next(), outside, inside, protocol)
@@ -67,9 +67,8 @@ impl Service<'_> {
             None | Some(("", _)) => None,
             Some((_, Ok(address))) => Some(address).filter(|address| !address.is_unspecified()),
             Some((text, _)) if text.contains(':') => {
-                project.notes.push(
-                    at.says(format!("nothing is published at {text}: covey publishes ports for IPv4 only")),
-                );
+                project
+                    .note(at, format!("nothing is published at {text}: covey publishes ports for IPv4 only"));
                 return Ok(());
             }
             Some((text, _)) => return Err(at.says(format!("`{text}` is not an address"))),
@@ -105,7 +104,7 @@ impl Service<'_> {
         for (_, network) in node.entries()? {
             if let Some(fixed) = network.get("ipv4_address").or(network.get("ipv6_address")) {
                 let hint = format!("remove it, and let the others use the name {}", self.name);
-                return Err(fixed.at.says("covey cannot give a task a fixed address").hint(hint));
+                return fixed.at.refuse("covey cannot give a task a fixed address", hint);
             }
             project.name_others("networks", network, &["aliases"])?;
             for alias in network.items_of("aliases")? {
@@ -121,10 +120,9 @@ impl Service<'_> {
             mode @ ("host" | "none") => self.set(&["task", "network"], mode, &node.at),
             other => {
                 let hint = "remove it, and reach the other service by its name; `[[task.process]]` runs several programs in one task";
-                return Err(node
+                return node
                     .at
-                    .says(format!("covey cannot share a network: `network_mode: {other}`"))
-                    .hint(hint));
+                    .refuse(format!("covey cannot share a network: `network_mode: {other}`"), hint);
             }
         }
         Ok(())
@@ -133,7 +131,7 @@ impl Service<'_> {
     pub(super) fn extra_hosts(&mut self, node: &Node, project: &mut Project<'_>) -> Result {
         for (name, value) in node.entries()? {
             if let Some(first) = self.job.document["task"]["hosts"][name].as_str() {
-                project.notes.push(value.at.says(format!("a name has one address: {name} stays {first}")));
+                project.note(&value.at, format!("a name has one address: {name} stays {first}"));
                 continue;
             }
             let address = match value.text()? {
@@ -141,7 +139,7 @@ impl Service<'_> {
                     let text = format!(
                         "{name} is the task's node, of whose own ports it reaches only those that the agent opens"
                     );
-                    project.notes.push(value.at.says(text));
+                    project.note(&value.at, text);
                     "node"
                 }
                 address => address.trim_matches(['[', ']']),
@@ -157,14 +155,15 @@ impl Service<'_> {
         let exposed = project.facts.images.get(&self.job.image).map(|image| &image.ports);
         if self.job.document["task"]["network"] != "private" {
             if !self.ports.is_empty() {
-                project.notes.push(at.says("`ports` and `expose` have no effect with this `network_mode`"));
+                project.note(at, "`ports` and `expose` have no effect with this `network_mode`");
             }
             let low = self.ports.iter().chain(exposed.into_iter().flatten()).find(|port| **port < 1024);
             if let Some(port) = low.copied().filter(|_| self.job.document["task"]["network"] == "host") {
                 self.set(&["task", "privileges", "host_users"], true, at);
-                project.notes.push(at.says(format!(
-                    "`{name}` runs without a user namespace, so that it may listen on port {port}"
-                )));
+                project.note(
+                    at,
+                    format!("`{name}` runs without a user namespace, so that it may listen on port {port}"),
+                );
             }
             return Ok(());
         }
@@ -174,9 +173,10 @@ impl Service<'_> {
         let room = MAX_PORTS.saturating_sub(self.ports.len());
         let more: Vec<u16> = more.copied().collect();
         if let Some(port) = more.get(room) {
-            project.notes.push(at.says(format!(
-                "a job has at most {MAX_PORTS} ports: the image's from {port} on are left out"
-            )));
+            project.note(
+                at,
+                format!("a job has at most {MAX_PORTS} ports: the image's from {port} on are left out"),
+            );
         }
         self.ports.extend(more.into_iter().take(room));
         for port in self.ports.clone() {
@@ -208,9 +208,7 @@ impl Service<'_> {
         };
         if self.unnumbered == self.ports {
             self.set(&["public"], true, at);
-            project
-                .notes
-                .push(at.says(format!("`{}` is public: everybody can connect to its ports", self.name)));
+            project.note(at, format!("`{}` is public: everybody can connect to its ports", self.name));
         } else {
             let note =
                 at.says(format!("{port} answers only the cell, like the other ports of `{}`", self.name));
@@ -227,20 +225,22 @@ impl Service<'_> {
         };
         let at_80 = self.published.iter().find(|port| port.outside == 80).map(|port| port.inside);
         let usual = at_80.or(self.ports.first().copied().filter(|_| self.ports.len() == 1));
-        let mut with_port = |route: Value| {
+        let with_port = |route: Value| {
             let Some(text) = route.as_str() else { return route };
             let (name, port) =
                 text.split_once('=').map_or((text, usual), |(name, port)| (name, port.parse().ok()));
             self.ports.extend(port);
             port.map_or(route.clone(), |port| json!(format!("{name}=p{port}")))
         };
-        let routes: Vec<Value> = routes.into_iter().map(&mut with_port).collect();
-        self.job.document["domain"] = routes.into();
+        self.job.document["domain"] = routes.into_iter().map(with_port).collect();
         for port in self.published.extract_if(.., |port| [80, 443].contains(&port.outside)) {
-            project.notes.push(port.at.says(format!(
-                "the port {} is not published: covey's proxy answers there for the domain",
-                port.outside
-            )));
+            project.note(
+                &port.at,
+                format!(
+                    "the port {} is not published: covey's proxy answers there for the domain",
+                    port.outside
+                ),
+            );
         }
     }
 

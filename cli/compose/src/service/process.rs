@@ -91,8 +91,9 @@ impl Service<'_> {
             return Ok(());
         }
         let Some(test) = node.get("test") else {
-            project.notes.push(
-                node.at.says("`healthcheck` has no effect without `test`: an image's own check is not run"),
+            project.note(
+                &node.at,
+                "`healthcheck` has no effect without `test`: an image's own check is not run",
             );
             return Ok(());
         };
@@ -123,7 +124,7 @@ impl Service<'_> {
                 _ => {}
             }
         }
-        self.remark(&node.at, format!("`{}` gets no connections while its `healthcheck` fails", self.name));
+        self.remark_that_it(&node.at, "gets no connections while its `healthcheck` fails");
         Ok(())
     }
 
@@ -131,8 +132,7 @@ impl Service<'_> {
     pub(super) fn restart(&mut self, project: &mut Project<'_>) -> Result {
         let service = self.node;
         let (text, at) = (service.text_of("restart")?, &service.get("restart").unwrap_or(service).at);
-        let (policy, tries) =
-            text.map_or(("", None), |text| text.split_once(':').map_or((text, None), |(a, b)| (a, Some(b))));
+        let (policy, tries) = units::split(text.unwrap_or_default(), ':');
         let retries = match (policy, tries.map(str::parse::<u32>)) {
             ("" | "no" | "false" | "always" | "unless-stopped", None) => 0,
             ("on-failure", None) => 1000,
@@ -143,22 +143,15 @@ impl Service<'_> {
         if self.must_succeed || runs_once || self.job.document["kind"] == "batch" {
             self.set(&["kind"], "batch", at);
             self.set(&["retries"], retries, at);
-            self.remark(
+            self.remark_that_it(
                 at,
-                format!(
-                    "`{}` is a batch job: once it has succeeded, it runs again only after a change",
-                    self.name
-                ),
+                "is a batch job: once it has succeeded, it runs again only after a change",
             );
         } else if !["", "always", "unless-stopped"].contains(&policy) {
             let note = at.says(format!("`restart: {policy}`: covey restarts a service whenever it ends"));
             project.notes.push(note.hint("if it is meant to end, add `x-covey: { kind: batch }`"));
         } else if policy.is_empty() && self.ports.is_empty() && !self.is_needed {
-            let name = self.name;
-            self.remark(
-                at,
-                format!("`{name}` is restarted whenever it ends; with `restart: \"no\"` it runs once"),
-            );
+            self.remark_that_it(at, "is restarted whenever it ends; with `restart: \"no\"` it runs once");
         }
         Ok(())
     }
@@ -167,10 +160,7 @@ impl Service<'_> {
         let text = item.text()?.to_ascii_uppercase();
         let name = text.strip_prefix("CAP_").unwrap_or(&text);
         if name == "ALL" {
-            return Err(item
-                .at
-                .says("covey cannot add all capabilities")
-                .hint("name those that the program needs"));
+            return item.at.refuse("covey cannot add all capabilities", "name those that the program needs");
         }
         if USUAL_CAPABILITIES.split(' ').any(|usual| usual == name) {
             return Ok(());
@@ -182,7 +172,7 @@ impl Service<'_> {
                 "{name} has no effect in a user namespace, so `{}` runs without one, as with Docker",
                 self.name
             );
-            project.notes.push(item.at.says(text));
+            project.note(&item.at, text);
         }
         Ok(())
     }
@@ -196,10 +186,7 @@ impl Service<'_> {
             None => (item.need("source")?.text()?, item.text_of("target")?),
         };
         if target.is_some_and(|target| target != source) {
-            return Err(item
-                .at
-                .says("covey cannot give a device another path")
-                .hint(format!("write {source}")));
+            return item.at.refuse("covey cannot give a device another path", format!("write {source}"));
         }
         let source = match source.trim_end_matches('/') {
             // What media servers need of it.
@@ -209,7 +196,7 @@ impl Service<'_> {
                 FIRST_RENDER_DEVICE
             }
             "/dev/snd" | "/dev/dvb" | "/dev/bus/usb" => {
-                return Err(item.at.says(format!("{source} is a directory")).hint("name each device in it"));
+                return item.at.refuse(format!("{source} is a directory"), "name each device in it");
             }
             device => device,
         };

@@ -57,11 +57,11 @@ pub(super) fn judge(key: &str, node: &Node) -> Result<Option<Message>> {
     match (find(&NO_EFFECT), find(&IMPOSSIBLE)) {
         (None, None) => {
             let hint = "keys of a job file belong below `x-covey:`";
-            Err(node.at.says(format!("`{key}` is not a key of a Compose service")).hint(hint))
+            node.at.refuse(format!("`{key}` is not a key of a Compose service"), hint)
         }
         _ if is_usual => Ok(None),
         (Some(""), _) => Ok(Some(node.at.says(format!("`{key}` has no effect here")))),
         (Some(way), _) => Ok(Some(node.at.says(format!("`{key}` has no effect here: {way}")))),
-        (_, Some(way)) => Err(node.at.says(format!("covey cannot do `{key}`")).hint(way)),
+        (_, Some(way)) => node.at.refuse(format!("covey cannot do `{key}`"), way),
     }
 }
