@@ -57,51 +57,40 @@ pub(crate) fn main() -> ExitCode {
             return ExitCode::from(2);
         }
     };
+    run_event_loop(args).unwrap_or_else(|why| {
+        eprintln!("hello: {why}");
+        ExitCode::FAILURE
+    })
+}
+
+fn run_event_loop(args: Args) -> Result<ExitCode, String> {
     if args.broken == Some(Broken::Exit) {
-        eprintln!("hello: exiting with 1, because of --broken exit");
-        return ExitCode::FAILURE;
+        return Err("exiting with 1, because of --broken exit".into());
     }
-    let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
-        Ok(runtime) => runtime,
-        Err(why) => {
-            eprintln!("hello: cannot start the event loop: {why}");
-            return ExitCode::FAILURE;
-        }
-    };
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = runtime.map_err(|why| format!("cannot start the event loop: {why}"))?;
     let code = runtime.block_on(run(args));
     // Does not wait for threads that use CPU, or block in a write.
     runtime.shutdown_background();
     code
 }
 
-async fn run(args: Args) -> ExitCode {
+async fn run(args: Args) -> Result<ExitCode, String> {
     let (end, ending) = watch::channel(None);
     // The handlers are installed before the first line is printed: the kernel drops an unhandled SIGTERM to pid 1.
     for (kind, name) in [(SignalKind::terminate(), "SIGTERM"), (SignalKind::interrupt(), "SIGINT")] {
-        match signal(kind) {
-            Ok(mut signals) => {
-                let end = end.clone();
-                tokio::spawn(async move {
-                    signals.recv().await;
-                    end.send_replace(Some(Ending::Signal(name)));
-                });
-            }
-            Err(why) => {
-                eprintln!("hello: cannot handle {name}: {why}");
-                return ExitCode::FAILURE;
-            }
-        }
+        let mut signals = signal(kind).map_err(|why| format!("cannot handle {name}: {why}"))?;
+        let end = end.clone();
+        tokio::spawn(async move {
+            signals.recv().await;
+            end.send_replace(Some(Ending::Signal(name)));
+        });
     }
     if let Some(delay) = args.listen_after {
         tokio::time::sleep(delay).await;
     }
-    let listener = match TcpListener::bind(args.listen).await {
-        Ok(listener) => listener,
-        Err(why) => {
-            eprintln!("hello: cannot listen on {}: {why}", args.listen);
-            return ExitCode::FAILURE;
-        }
-    };
+    let listener = TcpListener::bind(args.listen).await;
+    let listener = listener.map_err(|why| format!("cannot listen on {}: {why}", args.listen))?;
     say(&started(args.listen));
     let state = Arc::new(State::new(end.clone(), args.broken));
     if let Some(life) = args.exit_after {
@@ -115,10 +104,10 @@ async fn run(args: Args) -> ExitCode {
         tokio::spawn(tick(state.clone(), period));
     }
     match serve(listener, state.clone(), ending).await {
-        Ending::Code(code) => ExitCode::from(code),
+        Ending::Code(code) => Ok(ExitCode::from(code)),
         Ending::Signal(name) => {
             say(&format!("hello: ended by {name} after {} requests, none left open", state.requests()));
-            ExitCode::SUCCESS
+            Ok(ExitCode::SUCCESS)
         }
     }
 }
@@ -153,15 +142,13 @@ async fn serve(
         }
     };
     drop(listener);
-    if let Ending::Signal(name) = why {
-        say(&format!(
-            "hello: {name}: {} requests open, accepting no more",
-            state.open.load(Ordering::Relaxed)
-        ));
-    }
     let finished = async { while connections.join_next().await.is_some() {} };
     match why {
-        Ending::Signal(_) => finished.await,
+        Ending::Signal(name) => {
+            let open = state.open.load(Ordering::Relaxed);
+            say(&format!("hello: {name}: {open} requests open, accepting no more"));
+            finished.await;
+        }
         Ending::Code(_) => drop(tokio::time::timeout(EXIT_TIMEOUT, finished).await),
     }
     why
@@ -210,15 +197,16 @@ async fn tick(state: Arc<State>, period: Duration) {
 }
 
 fn started(listen: SocketAddr) -> String {
-    let of = |name| env::var(name).unwrap_or_else(|_| "-".to_owned());
+    let [owner, job, index, generation] =
+        ["COVEY_OWNER", "COVEY_JOB", "COVEY_INDEX", "COVEY_GENERATION"].map(variable);
+    let pid = std::process::id();
     format!(
-        "hello: started job={}/{} index={} generation={} listen={listen} pid={}",
-        of("COVEY_OWNER"),
-        of("COVEY_JOB"),
-        of("COVEY_INDEX"),
-        of("COVEY_GENERATION"),
-        std::process::id()
+        "hello: started job={owner}/{job} index={index} generation={generation} listen={listen} pid={pid}"
     )
+}
+
+fn variable(name: &str) -> String {
+    env::var(name).unwrap_or_else(|_| "-".to_owned())
 }
 
 /// Writes a line to stdout. Errors are ignored: the server also runs with a closed stdout.

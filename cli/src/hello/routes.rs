@@ -15,7 +15,7 @@ use hyper::header::{CONTENT_TYPE, HeaderValue};
 use hyper::{Request, Response, StatusCode};
 use tokio::sync::watch;
 
-use super::{Ending, antagonist, args::Broken};
+use super::{Ending, antagonist, args::Broken, variable};
 
 const HEALTHY: u8 = 0;
 const FAILING: u8 = 1;
@@ -27,6 +27,7 @@ const MIB: usize = 1 << 20;
 const LOG_LINE: usize = 100;
 
 /// The state that requests share.
+#[derive(Default)]
 pub(super) struct State {
     end: watch::Sender<Option<Ending>>,
     broken: Option<Broken>,
@@ -35,7 +36,7 @@ pub(super) struct State {
     kept: Mutex<Vec<Vec<u8>>>,
     /// Files that `/hide` has written.
     hidden: Mutex<Vec<File>>,
-    started: Instant,
+    started: Option<Instant>,
     /// Requests that are being answered.
     pub(super) open: AtomicU64,
     requests: AtomicU64,
@@ -49,21 +50,8 @@ pub(super) struct State {
 
 impl State {
     pub(super) fn new(end: watch::Sender<Option<Ending>>, broken: Option<Broken>) -> Self {
-        Self {
-            end,
-            broken,
-            health: AtomicU8::new(if broken == Some(Broken::Fail) { FAILING } else { HEALTHY }),
-            kept: Mutex::new(Vec::new()),
-            hidden: Mutex::new(Vec::new()),
-            started: Instant::now(),
-            open: AtomicU64::new(0),
-            requests: AtomicU64::new(0),
-            answered: Default::default(),
-            kept_bytes: AtomicU64::new(0),
-            burns: AtomicU64::new(0),
-            log_bytes: AtomicU64::new(0),
-            log_lines: AtomicU64::new(0),
-        }
+        let health = AtomicU8::new(if broken == Some(Broken::Fail) { FAILING } else { HEALTHY });
+        Self { end, broken, health, started: Some(Instant::now()), ..Self::default() }
     }
 
     /// All requests since the start.
@@ -111,10 +99,10 @@ pub(super) async fn answer(state: Arc<State>, request: Request<Incoming>) -> Res
         "/write" => disturb(query, "mib", antagonist::write),
         "/send" => disturb(query, "port", antagonist::send),
         "/fork" => antagonist::fork().map(|()| text("forking\n".to_owned())).map_err(|why| why.to_string()),
-        "/hide" => hide(&state, query).await,
-        "/reveal" => reveal(&state).await,
-        "/alloc" => alloc(&state, query).await,
-        "/log" => log(&state, query).await,
+        "/hide" => hide(state.clone(), query).await,
+        "/reveal" => reveal(state.clone()).await,
+        "/alloc" => alloc(state.clone(), query).await,
+        "/log" => log(state.clone(), query).await,
         "/sleep" => sleep(query).await,
         "/fail" => Ok(fall_ill(&state, FAILING, "health fails from now on\n")),
         "/hang" => Ok(fall_ill(&state, HANGING, "health hangs from now on\n")),
@@ -138,9 +126,9 @@ impl Drop for Open<'_> {
 }
 
 fn greeting() -> String {
-    let of = |name| std::env::var(name).unwrap_or_else(|_| "-".to_owned());
+    let [job, index, node] = ["COVEY_JOB", "COVEY_INDEX", "COVEY_NODE"].map(variable);
     let greeting = std::env::var("GREETING").unwrap_or_else(|_| "hello".to_owned());
-    format!("{greeting} from {}/{} on {}\n", of("COVEY_JOB"), of("COVEY_INDEX"), of("COVEY_NODE"))
+    format!("{greeting} from {job}/{index} on {node}\n")
 }
 
 async fn health(state: &State) -> Answer {
@@ -166,15 +154,13 @@ fn environment() -> Answer {
     let all: BTreeMap<String, String> = std::env::vars_os()
         .map(|(name, value)| (name.to_string_lossy().into_owned(), value.to_string_lossy().into_owned()))
         .collect();
-    match serde_json::to_vec(&all) {
-        Ok(json) => typed(StatusCode::OK, "application/json", json),
-        Err(why) => with_status(StatusCode::INTERNAL_SERVER_ERROR, format!("{why}\n")),
-    }
+    typed(StatusCode::OK, "application/json", serde_json::json!(all).to_string().into_bytes())
 }
 
 /// Metrics in the text format 0.0.4 of Prometheus. `more`: the number of further series.
 fn vars(state: &State, more: u32) -> String {
     let healthy = u64::from(state.health.load(Ordering::Relaxed) == HEALTHY);
+    let uptime = state.started.map_or(0, |at| at.elapsed().as_secs());
     let rows = [
         ("hello_requests_total", "counter", "Requests begun.", state.requests()),
         ("hello_requests_open", "gauge", "Requests being answered.", state.open.load(Ordering::Relaxed)),
@@ -187,7 +173,7 @@ fn vars(state: &State, more: u32) -> String {
         ),
         ("hello_kept_bytes", "gauge", "Bytes kept by /alloc.", state.kept_bytes.load(Ordering::Relaxed)),
         ("hello_healthy", "gauge", "1 until /fail or /hang.", healthy),
-        ("hello_uptime_seconds", "gauge", "Since the start.", state.started.elapsed().as_secs()),
+        ("hello_uptime_seconds", "gauge", "Since the start.", uptime),
     ];
     let mut text = String::new();
     for (name, kind, help, value) in rows {
@@ -215,9 +201,18 @@ fn metrics(state: &State) -> String {
     text
 }
 
+/// Computes for a share of the next 10 ms, and sleeps for the rest.
+fn use_slice(share: f64) {
+    const SLICE: Duration = Duration::from_millis(10);
+    let begun = Instant::now();
+    while begun.elapsed() < SLICE.mul_f64(share) {
+        std::hint::spin_loop();
+    }
+    std::thread::sleep(SLICE.mul_f64(1.0 - share));
+}
+
 /// Uses `cpu` CPUs for `seconds`, in the background. A fraction of a CPU is a part of each 10 ms.
 fn burn(state: &State, query: Query) -> Result<Answer, String> {
-    const SLICE: Duration = Duration::from_millis(10);
     let cpu: f64 = query.number("cpu", Some(1.0))?;
     let seconds: f64 = query.number("seconds", Some(1.0))?;
     if !(0.0..=1024.0).contains(&cpu) || !(0.0..=86_400.0).contains(&seconds) {
@@ -228,18 +223,13 @@ fn burn(state: &State, query: Query) -> Result<Answer, String> {
     while rest > 0.0 {
         let share = rest.min(1.0);
         rest -= share;
-        std::thread::Builder::new()
-            .name("burn".to_owned())
-            .spawn(move || {
-                while Instant::now() < until {
-                    let slice = Instant::now();
-                    while slice.elapsed() < SLICE.mul_f64(share) {
-                        std::hint::spin_loop();
-                    }
-                    std::thread::sleep(SLICE.mul_f64(1.0 - share));
-                }
-            })
-            .map_err(|why| format!("cannot start a thread to burn: {why}"))?;
+        let run = move || {
+            while Instant::now() < until {
+                use_slice(share);
+            }
+        };
+        let thread = std::thread::Builder::new().name("burn".to_owned());
+        thread.spawn(run).map_err(|why| format!("cannot start a thread to burn: {why}"))?;
     }
     state.burns.fetch_add(1, Ordering::Relaxed);
     Ok(text(format!("burning {cpu} cpu for {seconds} s\n")))
@@ -247,7 +237,6 @@ fn burn(state: &State, query: Query) -> Result<Answer, String> {
 
 /// Uses between `low` and `high` of a CPU in the background, as a sine wave of `period` seconds: like the daily load of a service.
 fn wave(query: Query) -> Result<Answer, String> {
-    const SLICE: Duration = Duration::from_millis(10);
     let (low, high): (f64, f64) = (query.number("low", Some(0.0))?, query.number("high", Some(1.0))?);
     let (period, seconds): (f64, f64) = (query.number("period", Some(60.0))?, query.number("seconds", None)?);
     if !(0.0..=1.0).contains(&low)
@@ -260,13 +249,8 @@ fn wave(query: Query) -> Result<Answer, String> {
     let run = move || {
         let begun = Instant::now();
         while begun.elapsed().as_secs_f64() < seconds {
-            let slice = Instant::now();
             let turn = begun.elapsed().as_secs_f64() / period * std::f64::consts::TAU;
-            let share = low + (high - low) * (1.0 - turn.cos()) / 2.0;
-            while slice.elapsed() < SLICE.mul_f64(share) {
-                std::hint::spin_loop();
-            }
-            std::thread::sleep(SLICE.mul_f64(1.0 - share));
+            use_slice(low + (high - low) * (1.0 - turn.cos()) / 2.0);
         }
     };
     std::thread::Builder::new().spawn(run).map_err(|why| format!("cannot start a thread: {why}"))?;
@@ -286,9 +270,8 @@ fn work(query: Query) -> Result<Answer, String> {
 }
 
 /// Allocates and keeps `mib` MiB of memory.
-async fn alloc(state: &Arc<State>, query: Query<'_>) -> Result<Answer, String> {
+async fn alloc(state: Arc<State>, query: Query<'_>) -> Result<Answer, String> {
     let mib: usize = query.number("mib", None)?;
-    let state = state.clone();
     // Writing to the memory can take long under memory pressure, and health checks must be answered meanwhile.
     aside(move || {
         for _ in 0..mib {
@@ -321,9 +304,8 @@ fn disturb<N: std::str::FromStr + Copy + Send + 'static>(
 }
 
 /// Writes `mib` MiB to an unlinked file in the directory `at`, and keeps it open.
-async fn hide(state: &Arc<State>, query: Query<'_>) -> Result<Answer, String> {
+async fn hide(state: Arc<State>, query: Query<'_>) -> Result<Answer, String> {
     let (mib, at) = (query.number("mib", None)?, query.given("at").unwrap_or("/dev/shm").to_owned());
-    let state = state.clone();
     aside(move || {
         let file =
             antagonist::hide(mib, &at).map_err(|why| format!("cannot write {mib} MiB in {at}: {why}"))?;
@@ -334,8 +316,7 @@ async fn hide(state: &Arc<State>, query: Query<'_>) -> Result<Answer, String> {
 }
 
 /// Closes all files of `/hide`, which frees their memory.
-async fn reveal(state: &Arc<State>) -> Result<Answer, String> {
-    let state = state.clone();
+async fn reveal(state: Arc<State>) -> Result<Answer, String> {
     aside(move || {
         let files = std::mem::take(&mut *state.hidden.lock().unwrap_or_else(PoisonError::into_inner));
         Ok(format!("{} files given back\n", files.len()))
@@ -344,9 +325,8 @@ async fn reveal(state: &Arc<State>) -> Result<Answer, String> {
 }
 
 /// Writes exactly `bytes` bytes to stdout, as numbered lines. The numbers continue over requests.
-async fn log(state: &Arc<State>, query: Query<'_>) -> Result<Answer, String> {
+async fn log(state: Arc<State>, query: Query<'_>) -> Result<Answer, String> {
     let bytes: usize = query.number("bytes", None)?;
-    let state = state.clone();
     aside(move || {
         let mut rest = bytes;
         while rest > 0 {
@@ -378,10 +358,7 @@ fn exit(state: &State, query: Query) -> Result<Answer, String> {
 
 /// Runs blocking work on another thread.
 async fn aside(work: impl FnOnce() -> Result<String, String> + Send + 'static) -> Result<Answer, String> {
-    match tokio::task::spawn_blocking(work).await {
-        Ok(said) => said.map(text),
-        Err(why) => Err(why.to_string()),
-    }
+    tokio::task::spawn_blocking(work).await.map_err(|why| why.to_string())?.map(text)
 }
 
 /// The query of a URL.
@@ -390,20 +367,13 @@ struct Query<'a>(&'a str);
 
 impl<'a> Query<'a> {
     fn given(self, name: &str) -> Option<&'a str> {
-        self.0
-            .split('&')
-            .filter_map(|pair| pair.split_once('='))
-            .find(|(key, _)| *key == name)
-            .map(|(_, value)| value)
+        self.0.split('&').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))
     }
 
     fn number<T: std::str::FromStr + Copy>(self, name: &str, default: Option<T>) -> Result<T, String> {
-        match (self.given(name), default) {
-            (Some(value), _) => {
-                value.parse().map_err(|_| format!("{name}={value} is not a number that fits"))
-            }
-            (None, Some(default)) => Ok(default),
-            (None, None) => Err(format!("{name}=N is missing")),
+        match self.given(name) {
+            Some(value) => value.parse().map_err(|_| format!("{name}={value} is not a number that fits")),
+            None => default.ok_or_else(|| format!("{name}=N is missing")),
         }
     }
 }
