@@ -136,10 +136,8 @@ impl Responder {
 
 impl State {
     fn read(file: &mut File) -> io::Result<State> {
-        let mut text = String::new();
         file.rewind()?;
-        file.take(STATE_BYTES as u64).read_to_string(&mut text)?;
-        Ok(serde_json::from_str(&text)?)
+        Ok(serde_json::from_str(&io::read_to_string(file.take(STATE_BYTES as u64))?)?)
     }
 
     /// Whether the pid still belongs to a responder.

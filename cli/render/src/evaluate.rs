@@ -49,7 +49,7 @@ pub(crate) struct Context<'h> {
     /// Their names.
     files: RefCell<Vec<String>>,
     cell: OnceCell<CellFacts>,
-    /// The last result of `number`.
+    /// The file that `enter` has looked up last, and its number.
     last: Cell<Option<(CodeMapId, u32)>>,
 }
 
@@ -158,17 +158,16 @@ impl Run<'_> {
         let globals = globals(facts);
         let mut modules: HashMap<String, FrozenModule> = HashMap::new();
         let last = parsed.len().saturating_sub(1);
-        let mut tests = Vec::new();
         for (number, file) in parsed.into_iter().enumerate() {
             self.is_first.set(number == last);
             let name = file.name.clone();
             let module = self.module(file, &globals, &modules)?;
             if number == last && test {
-                tests = self.tests(&module);
+                return Ok(self.tests(&module));
             }
             modules.insert(name, module);
         }
-        Ok(tests)
+        Ok(Vec::new())
     }
 
     /// Parses the file after those that it loads.

@@ -38,7 +38,7 @@ fn find(call: &FileSpan, within: Option<Span>, error: &DocumentError) -> Option<
     // Its text was parsed before.
     let module = AstModule::parse(call.filename(), call.file.source().to_owned(), &Dialect::Extended).ok()?;
     let mut entries = Vec::new();
-    module.statement().visit_expr(|expr| collect(expr, &mut Vec::new(), &mut entries));
+    module.statement().visit_expr(|expr| collect(expr, &[], &mut entries));
     entries.retain(|entry| within.is_none_or(|call| call.intersects(entry.key)));
     let common = |entry: &Entry| {
         entry.trail.iter().rev().zip(error.path.iter().rev()).take_while(|(a, b)| a == b).count()
@@ -50,7 +50,7 @@ fn find(call: &FileSpan, within: Option<Span>, error: &DocumentError) -> Option<
 }
 
 /// Adds all entries in an expression.
-fn collect(expr: &AstExpr, trail: &mut Vec<PathSegment>, entries: &mut Vec<Entry>) {
+fn collect(expr: &AstExpr, trail: &[PathSegment], entries: &mut Vec<Entry>) {
     match &expr.node {
         ExprP::Call(function, arguments) => {
             for argument in &arguments.args {
@@ -83,17 +83,10 @@ fn collect(expr: &AstExpr, trail: &mut Vec<PathSegment>, entries: &mut Vec<Entry
 }
 
 /// Adds an entry, and those in its value.
-fn add(
-    step: PathSegment,
-    key: Span,
-    value: &AstExpr,
-    trail: &mut Vec<PathSegment>,
-    entries: &mut Vec<Entry>,
-) {
-    trail.push(step);
+fn add(step: PathSegment, key: Span, value: &AstExpr, trail: &[PathSegment], entries: &mut Vec<Entry>) {
+    let trail = [trail, &[step]].concat();
     entries.push(Entry { trail: trail.clone(), key, value: value.span });
-    collect(value, trail, entries);
-    trail.pop();
+    collect(value, &trail, entries);
 }
 
 pub(crate) fn place(span: &FileSpan) -> Place {
