@@ -41,7 +41,8 @@ pub(crate) fn load(input: &Input, disk: &dyn Disk) -> Result<(Node, Variables)> 
     for path in input.env_files.iter().chain(&usual) {
         loader.variables.read_file(&read(disk, path, base, None)?, false, &mut values)?;
     }
-    let defaults = values.keys().filter(|name| !input.variables.contains_key(*name)).cloned().collect();
+    let is_given = |name: &str| input.variables.contains_key(name) || name == PROJECT_NAME;
+    let defaults = values.keys().filter(|name| !is_given(name)).cloned().collect();
     values.append(&mut loader.variables.values);
     values.extend(input.stack.iter().map(|name| (PROJECT_NAME.into(), name.to_lowercase())));
     let (is_named, usual_name) = (values.contains_key(PROJECT_NAME), input.directory.to_lowercase());
@@ -123,10 +124,7 @@ impl Loader<'_> {
         let mut file = written.with(Data::Map(Vec::new()));
         for item in written.items_of("include")? {
             if let Some((key, node)) = item.keys().into_iter().flatten().find(|(key, _)| *key != "path") {
-                return Err(node
-                    .at
-                    .says(format!("covey cannot include with `{key}`"))
-                    .hint("name only the path"));
+                return node.at.refuse(format!("covey cannot include with `{key}`"), "name only the path");
             }
             for path in item.get("path").unwrap_or(item).items()? {
                 merge("", &mut file, self.include(path)?);

@@ -264,6 +264,14 @@ fn an_env_file_overrides_the_file_of_the_project_but_not_the_environment() {
 }
 
 #[test]
+fn an_env_file_does_not_override_the_name_of_the_stack() {
+    let (text, lines) = (one("env_file: .env"), "COMPOSE_PROJECT_NAME=prod\nDB=$COMPOSE_PROJECT_NAME\n");
+    let files = [("c.yaml", text.as_str()), (".env", lines)];
+    let stack = with(&files, &Facts::default(), |input| input.stack = Some("test".into())).unwrap();
+    assert_eq!(job(&stack, "test-a")["task"]["env"]["DB"], "test");
+}
+
+#[test]
 fn the_name_of_the_stack_is_also_that_in_its_variable() {
     let text = format!("name: own\n{}", one("environment: {N: $COMPOSE_PROJECT_NAME}"));
     let env = "COMPOSE_PROJECT_NAME=set";
@@ -456,4 +464,14 @@ fn a_second_address_of_a_host_gets_a_note() {
     let stack = stack(&[("c.yaml", &one("extra_hosts: ['db=10.0.0.1', 'db=fd00::1']"))]);
     assert_eq!(job(&stack, "shop-a")["task"]["hosts"]["db"], "10.0.0.1");
     assert!(notes(&stack).contains("db stays 10.0.0.1"));
+}
+
+#[test]
+fn only_images_of_a_registry_are_pulled() {
+    for (image, pulls) in [("i", false), ("file:///i", false), ("other", true)] {
+        let text = one("build: ., pull_policy: always")
+            + &format!("  b: {{ image: '{image}', pull_policy: always }}\n");
+        let stack = stack(&[("c.yaml", &text), ("./Dockerfile", "")]);
+        assert_eq!([stack.jobs[0].pulls, stack.jobs[1].pulls], [false, pulls], "{image}");
+    }
 }
