@@ -8,7 +8,7 @@ use std::{
 };
 
 use host::private_files;
-use placement::ledger::{CellGeneration, Entry, Ledger};
+use placement::ledger::{CellGeneration, Ledger};
 use redb::{Database, DatabaseError, ReadableTable, ReadableTableMetadata, StorageError, TableDefinition};
 use serde_json::Value;
 
@@ -208,10 +208,8 @@ fn read(db: &Database) -> Result<Ledger, redb::Error> {
         if index.value() != ledger.applied + 1 {
             continue;
         }
-        match serde_json::from_slice::<Entry>(text.value()) {
-            Ok(entry) => drop(ledger.apply(index.value(), &entry)),
-            Err(_) => break,
-        }
+        let Ok(Ok(entry)) = str::from_utf8(text.value()).map(read_entry) else { break };
+        ledger.apply(index.value(), &entry);
     }
     write.commit()?;
     Ok(ledger)
@@ -222,7 +220,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use placement::{
         ids::{CellId, NodeId},
-        ledger::Command,
+        ledger::{Command, Entry},
     };
 
     use super::*;
@@ -266,6 +264,17 @@ mod tests {
         let last = Arc::<LedgerView>::default();
         let _copy = LedgerCopy::open(&path, last.clone()).unwrap();
         assert_eq!(last.ledger().roster.len(), 8);
+    }
+
+    #[test]
+    fn a_stored_entry_of_a_higher_level_is_not_applied() {
+        let temp = tempfile::tempdir().unwrap();
+        let mut copy = LedgerCopy::open(&temp.path().join("copy.redb"), Arc::default()).unwrap();
+        let mut stored = entries(0..4);
+        stored[2]["level"] = (crate::known_level() + 1).into();
+        let stored: Vec<_> = (1..).zip(stored.iter().map(Value::to_string)).collect();
+        copy.store(None, &stored).unwrap();
+        assert_eq!(read(&copy.db).unwrap().applied, 2);
     }
 
     #[test]
