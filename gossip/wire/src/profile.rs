@@ -16,16 +16,16 @@ pub struct JobProfile {
     /// The mean usage of its tasks.
     pub mean: [u32; 2],
     /// Correlation of its tasks' CPU usage with that of other tasks on their nodes, in millionths.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "placement::is_default")]
     pub cpu_correlation: u32,
     /// Time since the last sample, in seconds.
     pub age_s: u32,
     /// For how long its tasks were measured, in seconds.
     pub observed_s: u32,
     /// Runs that have ended, and how long they lasted together.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "placement::is_default")]
     pub ended_runs: u32,
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "placement::is_default")]
     pub total_lifetime_s: u64,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub indexes: BTreeMap<u32, IndexProfile>,
@@ -54,4 +54,18 @@ pub struct IndexProfile {
     pub mean: [u32; 2],
     pub age_s: u32,
     pub observed_s: u32,
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_fields_of_the_first_version_are_not_written() {
+        let job = JobKey { owner: "ann".into(), name: "web".into() };
+        let expected = json!({"job": job, "peak": [0, 0], "mean": [0, 0], "age_s": 0, "observed_s": 0});
+        assert_eq!(json!(JobProfile::new(job)), expected);
+    }
 }
