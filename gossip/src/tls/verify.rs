@@ -72,7 +72,7 @@ pub struct Servers {
     roots: Option<RootCertStore>,
     cell: CellId,
     algorithms: WebPkiSupportedAlgorithms,
-    /// The last error, since QUIC returns only its text.
+    /// The first error about another cell, since QUIC returns only its text.
     other: OnceLock<BadSubject>,
 }
 
@@ -119,7 +119,8 @@ impl ServerCertVerifier for Servers {
             verify_server_cert_signed_by_trust_anchor(&parsed, roots, &[], now, self.algorithms.all)
         };
         let Some(known) = &self.roots else {
-            verify(&roots(&self.shown_authority(intermediates).map_err(refused)?)?)?;
+            let authority = self.shown_authority(intermediates).map_err(refused)?;
+            verify(&roots(&authority)?)?;
             Subject::read(end_entity, &self.cell).map_err(refused)?;
             return Ok(ServerCertVerified::assertion());
         };
