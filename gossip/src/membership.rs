@@ -14,7 +14,7 @@ mod suspicion;
 mod timing;
 mod verdict;
 
-use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
+use std::{collections::BTreeMap, mem, net::SocketAddr, time::Duration};
 
 use foca::{
     AccumulatingRuntime, Foca, Message, NoCustomBroadcast, OwnedNotification, PostcardCodec, State, Timer,
@@ -122,6 +122,8 @@ pub struct Membership {
     refuted: Option<(Peer, u16)>,
     /// The earliest time of the next round of gossip. None: it is scheduled.
     gossip_at: Option<Duration>,
+    /// The outputs for the input that is being handled.
+    out: Vec<Output>,
 }
 
 impl Membership {
@@ -146,6 +148,7 @@ impl Membership {
             suspicions: Suspicions::default(),
             refuted: None,
             gossip_at: Some(now),
+            out: Vec::new(),
         };
         // Nodes that start at the same time should not tick at the same time.
         let phase = timing::TICK_INTERVAL.mul_f64(new.below(1000) as f64 / 1000.0);
@@ -191,53 +194,52 @@ impl Membership {
 
     /// Handles an input. If messages have arrived and `Wake` is due, handle the messages first.
     pub fn handle(&mut self, input: Input, now: Now) -> Vec<Output> {
-        let mut out = Vec::new();
         if self.left {
-            return out;
+            return Vec::new();
         }
         let now = self.own_time(now);
         match input {
             Input::Wake => {}
-            Input::Datagram { from, bytes } => self.datagram(from, false, &bytes, now, &mut out),
-            Input::WorkerDatagram { from, bytes } => self.datagram(from, true, &bytes, now, &mut out),
-            Input::WorkerState(seen) => self.apply_workers_state(seen, now, &mut out),
+            Input::Datagram { from, bytes } => self.datagram(from, false, &bytes, now),
+            Input::WorkerDatagram { from, bytes } => self.datagram(from, true, &bytes, now),
+            Input::WorkerState(seen) => self.apply_workers_state(seen, now),
             Input::Announce(addrs) => {
                 self.seeds = addrs;
-                self.announce(now, &mut out);
+                self.announce(now);
             }
-            Input::State(seen) => self.apply_state(seen, now, &mut out),
+            Input::State(seen) => self.apply_state(seen, now),
             Input::Supersede(later) if later.order() > self.me().order() && later.id == self.me().id => {
                 let me = Peer { epoch: later.epoch.saturating_add(1), rejoins: 0, ..self.me() };
-                let _ = self.call_foca(now, &mut out, |foca, effects| foca.change_identity(me, effects));
+                let _ = self.call_foca(now, |foca, effects| foca.change_identity(me, effects));
                 // Announces itself to the known members: they ignore its messages until they know the new epoch.
                 self.active = false;
-                self.announce(now, &mut out);
+                self.announce(now);
             }
             Input::Supersede(_) => {}
             Input::Leave => {
-                let _ = self.call_foca(now, &mut out, |foca, effects| foca.leave_cluster(effects));
+                let _ = self.call_foca(now, |foca, effects| foca.leave_cluster(effects));
                 self.left = true;
                 self.due.clear();
-                return out;
+                return mem::take(&mut self.out);
             }
         }
         while let Some(first) = self.due.first_entry()
             && first.key().0 <= now
         {
             match first.remove() {
-                Due::Tick => self.tick(now, &mut out),
-                Due::Foca(timer) => self.timer(timer, now, &mut out),
-                Due::Check { suspect, since } => self.check_round(suspect, since, now, &mut out),
+                Due::Tick => self.tick(now),
+                Due::Foca(timer) => self.timer(timer, now),
+                Due::Check { suspect, since } => self.check_round(suspect, since, now),
                 Due::Gossip => {
                     self.gossip_at = Some(now + timing::GOSSIP_INTERVAL);
                     let has_news = self.foca.updates_backlog() > 0;
                     if has_news {
-                        let _ = self.call_foca(now, &mut out, |foca, effects| foca.gossip(effects));
+                        let _ = self.call_foca(now, |foca, effects| foca.gossip(effects));
                     }
                 }
             }
         }
-        out
+        mem::take(&mut self.out)
     }
 
     /// The time without pauses of this node. Otherwise a machine that was paused would find all its probes unanswered
@@ -256,76 +258,69 @@ impl Membership {
         own
     }
 
-    fn datagram(
-        &mut self,
-        from: NodeId,
-        is_worker: bool,
-        bytes: &[u8],
-        now: Duration,
-        out: &mut Vec<Output>,
-    ) {
+    fn datagram(&mut self, from: NodeId, is_worker: bool, bytes: &[u8], now: Duration) {
         let garbled = |why: String| Output::InvalidMessage(InvalidMessage::Datagram(bytes.len(), from, why));
         if bytes.len() > timing::MAX_PACKET {
-            return out.push(garbled("it is too long".to_string()));
+            return self.out.push(garbled("it is too long".to_string()));
         }
         let mut packet = match Packet::decode(bytes) {
             Ok(packet) => packet,
-            Err(why) => return out.push(garbled(why)),
+            Err(why) => return self.out.push(garbled(why)),
         };
         let sender = packet.header.src;
         if sender.id != from {
-            return out.push(Output::InvalidMessage(InvalidMessage::Forged { from, claimed: sender.id }));
+            return self
+                .out
+                .push(Output::InvalidMessage(InvalidMessage::Forged { from, claimed: sender.id }));
         }
         if from == self.me().id {
-            return self.report_duplicate(sender, out);
+            return self.report_duplicate(sender);
         }
         if packet.header.dst.known_id().is_none() && packet.header.message == Message::Announce {
             // The sender knew only this node's address.
             packet.header.dst = self.me();
         }
         if is_worker {
-            self.take_hearsay(from, &mut packet, out);
+            self.take_hearsay(from, &mut packet);
         }
         // A member that leaves reports its own death.
         let doubted = packet.updates.extract_if(.., |one| one.id().id != from && self.is_doubtful(one, now));
         let doubtful: Vec<_> = doubted.collect();
-        if let Err(error) =
-            self.call_foca(now, out, |foca, effects| foca.handle_data(&packet.encode(), effects))
-        {
-            out.push(garbled(error.to_string()));
+        if let Err(error) = self.call_foca(now, |foca, effects| foca.handle_data(&packet.encode(), effects)) {
+            self.out.push(garbled(error.to_string()));
         } else if packet.header.dst == self.me() && self.alive.get(&from) == Some(&sender) {
             self.note_packet(&packet, now);
-            self.verify(&doubtful, now, out);
+            self.verify(&doubtful, now);
         }
-        self.detect_duplicate(out);
+        self.detect_duplicate();
     }
 
     /// foca stores the greatest epoch of every id, including this node's own: as a dead one, whatever other members
     /// say.
-    fn detect_duplicate(&mut self, out: &mut Vec<Output>) {
+    fn detect_duplicate(&mut self) {
         let me = self.me();
         let own = self.foca.iter_membership_state().map(|member| *member.id()).find(|peer| peer.id == me.id);
         if let Some(later) = own.filter(|peer| peer.order() > me.order()) {
-            self.report_duplicate(later, out);
+            self.report_duplicate(later);
         }
     }
 
-    fn report_duplicate(&mut self, duplicate: Peer, out: &mut Vec<Output>) {
+    fn report_duplicate(&mut self, duplicate: Peer) {
         if self.duplicate.replace(duplicate) != Some(duplicate) {
-            out.push(Output::DuplicateNode(duplicate));
+            self.out.push(Output::DuplicateNode(duplicate));
         }
     }
 
-    fn timer(&mut self, timer: Timer<Peer>, now: Duration, out: &mut Vec<Output>) {
+    fn timer(&mut self, timer: Timer<Peer>, now: Duration) {
         let probes = matches!(timer, Timer::ProbeRandomMember(_));
-        let sent = out.len();
+        let sent = self.out.len();
         // Errors mean that a timer is obsolete, or that a probe was cut short. foca has started the next one then.
-        let _ = self.call_foca(now, out, |foca, effects| foca.handle_timer(timer, effects));
+        let _ = self.call_foca(now, |foca, effects| foca.handle_timer(timer, effects));
         if probes
-            && let Some(Output::Datagram { to, .. }) = out.get(sent..).unwrap_or_default().last()
+            && let Some(Output::Datagram { to, .. }) = self.out.get(sent..).unwrap_or_default().last()
             && let Some(next) = self.probed_after(to.id)
         {
-            out.push(Output::Preconnect(next));
+            self.out.push(Output::Preconnect(next));
         }
     }
 
@@ -335,18 +330,18 @@ impl Membership {
         list.find(|member| member.state() != State::Down).map(|member| *member.id())
     }
 
-    fn tick(&mut self, now: Duration, out: &mut Vec<Output>) {
+    fn tick(&mut self, now: Duration) {
         self.schedule(now + timing::TICK_INTERVAL, Due::Tick);
         self.ticks += 1;
         self.check_overdue(now);
         if !self.active {
-            self.announce(now, out);
+            self.announce(now);
         } else {
             if self.ticks.is_multiple_of(timing::PARTITION_CHECK_TICKS) {
-                self.announce_to_partition(now, out);
+                self.announce_to_partition(now);
             }
             if self.sync_at <= now {
-                self.sync_state(now, out);
+                self.sync_state(now);
             }
         }
     }
@@ -355,7 +350,6 @@ impl Membership {
     fn call_foca(
         &mut self,
         now: Duration,
-        out: &mut Vec<Output>,
         call: impl FnOnce(&mut MyFoca, &mut AccumulatingRuntime<Peer>) -> Result<(), foca::Error>,
     ) -> Result<(), foca::Error> {
         let mut effects = AccumulatingRuntime::new();
@@ -363,9 +357,9 @@ impl Membership {
         // foca stores earlier epochs of this node as dead members, and would send announcements to them.
         let me = self.me().id;
         let others = std::iter::from_fn(|| effects.to_send()).filter(|(to, _)| to.id != me);
-        out.extend(others.map(|(to, bytes)| Output::Datagram { to, bytes: bytes.into() }));
+        self.out.extend(others.map(|(to, bytes)| Output::Datagram { to, bytes: bytes.into() }));
         while let Some(event) = effects.to_notify() {
-            self.event(event, now, out);
+            self.event(event, now);
         }
         self.update_suspicions(now);
         while let Some((after, timer)) = effects.to_schedule() {
@@ -389,11 +383,11 @@ impl Membership {
         result
     }
 
-    fn event(&mut self, event: OwnedNotification<Peer>, now: Duration, out: &mut Vec<Output>) {
+    fn event(&mut self, event: OwnedNotification<Peer>, now: Duration) {
         match event {
             OwnedNotification::MemberUp(peer) => {
                 if self.alive.insert(peer.id, peer) != Some(peer) {
-                    out.push(Output::Up(peer));
+                    self.out.push(Output::Up(peer));
                     self.sync_soon(now);
                 }
                 if peer.rejoins > 0 {
@@ -404,17 +398,17 @@ impl Membership {
             OwnedNotification::Rename(_, peer) => {
                 if let Some(known) = self.alive.get_mut(&peer.id) {
                     *known = peer;
-                    out.push(Output::Up(peer));
+                    self.out.push(Output::Up(peer));
                 }
             }
             OwnedNotification::MemberDown(peer) => {
                 if let Some(known) = self.alive.remove(&peer.id) {
-                    out.push(Output::Down(known));
+                    self.out.push(Output::Down(known));
                 }
             }
             OwnedNotification::Active => {
                 self.active = true;
-                self.sync_state(now, out);
+                self.sync_state(now);
             }
             OwnedNotification::Idle | OwnedNotification::Rejoin(_) | OwnedNotification::Defunct => {
                 self.active = false;

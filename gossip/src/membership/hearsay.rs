@@ -11,22 +11,17 @@ use crate::peer::Peer;
 
 impl Membership {
     /// Applies a worker's `state()`.
-    pub(super) fn apply_workers_state(
-        &mut self,
-        seen: Vec<MemberState>,
-        now: Duration,
-        out: &mut Vec<Output>,
-    ) {
+    pub(super) fn apply_workers_state(&mut self, seen: Vec<MemberState>, now: Duration) {
         let (known, new): (Vec<_>, Vec<_>) = seen.into_iter().partition(|one| self.knows(&one.peer));
-        self.probe_hearsay(new.iter().filter(|one| one.health != Health::Dead).map(|one| one.peer), out);
-        self.apply_state(known, now, out);
+        self.probe_hearsay(new.iter().filter(|one| one.health != Health::Dead).map(|one| one.peer));
+        self.apply_state(known, now);
     }
 
     /// Takes out of a packet of the worker `from` what does not count.
-    pub(super) fn take_hearsay(&self, from: NodeId, packet: &mut Packet, out: &mut Vec<Output>) {
+    pub(super) fn take_hearsay(&mut self, from: NodeId, packet: &mut Packet) {
         let new: Vec<_> =
             packet.updates.extract_if(.., |one| one.id().id != from && !self.knows(one.id())).collect();
-        self.probe_hearsay(new.iter().filter(|one| one.state() != State::Down).map(|one| *one.id()), out);
+        self.probe_hearsay(new.iter().filter(|one| one.state() != State::Down).map(|one| *one.id()));
     }
 
     /// Whether a worker's news about `peer` count: it is this node or a live member, exactly as known here.
@@ -35,7 +30,7 @@ impl Membership {
     }
 
     /// Probes identities that a worker calls alive, if they are newer than the known ones.
-    fn probe_hearsay(&self, peers: impl Iterator<Item = Peer>, out: &mut Vec<Output>) {
+    fn probe_hearsay(&mut self, peers: impl Iterator<Item = Peer>) {
         let me = self.me();
         let is_news = |peer: &Peer| {
             let mut known = self.foca.iter_membership_state().map(|member| member.id());
@@ -45,7 +40,8 @@ impl Membership {
         };
         for peer in peers.take(timing::MAX_CHECKS).filter(is_news) {
             let header = Header { src: me, src_incarnation: 0, dst: peer, message: Message::Ping(0) };
-            out.push(Output::Datagram { to: peer, bytes: Packet { header, updates: Vec::new() }.encode() });
+            self.out
+                .push(Output::Datagram { to: peer, bytes: Packet { header, updates: Vec::new() }.encode() });
         }
     }
 }

@@ -32,18 +32,18 @@ impl Membership {
     }
 
     /// One round of the check that began at `since`: the verdict, or more probes.
-    pub(super) fn check_round(&mut self, id: NodeId, since: Duration, now: Duration, out: &mut Vec<Output>) {
+    pub(super) fn check_round(&mut self, id: NodeId, since: Duration, now: Duration) {
         let Some(suspicion) = self.suspicions.open.get(&id) else { return };
         let Some(check) = suspicion.check.as_ref().filter(|check| check.since == since) else { return };
         let (me, suspect, incarnation) = (self.me(), suspicion.peer, suspicion.incarnation);
         if now >= since + self.suspicions.timeout(me.id, id, check, now) {
-            return self.declare(Member::new(suspect, incarnation, State::Down), now, out);
+            return self.declare(Member::new(suspect, incarnation, State::Down), now);
         }
         // Each message names the suspicion, so that the suspect need not wait for gossip to refute it.
         let mut send = |to: Peer, message| {
             let header = Header { src: me, src_incarnation: 0, dst: to, message };
             let updates = vec![Member::new(suspect, incarnation, State::Suspect)];
-            out.push(Output::Datagram { to, bytes: Packet { header, updates }.encode() });
+            self.out.push(Output::Datagram { to, bytes: Packet { header, updates }.encode() });
         };
         send(suspect, Message::Ping(0));
         for (witness, _) in &check.witnesses {
@@ -82,14 +82,14 @@ impl Membership {
     }
 
     /// Suspects and checks members that another one calls dead. Those beyond the limit are left to later messages.
-    pub(super) fn verify(&mut self, doubtful: &[Member<Peer>], now: Duration, out: &mut Vec<Output>) {
+    pub(super) fn verify(&mut self, doubtful: &[Member<Peer>], now: Duration) {
         for peer in doubtful.iter().map(Member::id) {
             if self.suspicions.checks() >= timing::MAX_CHECKS {
                 return;
             }
             let known = self.foca.iter_members().find(|member| member.id() == peer);
             if let Some(incarnation) = known.map(Member::incarnation) {
-                self.declare(Member::new(*peer, incarnation, State::Suspect), now, out);
+                self.declare(Member::new(*peer, incarnation, State::Suspect), now);
                 self.check(peer.id, now);
             }
         }
@@ -106,8 +106,8 @@ impl Membership {
     }
 
     /// Applies an update and gossips it.
-    fn declare(&mut self, update: Member<Peer>, now: Duration, out: &mut Vec<Output>) {
+    fn declare(&mut self, update: Member<Peer>, now: Duration) {
         // Only the encoding could fail.
-        let _ = self.call_foca(now, out, |foca, e| foca.apply_many([update].into_iter(), true, e));
+        let _ = self.call_foca(now, |foca, e| foca.apply_many([update].into_iter(), true, e));
     }
 }
