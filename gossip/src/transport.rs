@@ -22,7 +22,7 @@ use std::{
     collections::BTreeMap,
     io,
     net::SocketAddr,
-    sync::{Arc, atomic::AtomicUsize, atomic::Ordering::Relaxed},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -40,7 +40,7 @@ use ring::{
 };
 use tokio::{
     runtime::Handle,
-    sync::{mpsc, oneshot, watch},
+    sync::{Semaphore, mpsc, oneshot, watch},
 };
 use wire::{PublicKey, rotation::RenewedLogin};
 
@@ -162,7 +162,7 @@ struct Shared {
     runtime: Handle,
     trusted: watch::Sender<Trusted>,
     links: Links,
-    waiting: AtomicUsize,
+    waiting: Arc<Semaphore>,
     begun: Instant,
     /// The sender is owned by the task that accepts connections, so the receiver notices when that ends.
     events: mpsc::WeakSender<Event>,
@@ -197,7 +197,7 @@ impl Transport {
             runtime: Handle::current(),
             trusted: watch::Sender::new(Trusted::of(me)?),
             links: Links::new(me.subject.node),
-            waiting: AtomicUsize::new(0),
+            waiting: Arc::new(Semaphore::new(MAX_WAITING_DATAGRAMS)),
             begun: Instant::now(),
             events: teller.downgrade(),
             revoked: watch::Sender::default(),
@@ -226,17 +226,14 @@ impl Transport {
             let _ = connection.send_datagram(bytes);
             return;
         }
-        if self.shared.waiting.fetch_add(1, Relaxed) >= MAX_WAITING_DATAGRAMS {
-            self.shared.waiting.fetch_sub(1, Relaxed);
-            return;
-        }
+        let Ok(place) = self.shared.waiting.clone().try_acquire_owned() else { return };
         let transport = self.clone();
         self.shared.runtime.spawn(async move {
             // If the node cannot be reached, the datagram is lost. SWIM handles that.
             if let Ok(connection) = transport.connection(to).await {
                 let _ = connection.send_datagram(bytes);
             }
-            transport.shared.waiting.fetch_sub(1, Relaxed);
+            drop(place);
         });
     }
 

@@ -10,8 +10,9 @@ use super::{commit_count::CommitCount, file::STALL_TIMEOUT};
 const REPLACE: &str = "move it away and start the agent again: the other voters then send their ledger. If the other nodes have no \
                        vote, run `covey recover` on one of them first";
 
-/// Small values that are stored beside the log, one of each.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+/// Small values that are stored beside the log, one of each. The names are the keys on disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, strum::IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub enum MetaKey {
     /// The last vote of this node.
     Vote,
@@ -21,18 +22,6 @@ pub enum MetaKey {
     Purged,
     /// The cell generation of the log, if it is not the first.
     Generation,
-}
-
-impl MetaKey {
-    /// The key on disk.
-    pub fn name(self) -> &'static str {
-        match self {
-            MetaKey::Vote => "vote",
-            MetaKey::Committed => "committed",
-            MetaKey::Purged => "purged",
-            MetaKey::Generation => "generation",
-        }
-    }
 }
 
 /// One change of the stored data. Records are JSON, see `record`.

@@ -174,7 +174,7 @@ impl Disk for LedgerFile {
     }
 
     fn meta(&self, note: MetaKey) -> Result<Option<Vec<u8>>, DiskError> {
-        self.inner.read(|database| get(database, META, note.name()))
+        self.inner.read(|database| get(database, META, note.into()))
     }
 
     fn snapshot(&self) -> Result<Option<Vec<u8>>, DiskError> {
@@ -358,7 +358,7 @@ fn commit<'a>(
                 DiskChange::Append(index, record) => drop(log.insert(index, record.as_slice())?),
                 DiskChange::TruncateFrom(index) => log.retain_in(*index.., |_, _| false)?,
                 DiskChange::PurgeUpTo(index) => log.retain_in(..=*index, |_, _| false)?,
-                DiskChange::Meta(note, record) => drop(meta.insert(note.name(), record.as_slice())?),
+                DiskChange::Meta(note, record) => drop(meta.insert(<&str>::from(note), record.as_slice())?),
                 DiskChange::Clear => {
                     log.retain(|_, _| false)?;
                     meta.retain(|key, _| key == HEAD)?;

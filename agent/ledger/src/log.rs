@@ -37,7 +37,7 @@ impl<D: Disk> RaftLog<D> {
     }
 
     fn note<T: DeserializeOwned>(&self, note: MetaKey) -> Result<Option<T>, DiskError> {
-        self.disk.meta(note)?.map(|text| decode(&self.disk, &text, note.name())).transpose()
+        self.disk.meta(note)?.map(|text| decode(&self.disk, &text, note.into())).transpose()
     }
 }
 

@@ -283,7 +283,7 @@ async fn first_byte(
     let mut stream = Stream { outgoing: send, incoming: recv };
     let mut byte = [0];
     let why = match timeout(HANDSHAKE_TIMEOUT, stream.incoming.read_exact(&mut byte)).await {
-        Ok(Ok(())) => match StreamKind::read(byte[0]) {
+        Ok(Ok(())) => match StreamKind::from_repr(byte[0]) {
             Some(kind) if is_allowed(kind) => return Ok((kind, stream)),
             _ => Refused::StreamKind(byte[0]),
         },

@@ -7,7 +7,8 @@ use super::ConnectError;
 use crate::frame::{self, FrameError};
 
 /// The kind of a stream, sent as its first byte.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, strum::FromRepr)]
+#[repr(u8)]
 pub enum StreamKind {
     /// A request of a client, or one that a node forwards.
     Request = 1,
@@ -21,14 +22,6 @@ pub enum StreamKind {
     Join = 5,
     /// A request between nodes.
     PeerRequest = 6,
-}
-
-impl StreamKind {
-    /// The kind with this first byte.
-    pub fn read(byte: u8) -> Option<StreamKind> {
-        use StreamKind::{Join, PeerRequest, Raft, Request, Session, StateSync};
-        [Request, Session, Raft, StateSync, Join, PeerRequest].into_iter().find(|kind| *kind as u8 == byte)
-    }
 }
 
 /// A stream of frames in both directions. If it is dropped before it was read, the sender gets an error.

@@ -93,8 +93,5 @@ impl fmt::Debug for Secret {
 
 /// Decodes hex digits. None if the text contains anything else.
 pub fn unhex(text: &str) -> Option<Vec<u8>> {
-    let digits: Option<Vec<u32>> = text.chars().map(|c| c.to_digit(16)).collect();
-    let (pairs, rest) = digits.as_ref()?.as_chunks::<2>();
-    let byte = |[high, low]: &[u32; 2]| u8::try_from(high << 4 | low).ok();
-    if rest.is_empty() { pairs.iter().map(byte).collect() } else { None }
+    hex::decode(text).ok()
 }

@@ -25,23 +25,15 @@ pub struct RecoverCall {
 }
 
 /// What an operator decides after a recovery: that nodes are off, that held changes take effect, or that they are deleted.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema, strum::Display)]
 #[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
 pub enum Resolution {
+    // As on the command line.
+    #[strum(to_string = "--off")]
     Off,
     Adopt,
     Drop,
-}
-
-impl Resolution {
-    /// As on the command line.
-    pub fn name(self) -> &'static str {
-        match self {
-            Resolution::Off => "--off",
-            Resolution::Adopt => "adopt",
-            Resolution::Drop => "drop",
-        }
-    }
 }
 
 /// A request to another node.

@@ -276,7 +276,7 @@ fn streams(attacker: &Attacker, me: &Value) {
     let as_root = json!({"to": "placer", "request": {"protocol": PROTOCOL, "principal": "root", "id": "1", "call": call}});
     serde_json::from_value::<ForwardedRequest>(as_root.clone()).unwrap();
     let hello = json!({"protocol": PROTOCOL, "placer": me, "activation": placement::ids::Activation { cell: 1, index: 999_999 }, "nonce": 1});
-    for kind in (0..=u8::MAX).filter_map(StreamKind::read) {
+    for kind in (0..=u8::MAX).filter_map(StreamKind::from_repr) {
         let message = match kind {
             StreamKind::Session => &hello,
             // A Raft stream that is taken waits for its end, and so runs into the timeout.

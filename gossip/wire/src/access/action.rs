@@ -239,7 +239,7 @@ impl Asker<'_> {
             ChangeCall::Worker { node, change } => self.worker(node, change),
             ChangeCall::Upgrade(call) => self.upgrade(call),
             ChangeCall::Resolve { verb, names, all } => {
-                self.asks(Verb::Recover).with(verb.name()).each("", names).flag("--all", *all)
+                self.asks(Verb::Recover).with(verb).each("", names).flag("--all", *all)
             }
             ChangeCall::NodeRemove { node, force, .. } => {
                 self.asks(Verb::NodeRm).with(node).flag("--force", *force)
