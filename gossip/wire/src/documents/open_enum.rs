@@ -3,7 +3,7 @@
 use std::fmt;
 
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize, de::value::StrDeserializer};
+use serde::{Deserialize, Serialize};
 
 /// A word of `T`, or one that only a newer version knows: that is kept and shown as it is.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -26,15 +26,6 @@ impl<T> OpenEnum<T> {
         match self {
             OpenEnum::Known(word) => Some(word),
             OpenEnum::Unknown(_) => None,
-        }
-    }
-}
-
-impl<'de, T: Deserialize<'de>> OpenEnum<T> {
-    pub fn parse(word: &'de str) -> Self {
-        match T::deserialize(StrDeserializer::<serde::de::value::Error>::new(word)) {
-            Ok(known) => OpenEnum::Known(known),
-            Err(_) => OpenEnum::Unknown(word.to_owned()),
         }
     }
 }

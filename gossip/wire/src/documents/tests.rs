@@ -7,7 +7,7 @@ use super::{
     advice::JobAdvice,
     doctor::{Doctor, Severity},
     job::{JobDetails, JobSettled, SettledState},
-    node::{Node, NodeState},
+    node::Node,
     task::Task,
     usage::{Top, Usage, UsageItems},
     *,
@@ -20,8 +20,6 @@ fn a_word_of_a_newer_version_is_kept_as_it_is() {
     let newer: OpenEnum<State> = serde_json::from_value(json!("dreaming")).unwrap();
     assert_eq!((newer.known(), newer.to_string()), (None, "dreaming".to_owned()));
     assert_eq!(json!([known, newer]), json!(["running", "dreaming"]));
-    assert_eq!(OpenEnum::parse("gone"), OpenEnum::Known(NodeState::Gone));
-    assert_eq!(OpenEnum::<NodeState>::parse("new"), OpenEnum::Unknown("new".to_owned()));
 }
 
 #[test]
