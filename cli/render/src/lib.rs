@@ -13,7 +13,6 @@ mod arguments;
 pub mod child;
 mod evaluate;
 mod locate;
-mod merge;
 mod message;
 mod parent;
 mod position;

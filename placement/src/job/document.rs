@@ -30,7 +30,7 @@ use alloc::{
     vec::Vec,
 };
 use core::ops::RangeInclusive;
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 pub use self::files::MAX_FILES;
 pub use self::hidden::CONTENT_KEYS;
@@ -156,6 +156,19 @@ impl Job {
         singleton::check(&table, &job)?;
         Ok(job)
     }
+}
+
+/// Applies a JSON merge patch: objects are merged, null removes a key, all else replaces.
+pub fn merge(target: &mut Value, patch: Value) {
+    let Value::Object(patch) = patch else { return *target = patch };
+    let mut fields = if let Value::Object(fields) = target.take() { fields } else { Map::new() };
+    for (key, value) in patch {
+        match value {
+            Value::Null => drop(fields.remove(&key)),
+            value => merge(fields.entry(key).or_insert(Value::Null), value),
+        }
+    }
+    *target = fields.into();
 }
 
 /// Whether two documents describe the same job, however they are written. Documents that this build cannot read are

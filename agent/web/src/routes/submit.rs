@@ -1,7 +1,10 @@
 //! The routes that submit or change the document of a job. Like the command line, they first read the job, and change it by
 //! compare-and-set.
 
-use placement::{job::Job, ledger::Refusal};
+use placement::{
+    job::{Job, document::merge},
+    ledger::Refusal,
+};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Number, Value, json};
@@ -130,17 +133,4 @@ async fn set(
     }
     Ok(ChangeCall::Run { document, owner, create: false, read, keep_images, keep_origin: true, again, force }
         .into())
-}
-
-/// Applies a JSON merge patch: objects are merged, null removes a key, all else replaces.
-fn merge(target: &mut Value, patch: Value) {
-    let Value::Object(patch) = patch else { return *target = patch };
-    let mut fields = if let Value::Object(fields) = target.take() { fields } else { Map::new() };
-    for (key, value) in patch {
-        match value {
-            Value::Null => drop(fields.remove(&key)),
-            value => merge(fields.entry(key).or_insert(Value::Null), value),
-        }
-    }
-    *target = fields.into();
 }

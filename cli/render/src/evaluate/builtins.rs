@@ -1,6 +1,7 @@
 //! The built-in functions: `job`, `merge` and `arg`; for tests `render` and `expect`.
 
-use anyhow::{Context as _, anyhow, bail, ensure};
+use anyhow::{Context as _, anyhow, ensure};
+use placement::job::document::merge;
 use serde_json::{Map, Value as Json};
 use starlark::{
     environment::GlobalsBuilder,
@@ -12,7 +13,6 @@ use starlark::{
 use crate::{
     arguments::text_of,
     evaluate::{Run, evaluate},
-    merge::merge,
 };
 
 pub(crate) fn run<'r>(evaluator: &Evaluator<'_, 'r, '_>) -> anyhow::Result<&'r Run<'r>> {
@@ -24,12 +24,13 @@ fn json(value: Value<'_>) -> anyhow::Result<Json> {
 }
 
 fn merged<'v>(parts: UnpackTuple<Value<'v>>, fields: Value<'v>) -> anyhow::Result<Map<String, Json>> {
-    let mut all = Map::new();
+    let mut all = Json::Null;
     for part in parts.items.into_iter().chain([fields]) {
-        let Json::Object(over) = json(part)? else { bail!("must be a dict, not a {}", part.get_type()) };
+        let over = json(part)?;
+        ensure!(over.is_object(), "must be a dict, not a {}", part.get_type());
         merge(&mut all, over);
     }
-    Ok(all)
+    Ok(all.as_object_mut().map(std::mem::take).unwrap_or_default())
 }
 
 #[starlark_module]
