@@ -225,7 +225,10 @@ async fn follow(cx: &Context<'_>, filter: &EventFilter, mut passed_on: PassedOn,
     let is_wanted = |node| filter.call.node.as_ref().is_none_or(|only| *only == cell.name(node));
     loop {
         while tasks.try_join_next().is_some() {}
-        for node in cell.peers.alive().into_iter().filter(|node| is_wanted(*node) && followed.insert(*node)) {
+        for node in cell.peers.alive() {
+            if !is_wanted(node) || !followed.insert(node) {
+                continue;
+            }
             if node == cell.me() {
                 tasks.spawn(follow_own(cx.services.journal.clone(), filter.clone(), node, tell.clone()));
             } else {

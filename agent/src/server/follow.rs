@@ -55,11 +55,9 @@ pub(super) async fn logs(cx: &Context<'_>, about: Index<'_>, mut wanted: Wanted,
                 let last = place.as_ref().and_then(|place| place.run.parse().ok());
                 // After a complete log, continue at the start of the next run's log. After a failure, request
                 // the rest of the same log.
-                read = if broke_off.is_none() {
-                    Some(last.map_or(run, |last: RunId| last.max(run)))
-                } else {
-                    read
-                };
+                if broke_off.is_none() {
+                    read = Some(last.map_or(run, |last: RunId| last.max(run)));
+                }
                 if follow && place.is_some() {
                     (wanted.from, wanted.tail) = (place, None);
                 }

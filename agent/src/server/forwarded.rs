@@ -58,8 +58,10 @@ fn member(services: &Services, from: NodeId) -> Result<(), Refusal> {
 }
 
 async fn answer(cx: &Context<'_>, out: &mut Out) -> Answered {
+    if cx.forwarded.to == ForwardTarget::Node {
+        return as_node(cx, out).await;
+    }
     match &cx.forwarded.request.call {
-        _ if cx.forwarded.to == ForwardTarget::Node => as_node(cx, out).await,
         Call::Read(call) => out.item(gather::as_placer(cx.services, &Read::of(cx, call)).await?).await,
         Call::Change(call) => out.item(change::decide(cx, call).await?).await,
         Call::Watch { job } => {

@@ -165,13 +165,8 @@ impl Here {
 
     async fn save(&self, work: &Path, is_backup: bool) -> Result<Outcome, Refusal> {
         let (services, (job, index)) = (&*self.services, &self.index);
-        let nothing = || {
-            Refusal::new(
-                "not_found",
-                format_args!("{job}/{index} has no volumes on {}", self.services.name()),
-                None,
-            )
-        };
+        let host = services.name();
+        let nothing = || Refusal::new("not_found", format!("{job}/{index} has no volumes on {host}"), None);
         let (origin, store) = (self.origin().await?.ok_or_else(nothing)?, store::open(services).await?);
         let record = services.cell.state().jobs.get(job).cloned();
         let policy = record.as_ref().and_then(|record| record.job().ok()).map(|job| job.backup);
@@ -183,18 +178,8 @@ impl Here {
         }
         empty_dir(work).await?;
         let source = services.storage.volumes.index_dir(job, *index);
-        self.process(
-            store,
-            Work::Save(Save {
-                source,
-                stage: work.into(),
-                host: self.services.name(),
-                origin,
-                keep,
-                max_pause_ms,
-            }),
-        )
-        .await
+        let save = Save { source, stage: work.into(), host, origin, keep, max_pause_ms };
+        self.process(store, Work::Save(save)).await
     }
 
     /// Runs `before_backup`, if the task runs.
