@@ -15,7 +15,7 @@ use wire::documents::attach::{Copied, CopyStarted};
 use super::{
     Here, Incoming,
     carry::{self, As, drain, feed},
-    exec::connect,
+    exec::{HangUp, connect},
 };
 use crate::{
     own_thread::in_own_thread,
@@ -74,8 +74,8 @@ async fn carry(
         CommandIo::Pipes { stdin, stdout, stderr } => connect([stdin, stdout, stderr]),
         CommandIo::Terminal(_) => Err(std::io::ErrorKind::Unsupported.into()),
     };
-    let ((stdin, stdout, mut stderr), signals) = match (pipes, end.signals()) {
-        (Ok(pipes), Ok(signals)) => (pipes, signals),
+    let ((stdin, stdout, mut stderr), _hang_up) = match (pipes, end.signals()) {
+        (Ok(pipes), Ok(signals)) => (pipes, HangUp(signals)),
         (Err(error), _) | (_, Err(error)) => {
             let _ =
                 out.part(&Part::Failed(failed(format!("the copy's streams cannot be read: {error}")))).await;
@@ -84,8 +84,12 @@ async fn carry(
     };
     let (say, said) = carry::saying();
     let (inlet, input) = carry::input();
-    let (mut feeding, mut draining) = (JoinSet::new(), JoinSet::new());
-    feeding.spawn(feed(input, stdin, how, say.clone()));
+    // Dropped before the hang-up, which closes the input first: the process can clean up an incomplete copy.
+    let feeding = async {
+        feed(input, stdin, how, say.clone()).await;
+        std::future::pending().await
+    };
+    let mut draining = JoinSet::new();
     draining.spawn(drain(stdout, Part::Out, say.clone()));
     let ending = async {
         let mut report = Vec::new();
@@ -117,14 +121,10 @@ async fn carry(
         };
         let _ = say.send(last).await;
     };
-    let gone = tokio::select! {
-        _ = async { tokio::join!(ending, carry::speak(said, out)) } => false,
-        () = inlet.hear(read, |_| {}) => true,
-    };
-    if gone {
-        // Close the input first, so that the process can clean up an incomplete copy.
-        feeding.shutdown().await;
-        signals.hang_up();
+    tokio::select! {
+        _ = async { tokio::join!(ending, carry::speak(said, out)) } => {}
+        () = inlet.hear(read, |_| {}) => {}
+        () = feeding => {}
     }
     Ok(())
 }

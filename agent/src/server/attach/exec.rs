@@ -95,7 +95,7 @@ async fn attend(running: RunningCommand, read: Incoming<'_>, out: &mut Out) {
 }
 
 /// Ends the command when it is dropped: the client has disconnected, or has lost its access.
-struct HangUp(exec::Signals);
+pub(super) struct HangUp(pub(super) exec::Signals);
 
 impl Drop for HangUp {
     fn drop(&mut self) {
