@@ -9,6 +9,7 @@ use placement::{
     ids::{NodeId, RequestId},
     ledger::Refusal,
 };
+use ring::digest::{SHA256, digest};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 use wire::{Call, ChangeCall, Request, documents::node::Left};
@@ -75,10 +76,17 @@ async fn insist(cx: &Context<'_>, part: &str, change: ChangeCall) -> Result<(), 
         return super::worker::ask_placer(cx.services, &change).await;
     }
     let request = &cx.forwarded.request;
-    let id = RequestId(format!("{}-{part}", request.id.0));
+    let id = part_id(&request.id, part);
     let request = Request { id, call: Call::Change(change.clone()), ..request.clone() };
     let stamp = super::admit(&request, cx.cell.me())?;
     change::submit(&Context::new(cx.services, request, stamp), &change).await.map(drop)
+}
+
+/// An id that would be too long is replaced by its hash.
+fn part_id(request: &RequestId, part: &str) -> RequestId {
+    let id = format!("{}-{part}", request.0);
+    let fits = id.len() <= RequestId::MAX_BYTES;
+    RequestId(if fits { id } else { wire::hex(digest(&SHA256, id.as_bytes()).as_ref()) })
 }
 
 /// Waits until no task runs on this node, or until the timeout. Returns the number of remaining tasks. `gone`
@@ -153,5 +161,19 @@ struct Silent<'a>(&'a LedgerHandle);
 impl Drop for Silent<'_> {
     fn drop(&mut self) {
         self.0.suspend_leadership(false);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_parts_of_a_request_with_the_longest_id_have_valid_ids_of_their_own() {
+        let id = |end: &str, part| part_id(&RequestId("x".repeat(RequestId::MAX_BYTES - 1) + end), part);
+        assert!(id("a", "vote-kept").0.len() <= RequestId::MAX_BYTES);
+        assert_ne!(id("a", "vote"), id("a", "remove"));
+        assert_ne!(id("a", "vote"), id("b", "vote"));
+        assert_eq!(part_id(&RequestId("7".into()), "drain").0, "7-drain");
     }
 }
