@@ -152,13 +152,16 @@ pub(super) async fn redirect(
     asked: Option<NodeId>,
     failed: ForwardError,
 ) -> Option<NodeId> {
-    if let ForwardError::NotPlacer(Some(other)) = failed
-        && Some(other) != asked
-    {
-        return Some(other);
+    let named = match failed {
+        ForwardError::NotPlacer(named) if named != asked => named,
+        _ => None,
+    };
+    // Only the first hop is taken at once: two nodes may name each other.
+    if named.is_some() && asked == known {
+        return named;
     }
-    let _ = timeout(RETRY_INTERVAL, another(cell, known, asked)).await;
-    None
+    let is_replaced = timeout(RETRY_INTERVAL, another(cell, known, asked)).await.is_ok();
+    named.filter(|_| !is_replaced)
 }
 
 /// Returns when a placer is found that is neither `known` nor `asked`, the node that handles the request now.

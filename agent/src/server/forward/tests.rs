@@ -216,6 +216,21 @@ async fn who_does_not_place_names_who_does() {
 }
 
 #[tokio::test]
+async fn nodes_that_name_each_other_are_asked_with_pauses() {
+    let (mut scene, [mut a, b]) = Scene::new([Does::Names(None), Does::Names(None)]).await;
+    a.now(Does::Names(Some(b.id)));
+    b.now(Does::Names(Some(a.id)));
+    scene.acts(a.id);
+    let (begun, insisting) = (Instant::now(), scene.insist());
+    for _ in 0..4 {
+        a.asked().await;
+    }
+    assert!(begun.elapsed() >= 3 * RETRY_INTERVAL);
+    b.now(Does::Answers(done()));
+    assert_eq!(insisting.await.unwrap().unwrap(), done());
+}
+
+#[tokio::test]
 async fn a_node_that_comes_to_lead_decides_itself() {
     let (mut scene, [a]) = Scene::new([Does::KeepsSilent]).await;
     scene.acts(a.id);
