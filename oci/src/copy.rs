@@ -41,7 +41,14 @@ pub enum CopyResult {
     /// Everything was copied.
     Done(CopyStats),
     /// An error occurred. Incomplete files were removed from the destination.
-    Failed(Failure),
+    Failed {
+        /// For the user.
+        #[serde(flatten)]
+        failure: Failure,
+        /// A file or directory does not exist.
+        #[serde(default)]
+        not_found: bool,
+    },
 }
 
 /// An error of a copy.

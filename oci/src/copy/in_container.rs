@@ -19,7 +19,7 @@ pub(crate) fn run(operation: &Operation, owner: (u32, u32)) -> ! {
     };
     let (told, code) = match done {
         Ok(copied) => (CopyResult::Done(copied), 0),
-        Err(error) => (CopyResult::Failed(failure(operation, &error)), 1),
+        Err(error) => (failure(operation, &error), 1),
     };
     if let Ok(text) = serde_json::to_vec(&told) {
         let _ = stream(2).write_all(&text);
@@ -28,26 +28,43 @@ pub(crate) fn run(operation: &Operation, owner: (u32, u32)) -> ! {
     unsafe { libc::_exit(code) }
 }
 
-fn failure(operation: &Operation, error: &super::Error) -> Failure {
+fn failure(operation: &Operation, error: &super::Error) -> CopyResult {
     let what = match operation {
         Operation::Send(path) => format!("copy {} out of the container", path.display()),
         Operation::Receive(to) => format!("copy to {} in the container", to.path().display()),
         Operation::Program(_) => String::new(),
     };
+    let not_found =
+        matches!(error, super::Error::Io { source, .. } if source.kind() == io::ErrorKind::NotFound);
     let hint = match error {
-        super::Error::Io { source, .. } if source.kind() == io::ErrorKind::NotFound => {
-            "covey exec JOB/I -- ls -la lists the files"
-        }
+        _ if not_found => "covey exec JOB/I -- ls -la lists the files",
         super::Error::Io { source, .. } if source.raw_os_error() == Some(libc::ENOSPC) => {
             "the task's disk is full"
         }
         _ => "",
     };
-    Failure { what, why: error.to_string(), hint: hint.into() }
+    CopyResult::Failed { failure: Failure { what, why: error.to_string(), hint: hint.into() }, not_found }
 }
 
 /// A standard stream.
 fn stream(number: i32) -> ManuallyDrop<File> {
     // SAFETY: the three are open as long as the process lives; this handle never closes one.
     ManuallyDrop::new(unsafe { File::from_raw_fd(number) })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::copy::Error;
+
+    #[test]
+    fn a_missing_file_is_known_by_its_error_and_not_by_its_name() {
+        for (errno, is_missing) in [(libc::ENOENT, true), (libc::EACCES, false)] {
+            let path = std::path::Path::new("/No such file");
+            let error = Error::io("read", path)(io::Error::from_raw_os_error(errno));
+            let sent = serde_json::to_vec(&failure(&Operation::Send(path.into()), &error));
+            let read = sent.and_then(|text| serde_json::from_slice(&text));
+            assert!(matches!(read, Ok(CopyResult::Failed { not_found, .. }) if not_found == is_missing));
+        }
+    }
 }

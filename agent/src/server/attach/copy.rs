@@ -102,9 +102,9 @@ async fn carry(
             (Ok(CopyResult::Done(CopyStats { files, bytes, skipped })), _) => {
                 Part::End(json!(Copied { files, bytes, skipped }))
             }
-            (Ok(CopyResult::Failed(failure)), _) => {
+            (Ok(CopyResult::Failed { failure, not_found }), _) => {
                 let hint = Some(failure.hint.clone()).filter(|hint| !hint.is_empty());
-                let code = if failure.why.contains("No such file") { "not_found" } else { "failed" };
+                let code = if not_found { "not_found" } else { "failed" };
                 let message = format!("{}/{}: {failure}", here.about.job, here.about.index);
                 Part::Failed(Refusal { code: code.into(), message, hint })
             }
