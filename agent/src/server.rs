@@ -232,6 +232,8 @@ fn too_large(bytes: usize) -> Refusal {
 type Answered = Result<(), Stopped>;
 /// The placer's answer to a change.
 type Decided = Result<Value, ForwardError>;
+/// The answer to another node's query.
+type PeerAnswer = Result<wire::peer_request::PeerResponse, Refusal>;
 
 /// The reason why a call ended before its answer was complete.
 #[derive(Debug, thiserror::Error)]

@@ -26,14 +26,11 @@ use wire::{
     peer_request::{PeerRequest, PeerResponse},
 };
 
-use super::{Services, invalid};
+use super::{PeerAnswer, Services, invalid};
 use crate::{api, server::gather::SNAPSHOT_TIMEOUT};
 
 /// Answers another node: the usage history of this node's jobs, or of one job.
-pub(super) async fn answer_history(
-    services: &Services,
-    only: Option<JobKey>,
-) -> Result<PeerResponse, Refusal> {
+pub(super) async fn answer_history(services: &Services, only: Option<JobKey>) -> PeerAnswer {
     let one = |(job, history): (JobKey, JobProfile)| (job.to_string(), json!(history));
     Ok(PeerResponse::History { jobs: own(services, only).await?.into_iter().map(one).collect() })
 }

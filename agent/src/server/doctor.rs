@@ -1,11 +1,7 @@
 //! `covey doctor`: each node examines itself and its connections to other nodes. The node that received the
 //! request merges the findings.
 
-use std::{
-    collections::BTreeSet,
-    path::Path,
-    time::{Duration, SystemTime, UNIX_EPOCH},
-};
+use std::{collections::BTreeSet, path::Path, time::Duration};
 
 use agent_core::{
     doctor::{self as core, CellFacts, diagnose},
@@ -233,11 +229,7 @@ fn disk(services: &Services) -> Option<DiskState> {
 fn certificate_validity(data: &Path) -> Option<(u64, u64)> {
     let identity: Identity = read_json(&data.join(crate::dir::IDENTITY), "an identity").ok()??;
     let (from, until) = identity.credentials().ok()?.validity().ok()?;
-    Some((millis(from)?, millis(until)?))
-}
-
-fn millis(time: SystemTime) -> Option<u64> {
-    u64::try_from(time.duration_since(UNIX_EPOCH).ok()?.as_millis()).ok()
+    Some((clock::wall_ms(from), clock::wall_ms(until)))
 }
 
 fn document(facts: &CellFacts) -> Doctor {

@@ -18,7 +18,7 @@ use wire::{
 
 use self::found::find;
 use super::{
-    Answered, Context, Out, Services, Stopped,
+    Answered, Context, Out, PeerAnswer, Services, Stopped,
     attach::left,
     forward::{ForwardError, pass},
     locate::{Located, locate},
@@ -182,16 +182,11 @@ fn broken(about: &Index<'_>, why: &str) -> Refusal {
 }
 
 /// Answers another node's query for the runs of a task.
-pub(super) async fn runs(services: &Services, task: TaskKey, earlier: Option<JobKey>) -> PeerResponse {
-    match log::names(services, task, earlier.clone()).await {
-        Ok(runs) => {
-            let newest = runs.newest.map(|run| run.to_string());
-            let runs: Vec<String> = runs.all.iter().map(ToString::to_string).collect();
-            let left = left::newest(services, task, earlier).await.map(|run| run.to_string());
-            PeerResponse::Runs { newest, runs, left }
-        }
-        Err(refusal) => PeerResponse::Refused(refusal),
-    }
+pub(super) async fn runs(services: &Services, task: TaskKey, earlier: Option<JobKey>) -> PeerAnswer {
+    let runs = log::names(services, task, earlier.clone()).await?;
+    let newest = runs.newest.map(|run| run.to_string());
+    let left = left::newest(services, task, earlier).await.map(|run| run.to_string());
+    Ok(PeerResponse::Runs { newest, runs: runs.all.iter().map(ToString::to_string).collect(), left })
 }
 
 #[cfg(test)]

@@ -12,8 +12,8 @@ use wire::{
 };
 
 use super::{
-    Answered, Context, Out, Services, admit, advise, attach, change, doctor, end_of_way, events, failed,
-    finish, follow, gather, gone, invalid, log, orphans, past,
+    Answered, Context, Out, PeerAnswer, Services, admit, advise, attach, change, doctor, end_of_way, events,
+    failed, finish, follow, gather, gone, invalid, log, orphans, past,
     read::{self, Read},
     volume, watch,
 };
@@ -96,15 +96,12 @@ async fn as_node(cx: &Context<'_>, out: &mut Out) -> Answered {
 }
 
 /// Answers another node's query about this node. Returns `None` if the query is of another kind.
-pub(crate) async fn answer_peer_request(
-    request: &PeerRequest,
-    services: &Services,
-) -> Option<Result<PeerResponse, Refusal>> {
+pub(crate) async fn answer_peer_request(request: &PeerRequest, services: &Services) -> Option<PeerAnswer> {
     Some(match request {
         PeerRequest::Snapshot => {
             gather::own(services).await.map(|part| PeerResponse::Snapshot(Box::new(part)))
         }
-        PeerRequest::Runs { task, job } => Ok(follow::runs(services, *task, job.clone()).await),
+        PeerRequest::Runs { task, job } => follow::runs(services, *task, job.clone()).await,
         PeerRequest::LastLine { task } => {
             log::last_line(services, *task).await.map(|text| PeerResponse::LastLine { text })
         }

@@ -27,7 +27,7 @@ use wire::{
         Coverage,
         image::{Image, ImagePorts, ImagesPruned},
     },
-    image::{ImageName, Login},
+    image::ImageName,
 };
 
 use super::{Answered, Context, Incoming, Out, Services, Stopped, invalid};
@@ -129,8 +129,8 @@ pub(super) async fn pull(cx: &Context<'_>, reference: String, out: &mut Out) -> 
             Some(moved) = told.recv() => last = moved,
             () = sleep(MAX_PROGRESS_INTERVAL) => {}
         }
-        let (what, done, total) = last.clone();
-        out.progress(&what, done, total).await?;
+        let (what, done, total) = &last;
+        out.progress(what, *done, *total).await?;
     };
     let image = match pulled.name {
         Some(name) => keep_copies(cx.services, name, out).await?,
@@ -228,16 +228,6 @@ pub(super) async fn prune(services: &Services, unused_ms: u64) -> Value {
     let images: BTreeSet<String> = all.iter().flat_map(|pruned| pruned.images.iter().cloned()).collect();
     let list = api::list(clock::now().wall_ms, Coverage::without(missing), all);
     json!(ImagesPruned { list, changed: freed_bytes > 0 || !images.is_empty(), freed_bytes, images })
-}
-
-/// `covey image login`: checks the credentials, and sends them to all nodes.
-pub(super) async fn login(services: &Services, registry: &str, login: Login) -> Result<Value, Refusal> {
-    Ok(json!(services.storage.images.login(registry, login).await?))
-}
-
-/// `covey image logout`: removes the credentials from all nodes.
-pub(super) async fn logout(services: &Services, registry: &str) -> Result<Value, Refusal> {
-    Ok(json!(services.storage.images.logout(registry).await?))
 }
 
 fn image(name: ImageName, nodes: Vec<String>) -> Image {

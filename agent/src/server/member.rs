@@ -109,7 +109,7 @@ pub(super) async fn remove(cx: &Context<'_>, node: &str, leaves: bool, force: bo
     let id = match find(&cx.ledger(), node) {
         Ok(id) => id,
         // A retry of a request that was already executed.
-        Err(_) if was_done(&cx.ledger(), &cx.stamp) => {
+        Err(_) if matches!(cx.ledger().previous_answer(&cx.stamp), Some(Answer::Done { .. })) => {
             return Ok(json!(Removed { id: None, name: node.to_owned(), changed: true, had_key: false }));
         }
         Err(refusal) => return Err(refusal.into()),
@@ -178,12 +178,6 @@ pub(super) async fn give_up_vote(
         // The request is repeated at the next placer.
         () = async { drop(role.wait_for(|role| !role.is_leader()).await) } => Err(ForwardError::NotPlacer(None)),
     }
-}
-
-fn was_done(ledger: &Ledger, stamp: &RequestStamp) -> bool {
-    let asked = ledger.requests.get(&stamp.principal);
-    let same = asked.and_then(|asked| asked.iter().find(|request| request.id == stamp.id));
-    same.is_some_and(|request| matches!(request.answer, Answer::Done { .. }))
 }
 
 /// Finds a node of the roster by its name, ignoring case, or by its id.

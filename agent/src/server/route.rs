@@ -29,7 +29,7 @@ pub(super) async fn route(mut cx: Context<'_>, client: &super::Client, out: &mut
 
 /// The placer answers the first three calls. This node answers the others, and asks other nodes if it lacks data.
 async fn answer(cx: &Context<'_>, client: &super::Client, out: &mut Out) -> Answered {
-    let services = cx.services;
+    let (services, images) = (cx.services, &cx.services.storage.images);
     let key = |job| cx.key(&job);
     let named = |job: Option<JobName>| existing(cx, job.map(key));
     match cx.forwarded.request.call.clone() {
@@ -61,9 +61,9 @@ async fn answer(cx: &Context<'_>, client: &super::Client, out: &mut Out) -> Answ
         Call::ImagePull { reference } => image::pull(cx, reference, out).await,
         Call::ImagePrune { unused_ms } => out.item(image::prune(services, unused_ms).await).await,
         Call::ImageLogin { registry, user, password } => {
-            out.item(image::login(services, &registry, Login { user, password }).await?).await
+            out.item(json!(images.login(&registry, Login { user, password }).await?)).await
         }
-        Call::ImageLogout { registry } => out.item(image::logout(services, &registry).await?).await,
+        Call::ImageLogout { registry } => out.item(json!(images.logout(&registry).await?)).await,
         Call::VolumeRm { job, index, name, on } => {
             let of = VolumeSelector { job: key(job), index, name };
             out.item(volume::remove(cx, of, on.as_deref()).await?).await

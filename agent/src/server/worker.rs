@@ -23,7 +23,7 @@ use wire::{
 pub(crate) use self::local::send_on;
 pub(super) use self::local::{admits, ask_placer, read, way_back};
 use super::{
-    Context, Decided, Services,
+    Context, Decided, PeerAnswer, Services,
     forward::ForwardError,
     gather, invalid,
     member::{find, give_up_vote},
@@ -79,11 +79,7 @@ pub(crate) fn name_of(request: &PeerRequest) -> String {
 }
 
 /// Answers a request of the worker `from`, other than that for its part of the ledger.
-pub(crate) async fn answer(
-    services: &Services,
-    from: NodeId,
-    request: WorkerRequest,
-) -> Result<PeerResponse, Refusal> {
+pub(crate) async fn answer(services: &Services, from: NodeId, request: WorkerRequest) -> PeerAnswer {
     let (ledger, name) = (services.cell.state(), services.cell.name(from));
     let is_draining = ledger.roster.get(&from).is_some_and(|member| member.draining);
     let (command, kind, text) = match request {

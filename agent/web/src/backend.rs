@@ -1,12 +1,10 @@
 //! Calls to the agent, within what a key allows and what one login may use of this server.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use axum::body::Bytes;
 use futures_util::{StreamExt, future::BoxFuture, stream::BoxStream};
+use parking_lot::Mutex;
 use placement::{ids::RequestId, ledger::Refusal};
 use serde_json::Value;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};

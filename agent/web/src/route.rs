@@ -174,11 +174,11 @@ impl Route {
         if client.is_page() && (show_env || !self.is_for_page) {
             let what = if show_env { "show_env".into() } else { format!("{} {}", self.method, self.path) };
             let hint = "use the command line, or a key from `covey ui --key`";
-            return Err(Refusal::new("denied", format!("a key of the page may not use {what}"), Some(hint)));
+            return Err(Refusal::denied(format!("a key of the page may not use {what}"), hint));
         }
         if show_env && client.is_read_only() {
             let hint = "use the command line, or a key that is not read-only";
-            return Err(Refusal::new("denied", "a read-only key may not use show_env", Some(hint)));
+            return Err(Refusal::denied("a read-only key may not use show_env", hint));
         }
         Ok(Context {
             client,

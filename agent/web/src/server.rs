@@ -1,9 +1,6 @@
 //! The router, and the steps that all routes share: authentication, the body, the response.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use axum::{
     Router,
@@ -15,6 +12,7 @@ use axum::{
     routing::{MethodFilter, get, on},
 };
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use placement::{
     ids::{Principal, RequestId},
     ledger::{ROOT, Refusal},
@@ -36,7 +34,7 @@ use crate::{
     guard::{self, Place, bearer, header},
     input::Input,
     keys::{Caller, Key, Keys, hash, unauthenticated},
-    lock, metrics, openapi, page,
+    metrics, openapi, page,
     route::Route,
     routes::ROUTES,
     stream,
@@ -206,7 +204,7 @@ impl Shared {
         let root = || Caller { user: Principal(ROOT.into()), login: None };
         let caller = key.as_ref().map_or_else(root, |(_, key)| key.caller.clone());
         let new = |caller: &Caller| Arc::new(Account::new(caller.clone(), self.backend.clone()));
-        let account = lock(&self.accounts).entry(caller).or_insert_with_key(new).clone();
+        let account = self.accounts.lock().entry(caller).or_insert_with_key(new).clone();
         Client { account, keys: self.keys.clone(), key, is_remote: matches!(self.place, Place::Network(_)) }
     }
 }

@@ -22,7 +22,6 @@ use crate::{
     backend::{Client, busy},
     error::{invalid, misuse},
     input::Input,
-    lock,
     route::{Context, Plan},
     routes::{PathEvent, ROUTES},
 };
@@ -148,7 +147,7 @@ async fn follow(
 async fn subscribe(context: Context, path: &str, events: &Events) -> Result<(), Refusal> {
     let account = context.client.account.clone();
     let mut versions = {
-        let mut polled = lock(&account.polled);
+        let mut polled = account.polled.lock();
         match polled.get(path) {
             Some(sender) => sender.subscribe(),
             None if polled.len() >= MAX_POLLED => {
@@ -180,7 +179,7 @@ async fn poll_while_read(context: Context, path: String, versions: watch::Sender
             () = versions.closed() => {}
             () = poll(&context, &path, &versions) => {}
         }
-        let mut polled = lock(&context.client.account.polled);
+        let mut polled = context.client.account.polled.lock();
         // A new reader may have come meanwhile.
         if versions.is_closed() {
             polled.remove(&path);

@@ -1,6 +1,6 @@
 //! `covey cp`: copies files from or to a task, as archives.
 
-use std::{path::PathBuf, time::Duration};
+use std::path::PathBuf;
 
 use gossip::parts::Part;
 use oci::{
@@ -15,7 +15,7 @@ use wire::documents::attach::{Copied, CopyStarted};
 use super::{
     Here, Incoming,
     carry::{self, As, drain, feed},
-    exec::{HangUp, connect},
+    exec::{HangUp, OUTPUT_TIMEOUT, connect},
 };
 use crate::{
     own_thread::in_own_thread,
@@ -24,8 +24,6 @@ use crate::{
 
 /// Maximum size of the result that the copy process reports, in bytes.
 const MAX_RESULT_BYTES: u64 = 64 << 10;
-/// Timeout to read the remaining output after the copy process has ended.
-const OUTPUT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Copies files out of a task.
 pub(super) async fn out(here: &Here<'_>, path: &str, read: Incoming<'_>, out: &mut Out) -> Answered {

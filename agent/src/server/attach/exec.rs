@@ -20,7 +20,7 @@ use crate::{
 
 /// Timeout to read the remaining output after the command has ended. All processes that write it have ended
 /// by then.
-const OUTPUT_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const OUTPUT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum length of a command in an event, in characters.
 const MAX_SHOWN_CHARS: usize = 500;
 

@@ -53,11 +53,7 @@ pub(super) async fn run(
     check(&ledger, &cx.stamp, &of)?;
     let moving = Move { services, cx, of, from, to };
     moving.check_target(&ledger).await?;
-    let base = cancel.or(moving.prepare()).await.flatten();
-    let moved = match base {
-        Ok(base) => moving.switch(base).await,
-        Err(why) => Err(why),
-    };
+    let moved = async { moving.switch(cancel.or(moving.prepare()).await??).await }.await;
     let (job, index) = moving.of.clone();
     match &moved {
         Ok(moved) => {
@@ -174,14 +170,10 @@ impl Move<'_> {
         Ok(record.job()?.allows(label))
     }
 
-    async fn copy(&self, node: NodeId, step: Step) -> Result<VolumesCopied, Refusal> {
-        copy(self.cx, &self.of, node, step).await
-    }
-
     /// Copies while the task runs. Returns the id of that backup.
     async fn prepare(&self) -> Result<String, Refusal> {
-        let backup = self.copy(self.from, Step::SaveForMove).await?.backup.id;
-        self.copy(self.to, Step::Prepare { backup: backup.clone() }).await.map(|_| backup)
+        let backup = copy(self.cx, &self.of, self.from, Step::SaveForMove).await?.backup.id;
+        copy(self.cx, &self.of, self.to, Step::Prepare { backup: backup.clone() }).await.map(|_| backup)
     }
 
     async fn switch(&self, base: String) -> Result<VolumesCopied, Refusal> {
@@ -213,7 +205,7 @@ impl Move<'_> {
 
     async fn copy_rest(&self, base: String) -> Result<VolumesCopied, Refusal> {
         wait_unused(self.services, &self.of, self.from).await?;
-        let last = self.copy(self.from, Step::SaveForMove).await?.backup.id;
+        let last = copy(self.cx, &self.of, self.from, Step::SaveForMove).await?.backup.id;
         settle(self.cx, &self.of, self.to, (Some(last), Some(base), false)).await
     }
 

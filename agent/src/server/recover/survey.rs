@@ -82,11 +82,8 @@ pub(super) async fn survey(services: &Services) -> Result<Survey, Refusal> {
 async fn ask_all(services: &Services) -> Result<Survey, Refusal> {
     let cell = &services.cell;
     let nodes: BTreeSet<NodeId> = cell.state().roster.keys().copied().chain(cell.peers.alive()).collect();
-    let mut asked = JoinSet::new();
-    for node in nodes.into_iter().filter(|node| *node != cell.me() && !cell.peers.is_worker(*node)) {
-        let cell = cell.clone();
-        asked.spawn(async move { standing_of(&cell, node).await });
-    }
+    let others = nodes.into_iter().filter(|node| *node != cell.me() && !cell.peers.is_worker(*node));
+    let mut asked: JoinSet<_> = others.map(|node| standing_of(cell.clone(), node)).collect();
     let mut survey = Survey::new();
     while let Some(answer) = asked.join_next().await {
         survey.extend(answer.map_err(super::failed)??);
@@ -95,8 +92,8 @@ async fn ask_all(services: &Services) -> Result<Survey, Refusal> {
     Ok(survey)
 }
 
-async fn standing_of(cell: &Cell, node: NodeId) -> Result<Option<(NodeId, Standing)>, Refusal> {
-    let standing = cell.standing(node, patience(cell, node)).await;
+async fn standing_of(cell: Cell, node: NodeId) -> Result<Option<(NodeId, Standing)>, Refusal> {
+    let standing = cell.standing(node, patience(&cell, node)).await;
     if standing.is_none()
         && !cell.peers.is_worker(node)
         && cell.peers.is_alive(node)
