@@ -1,6 +1,6 @@
 //! `covey cp`: copies files from or to a task, as archives.
 
-use std::{path::PathBuf, time::Duration};
+use std::path::PathBuf;
 
 use gossip::parts::Part;
 use oci::{
@@ -15,7 +15,7 @@ use wire::documents::attach::{Copied, CopyStarted};
 use super::{
     Here, Incoming,
     carry::{self, As, drain, feed},
-    exec::connect,
+    exec::{HangUp, OUTPUT_TIMEOUT, connect},
 };
 use crate::{
     own_thread::in_own_thread,
@@ -24,8 +24,6 @@ use crate::{
 
 /// Maximum size of the result that the copy process reports, in bytes.
 const MAX_RESULT_BYTES: u64 = 64 << 10;
-/// Timeout to read the remaining output after the copy process has ended.
-const OUTPUT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Copies files out of a task.
 pub(super) async fn out(here: &Here<'_>, path: &str, read: Incoming<'_>, out: &mut Out) -> Answered {
@@ -74,8 +72,8 @@ async fn carry(
         CommandIo::Pipes { stdin, stdout, stderr } => connect([stdin, stdout, stderr]),
         CommandIo::Terminal(_) => Err(std::io::ErrorKind::Unsupported.into()),
     };
-    let ((stdin, stdout, mut stderr), signals) = match (pipes, end.signals()) {
-        (Ok(pipes), Ok(signals)) => (pipes, signals),
+    let ((stdin, stdout, mut stderr), _hang_up) = match (pipes, end.signals()) {
+        (Ok(pipes), Ok(signals)) => (pipes, HangUp(signals)),
         (Err(error), _) | (_, Err(error)) => {
             let _ =
                 out.part(&Part::Failed(failed(format!("the copy's streams cannot be read: {error}")))).await;
@@ -84,8 +82,12 @@ async fn carry(
     };
     let (say, said) = carry::saying();
     let (inlet, input) = carry::input();
-    let (mut feeding, mut draining) = (JoinSet::new(), JoinSet::new());
-    feeding.spawn(feed(input, stdin, how, say.clone()));
+    // Dropped before the hang-up, which closes the input first: the process can clean up an incomplete copy.
+    let feeding = async {
+        feed(input, stdin, how, say.clone()).await;
+        std::future::pending().await
+    };
+    let mut draining = JoinSet::new();
     draining.spawn(drain(stdout, Part::Out, say.clone()));
     let ending = async {
         let mut report = Vec::new();
@@ -98,9 +100,9 @@ async fn carry(
             (Ok(CopyResult::Done(CopyStats { files, bytes, skipped })), _) => {
                 Part::End(json!(Copied { files, bytes, skipped }))
             }
-            (Ok(CopyResult::Failed(failure)), _) => {
+            (Ok(CopyResult::Failed { failure, not_found }), _) => {
                 let hint = Some(failure.hint.clone()).filter(|hint| !hint.is_empty());
-                let code = if failure.why.contains("No such file") { "not_found" } else { "failed" };
+                let code = if not_found { "not_found" } else { "failed" };
                 let message = format!("{}/{}: {failure}", here.about.job, here.about.index);
                 Part::Failed(Refusal { code: code.into(), message, hint })
             }
@@ -117,14 +119,10 @@ async fn carry(
         };
         let _ = say.send(last).await;
     };
-    let gone = tokio::select! {
-        _ = async { tokio::join!(ending, carry::speak(said, out)) } => false,
-        () = inlet.hear(read, |_| {}) => true,
-    };
-    if gone {
-        // Close the input first, so that the process can clean up an incomplete copy.
-        feeding.shutdown().await;
-        signals.hang_up();
+    tokio::select! {
+        _ = async { tokio::join!(ending, carry::speak(said, out)) } => {}
+        () = inlet.hear(read, |_| {}) => {}
+        () = feeding => {}
     }
     Ok(())
 }

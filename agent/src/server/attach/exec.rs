@@ -20,7 +20,7 @@ use crate::{
 
 /// Timeout to read the remaining output after the command has ended. All processes that write it have ended
 /// by then.
-const OUTPUT_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const OUTPUT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum length of a command in an event, in characters.
 const MAX_SHOWN_CHARS: usize = 500;
 
@@ -95,7 +95,7 @@ async fn attend(running: RunningCommand, read: Incoming<'_>, out: &mut Out) {
 }
 
 /// Ends the command when it is dropped: the client has disconnected, or has lost its access.
-struct HangUp(exec::Signals);
+pub(super) struct HangUp(pub(super) exec::Signals);
 
 impl Drop for HangUp {
     fn drop(&mut self) {
