@@ -224,8 +224,7 @@ pub(crate) fn lock_private(dir: &Path) -> Result<Flock<File>, DirError> {
 }
 
 pub(crate) fn io_error(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> DirError {
-    let path = path.to_path_buf();
-    move |source| DirError::Io { what, path, source }
+    move |source| DirError::Io { what, path: path.to_path_buf(), source }
 }
 
 /// Reads a JSON file; none if it does not exist.

@@ -57,6 +57,7 @@ impl Watched {
         start: StartRun,
         mut called_off: oneshot::Receiver<()>,
     ) -> Result<(), Failure> {
+        // After a failure the images are released before the run is removed. Its record still protects them.
         let _held = self.have_images(&start, &mut called_off).await?;
         let files = self.have_files(&start, &mut called_off).await?;
         drop(called_off);
@@ -176,8 +177,11 @@ impl Watched {
 /// Reports when a container's init processes have ended and its main process runs. Returns when the container
 /// ends.
 pub(super) async fn main_begins(node: NodeHandle, run: RunId, init: Process) {
-    let has_begun = || supervisor::main_started_after(&init).is_some();
-    if poll_until(|| if init.exists() { has_begun().then_some(true) } else { Some(false) }).await {
+    let has_begun = poll_until(|| match init.exists() {
+        true => supervisor::main_started_after(&init).map(|_| true),
+        false => Some(false),
+    });
+    if has_begun.await {
         node.tell(Event::Run { run, event: RunEvent::Started { pid: init.pid.unsigned_abs() } });
     }
 }
