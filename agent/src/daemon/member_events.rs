@@ -150,9 +150,7 @@ pub(super) async fn keep(cell: Cell, path: PathBuf) {
     while members.changed().await.is_ok() {
         sleep(WRITE_DELAY).await;
         let now: BTreeSet<SocketAddr> = members.borrow_and_update().values().map(|peer| peer.addr).collect();
-        // Nodes that are not alive now are kept: at the next start, one of them may be the only one that is.
-        let all: BTreeSet<SocketAddr> = now.union(&written).copied().take(MAX_STORED_ADDRESSES).collect();
-        let next = if now.len() < written.len() { all } else { now };
+        let next = to_store(now, &written);
         if next == written {
             continue;
         }
@@ -162,5 +160,27 @@ pub(super) async fn keep(cell: Cell, path: PathBuf) {
             Ok(Err(error)) => tracing::warn!("{error}"),
             Err(_) => return,
         }
+    }
+}
+
+/// Nodes that are not alive now are kept, as far as there is room: at the next start, one of them may be the only one that is.
+fn to_store(alive: BTreeSet<SocketAddr>, written: &BTreeSet<SocketAddr>) -> BTreeSet<SocketAddr> {
+    if alive.len() >= written.len() {
+        return alive;
+    }
+    alive.iter().chain(written.difference(&alive)).copied().take(MAX_STORED_ADDRESSES).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn dead_nodes_do_not_displace_live_ones() {
+        let dead = (0..).take(MAX_STORED_ADDRESSES).map(|port| SocketAddr::from(([10, 0, 0, 1], port)));
+        let alive = SocketAddr::from(([10, 0, 0, 2], 7411));
+        let stored = to_store([alive].into(), &dead.collect());
+        assert!(stored.contains(&alive));
+        assert_eq!(stored.len(), MAX_STORED_ADDRESSES);
     }
 }
