@@ -240,9 +240,14 @@ pub(crate) fn read_json<T: DeserializeOwned>(path: &Path, what: &'static str) ->
 
 /// Removes a file if it exists.
 pub(crate) fn remove(path: &Path) -> Result<(), DirError> {
-    match fs::remove_file(path) {
-        Err(e) if e.kind() != io::ErrorKind::NotFound => Err(io_error("remove", path)(e)),
-        _ => Ok(()),
+    if_found(fs::remove_file(path)).map(drop).map_err(io_error("remove", path))
+}
+
+/// None if the file does not exist.
+pub(crate) fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        other => other.map(Some),
     }
 }
 

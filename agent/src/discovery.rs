@@ -142,7 +142,7 @@ impl Discovery {
                 },
                 change = members.changed() => if change.is_err() { return },
                 Ok(()) = suspects.changed() => {}
-                () = firewall::roster_changed(&self.cell, roster) => {}
+                () = self.cell.wait_until(|| firewall::roster_size(&self.cell) != roster) => {}
                 change = self.dns.changed() => match change {
                     DnsChange::Ended => {
                         self.range = None;

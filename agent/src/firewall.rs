@@ -64,13 +64,8 @@ impl Firewall {
     }
 }
 
-/// Changes whenever a node is admitted or removed.
+/// Changes whenever a node is admitted or removed. The removal of a dead node changes nothing in the membership.
 pub(crate) fn roster_size(cell: &Cell) -> (usize, usize) {
     let ledger = cell.state();
     (ledger.roster.len(), ledger.removed.len())
-}
-
-/// Returns when [`roster_size`] is no longer `known`. The removal of a dead node changes nothing in the membership.
-pub(crate) async fn roster_changed(cell: &Cell, known: (usize, usize)) {
-    cell.wait_until(|| roster_size(cell) != known).await
 }

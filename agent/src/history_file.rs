@@ -2,14 +2,12 @@
 
 use std::time::Duration;
 
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use crate::{journal::Journal, node_handle::NodeHandle, store::Store};
 
 /// What is newer is lost if the agent is killed.
 const STORE_INTERVAL: Duration = Duration::from_secs(300);
-/// An agent that ends does not wait longer for the disk.
-const STORE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs until the node's loop ends.
 pub(crate) async fn run(node: NodeHandle, store: Store, journal: Journal) {
@@ -20,13 +18,8 @@ pub(crate) async fn run(node: NodeHandle, store: Store, journal: Journal) {
     }
 }
 
-/// Stores it once, when the agent ends.
-pub(crate) async fn store_now(node: &NodeHandle, store: &Store) {
-    let _ = timeout(STORE_TIMEOUT, write(node, store)).await;
-}
-
-/// None: the node's loop has ended.
-async fn write(node: &NodeHandle, store: &Store) -> Option<Result<(), String>> {
+/// Stores it once. None: the node's loop has ended.
+pub(crate) async fn write(node: &NodeHandle, store: &Store) -> Option<Result<(), String>> {
     let (jobs, exit_counts) = node.read(|core| core.history().to_records()).await?;
     Some(store.save_history(jobs, exit_counts).await)
 }

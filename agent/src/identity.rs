@@ -52,6 +52,7 @@ pub enum IdentityError {
 }
 
 /// `DIR/identity.json`, readable by root alone.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
     pub version: u32,
@@ -64,23 +65,18 @@ pub struct Identity {
     pub cell: CellId,
     pub cell_name: String,
     /// The newest certificate of this node, PEM. Identities of the first release do not have one.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificate: Option<String>,
     /// The certificate of the cell's certificate authority, PEM.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub authority: Option<String>,
     /// During a rotation: the new authority until the node switches to it, then the old one.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub other: Option<OtherAuthority>,
     /// Only for a node that joined: the activation in force when the ledger admitted it (PROTOCOL 8).
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub admitted: Option<Activation>,
     /// Only for a node that joined: the addresses of members at that time, for the first start and whenever
     /// no newer address is known.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub members: Vec<SocketAddr>,
     /// The authority's proof that the cell has removed this node (see `removed`).
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub removed: Option<String>,
 }
 
@@ -151,13 +147,13 @@ impl Identity {
         if let Some(wanted) = cell
             && wanted != is.cell_name
         {
-            let (dir, has) = (shown(dir.path()), is.cell_name);
+            let (dir, has) = (dir.path().display().to_string(), is.cell_name);
             return Err(IdentityError::OtherCell { dir, has, wanted: wanted.to_string() });
         }
         if let Some(name) = name
             && valid_name(name)? != is.name
         {
-            let (dir, has) = (shown(dir.path()), is.name);
+            let (dir, has) = (dir.path().display().to_string(), is.name);
             return Err(IdentityError::OtherName { dir, has, wanted: name.to_string() });
         }
         if is.certificate.is_some() {
@@ -169,7 +165,7 @@ impl Identity {
                 is.issue(&authority, now)?
             }
             None if is.certificate.is_none() => {
-                return Err(IdentityError::NoCertificate { dir: shown(dir.path()) });
+                return Err(IdentityError::NoCertificate { dir: dir.path().display().to_string() });
             }
             _ => {}
         }
@@ -315,11 +311,7 @@ impl Identity {
 }
 
 fn damaged(dir: &DataDir, file: &'static str) -> impl FnOnce(TlsError) -> IdentityError {
-    move |source| IdentityError::Damaged { dir: shown(dir.path()), file, source }
-}
-
-fn shown(dir: &Path) -> String {
-    dir.display().to_string()
+    move |source| IdentityError::Damaged { dir: dir.path().display().to_string(), file, source }
 }
 
 /// Checks a node's name by the rule of the ledger.

@@ -14,7 +14,7 @@ use agent_core::event::RunId;
 use host::private_files;
 use placement::ids::{JobKey, TaskKey};
 
-use crate::dir::{DirError, io_error};
+use crate::dir::{DirError, if_found, io_error};
 
 /// Most ended runs whose logs are kept.
 const MAX_RUNS: usize = 200;
@@ -26,15 +26,11 @@ const MAX_RUNS_PER_TASK: usize = 2;
 pub(crate) fn retain(kept: &Path, run: RunId, log: &Path) -> Result<(), DirError> {
     private_files::create_directory(kept).map_err(io_error("create a directory for the logs in", kept))?;
     let aside = kept.join(run.to_string());
-    match fs::rename(log, &aside) {
+    if if_found(fs::rename(log, &aside)).map_err(io_error("move the logs in", log))?.is_some() {
         // The age is counted from the end of the run.
-        Ok(()) => fs::File::open(&aside)
+        fs::File::open(&aside)
             .and_then(|dir| dir.set_modified(SystemTime::now()))
-            .map_err(io_error("set the time of the logs in", &aside))?,
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            return Err(io_error("move the logs in", log)(error));
-        }
-        Err(_) => {}
+            .map_err(io_error("set the time of the logs in", &aside))?;
     }
     let mut runs = list_runs(kept).map_err(io_error("list the logs in", kept))?;
     runs.sort_by_key(|(_, ended)| std::cmp::Reverse(*ended));
@@ -63,12 +59,7 @@ pub(crate) fn older_than(runs: Vec<(RunId, SystemTime)>, after: Duration) -> imp
 /// Deletes retained logs. They may be gone already: other runs may end at the same time.
 fn delete(kept: &Path, run: RunId) -> Result<(), DirError> {
     let path = kept.join(run.to_string());
-    match fs::remove_dir_all(&path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            Err(io_error("delete the logs in", &path)(error))
-        }
-        _ => Ok(()),
-    }
+    if_found(fs::remove_dir_all(&path)).map(drop).map_err(io_error("delete the logs in", &path))
 }
 
 /// A file beside the log's segments with the owner and name of the job. The run's id does not contain them.
@@ -126,10 +117,7 @@ fn runs_where(
 
 /// The runs that have a subdirectory, with its modification time.
 pub(crate) fn list_runs(dir: &Path) -> io::Result<Vec<(RunId, SystemTime)>> {
-    let entries = match fs::read_dir(dir) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-        entries => entries?,
-    };
+    let Some(entries) = if_found(fs::read_dir(dir))? else { return Ok(Vec::new()) };
     let mut runs = Vec::new();
     for entry in entries {
         let entry = entry?;

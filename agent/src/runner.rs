@@ -37,6 +37,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
+pub(crate) use self::containers::bundles_in;
 pub use self::containers::{Containers, Storage};
 pub use self::files::TaskFiles;
 pub(crate) use self::identities::{Identities, TaskSocket, credential::Credential};

@@ -151,11 +151,7 @@ fn find(cell: &Cell, who: &IdentityHandle, key: &SecretKey) -> Result<Arc<Secret
     let record = cell.state().secrets.get(key).cloned().ok_or_else(|| Refusal::no_secret(key))?;
     if is_lost(who, &record) {
         let message = format!("the secret {key} was lost with the cell's earlier authority");
-        return Err(Refusal::new(
-            "not_found",
-            message,
-            Some(&format!("set it again: covey secret set {key} < FILE")),
-        ));
+        return Err(Refusal::not_found(message, &format!("set it again: covey secret set {key} < FILE")));
     }
     Ok(record)
 }

@@ -21,7 +21,7 @@ use agent_core::{
 use estimate::SavedState;
 use host::compact::compact;
 use placement::{ids::Activation, node::FailureRecord};
-use redb::{DatabaseError, StorageError, TableDefinition};
+use redb::TableDefinition;
 use tokio::sync::oneshot;
 use wire::EventRecord;
 
@@ -51,7 +51,7 @@ pub enum StoreError {
     #[error(
         "cannot open {path}: {source}. If it is damaged, move it away: the cell then places the node's tasks again"
     )]
-    Open { path: PathBuf, source: DatabaseError },
+    Open { path: PathBuf, source: redb::Error },
     #[error("cannot read {path}: {source}")]
     Read { path: PathBuf, source: redb::Error },
     #[error("cannot write to {path}: {source}")]
@@ -66,7 +66,7 @@ impl StoreError {
     /// `Full`, if that is the cause.
     fn or_full(self) -> StoreError {
         match self {
-            StoreError::Open { path, source: DatabaseError::Storage(StorageError::Io(error)) }
+            StoreError::Open { path, source: redb::Error::Io(error) }
             | StoreError::Read { path, source: redb::Error::Io(error) }
             | StoreError::Write { path, source: redb::Error::Io(error) }
                 if error.kind() == std::io::ErrorKind::StorageFull =>
@@ -80,16 +80,9 @@ impl StoreError {
     /// Whether the file's content is wrong, and not only its disk full or busy.
     pub fn is_damage(&self) -> bool {
         match self {
-            StoreError::Open { source: DatabaseError::Storage(StorageError::Io(error)), .. } => {
-                dir::is_damage(error)
+            StoreError::Open { source, .. } | StoreError::Read { source, .. } => {
+                dir::is_database_damage(source)
             }
-            StoreError::Open { source, .. } => {
-                matches!(
-                    source,
-                    DatabaseError::Storage(StorageError::Corrupted(_)) | DatabaseError::UpgradeRequired(_)
-                )
-            }
-            StoreError::Read { source, .. } => dir::is_database_damage(source),
             _ => false,
         }
     }

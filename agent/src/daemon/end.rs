@@ -23,6 +23,8 @@ use crate::{
 const DEV_GRACE_PERIOD: Duration = Duration::from_secs(2);
 /// Timeout of the last writes to disk. Data that is not written by then is lost.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The same for the estimates and for the usage history, which are also stored regularly.
+const USAGE_WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) enum End {
     /// A signal was received.
@@ -84,8 +86,8 @@ impl Running {
         let Services { node, cell, journal, containers, .. } = &*services;
         let (me, store, ledger) = (cell.me(), &containers.store, &cell.ledger);
         end.record(journal);
-        measure::learned::keep_now(node, store).await;
-        history_file::store_now(node, store).await;
+        let _ = timeout(USAGE_WRITE_TIMEOUT, measure::learned::keep_now(node, store)).await;
+        let _ = timeout(USAGE_WRITE_TIMEOUT, history_file::write(node, store)).await;
         // Each of these parts may be the one that has failed, so they have a timeout.
         let _ = timeout(WRITE_TIMEOUT, store.flush()).await;
         let _ = timeout(WRITE_TIMEOUT, ledger.shutdown()).await;

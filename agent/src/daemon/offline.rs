@@ -1,6 +1,6 @@
 //! What `covey init`, `covey join` and the package do with a data directory while its agent does not run.
 
-use std::{fs, net::UdpSocket, path::Path};
+use std::{net::UdpSocket, path::Path};
 
 use oci::{bundle::Bundle, cgroup::OtherNode, container::LiveRun};
 
@@ -10,7 +10,7 @@ use crate::{
     dir::{DataDir, IDENTITY, read_json},
     identity::Identity,
     orphans,
-    runner::TaskFiles,
+    runner::{TaskFiles, bundles_in},
 };
 
 /// The node in a data directory, also while its agent runs. None: it is in no cell.
@@ -35,11 +35,7 @@ pub async fn enter_cell(config: &Config, dir: &DataDir) -> Result<Identity, Agen
 
 /// The runs whose containers run.
 pub fn live_runs(dir: &DataDir) -> Vec<Bundle> {
-    let entries = fs::read_dir(dir.join("bundles")).into_iter().flatten().flatten();
-    entries
-        .map(|entry| Bundle::at(entry.path()))
-        .filter(|run| matches!(LiveRun::find(run), Ok(Some(_))))
-        .collect()
+    bundles_in(&dir.join("bundles")).filter(|run| matches!(LiveRun::find(run), Ok(Some(_)))).collect()
 }
 
 /// Ends the node's containers, and removes what it has on this machine outside of its directory: cgroups, the DNS responder,

@@ -1,7 +1,7 @@
 //! A node that is promoted or demoted (PROTOCOL 277). It gets a certificate with its new role, and its agent restarts in the same
 //! process, so that nothing stays in its memory. At that start it deletes what belongs to its earlier role.
 
-use std::{fs, future::pending, io, time::Duration};
+use std::{fs, future::pending, time::Duration};
 
 use tokio::{sync::mpsc::UnboundedSender, time::sleep};
 
@@ -9,7 +9,7 @@ use super::{AgentError, end::End};
 use crate::{
     cell::Cell,
     certificates::{self, CertificateError},
-    dir::{DataDir, HTTP_KEYS, ROTATION_KEYS, SURPLUS, WORKER, quarantine},
+    dir::{DataDir, HTTP_KEYS, ROTATION_KEYS, SURPLUS, WORKER, if_found, quarantine},
     identity::{Identity, IdentityError, IdentityHandle},
     journal::Journal,
     recording,
@@ -39,12 +39,8 @@ pub(super) fn tidy(dir: &DataDir, identity: &Identity) -> Result<bool, AgentErro
         return Ok(is_worker);
     }
     for path in LEDGER.iter().chain(OF_FULL_NODES.iter().filter(|_| is_worker)).map(|name| dir.join(name)) {
-        match if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) } {
-            Err(source) if source.kind() != io::ErrorKind::NotFound => {
-                return Err(AgentError::Io { what: "delete", path, source });
-            }
-            _ => {}
-        }
+        let deleted = if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };
+        if_found(deleted).map_err(|source| AgentError::Io { what: "delete", path, source })?;
     }
     // The mark changes last, so that an interrupted start does all again.
     let sync = || fs::File::open(dir.path())?.sync_all();

@@ -13,6 +13,7 @@ use history::SpareBytes;
 use host::{clock, private_files};
 
 use super::file;
+use crate::dir::if_found;
 
 /// What a file takes beyond its length, at most.
 const FILE_OVERHEAD_BYTES: u64 = 4096;
@@ -74,10 +75,7 @@ pub(crate) fn segments_between(
     since_ms: Option<u64>,
     until_ms: Option<u64>,
 ) -> io::Result<Vec<Segment>> {
-    let entries = match fs::read_dir(directory) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
-        entries => entries?,
-    };
+    let Some(entries) = if_found(fs::read_dir(directory))? else { return Ok(Vec::new()) };
     let read = |entry: fs::DirEntry| {
         let (name, about) = (entry.file_name(), entry.metadata().ok()?);
         let (number, began_ms) = name.to_str()?.strip_suffix(".zst")?.split_once('-')?;
@@ -197,10 +195,8 @@ impl Store {
             let Some(oldest) = self.segments.front().filter(|_| must_delete) else {
                 return if is_short { Err(ErrorKind::StorageFull.into()) } else { Ok(()) };
             };
-            match fs::remove_file(&oldest.path) {
-                Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
-                _ => drop(self.segments.pop_front()),
-            }
+            if_found(fs::remove_file(&oldest.path))?;
+            self.segments.pop_front();
             if self.segments.is_empty() && self.open.is_some() {
                 self.close();
             }

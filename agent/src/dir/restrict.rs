@@ -14,7 +14,6 @@
 
 use std::{
     fs::{self, Permissions},
-    io,
     os::unix::fs::{MetadataExt, PermissionsExt, chown},
     path::Path,
 };
@@ -46,11 +45,9 @@ pub(super) fn restrict_all(dir: &Path) -> Result<(), DirError> {
 }
 
 fn restrict(path: &Path) -> Result<(), DirError> {
-    let meta = match fs::metadata(path) {
-        // A link to a file that does not exist.
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        found => found.map_err(io_error("look at", path))?,
-    };
+    let meta = super::if_found(fs::metadata(path)).map_err(io_error("look at", path))?;
+    // None: a link to a file that does not exist.
+    let Some(meta) = meta else { return Ok(()) };
     let mode = match meta.file_type() {
         kind if kind.is_dir() => DIRECTORY_MODE,
         kind if kind.is_file() => FILE_MODE,

@@ -1,13 +1,10 @@
 //! One order of a certificate by ACME (RFC 8555), with the challenge `http-01`. The proxies answer it.
 
-use std::{
-    error::Error,
-    pin::Pin,
-    time::{Duration, SystemTime, UNIX_EPOCH},
-};
+use std::{error::Error, pin::Pin, time::Duration};
 
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use bytes::Bytes;
+use host::clock;
 use http_body_util::{BodyExt as _, Limited};
 use instant_acme::{
     Account, AuthorizationStatus, BodyWrapper, BytesResponse, ChallengeType, HttpClient, Identifier, Key,
@@ -117,8 +114,8 @@ fn check(chain: &str, key: &KeyPair) -> Result<Issued, Cause> {
     let pair = CertifiedKey::from_der(certificates, der, &rustls::crypto::ring::default_provider())?;
     let own = pair.end_entity_cert()?.clone().into_owned();
     let (from, until) = gossip::tls::validity(&own, &own)?;
-    let ms = |time: SystemTime| time.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64);
-    Ok(Issued { chain: chain.into(), key: key.serialize_pem(), from_ms: ms(from), until_ms: ms(until) })
+    let (from_ms, until_ms) = (clock::wall_ms(from), clock::wall_ms(until));
+    Ok(Issued { chain: chain.into(), key: key.serialize_pem(), from_ms, until_ms })
 }
 
 /// Sends the requests of instant-acme as those to registries are sent, and bounds the responses.

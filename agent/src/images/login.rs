@@ -15,41 +15,41 @@ impl Images {
         let registry = host(registry)?;
         let refused = |error: registry::RegistryError| Refusal::new(error.code(), error, None);
         self.0.registries.try_login(&registry, &login).await.map_err(refused)?;
-        let user = Some(login.user.clone());
+        let user = login.user.clone();
         self.change_login(registry, Some(login), user).await
     }
 
     /// Removes the credentials for a registry from all nodes.
     pub async fn logout(&self, registry: &str) -> Result<RegistryLogin, Refusal> {
         let registry = host(registry)?;
-        let Some(user) = self.0.registries.user_of(&registry) else {
+        let Some(Login { user, .. }) = self.credential_for(&registry).and_then(|known| known.login) else {
             let message = format!("the cell has no credentials for {registry}");
             return Err(Refusal::new("not_found", message, None));
         };
-        self.change_login(registry, None, Some(user)).await
+        self.change_login(registry, None, user).await
+    }
+
+    fn credential_for(&self, registry: &str) -> Option<Credential> {
+        self.0.registries.credentials().into_iter().find(|credential| credential.registry == registry)
     }
 
     async fn change_login(
         &self,
         registry: String,
         login: Option<Login>,
-        user: Option<String>,
+        user: String,
     ) -> Result<RegistryLogin, Refusal> {
         let done = if login.is_some() { "logged in to" } else { "logged out of" };
-        let known =
-            self.0.registries.credentials().into_iter().find(|credential| credential.registry == registry);
+        let known = self.credential_for(&registry);
         // Newer than the known ones, even if this node's clock is slow.
         let set_ms = known.map_or(0, |credential| credential.set_ms + 1).max(clock::now().wall_ms);
         let credential = Credential { registry: registry.clone(), login, set_ms };
         let changed = self.merge_credentials(vec![credential])?;
-        self.0.journal.node(
-            "registry_login",
-            format!("{done} registry {registry} as {}", user.as_deref().unwrap_or("unknown")),
-        );
+        self.0.journal.node("registry_login", format!("{done} registry {registry} as {user}"));
         let (mut nodes, missing) = self.send_credentials(self.other_nodes()).await;
         nodes.push(self.node_name(self.0.cell.me()));
         nodes.sort();
-        Ok(RegistryLogin { registry, user, changed, nodes, missing })
+        Ok(RegistryLogin { registry, user: Some(user), changed, nodes, missing })
     }
 
     /// Sends all credentials of this node. For each registry the newest ones are kept. Returns the nodes that

@@ -46,10 +46,6 @@ pub struct CellImages {
     pub unanswered: Vec<String>,
 }
 
-fn not_found(message: impl std::fmt::Display, hint: &str) -> Refusal {
-    Refusal::new("not_found", message, Some(hint))
-}
-
 impl Images {
     /// Resolves an image reference to the text of a [`Pinned`]: by the names on this node, then by the newest on other nodes,
     /// then by the image's registry. A `file://` reference becomes a new image.
@@ -140,11 +136,7 @@ impl Images {
             None => Ok(reference),
             Some(_) if self.0.registries.are_listed() => {
                 let message = format!("only admins may send the image {text}: `registry.allow` is set");
-                Err(Refusal::new(
-                    "denied",
-                    message,
-                    Some("push it to one of those registries, or ask an admin"),
-                ))
+                Err(Refusal::denied(message, "push it to one of those registries, or ask an admin"))
             }
             Some(user) => name_of_user(&reference, user),
         }
@@ -181,7 +173,7 @@ impl Images {
             let image = names.iter().map(|image| image.name.pinned()).find(|image| image.digest() == index);
             return image
                 .and_then(checked)
-                .ok_or_else(|| not_found(format_args!("no node has {digest}{asked}"), &hint));
+                .ok_or_else(|| Refusal::not_found(format_args!("no node has {digest}{asked}"), &hint));
         }
         self.look_up(&reference)
             .await
@@ -260,7 +252,8 @@ impl Images {
             }
             _ => {
                 let message = format!("no node has an image named {reference}{asked}");
-                Err(self.with_similar_name(text, not_found(message, "covey image ls lists all images")).await)
+                let refusal = Refusal::not_found(message, "covey image ls lists all images");
+                Err(self.with_similar_name(text, refusal).await)
             }
         }
     }
@@ -272,13 +265,12 @@ impl Images {
         let uses = |record: &JobRecord| !record.is_ended() && record.images.keys().any(is_it);
         let jobs: Vec<String> =
             ledger.jobs.iter().filter(|(_, record)| uses(record)).map(|(job, _)| job.to_string()).collect();
-        let (text, more) = match jobs.as_slice() {
+        let text = match jobs.as_slice() {
             [] => return Ok(()),
-            [one] => (format!("the job {one} uses it"), String::new()),
-            [one, ..] => (format!("the job {one} uses it"), format!(", and {} more", jobs.len() - 1)),
+            [one] => format!("the job {one} uses it"),
+            [one, more @ ..] => format!("the job {one} uses it, and {} more", more.len()),
         };
-        let hint = "stop the job first, or let it use another image";
-        Err(Refusal::new("conflict", format!("{text}{more}"), Some(hint)))
+        Err(Refusal::conflict(text, "stop the job first, or let it use another image"))
     }
 
     /// A name of this node, in the form for other nodes.
@@ -335,16 +327,12 @@ impl Images {
     async fn remote_names(&self, reference: Option<String>) -> (Vec<(NodeId, ImageName)>, QueriedNodes) {
         let (mut all, mut answered, mut unanswered) = (Vec::new(), Vec::new(), Vec::new());
         for (node, answer) in self.request_each(self.other_nodes(), ImageRequest::Names { reference }).await {
-            match answer {
+            match answer.inspect_err(|error| tracing::debug!("names of images: {error}")) {
                 Ok(ImageResponse::Names { names }) => {
                     answered.push(node);
                     all.extend(names.into_iter().map(|name| (node, name)));
                 }
-                Ok(_) => unanswered.push(node),
-                Err(error) => {
-                    tracing::debug!("names of images: {error}");
-                    unanswered.push(node);
-                }
+                _ => unanswered.push(node),
             }
         }
         (all, self.queried(answered, unanswered))

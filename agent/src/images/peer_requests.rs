@@ -15,20 +15,11 @@ use wire::{
 };
 
 use super::Images;
-use crate::peers::AskError;
 
 /// Nodes that are asked at the same time.
 const MAX_PARALLEL_REQUESTS: usize = 16;
 /// Time to wait for further answers once every blob is located: they give more nodes to choose from.
 const EXTRA_ANSWERS_TIMEOUT: Duration = Duration::from_millis(20);
-
-#[derive(Debug, thiserror::Error)]
-pub(super) enum RequestError {
-    #[error(transparent)]
-    Ask(#[from] AskError),
-    #[error("node {0} sent an answer to another request")]
-    UnexpectedResponse(NodeId),
-}
 
 /// Which nodes have which blobs.
 #[derive(Debug, Default)]
@@ -40,15 +31,15 @@ pub(super) struct BlobLocations {
 }
 
 /// A node and its answer.
-type Answered = (NodeId, Result<ImageResponse, RequestError>);
+type Answered = (NodeId, Result<ImageResponse, String>);
 
 impl Images {
     async fn ask(self, node: NodeId, request: ImageRequest) -> Answered {
         let (request, within) = (PeerRequest::Image(request), self.0.timing.request_timeout);
         match self.0.cell.peers.ask_within(node, &request, within).await {
             Ok(PeerResponse::Image(response)) => (node, Ok(response)),
-            Ok(_) => (node, Err(RequestError::UnexpectedResponse(node))),
-            Err(error) => (node, Err(error.into())),
+            Ok(_) => (node, Err(format!("node {node} sent an answer to another request"))),
+            Err(error) => (node, Err(error.to_string())),
         }
     }
 
@@ -77,7 +68,7 @@ impl Images {
         &self,
         nodes: Vec<NodeId>,
         request: ImageRequest,
-    ) -> BTreeMap<NodeId, Result<ImageResponse, RequestError>> {
+    ) -> BTreeMap<NodeId, Result<ImageResponse, String>> {
         let asking = stream::iter(nodes).map(|node| self.clone().ask(node, request.clone()));
         asking.buffer_unordered(MAX_PARALLEL_REQUESTS).collect().await
     }

@@ -89,15 +89,14 @@ impl Images {
         let (here, others) = tokio::join!(self.prune_local(unused_ms), others);
         let (mut all, mut unanswered) = (vec![here], Vec::new());
         for (node, answer) in others {
-            match answer {
+            let node = self.node_name(node);
+            match answer
+                .inspect_err(|error| tracing::warn!("cannot remove unused images from {node}: {error}"))
+            {
                 Ok(ImageResponse::Collected { images, freed_bytes, trouble }) => {
-                    all.push(NodePruned { node: self.node_name(node), images, freed_bytes, trouble });
+                    all.push(NodePruned { node, images, freed_bytes, trouble });
                 }
-                Ok(_) => unanswered.push(self.node_name(node)),
-                Err(error) => {
-                    tracing::warn!("cannot remove unused images from {}: {error}", self.node_name(node));
-                    unanswered.push(self.node_name(node));
-                }
+                _ => unanswered.push(node),
             }
         }
         all.sort_by(|a, b| a.node.cmp(&b.node));

@@ -205,11 +205,6 @@ impl Registries {
         self.0.credentials.all()
     }
 
-    /// The user of the cell's credentials for a registry.
-    pub(super) fn user_of(&self, registry: &str) -> Option<String> {
-        self.0.credentials.cell_login(registry).map(|login| login.user)
-    }
-
     fn ordered_endpoints(&self, reference: &Reference, order: Order) -> Vec<Endpoint> {
         let mut silent = locked(&self.0.silent_mirrors);
         silent.retain(|_, until| *until > Instant::now());

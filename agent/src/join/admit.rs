@@ -35,7 +35,8 @@ pub async fn decide(cell: &Cell, held: &IdentityHandle, wanted: CertificateReque
     let returning = wanted.credentials == JoinCredentials::Returning;
     let placer = cell.placer();
     if placer == Some(cell.me()) || (returning && authority.is_some()) {
-        return admit(&cell.ledger, authority.as_deref(), &wanted, members(cell), SystemTime::now()).await;
+        let admitted = admit(&cell.ledger, authority.as_deref(), &wanted, members(cell), SystemTime::now());
+        return admitted.await.unwrap_or_else(JoinResponse::Refused);
     }
     let mut others: Vec<NodeId> = placer.into_iter().filter(|node| *node != cell.me()).collect();
     if returning {
@@ -57,16 +58,6 @@ pub async fn decide(cell: &Cell, held: &IdentityHandle, wanted: CertificateReque
 /// Admits a node or user. Only the placer can do this, but any voter can renew the certificate of a returning
 /// member. `members`: addresses for the new member.
 pub async fn admit(
-    ledger: &LedgerHandle,
-    authority: Option<&Authority>,
-    wanted: &CertificateRequest,
-    members: Vec<SocketAddr>,
-    now: SystemTime,
-) -> JoinResponse {
-    admitted(ledger, authority, wanted, members, now).await.unwrap_or_else(JoinResponse::Refused)
-}
-
-async fn admitted(
     ledger: &LedgerHandle,
     authority: Option<&Authority>,
     wanted: &CertificateRequest,

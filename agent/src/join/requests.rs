@@ -51,7 +51,7 @@ pub async fn asked(
         // Forwarded once already, so it is not forwarded again: a node that does not lead refuses it.
         PeerRequest::Join(wanted) => {
             let joined = admit(&cell.ledger, authority.as_deref(), wanted, members(cell), now).await;
-            Ok(PeerResponse::Joined(Box::new(joined)))
+            Ok(PeerResponse::Joined(Box::new(joined.unwrap_or_else(JoinResponse::Refused))))
         }
         PeerRequest::Renew { public_key, .. } if public_key.node() != from => {
             let message = format_args!("the node {from} asks for a certificate of {}", public_key.node());

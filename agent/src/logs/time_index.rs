@@ -7,7 +7,6 @@ use std::{
     fs::{self, File},
     io::{self, Write},
     path::Path,
-    time::UNIX_EPOCH,
 };
 
 use agent_core::event::RunId;
@@ -117,8 +116,7 @@ pub(crate) fn last_write_ms(dir: &Path) -> Option<u64> {
             .any(|stream| stream.segment_offset(&name.to_string_lossy()).is_some())
     };
     let segments = fs::read_dir(dir).ok()?.flatten().filter(is_segment);
-    let newest = segments.filter_map(|file| file.metadata().ok()?.modified().ok()).max()?;
-    u64::try_from(newest.duration_since(UNIX_EPOCH).ok()?.as_millis()).ok()
+    segments.filter_map(|file| file.metadata().ok()?.modified().ok()).max().map(host::clock::wall_ms)
 }
 
 /// The length of the first piece of `bytes`, which begin at `offset` of a stream, and the time at which the index saw its

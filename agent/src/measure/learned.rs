@@ -4,14 +4,12 @@ use std::time::Duration;
 
 use agent_core::node::{EstimatorConfig, NodeCore};
 use estimate::{SavedState, Settings};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use crate::{journal::Journal, node_handle::NodeHandle, store::Store};
 
 /// Interval between writes. If the agent is killed, the changes since the last one are lost.
 const WRITE_INTERVAL: Duration = Duration::from_secs(60);
-/// Timeout of the write when the agent ends.
-const FINAL_WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Reads the state that an earlier agent has stored. If it cannot be read, this adds a warning, and the
 /// estimator starts without it: tasks count with their limits at first.
@@ -54,10 +52,7 @@ pub(crate) async fn keep(node: NodeHandle, store: Store, journal: Journal) {
 
 /// Stores the state when the agent ends.
 pub(crate) async fn keep_now(node: &NodeHandle, store: &Store) {
-    let write = async {
-        if let Some(Some(learned)) = node.read(NodeCore::estimator_state).await {
-            let _ = store.save_learned(learned).await;
-        }
-    };
-    let _ = timeout(FINAL_WRITE_TIMEOUT, write).await;
+    if let Some(Some(learned)) = node.read(NodeCore::estimator_state).await {
+        let _ = store.save_learned(learned).await;
+    }
 }

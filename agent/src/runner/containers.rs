@@ -3,7 +3,7 @@
 use std::{
     fs,
     os::fd::AsFd,
-    path::PathBuf,
+    path::{Path, PathBuf},
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -77,6 +77,11 @@ pub struct Storage {
     pub retained: RetainedFiles,
 }
 
+/// The bundles in a directory; none if it cannot be listed.
+pub(crate) fn bundles_in(dir: &Path) -> impl Iterator<Item = Bundle> {
+    fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| Bundle::at(entry.path()))
+}
+
 impl Containers {
     /// The bundle of a run. It may not exist.
     pub(crate) fn bundle(&self, run: RunId) -> Bundle {
@@ -88,8 +93,8 @@ impl Containers {
     pub(super) fn remove(&self, run: RunId, own: bool) -> Result<(), String> {
         self.deadlines.forget(run);
         self.identities.end(run);
-        if own {
-            self.remove_own(run);
+        if own && let Err(error) = self.remove_own(run) {
+            tracing::warn!("the data that {run} leaves cannot be removed: {error}");
         }
         self.remove_run(run)?;
         self.files.remove(run)?;
@@ -100,18 +105,13 @@ impl Containers {
 
     /// Must run before the bundle is removed, because the run's resources count as free after that. The
     /// processes are killed first, so that none of them writes to the directory.
-    fn remove_own(&self, run: RunId) {
+    fn remove_own(&self, run: RunId) -> Result<(), String> {
         let dir = self.storage.anonymous.copy_dir(run);
-        let removed =
-            match dir.exists() {
-                true => self.tree.kill(&run.to_string()).map_err(|e| e.to_string()).and_then(|()| {
-                    container::delete_tree(&dir).map_err(|e| format!("{}: {e}", dir.display()))
-                }),
-                false => Ok(()),
-            };
-        if let Err(error) = removed {
-            tracing::warn!("the data that {run} leaves cannot be removed: {error}");
+        if !dir.exists() {
+            return Ok(());
         }
+        self.tree.kill(&run.to_string()).map_err(|e| e.to_string())?;
+        container::delete_tree(&dir).map_err(|e| format!("{}: {e}", dir.display()))
     }
 
     fn remove_run(&self, run: RunId) -> Result<(), String> {
@@ -153,9 +153,7 @@ impl Containers {
 
     /// Stops all containers on this node and removes their data. Used when the cell is deleted.
     pub fn end_all(&self, grace: Duration) {
-        let runs: Vec<Bundle> = fs::read_dir(&self.bundles)
-            .map(|entries| entries.flatten().map(|e| Bundle::at(e.path())).collect())
-            .unwrap_or_default();
+        let runs: Vec<Bundle> = bundles_in(&self.bundles).collect();
         let live: Vec<LiveRun> =
             runs.iter().filter_map(|bundle| LiveRun::find(bundle).ok().flatten()).collect();
         for init in live.iter().filter_map(|l| l.state.as_ref()).map(|state| state.init) {

@@ -61,12 +61,11 @@ pub(super) fn busy_port(ports: impl Iterator<Item = u16>) -> Option<u16> {
     })
 }
 
-/// Creates the bundle in `dir` and spawns its shim. The shim reports the result of the start on the returned
+/// Creates the run's bundle and spawns its shim. The shim reports the result of the start on the returned
 /// pipe.
 pub(super) async fn spawn(
     containers: &Arc<Containers>,
     start: StartRun,
-    dir: PathBuf,
     files: super::files::Rendered,
 ) -> Result<(Bundle, PipeReader, Wired), Failure> {
     let idmap = match (start.container.privileges.host_users, &containers.idmaps) {
@@ -84,6 +83,7 @@ pub(super) async fn spawn(
         false => containers.dns.server(&start.owner, start.container.stack.as_deref()).await,
     };
     let made = spawn_blocking(move || {
+        let dir = containers.bundles.join(start.run.to_string());
         let wired = containers.wire(&start)?;
         let resolv_conf = dns.map(|server| {
             let host = std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default();

@@ -66,10 +66,9 @@ impl Watched {
             return Ok(());
         }
         self.containers.close_ports(&start).await?;
-        let dir = self.containers.bundles.join(self.run.to_string());
         let limited = !start.container.io.is_unlimited();
         let init_processes = prepare::has_init_processes(&start.container);
-        let (bundle, channel, wired) = prepare::spawn(&self.containers, start, dir, files).await?;
+        let (bundle, channel, wired) = prepare::spawn(&self.containers, start, files).await?;
         let said = announcement(channel.into()).await;
         if wired.namespace.is_some() {
             // The container holds the namespace from now on.

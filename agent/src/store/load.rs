@@ -11,8 +11,8 @@ use super::{EVENTS, HISTORY, META, OWNERS, QUARANTINE, StoredState, TASKS};
 /// redb's default cache may grow to a gigabyte.
 const CACHE_BYTES: usize = 256 << 10;
 
-pub(super) fn open(path: &Path) -> Result<Database, redb::DatabaseError> {
-    private_files::open_database(Database::builder().set_cache_size(CACHE_BYTES), path)
+pub(super) fn open(path: &Path) -> Result<Database, redb::Error> {
+    Ok(private_files::open_database(Database::builder().set_cache_size(CACHE_BYTES), path)?)
 }
 
 /// Reads the state and counts this start. `known`: the last `epoch` that the machine has recorded.
@@ -39,13 +39,9 @@ pub(super) fn load(db: &Database, known: u64) -> Result<StoredState, redb::Error
         }
         let mut meta = write.open_table(META)?;
         let read = |value: Option<redb::AccessGuard<'_, &[u8]>>| value.map(|v| v.value().to_vec());
-        if let Some(bytes) = read(meta.get("promise")?) {
-            state.promise = serde_json::from_slice(&bytes).unwrap_or_default();
-        }
-        if let Some(bytes) = read(meta.get("bad")?) {
-            state.failures = serde_json::from_slice(&bytes).unwrap_or_default();
-        }
-        let last: u64 = read(meta.get("epoch")?).and_then(|b| serde_json::from_slice(&b).ok()).unwrap_or(0);
+        state.promise = parse_or_default(read(meta.get("promise")?));
+        state.failures = parse_or_default(read(meta.get("bad")?));
+        let last: u64 = parse_or_default(read(meta.get("epoch")?));
         state.learned = read(meta.get("learned")?);
         state.endings = read(meta.get("endings")?);
         state.restored = last < known;
@@ -63,4 +59,8 @@ pub(super) fn load(db: &Database, known: u64) -> Result<StoredState, redb::Error
     }
     write.commit()?;
     Ok(state)
+}
+
+fn parse_or_default<T: serde::de::DeserializeOwned + Default>(json: Option<Vec<u8>>) -> T {
+    json.and_then(|json| serde_json::from_slice(&json).ok()).unwrap_or_default()
 }

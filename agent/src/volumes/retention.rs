@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use oci::bundle::{Bundle, BundleConfig};
+use oci::bundle::BundleConfig;
 use placement::{
     ids::JobKey,
     ledger::{JobRecord, Ledger},
@@ -102,9 +102,8 @@ async fn is_up_to_date(cell: &Cell, ledger: &Ledger) -> bool {
 
 /// The host paths that containers have mounted.
 pub(super) fn mounted_sources(bundles: &Path) -> BTreeSet<PathBuf> {
-    let bundles = fs::read_dir(bundles).into_iter().flatten().flatten().map(|e| Bundle::at(e.path()));
     let sources = |config: BundleConfig| config.binds.into_iter().map(|bind| bind.source);
-    bundles.filter_map(|bundle| bundle.config().ok()).flat_map(sources).collect()
+    crate::runner::bundles_in(bundles).filter_map(|bundle| bundle.config().ok()).flat_map(sources).collect()
 }
 
 impl Volumes {

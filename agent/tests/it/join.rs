@@ -66,7 +66,9 @@ impl Founder {
                     let decide = |wanted| async move {
                         let authority = held.authority();
                         let members = vec!["10.0.0.9:7411".parse().unwrap()];
-                        admit(&ledger, authority.as_deref(), &wanted, members, SystemTime::now()).await
+                        admit(&ledger, authority.as_deref(), &wanted, members, SystemTime::now())
+                            .await
+                            .unwrap_or_else(JoinResponse::Refused)
                     };
                     answer(stream, binding, decide).await
                 });

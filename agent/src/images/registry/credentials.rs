@@ -3,7 +3,7 @@
 
 use std::{
     collections::BTreeMap,
-    fs, io,
+    fs,
     path::{Path, PathBuf},
     sync::Mutex,
 };
@@ -92,16 +92,12 @@ impl Credentials {
         locked(&self.known).values().cloned().collect()
     }
 
-    pub(super) fn cell_login(&self, registry: &str) -> Option<Login> {
-        locked(&self.known).get(registry).and_then(|credential| credential.login.clone())
-    }
-
     /// The cell's credentials for the registry, or else the file's.
     pub(super) fn login_for(&self, registry: &str) -> Result<Option<Login>, CredentialsError> {
-        match (self.cell_login(registry), &self.file) {
-            (Some(login), _) => Ok(Some(login)),
+        let of_cell = locked(&self.known).get(registry).and_then(|credential| credential.login.clone());
+        match (of_cell, &self.file) {
             (None, Some(file)) => from_file(file, registry),
-            (None, None) => Ok(None),
+            (login, _) => Ok(login),
         }
     }
 }
@@ -109,11 +105,8 @@ impl Credentials {
 /// Read each time, so that changes take effect without a restart of the agent.
 fn from_file(path: &Path, registry: &str) -> Result<Option<Login>, CredentialsError> {
     let failed = |why: String| CredentialsError::File { path: path.to_path_buf(), why };
-    let text = match fs::read(path) {
-        Ok(text) => text,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(failed(error.to_string())),
-    };
+    let text = dir::if_found(fs::read(path)).map_err(|error| failed(error.to_string()))?;
+    let Some(text) = text else { return Ok(None) };
     // The parser's error message could quote a secret.
     let config: DockerConfig = serde_json::from_slice(&text).map_err(|error| {
         failed(format!("line {} does not have the format of Docker's config.json", error.line()))

@@ -3,11 +3,10 @@
 use std::str::FromStr;
 
 use reqwest::Url;
-use serde::Deserialize;
+use serde_with::DeserializeFromStr;
 
 /// A registry that has the images of another one, for instance as a pull-through cache: `[http://|https://]HOST[:PORT][/PATH]`.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
-#[serde(try_from = "String")]
+#[derive(Debug, Clone, PartialEq, Eq, DeserializeFromStr)]
 pub struct Mirror {
     /// `host[:port]`
     pub(super) host: String,
@@ -42,14 +41,6 @@ impl FromStr for Mirror {
         }
         let prefix = path.split('/').filter(|part| !part.is_empty()).flat_map(|part| [part, "/"]).collect();
         Ok(Mirror { host: host.to_string(), plain_http, prefix })
-    }
-}
-
-impl TryFrom<String> for Mirror {
-    type Error = InvalidMirror;
-
-    fn try_from(text: String) -> Result<Mirror, InvalidMirror> {
-        text.parse()
     }
 }
 
