@@ -224,8 +224,7 @@ pub(crate) fn lock_private(dir: &Path) -> Result<Flock<File>, DirError> {
 }
 
 pub(crate) fn io_error(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> DirError {
-    let path = path.to_path_buf();
-    move |source| DirError::Io { what, path, source }
+    move |source| DirError::Io { what, path: path.to_path_buf(), source }
 }
 
 /// Reads a JSON file; none if it does not exist.
@@ -241,9 +240,14 @@ pub(crate) fn read_json<T: DeserializeOwned>(path: &Path, what: &'static str) ->
 
 /// Removes a file if it exists.
 pub(crate) fn remove(path: &Path) -> Result<(), DirError> {
-    match fs::remove_file(path) {
-        Err(e) if e.kind() != io::ErrorKind::NotFound => Err(io_error("remove", path)(e)),
-        _ => Ok(()),
+    if_found(fs::remove_file(path)).map(drop).map_err(io_error("remove", path))
+}
+
+/// None if the file does not exist.
+pub(crate) fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        other => other.map(Some),
     }
 }
 
