@@ -152,12 +152,12 @@ impl NodeCore {
 
     /// Free ports; if they are too few, also those of the first candidates.
     fn allot_ports(&mut self, spec: &TaskSpec, candidates: &[Victim]) -> Result<PortNumbers, OfferRefusal> {
+        if spec.ports.is_empty() {
+            return Ok(PortNumbers::new());
+        }
         let (mut released, mut next) = (BTreeSet::new(), candidates.iter());
         loop {
-            let others =
-                self.tasks.iter().filter(|(copy, task)| task.holds_resources() && !released.contains(*copy));
-            let used = others.flat_map(|(_, task)| task.record.ports.values().copied()).collect();
-            match self.ports.allot(&spec.ports, &used, self.now.mono_ms) {
+            match self.ports.allot(&spec.ports, &self.ports_used(&released), self.now.mono_ms) {
                 Ok(ports) => return Ok(ports),
                 Err(free) => released.insert(copy_of(next.next().ok_or(OfferRefusal::NoPort { free })?)),
             };

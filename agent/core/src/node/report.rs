@@ -151,11 +151,12 @@ impl NodeCore {
         &self.history
     }
 
-    pub(crate) fn ports_used(&self) -> BTreeSet<u16> {
-        let holding = self.tasks.values().filter(|t| t.holds_resources());
+    /// The ports that cannot be allotted once the `released` copies have left.
+    pub(crate) fn ports_used(&self, released: &BTreeSet<CopyId>) -> BTreeSet<u16> {
+        let holding = self.tasks.iter().filter(|(copy, t)| t.holds_resources() && !released.contains(*copy));
         let published =
             self.services.iter().flat_map(|service| &service.published).map(|published| published.port);
-        holding.flat_map(|t| t.record.ports.values().copied()).chain(published).collect()
+        holding.flat_map(|(_, t)| t.record.ports.values().copied()).chain(published).collect()
     }
 
     /// Sets the text that users see beside a task's state.

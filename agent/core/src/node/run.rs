@@ -126,7 +126,7 @@ impl NodeCore {
         self.ports.mark_busy(port, self.now.mono_ms);
         let text = format!("port {port} is in use by another process; using another port");
         self.record_event(copy, "port_busy", text);
-        let used = self.ports_used();
+        let used = self.ports_used(&Default::default());
         let Some(task) = self.tasks.get_mut(&copy) else { return };
         task.run = None;
         let names: Vec<String> =

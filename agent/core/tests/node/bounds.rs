@@ -9,6 +9,7 @@ use placement::{
     job::{Band, Kind},
     node::FailureRecord,
     resources::Resources,
+    task::TaskSpec,
     time::Now,
 };
 use wire::{AgentReport, Hello, Offer, OfferRefusal, PROTOCOL, PlacerCommand, SessionId, ToAgent, Welcome};
@@ -59,9 +60,13 @@ impl Node {
     }
 
     fn offer(&mut self, (job, index): (u64, u32), kind: Kind, band: Band) {
-        self.seq += 1;
         let mut spec = spec(&format!("j{job}"), kind);
         (spec.band, spec.limit) = (band, Resources::new(0, 1));
+        self.offer_spec((job, index), spec);
+    }
+
+    fn offer_spec(&mut self, (job, index): (u64, u32), spec: TaskSpec) {
+        self.seq += 1;
         let key = TaskKey { uid: Uid { cell: 1, index: job, part: 0 }, index };
         let generation = Generation { cell: 1, activation: 3, seq: self.seq };
         let offer = Offer::new(key, generation, Version { cell: 1, number: 1 }, spec);
@@ -84,4 +89,17 @@ fn many_failures_of_one_job_do_not_displace_that_of_another() {
     (0..220).for_each(|index| node.offer((2, index), Kind::Service, Band::Batch));
     assert_eq!((node.failures.len(), node.failures[0].key.uid.index), (200, 1));
     assert!(node.failures.iter().all(|record| record.reason.len() < 600));
+}
+
+#[test]
+fn a_published_port_is_not_allotted() {
+    let mut node = Node::new();
+    let service = serde_json::json!({
+        "job": {"owner": "bob", "name": "shop"}, "ports": {}, "endpoints": {}, "published": [{"port": 20000, "target": 80}],
+    });
+    let mut message = ToAgent::new(node.session, PlacerCommand::Heartbeat);
+    message.services.changed.push(serde_json::from_value(service).unwrap());
+    node.tell(Event::Command(message));
+    node.offer_spec((1, 0), TaskSpec { ports: vec!["http".into()], ..spec("web", Kind::Service) });
+    assert_eq!(node.core.reports()[0].ports["http"], 20001);
 }
