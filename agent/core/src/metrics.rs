@@ -119,16 +119,12 @@ impl Matcher {
             }
             // As in Prometheus, it must match the whole value.
             let mut regex = RegexBuilder::new(&format!("^(?s:{})$", label.value));
-            let regex =
-                regex.unicode(unicode).size_limit(bytes).dfa_size_limit(bytes).build().map_err(|error| {
-                    let why = if matches!(error, regex::Error::CompiledTooBig(_)) {
-                        "too large"
-                    } else {
-                        "invalid"
-                    };
-                    format!("the regular expression `{}` is {why}", label.value)
-                })?;
-            Ok((label, Some(regex)))
+            let why = match regex.unicode(unicode).size_limit(bytes).dfa_size_limit(bytes).build() {
+                Ok(regex) => return Ok((label, Some(regex))),
+                Err(regex::Error::CompiledTooBig(_)) => "too large",
+                Err(_) => "invalid",
+            };
+            Err(format!("the regular expression `{}` is {why}", label.value))
         };
         Ok(Matcher { metric, labels: labels.into_iter().map(compile).collect::<Result<_, String>>()? })
     }

@@ -309,8 +309,8 @@ impl NodeCore {
     }
 
     /// Writes the records of a task's copies as they are now.
-    fn save(&mut self, key: TaskKey) -> Ticket {
-        self.store(vec![self.stored_copies(key)])
+    fn save(&mut self, key: TaskKey) {
+        self.store(vec![self.stored_copies(key)]);
     }
 
     fn on_stored(&mut self, ticket: Ticket, result: Result<(), String>) {

@@ -10,7 +10,7 @@ use crate::text::rfc3339;
 const MAX_BLOCKERS: usize = 10;
 
 impl PlacerCore {
-    /// For each job whose tasks cannot leave now it has one of them, and why. Those that only wait for their turn come last.
+    /// Names one task of each job whose tasks cannot leave now, and why. Those that only wait for their turn come last.
     /// None: the node is not being drained, or this node is not the placer.
     pub fn drain_status(&self, id: NodeId) -> Option<Drain> {
         let node = self.view()?.1.nodes.get(&id).filter(|node| node.draining)?;

@@ -86,12 +86,8 @@ impl Active {
             (UpdateState::Done, _) => format!("all tasks have version {to}"),
             (UpdateState::Back, _) => {
                 let after = update.ended_ms.unwrap_or(update.began_ms).saturating_sub(update.began_ms) / 1000;
-                match after {
-                    0 => format!("version {to} was taken back: {why}"),
-                    _ => {
-                        format!("version {to} was taken back after {}: {why}", format_duration(after * 1000))
-                    }
-                }
+                let after = (after > 0).then(|| format!(" after {}", format_duration(after * 1000)));
+                format!("version {to} was taken back{}: {why}", after.unwrap_or_default())
             }
             (UpdateState::Queued, _) => {
                 format!("waits until {} is ready and has its new version", job.after.join(" and "))
