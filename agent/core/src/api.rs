@@ -33,7 +33,7 @@ use wire::{
 };
 
 use crate::{
-    place::{JobRow, NodeRow, RolloutStatus, TaskRow, UpdateStatus},
+    place::{JobRow, NodeRow, RolloutStatus, TaskRow},
     text::rfc3339,
     usage_summary,
 };
@@ -249,7 +249,7 @@ pub fn whole_job(
     row: &JobRow,
     record: &JobRecord,
     tasks: &[TaskRow],
-    (settled, update): (Option<&RolloutStatus>, Option<&UpdateStatus>),
+    (settled, update): (Option<&RolloutStatus>, Option<&JobUpdate>),
     coverage: Coverage,
 ) -> JobDetails {
     let mut preempted_by = BTreeMap::new();
@@ -270,7 +270,7 @@ pub fn whole_job(
         versions: record.versions.iter().map(version).collect(),
         tasks: tasks.iter().map(task).collect(),
         settled: settled_document(settled),
-        update: update.map(job_update),
+        update: update.cloned(),
         preempted_by,
         schedule: None,
         succeeded: (row.kind == Kind::Batch).then(succeeded),
@@ -286,22 +286,6 @@ fn version(record: &VersionRecord) -> JobVersion {
         images: images.collect(),
         document: record.document.value(),
         origin: record.origin.clone(),
-    }
-}
-
-pub(crate) fn job_update(status: &UpdateStatus) -> JobUpdate {
-    JobUpdate {
-        from: status.from.number,
-        to: status.to.number,
-        state: status.state.into(),
-        text: status.text.clone(),
-        why: status.why.clone(),
-        failed: status.failed,
-        stage: status.stage + 1,
-        stages: status.stages.clone(),
-        released: status.released,
-        until: status.until_ms.map(rfc3339),
-        unavailable: status.unavailable.clone(),
     }
 }
 

@@ -54,7 +54,7 @@ pub use link::{MAX_OPENING_SESSIONS, MIN_SUSPICION_MS};
 pub use preview::preview_jobs;
 pub use rollout_status::RolloutStatus;
 pub use rows::{NodeRow, TaskRow};
-pub use update_status::UpdateStatus;
+pub(crate) use update_status::needs_approval;
 
 use crate::services::ServiceList;
 

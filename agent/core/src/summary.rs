@@ -76,13 +76,14 @@ impl Survey {
             let tally = Tally::new(job, row);
             tally.add_to(&mut summary, job);
             lines.push(tally);
-            found.extend(problems::of_job(job, update.as_ref(), view, seen.now));
+            found.extend(problems::of_job(job, view, seen.now));
             updates.extend(update.map(|update| (job, update)));
         }
-        summary.open_updates = updates.iter().filter(|(_, update)| update.state.is_open()).count() as u32;
-        updates.sort_by_key(|(job, update)| {
+        let is_open = |job: &Census<'_>| job.wanted.record.open_update().is_some();
+        summary.open_updates = updates.iter().filter(|(job, _)| is_open(job)).count() as u32;
+        updates.sort_by_key(|(job, _)| {
             let began_ms = job.wanted.record.update.as_ref().map(|update| update.began_ms);
-            (!updates::needs_decision(update), !update.state.is_open(), Reverse(began_ms))
+            (!updates::needs_decision(job), !is_open(job), Reverse(began_ms))
         });
         let updates = updates.iter().filter_map(|(job, update)| updates::progress(job, update, &seen.ledger));
         summary.updates = updates.take(MAX_SUMMARY_ITEMS).collect();
@@ -200,7 +201,7 @@ impl Survey {
         let (ledger, now) = (&*seen.ledger, seen.now);
         let ((_, view), census, record) = (core.view()?, core.job_census(job)?, ledger.jobs.get(job)?);
         let (row, update) = census.status();
-        let mut found = with_documents(problems::of_job(&census, update.as_ref(), view, now), view);
+        let mut found = with_documents(problems::of_job(&census, view, now), view);
         let others = self.problems.iter().filter(|(found, problem)| {
             let is_of_run = record.schedule.is_some() && problem.job.as_ref() != Some(&job.name);
             (is_of_run || !found.is_about_jobs()) && found.jobs.contains(&row.uid)

@@ -180,20 +180,18 @@ fn record() -> JobRecord {
     serde_json::from_value(record).unwrap()
 }
 
-fn update_status() -> UpdateStatus {
-    let version = |number| placement::ids::Version { cell: 1, number };
-    UpdateStatus {
-        needs_approval: false,
-        from: version(2),
-        to: version(3),
-        state: placement::ledger::UpdateState::Back,
+fn update_status() -> JobUpdate {
+    JobUpdate {
+        from: 2,
+        to: 3,
+        state: placement::ledger::UpdateState::Back.into(),
         text: "version 3 was taken back after 2s: web/0 failed 3 times".into(),
         why: Some("web/0 failed 3 times".into()),
         failed: Some(0),
-        stage: 0,
+        stage: 1,
         stages: vec!["1 task".into(), "10m".into()],
         released: 1,
-        until_ms: Some(3000),
+        until: Some(rfc3339(3000)),
         unavailable: wire::documents::job::Unavailable {
             max: 1,
             now: 1,

@@ -11,9 +11,12 @@ use placement::{
     task::{Report, State},
     view::{NodeStatus, NodeView},
 };
-use wire::{documents::job::JobState, summary::Condition};
+use wire::{
+    documents::job::{JobState, JobUpdate},
+    summary::Condition,
+};
 
-use super::{Active, JobRow, PlacerCore, TaskRow, UpdateStatus, jobs::is_outdated};
+use super::{Active, JobRow, PlacerCore, TaskRow, jobs::is_outdated};
 
 /// The tasks of one job.
 pub(crate) struct Census<'a> {
@@ -221,7 +224,7 @@ impl<'a> Census<'a> {
     }
 
     /// The same as `PlacerCore::job` and `update_status`. Unless an update is open, it makes only the rows that decide the state.
-    pub(crate) fn status(&self) -> (JobRow, Option<UpdateStatus>) {
+    pub(crate) fn status(&self) -> (JobRow, Option<JobUpdate>) {
         let Census { active, wanted, tasks } = self;
         let desired = || tasks.iter().filter(|task| wanted.verdict(task.index) == Verdict::Wanted);
         let is_outdated =

@@ -131,15 +131,15 @@ impl Active {
         }
         let own = || rows.iter().filter(|row| row.is_wanted_by(wanted));
         let outdated = own().find(|row| row.report.as_ref().is_some_and(|copy| is_outdated(wanted, copy)));
-        if let Some(status) = self.update_status(wanted, rows).filter(|status| status.state.is_open()) {
-            let state = match status.state {
+        if let (Some(update), Ok(job)) = (record.open_update(), &wanted.job) {
+            let state = match update.state {
                 UpdateState::Paused => JobState::Paused,
                 UpdateState::Halted => JobState::Halted,
                 UpdateState::Queued | UpdateState::Moving | UpdateState::Done | UpdateState::Back => {
                     JobState::Updating
                 }
             };
-            return (state, Some(status.text));
+            return (state, Some(self.update_text(wanted, job, update, rows)));
         }
         if let Some(row) = outdated {
             return (JobState::Updating, row.reason.clone());

@@ -91,10 +91,10 @@ impl Active {
 
     fn service_settled(&self, wanted: &DesiredJob, job: &Job) -> RolloutStatus {
         let rows = self.task_rows(Some(&wanted.key));
-        match self.update_status(wanted, &rows) {
-            Some(status) if status.state == UpdateState::Halted => return RolloutStatus::Failed(status.text),
-            Some(status) if status.state.is_open() => return RolloutStatus::InProgress(status.text),
-            _ => {}
+        if let Some(update) = wanted.record.open_update() {
+            let text = self.update_text(wanted, job, update, &rows);
+            let is_halted = update.state == UpdateState::Halted;
+            return if is_halted { RolloutStatus::Failed(text) } else { RolloutStatus::InProgress(text) };
         }
         let open = rows.iter().filter(|row| !is_suspended(wanted, row.key)).filter(|row| {
             let index = row.key.index;

@@ -1,48 +1,31 @@
 //! The update of a job for users: how far it is, what it waits for, and which tasks are down.
 
 use placement::{
-    ids::{JobKey, Version},
+    ids::JobKey,
     intent::DesiredJob,
     job::{Job, quantity::format_duration, update::Stage},
     ledger::{Update, UpdateState},
     obstacle::Infeasible,
     task::{GateVerdict, State},
 };
-use wire::documents::job::Unavailable;
+use wire::documents::job::{JobUpdate, Unavailable};
 
 use super::{Active, PlacerCore, rows::TaskRow};
+use crate::text::rfc3339;
 
 /// Tasks that are down are named up to this number.
 const MAX_NAMED: usize = 3;
 
-/// An update that is open, or the last one.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct UpdateStatus {
-    pub from: Version,
-    pub to: Version,
-    pub state: UpdateState,
-    /// How it stands: a sentence.
-    pub text: String,
-    /// Why it was halted or went back.
-    pub why: Option<String>,
-    /// The index that had failed when it went back.
-    pub failed: Option<u32>,
-    /// Position in `stages`. At their end, the remaining tasks follow.
-    pub stage: u32,
-    /// As in the job file.
-    pub stages: Vec<String>,
-    /// Number of tasks that are to have the new version.
-    pub released: u32,
-    /// Wall time at which a wait ends or the update is given up, in milliseconds since 1970.
-    pub until_ms: Option<u64>,
-    pub unavailable: Unavailable,
-    /// It waits for `covey promote`.
-    pub needs_approval: bool,
+/// Whether the job's update waits for `covey promote`.
+pub(crate) fn needs_approval(wanted: &DesiredJob) -> bool {
+    let (Some(update), Ok(job)) = (&wanted.record.update, &wanted.job) else { return false };
+    update.state == UpdateState::Moving
+        && job.update.stages.get(update.stage as usize) == Some(&Stage::Approve)
 }
 
 impl PlacerCore {
-    /// None: this node is not the placer, or the job was never updated.
-    pub fn update_status(&self, job: &JobKey) -> Option<UpdateStatus> {
+    /// The update that is open, or the last one. None: this node is not the placer, or the job was never updated.
+    pub fn update_status(&self, job: &JobKey) -> Option<JobUpdate> {
         let active = self.active.as_ref()?;
         let wanted = active.intent.jobs.get(job)?;
         active.update_status(wanted, &active.task_rows(Some(job)))
@@ -50,33 +33,36 @@ impl PlacerCore {
 }
 
 impl Active {
-    pub(super) fn update_status(&self, wanted: &DesiredJob, rows: &[TaskRow]) -> Option<UpdateStatus> {
+    pub(super) fn update_status(&self, wanted: &DesiredJob, rows: &[TaskRow]) -> Option<JobUpdate> {
         let (Some(update), Ok(job)) = (&wanted.record.update, &wanted.job) else { return None };
-        let stage = job.update.stages.get(update.stage as usize);
-        let until_ms = match stage {
+        let until_ms = match job.update.stages.get(update.stage as usize) {
             _ if update.state != UpdateState::Moving || self.waits_for_thaw(wanted) => None,
             Some(Stage::Approve) => None,
             Some(Stage::Wait(ms)) => Some(update.progress_ms.saturating_add(*ms)),
             _ => Some(update.progress_ms.saturating_add(job.update.deadline_ms)),
         };
-        let unavailable = unavailable(wanted, job, rows);
-        Some(UpdateStatus {
-            from: update.from,
-            to: update.to,
-            state: update.state,
+        Some(JobUpdate {
+            from: update.from.number,
+            to: update.to.number,
+            state: update.state.into(),
             text: self.update_text(wanted, job, update, rows),
             why: update.reason.clone(),
             failed: update.failed,
-            stage: update.stage,
+            stage: update.stage + 1,
             stages: job.update.stages.iter().map(ToString::to_string).collect(),
             released: update.released.len() as u32,
-            until_ms,
-            unavailable,
-            needs_approval: update.state == UpdateState::Moving && stage == Some(&Stage::Approve),
+            until: until_ms.map(rfc3339),
+            unavailable: unavailable(wanted, job, rows),
         })
     }
 
-    fn update_text(&self, wanted: &DesiredJob, job: &Job, update: &Update, rows: &[TaskRow]) -> String {
+    pub(super) fn update_text(
+        &self,
+        wanted: &DesiredJob,
+        job: &Job,
+        update: &Update,
+        rows: &[TaskRow],
+    ) -> String {
         let (name, from, to) = (&wanted.key.name, update.from.number, update.to.number);
         let why = update.reason.as_deref().unwrap_or("it failed");
         let new = rows.iter().filter(|row| row.state == State::Running && row.version == update.to).count();

@@ -25,10 +25,7 @@ use super::{FailedRun, Found};
 use crate::{
     event::RunId,
     node::total_backoff_ms,
-    place::{
-        UpdateStatus,
-        census::{Census, Counted},
-    },
+    place::census::{Census, Counted},
 };
 
 /// A task that has failed so often is a problem until it has run for this time.
@@ -50,12 +47,7 @@ struct Job<'a> {
 }
 
 /// Tasks that are lost with their node are left out: they belong to the node's problem.
-pub(crate) fn of_job(
-    census: &Census<'_>,
-    update: Option<&UpdateStatus>,
-    view: &View,
-    now: Now,
-) -> Vec<Found> {
+pub(crate) fn of_job(census: &Census<'_>, view: &View, now: Now) -> Vec<Found> {
     if census.wanted.record.stopped || census.wanted.record.summary.is_some() {
         return Vec::new();
     }
@@ -65,7 +57,7 @@ pub(crate) fn of_job(
         found.fix(format!("covey history {}", job.key), "lists the versions that it can go back to");
         return vec![Found { severity: Broken, ..found }];
     }
-    let update = update.and_then(|update| job.update(update)).or_else(|| job.not_replaced());
+    let update = job.update().or_else(|| job.not_replaced());
     let update = job.lacks_published_port().or(update);
     let unhealthy = job.unhealthy().or_else(|| job.not_ready());
     let restarting = job.restarting().or_else(|| job.loses_processes());

@@ -10,23 +10,24 @@ use placement::{
     ledger::{Ledger, Update, UpdateState},
     task::{GateReport, GateVerdict},
 };
-use wire::summary::{
-    Condition, GateSeries, StageProgress, StageState, StageTask, StageTaskState, UpdateProgress,
+use wire::{
+    documents::job::JobUpdate,
+    summary::{Condition, GateSeries, StageProgress, StageState, StageTask, StageTaskState, UpdateProgress},
 };
 
 use crate::{
-    api,
     place::{
-        UpdateStatus,
         census::{Census, Counted},
+        needs_approval,
     },
     text::rfc3339,
 };
 
 const MAX_STAGE_TASKS: usize = 40;
 
-pub(super) fn needs_decision(status: &UpdateStatus) -> bool {
-    status.needs_approval || matches!(status.state, UpdateState::Paused | UpdateState::Halted)
+pub(super) fn needs_decision(census: &Census<'_>) -> bool {
+    let state = census.wanted.record.update.as_ref().map(|update| update.state);
+    needs_approval(census.wanted) || matches!(state, Some(UpdateState::Paused | UpdateState::Halted))
 }
 
 /// Removes what only those see who may read the job.
@@ -34,11 +35,7 @@ pub(super) fn redact(update: &mut UpdateProgress) {
     (update.by, update.gate, update.gate_series) = (None, None, None);
 }
 
-pub(super) fn progress(
-    census: &Census<'_>,
-    status: &UpdateStatus,
-    ledger: &Ledger,
-) -> Option<UpdateProgress> {
+pub(super) fn progress(census: &Census<'_>, status: &JobUpdate, ledger: &Ledger) -> Option<UpdateProgress> {
     let wanted = census.wanted;
     let (update, job) = (wanted.record.update.as_ref()?, wanted.job.as_ref().ok()?);
     let version = ledger.jobs.get(&wanted.key)?.versions.iter().find(|known| known.version == update.to);
@@ -46,11 +43,11 @@ pub(super) fn progress(
         UpdateState::Done | UpdateState::Back => &[],
         UpdateState::Paused | UpdateState::Halted => &["resume", "abort"],
         UpdateState::Queued => &["abort"],
-        UpdateState::Moving if status.needs_approval => &["promote", "abort"],
+        UpdateState::Moving if needs_approval(wanted) => &["promote", "abort"],
         UpdateState::Moving => &["pause", "abort"],
     };
     let on_deadline = match job.update.stages.get(update.stage as usize) {
-        _ if status.until_ms.is_none() => "the update waits, and all tasks keep their versions".to_owned(),
+        _ if status.until.is_none() => "the update waits, and all tasks keep their versions".to_owned(),
         Some(Stage::Wait(_)) => "the next stage begins".to_owned(),
         _ if job.update.rollback => {
             format!("without progress, it goes back to version {}", update.from.number)
@@ -65,11 +62,11 @@ pub(super) fn progress(
     Some(UpdateProgress {
         job: wanted.key.name.clone(),
         owner: wanted.key.owner.clone(),
-        update: api::job_update(status),
+        update: status.clone(),
         by: version.and_then(|version| Some(version.by.as_ref()?.0.clone())),
         started: rfc3339(update.began_ms),
         since: rfc3339(update.ended_ms.unwrap_or(update.progress_ms)),
-        needs_decision: needs_decision(status),
+        needs_decision: needs_decision(census),
         on_deadline: is_open.then_some(on_deadline),
         verbs: verbs.iter().map(ToString::to_string).collect(),
         gate: gate.map(|report| {
@@ -79,7 +76,7 @@ pub(super) fn progress(
             latest.map_or_else(|| report.text.clone(), |(figure, gate)| gate.describe(*figure))
         }),
         gate_series: series,
-        progress: if is_open { stages(census, job, update, needs_decision(status)) } else { Vec::new() },
+        progress: if is_open { stages(census, job, update) } else { Vec::new() },
     })
 }
 
@@ -101,7 +98,7 @@ fn gate_series<'a>(gate: &Gate, reports: impl Iterator<Item = &'a GateReport>) -
 }
 
 /// Gives each stage as many tasks as it releases, beginning with those that are furthest.
-fn stages(census: &Census<'_>, job: &Job, update: &Update, needs_decision: bool) -> Vec<StageProgress> {
+fn stages(census: &Census<'_>, job: &Job, update: &Update) -> Vec<StageProgress> {
     let listed =
         census.tasks.iter().filter(|task| task.index < job.count && task.condition != Condition::Stopped);
     let each = listed.flat_map(|task| (task.index..task.index + task.count).map(move |index| (task, index)));
@@ -119,7 +116,7 @@ fn stages(census: &Census<'_>, job: &Job, update: &Update, needs_decision: bool)
         let state = match u32::cmp(&at, &update.stage) {
             Ordering::Less => StageState::Done,
             Ordering::Equal if update.state == UpdateState::Halted => StageState::Failed,
-            Ordering::Equal if needs_decision => StageState::Waiting,
+            Ordering::Equal if needs_decision(census) => StageState::Waiting,
             Ordering::Equal if update.state == UpdateState::Moving => StageState::Running,
             Ordering::Equal | Ordering::Greater => StageState::Todo,
         };

@@ -214,8 +214,8 @@ fn an_update_of_a_thousand_tasks_never_waits_without_a_reason() {
     loop {
         let acts = cell.step();
         let status = cell.core.update_status(&web()).unwrap();
-        if status.state != UpdateState::Moving {
-            assert_eq!(status.state, UpdateState::Done, "{status:?}");
+        if !status.state.is(UpdateState::Moving) {
+            assert_eq!(status.state, UpdateState::Done.into(), "{status:?}");
             break;
         }
         assert!(status.unavailable.now <= TASKS / 10, "{status:?}");

@@ -7,7 +7,7 @@ use wire::problems::{
 };
 
 use super::{Found, Job, USUAL_START_MS};
-use crate::place::{UpdateStatus, census::Counted};
+use crate::place::{census::Counted, needs_approval};
 
 /// For how long an update that was taken back is a problem.
 const MAX_TAKEN_BACK_AGE_MS: u64 = 3_600_000;
@@ -65,7 +65,7 @@ impl Job<'_> {
         Some(Found { severity: Broken, ..found })
     }
 
-    pub(super) fn update(&self, status: &UpdateStatus) -> Option<Found> {
+    pub(super) fn update(&self) -> Option<Found> {
         let update = self.census.wanted.record.update.as_ref()?;
         let (key, to, since_ms) = (self.key, update.to.number, update.ended_ms.unwrap_or(update.progress_ms));
         let is_recent = self.now.wall_ms.saturating_sub(since_ms) < MAX_TAKEN_BACK_AGE_MS;
@@ -77,9 +77,9 @@ impl Job<'_> {
                 (state, format!("logs --previous {key}/{index}"), "shows the output of the failed run")
             }
             (UpdateState::Paused, _) => ("is paused".into(), format!("resume {key}"), "continues the update"),
-            _ if status.needs_approval => {
+            _ if needs_approval(self.census.wanted) => {
                 let all = self.census.wanted.record.last_count();
-                let state = format!("waits for approval after {} of {all} tasks", status.released);
+                let state = format!("waits for approval after {} of {all} tasks", update.released.len());
                 (state, format!("promote {key}"), "begins the next stage")
             }
             _ => return None,
@@ -88,7 +88,7 @@ impl Job<'_> {
         let kind = if has_failed { ProblemKind::UpdateFailed } else { ProblemKind::UpdateWaits };
         let mut found = self.problem(kind, format!("the update to version {to} {state}"));
         (found.since_ms, found.problem.index, found.problem.tasks) =
-            (Some(since_ms), update.failed, status.released);
+            (Some(since_ms), update.failed, update.released.len() as u32);
         found.severity = if update.state == UpdateState::Halted { Broken } else { Waiting };
         found.fix(format!("covey {command}"), text);
         if update.state.is_open() {
