@@ -99,12 +99,12 @@ pub fn check_leave(ledger: &Ledger, me: NodeId, alive: &BTreeSet<NodeId>) -> Res
     if others.peek().is_none() && ledger.roster.len() > 1 {
         let message = format_args!("{name} is the only full node of its cell, and workers cannot take over");
         let hint = "first add a node, or run `covey node promote NODE`";
-        return Err(Refusal::new("conflict", message, Some(hint)));
+        return Err(Refusal::conflict(message, hint));
     }
     if others.peek().is_none() {
         let message = format_args!("{name} is the only node of its cell");
         let hint = "to end the cell, stop its agent and delete its data directory";
-        return Err(Refusal::new("conflict", message, Some(hint)));
+        return Err(Refusal::conflict(message, hint));
     }
     if !others.any(|node| alive.contains(node)) {
         let message = format_args!("{name} cannot leave: no other node of its cell is alive to take over");
@@ -124,7 +124,7 @@ pub fn check_remove(name: &str, status: NodeStatus, leaves: bool, draining: bool
     let message = format_args!("node {name} is not gone, so it cannot be removed");
     let hint = "run `covey leave` on that node. If it has just died, wait until `covey nodes` shows it as gone. If it is compromised, \
          use --force";
-    Err(Refusal::new("conflict", message, Some(hint)))
+    Err(Refusal::conflict(message, hint))
 }
 
 #[cfg(test)]

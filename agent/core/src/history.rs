@@ -19,6 +19,7 @@ use wire::usage::EndedRuns;
 
 use self::exit_counts::ExitCounts;
 pub use self::exit_counts::RunExit;
+pub(crate) use self::exit_counts::sum_ended;
 use crate::event::RunId;
 
 /// The longest time that one measurement stands for.

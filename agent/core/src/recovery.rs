@@ -44,7 +44,7 @@ pub fn check_needed(me: NodeId, survey: &Survey, ledger: &Ledger) -> Result<(), 
 /// The refusal for the second of two recoveries.
 pub fn recovered_by(other: &str) -> Refusal {
     let hint = "one recovery is enough; check with `covey doctor`, and repeat this only if the cell still has no placer";
-    Refusal::new("conflict", format_args!("{other} is recovering the cell at this moment"), Some(hint))
+    Refusal::conflict(format_args!("{other} is recovering the cell at this moment"), hint)
 }
 
 /// Whether the node has to make a new authority. `allowed`: the operator has asked for one.
@@ -67,12 +67,12 @@ pub fn needs_authority(me: NodeId, survey: &Survey, ledger: &Ledger, allowed: bo
         let message =
             format_args!("{lacks}; these nodes have it: {}", names(ledger, holders.clone()).join(", "));
         let hint = format!("run `covey recover` on {}", name(ledger, *first));
-        return Err(Refusal::new("conflict", message, Some(&hint)));
+        return Err(Refusal::conflict(message, &hint));
     }
     let placer = ledger.placer.map(|id| format!(", such as {}", name(ledger, id))).unwrap_or_default();
     let message = format_args!("{lacks}; only the voters have it{placer}, and none of them answers");
     let hint = "start one of them, and recover there; or add --new-authority: then each other node needs a command, and users log in again";
-    Err(Refusal::new("conflict", message, Some(hint)))
+    Err(Refusal::conflict(message, hint))
 }
 
 /// The node with the newest ledger. Of equal ones, this node.

@@ -86,12 +86,8 @@ impl ServiceList {
     }
 
     /// What a node with these digests lacks, in several messages if it is much.
-    pub fn missing(&self, digests: &[u32]) -> Vec<ServiceChanges> {
-        self.missing_by(&self.digests(), digests)
-    }
-
-    /// The same for a caller that has this list's `own` digests. To compute them takes a pass over the whole list.
-    pub(crate) fn missing_by(&self, own: &[u32], digests: &[u32]) -> Vec<ServiceChanges> {
+    /// `own`: this list's digests. To compute them takes a pass over the whole list.
+    pub(crate) fn missing(&self, own: &[u32], digests: &[u32]) -> Vec<ServiceChanges> {
         let entries_of = |service: &Service| {
             // Two further ports take at most the bytes of an entry.
             let endpoints = service.endpoints.values().map(|endpoint| 1 + endpoint.ports.len() / 2);
@@ -209,14 +205,15 @@ mod tests {
         const MAX_BYTES: usize = 8 << 20;
         let ports: BTreeMap<_, _> = (0..3_200).map(|n| (format!("p{n:062}"), None)).collect();
         let wide = (0..40).map(|n| Service { ports: ports.clone(), ..service(format!("job{n}"), 0) });
-        for message in wide.collect::<ServiceList>().missing(&[]) {
+        let wide: ServiceList = wide.collect();
+        for message in wide.missing(&wide.digests(), &[]) {
             assert!(serde_json::to_vec(&message).unwrap().len() < MAX_BYTES);
         }
         for (jobs, endpoints, most) in [(0, 0, 0), (3_000, 3, 1), (30, 10_000, 30), (200, 1_000, 16)] {
             let list: ServiceList = (0..jobs).map(|n| service(format!("job{n}"), endpoints)).collect();
             let mut node: ServiceList =
                 [service("stopped".into(), 1), service("job1".into(), 1)].into_iter().collect();
-            let messages = list.missing(&node.digests());
+            let messages = list.missing(&list.digests(), &node.digests());
             assert!(messages.len() <= most.max(1), "{jobs} jobs: {} messages", messages.len());
             for message in messages {
                 let bytes = serde_json::to_vec(&message).unwrap().len();
@@ -224,7 +221,7 @@ mod tests {
                 node.apply(message);
             }
             assert!(node == list, "{jobs} jobs of {endpoints} tasks");
-            assert_eq!(list.missing(&node.digests()), []);
+            assert_eq!(list.missing(&list.digests(), &node.digests()), []);
         }
     }
 }

@@ -149,7 +149,7 @@ pub fn plan(ledger: &Ledger, nodes: &[Node], release: &Release) -> Result<Vec<Tu
     }
     let (mut turns, mut done) = (Vec::new(), BTreeSet::new());
     let hint = "start the missing nodes, or remove them: covey node rm";
-    let no_majority = |why| Refusal::new("conflict", why, Some(hint));
+    let no_majority = |why| Refusal::conflict(why, hint);
     while let Some(turn) = next_turn(nodes, release, &done).map_err(no_majority)? {
         done.extend(&turn.nodes);
         turns.push(turn);
@@ -225,13 +225,13 @@ pub fn finished_level(ledger: &Ledger, nodes: &[Node]) -> Result<u32, Refusal> {
     }
     if let Some(older) = names(nodes, |node| node.level.is_some_and(|level| level < newest)) {
         let message = format_args!("the version on {older} does not know ledger level {newest}");
-        return Err(Refusal::new("conflict", message, Some("upgrade or remove each such node first")));
+        return Err(Refusal::conflict(message, "upgrade or remove each such node first"));
     }
     if let Some(away) = names(nodes, |node| node.voter && !node.is_live()) {
         let message =
             format_args!("the versions of all voters must be known, and there is no report from {away}");
         let hint = "start each such node, or remove it: covey node rm";
-        return Err(Refusal::new("conflict", message, Some(hint)));
+        return Err(Refusal::conflict(message, hint));
     }
     Ok(newest)
 }

@@ -122,16 +122,7 @@ impl Allocatable {
 
 /// What ended tasks on all nodes, by band and cause.
 pub fn sum_exit_counts(parts: &[NodeSnapshot]) -> Vec<EndedRuns> {
-    let mut sums: BTreeMap<_, EndedRuns> = BTreeMap::new();
-    for ended in parts.iter().flat_map(|part| &part.ended) {
-        let none = EndedRuns { hour: 0, day: 0, told: 0, notified: 0, ..*ended };
-        let sum = sums.entry((ended.band, ended.cause)).or_insert(none);
-        sum.hour = sum.hour.saturating_add(ended.hour);
-        sum.day = sum.day.saturating_add(ended.day);
-        sum.told = sum.told.saturating_add(ended.told);
-        sum.notified = sum.notified.saturating_add(ended.notified);
-    }
-    sums.into_values().collect()
+    crate::history::sum_ended(parts.iter().flat_map(|part| part.ended.clone()))
 }
 
 /// The resource pressure of a band: amounts are sums over all nodes; shares of time are those of the node with the highest.

@@ -140,13 +140,7 @@ impl<const IS_MEMORY: bool> Histogram<IS_MEMORY> {
             return 0.0;
         }
         let above = self.buckets().map(|(from, to, weight)| {
-            if amount <= from {
-                weight
-            } else if amount < to {
-                weight * (to - amount) / (to - from)
-            } else {
-                0.0
-            }
+            if amount <= from { weight } else { weight * (to - amount).max(0.0) / (to - from) }
         });
         (above.sum::<f64>() / sum).clamp(0.0, 1.0)
     }

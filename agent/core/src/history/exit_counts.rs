@@ -95,23 +95,26 @@ impl ExitCounts {
 
     pub(super) fn counts(&self, now_ms: u64) -> Vec<EndedRuns> {
         let slot = now_ms / SLOT_MS;
-        let mut sums: BTreeMap<(Band, Cause), (u32, Count)> = BTreeMap::new();
-        let of_a_day = |at: u64| at + SLOTS_PER_DAY > slot && at <= slot;
-        for (&(at, band, cause), count) in self.0.iter().filter(|((at, ..), _)| of_a_day(*at)) {
-            let (hour, day) = sums.entry((band, cause)).or_default();
-            day.add(*count);
-            *hour += if at + SLOTS_PER_HOUR > slot { count.all } else { 0 };
-        }
-        let ended = |((band, cause), (hour, day)): (_, (u32, Count))| EndedRuns {
-            band,
-            cause,
-            hour,
-            day: day.all,
-            told: day.told,
-            notified: day.notified,
-        };
-        sums.into_iter().map(ended).collect()
+        let of_a_day = self.0.iter().filter(|((at, ..), _)| at + SLOTS_PER_DAY > slot && *at <= slot);
+        sum_ended(of_a_day.map(|(&(at, band, cause), &Count { all, told, notified })| {
+            let hour = if at + SLOTS_PER_HOUR > slot { all } else { 0 };
+            EndedRuns { band, cause, hour, day: all, told, notified }
+        }))
     }
+}
+
+/// One sum for each band and cause.
+pub(crate) fn sum_ended(all: impl Iterator<Item = EndedRuns>) -> Vec<EndedRuns> {
+    let mut sums: BTreeMap<_, EndedRuns> = BTreeMap::new();
+    for ended in all {
+        let none = EndedRuns { hour: 0, day: 0, told: 0, notified: 0, ..ended };
+        let sum = sums.entry((ended.band, ended.cause)).or_insert(none);
+        sum.hour = sum.hour.saturating_add(ended.hour);
+        sum.day = sum.day.saturating_add(ended.day);
+        sum.told = sum.told.saturating_add(ended.told);
+        sum.notified = sum.notified.saturating_add(ended.notified);
+    }
+    sums.into_values().collect()
 }
 
 #[cfg(test)]

@@ -9,10 +9,7 @@ use placement::{
     task::{GateReport, GateVerdict},
 };
 
-use super::{
-    NodeCore,
-    task::{Stage, Task},
-};
+use super::{NodeCore, task::Task};
 use crate::{
     event::RunId,
     eviction::snapshot::{GateSource, MetricsSource},
@@ -87,9 +84,6 @@ impl NodeCore {
         let Some(task) = self.tasks.get_mut(&copy) else { return };
         let Some(gate) = task.gate().cloned() else { return };
         let Some(run) = task.run.as_mut().filter(|run| run.number == id.run) else { return };
-        if !matches!(run.stage, Stage::Running { .. }) {
-            return;
-        }
         run.gate.from_start = false;
         let verdict = match figure {
             // Not a sign of health: the time above the limit continues.

@@ -8,7 +8,7 @@ use placement::{
 
 use super::{
     NodeCore,
-    serve::WithdrawalStep,
+    serve::Withdrawal,
     task::{EvictedFor, Goal, Notice, Run, Stage, Stored, Task, Termination, WaitsFor, Writing},
 };
 use crate::{
@@ -94,10 +94,10 @@ impl NodeCore {
         // An unhealthy task has left already.
         let serves = task.goal != Goal::Restart(Cause::Unhealthy);
         if run.termination.is_none() && !at_once && serves {
-            match run.withdrawal.step(now.mono_ms) {
-                WithdrawalStep::Begin => return self.withdraw(copy),
-                WithdrawalStep::Wait => return,
-                WithdrawalStep::Done => {}
+            match run.withdrawal {
+                Withdrawal::Needed => return self.withdraw(copy),
+                Withdrawal::Until(at) if now.mono_ms < at => return,
+                Withdrawal::NotNeeded | Withdrawal::Until(_) => {}
             }
         }
         let signal = match &mut run.termination {
@@ -248,8 +248,8 @@ impl NodeCore {
         let (ready, serves) = (task.ready(), !task.record.ports.is_empty() && !task.is_on_trial());
         if let Some(run) = task.run.as_mut() {
             run.ready_since = run.ready_since.or(Some(now)).filter(|_| ready);
-            if ready && serves {
-                run.withdrawal.on_ready();
+            if ready && serves && run.withdrawal == Withdrawal::NotNeeded {
+                run.withdrawal = Withdrawal::Needed;
             }
         }
         let watched = task.watched_at().is_some_and(|at| at <= now);

@@ -33,33 +33,7 @@ pub(crate) enum Withdrawal {
     Until(u64),
 }
 
-/// What a stop has to do first.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum WithdrawalStep {
-    Begin,
-    Wait,
-    Done,
-}
-
 impl Withdrawal {
-    /// The run has become ready.
-    pub(crate) fn on_ready(&mut self) {
-        if *self == Withdrawal::NotNeeded {
-            *self = Withdrawal::Needed;
-        }
-    }
-
-    pub(crate) fn step(&mut self, now_ms: u64) -> WithdrawalStep {
-        match *self {
-            Withdrawal::Needed => {
-                *self = Withdrawal::Until(now_ms + WITHDRAWAL_TIMEOUT_MS);
-                WithdrawalStep::Begin
-            }
-            Withdrawal::Until(at) if now_ms < at => WithdrawalStep::Wait,
-            Withdrawal::NotNeeded | Withdrawal::Until(_) => WithdrawalStep::Done,
-        }
-    }
-
     pub(crate) fn on_done(&mut self, now_ms: u64) {
         if let Withdrawal::Until(at) = self {
             *at = (*at).min(now_ms + DRAIN_DELAY_MS);
@@ -147,10 +121,11 @@ impl NodeCore {
     }
 
     pub(crate) fn withdraw(&mut self, copy: CopyId) {
-        let Some(task) = self.tasks.get(&copy) else { return };
+        let Some(task) = self.tasks.get_mut(&copy) else { return };
         debug_assert!(task.goal != Goal::Run);
-        let Some(run) = task.run_id() else { return };
-        let ports = ports_inside(&task.record);
+        let Some(run) = task.run.as_mut() else { return };
+        run.withdrawal = Withdrawal::Until(self.now.mono_ms + WITHDRAWAL_TIMEOUT_MS);
+        let (run, ports) = (copy.run(run.number), ports_inside(&task.record));
         self.stop_probes(run);
         self.out.push(Action::Withdraw { run, ports });
     }

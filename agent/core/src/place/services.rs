@@ -102,7 +102,7 @@ impl Active {
             };
             link.has_services = true;
             let own = self.services.digests.get_or_insert_with(|| self.services.list.digests());
-            let missing = self.services.list.missing_by(own, &digests);
+            let missing = self.services.list.missing(own, &digests);
             self.out.extend(missing.into_iter().map(|part| message(*id, session, part)));
         }
     }

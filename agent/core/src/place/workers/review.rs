@@ -148,7 +148,7 @@ impl PlacerCore {
                 let (name, task) = (&node.name, format!("{}/{}", wanted.key, key.index));
                 let hint = format!("move it first: covey drain {name} --wait");
                 let message = format!("{name} runs {task}, which needs a full node");
-                return Some(Err(Refusal::new("conflict", message, Some(&hint))));
+                return Some(Err(Refusal::conflict(message, &hint)));
             }
         }
         Some(Ok(WorkerStep::Demote { worker: reported(node).unwrap_or_default(), entrusted }))
