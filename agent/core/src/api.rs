@@ -33,7 +33,7 @@ use wire::{
 };
 
 use crate::{
-    place::{JobRow, NodeRow, RolloutStatus, TaskRow},
+    place::{NodeRow, RolloutStatus, TaskRow},
     text::rfc3339,
     usage_summary,
 };
@@ -220,33 +220,9 @@ fn image(name: &str, digest: &str) -> String {
     }
 }
 
-/// An item of `covey jobs`.
-pub fn job(row: &JobRow) -> JobSummary {
-    JobSummary {
-        name: row.job.name.clone(),
-        owner: row.job.owner.clone(),
-        uid: Some(row.uid),
-        band: row.band.into(),
-        priority: row.priority,
-        kind: row.kind.into(),
-        count: row.count,
-        running: row.running,
-        pending: row.pending,
-        stopped: row.stopped,
-        version: row.version.number,
-        state: row.state.into(),
-        reason: row.reason.clone(),
-        labels: row.labels.clone(),
-        public: row.public,
-        excluded: row.excluded.clone(),
-        created: rfc3339(row.created_ms),
-        changed: rfc3339(row.changed_ms),
-    }
-}
-
 /// The complete document of one job, with its versions, its tasks and its rollout status.
 pub fn whole_job(
-    row: &JobRow,
+    row: &JobSummary,
     record: &JobRecord,
     tasks: &[TaskRow],
     (settled, update): (Option<&RolloutStatus>, Option<&JobUpdate>),
@@ -262,8 +238,8 @@ pub fn whole_job(
     };
     JobDetails {
         coverage,
-        job: job(row),
-        read: Some(ReadVersion { uid: row.uid, version: row.version, revision: record.revision }),
+        job: row.clone(),
+        read: Some(ReadVersion { uid: record.uid, version: record.version, revision: record.revision }),
         // What is left of the document must not be submitted again.
         document: if record.summary.is_none() { record.document.clone() } else { Default::default() },
         summary: record.summary.clone(),
@@ -273,7 +249,7 @@ pub fn whole_job(
         update: update.cloned(),
         preempted_by,
         schedule: None,
-        succeeded: (row.kind == Kind::Batch).then(succeeded),
+        succeeded: row.kind.is(Kind::Batch).then(succeeded),
     }
 }
 

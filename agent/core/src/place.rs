@@ -47,7 +47,6 @@ use placement::{
 };
 use wire::{FromAgent, SessionId, ToAgent};
 
-pub use jobs::JobRow;
 pub use leaderless::self_report;
 use link::Link;
 pub use link::{MAX_OPENING_SESSIONS, MIN_SUSPICION_MS};

@@ -9,6 +9,7 @@ use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 
 use placement::{
     ids::{Activation, JobKey, NodeId, Uid},
+    ledger::JobRecord,
     resources::MEMORY,
     time::Now,
     view::View,
@@ -148,8 +149,9 @@ impl Survey {
     /// All problems, worst first, with all that they affect.
     pub fn affected(&self) -> Vec<Affected> {
         let ledger = &self.seen.ledger;
-        let keys: BTreeMap<Uid, &JobKey> =
-            self.jobs.iter().filter(|job| job.troubled).map(|job| (job.row.uid, &job.row.job)).collect();
+        let key = |job: &Tally| JobKey { owner: job.row.owner.clone(), name: job.row.name.clone() };
+        let keys: BTreeMap<Uid, JobKey> =
+            self.jobs.iter().filter(|job| job.troubled).map(|job| (job.uid, key(job))).collect();
         let affected = |(found, problem): &(Found, Problem)| {
             let nodes = found.nodes.iter().filter(|_| !found.is_about_jobs());
             Affected {
@@ -175,8 +177,8 @@ impl Survey {
         let search = filter.search.as_ref().map(|text| text.to_lowercase());
         let matches = |Tally { row, troubled, .. }: &&Tally| {
             (*troubled || !filter.troubled)
-                && filter.band.is_none_or(|band| row.band == band)
-                && search.as_ref().is_none_or(|text| row.job.to_string().contains(text))
+                && filter.band.is_none_or(|band| row.band.is(band))
+                && search.as_ref().is_none_or(|text| format!("{}/{}", row.owner, row.name).contains(text))
         };
         let found: Vec<&Tally> = self.jobs.iter().filter(matches).collect();
         let shown = found.iter().copied().take(MAX_JOBS);
@@ -201,10 +203,11 @@ impl Survey {
         let (ledger, now) = (&*seen.ledger, seen.now);
         let ((_, view), census, record) = (core.view()?, core.job_census(job)?, ledger.jobs.get(job)?);
         let (row, update) = census.status();
+        let JobRecord { uid, version, revision, .. } = *census.wanted.record;
         let mut found = with_documents(problems::of_job(&census, view, now), view);
         let others = self.problems.iter().filter(|(found, problem)| {
             let is_of_run = record.schedule.is_some() && problem.job.as_ref() != Some(&job.name);
-            (is_of_run || !found.is_about_jobs()) && found.jobs.contains(&row.uid)
+            (is_of_run || !found.is_about_jobs()) && found.jobs.contains(&uid)
         });
         found.extend(others.cloned());
         found.sort_by_key(|(found, _)| found.rank());
@@ -212,12 +215,8 @@ impl Survey {
             as_of: rfc3339(now.wall_ms),
             refresh_ms: reuse_ms(view.nodes.len() * NODE_COST + cost(&census)).max(MIN_REFRESH_MS),
             coverage: self.summary.coverage.clone(),
-            job: Tally { troubled: !found.is_empty(), ..Tally::new(&census, row.clone()) }.line_of(&census),
-            read: Some(wire::ReadVersion {
-                uid: row.uid,
-                version: row.version,
-                revision: census.wanted.record.revision,
-            }),
+            job: Tally { troubled: !found.is_empty(), ..Tally::new(&census, row) }.line_of(&census),
+            read: Some(wire::ReadVersion { uid, version, revision }),
             problems: self.shown(found.iter(), may_read),
             update: update.and_then(|update| updates::progress(&census, &update, ledger)),
             tasks: jobs::worst_tasks(&census, index, MAX_TASKS),
@@ -286,11 +285,11 @@ fn worst_first(mut jobs: Vec<Tally>, problems: &[Found]) -> Vec<Tally> {
     let worst_last = problems.iter().enumerate().rev();
     let affected = worst_last.flat_map(|(at, found)| found.jobs.iter().map(move |uid| (*uid, at)));
     let rank: BTreeMap<Uid, usize> = affected.collect();
-    jobs.iter_mut().for_each(|job| job.troubled = rank.contains_key(&job.row.uid));
-    jobs.sort_by_cached_key(|Tally { row, worst, .. }| {
+    jobs.iter_mut().for_each(|job| job.troubled = rank.contains_key(&job.uid));
+    jobs.sort_by_cached_key(|Tally { uid, row, worst, .. }| {
         // A failure that is no problem any more is as unimportant as a success.
         let worst = if *worst == Condition::Failed { Condition::Succeeded } else { *worst };
-        (rank.get(&row.uid).copied().unwrap_or(usize::MAX), worst, Reverse(row.priority))
+        (rank.get(uid).copied().unwrap_or(usize::MAX), worst, Reverse(row.priority))
     });
     jobs
 }

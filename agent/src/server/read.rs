@@ -118,7 +118,7 @@ impl Read {
             }
             Read::Jobs => {
                 let rows = core.jobs();
-                listed(move |_| Ok(rows.iter().map(api::job).collect()))
+                listed(move |_| Ok(rows))
             }
             Read::Job(job) => whole_job(core, job),
             Read::Tasks(job) => {

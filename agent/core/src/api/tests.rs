@@ -142,26 +142,27 @@ fn node_rows() -> [NodeRow; 2] {
     [full, bare]
 }
 
-fn job_row(kind: Kind) -> JobRow {
+fn job_row(kind: Kind) -> JobSummary {
     let [task, _] = task_rows();
-    JobRow {
+    JobSummary {
         labels: Default::default(),
         public: false,
         excluded: Vec::new(),
-        job: task.job,
-        uid: task.key.uid,
-        version: task.version,
-        band: placement::job::Band::Production,
+        name: task.job.name,
+        owner: task.job.owner,
+        uid: Some(task.key.uid),
+        version: task.version.number,
+        band: placement::job::Band::Production.into(),
         priority: 250,
-        kind,
+        kind: kind.into(),
         count: 3,
         running: 2,
         pending: 1,
         stopped: 0,
-        state: wire::documents::job::JobState::Waiting,
+        state: wire::documents::job::JobState::Waiting.into(),
         reason: Some("no node has room".into()),
-        created_ms: 1000,
-        changed_ms: 2000,
+        created: rfc3339(1000),
+        changed: rfc3339(2000),
     }
 }
 
@@ -230,7 +231,7 @@ fn documents_keep_their_form() {
     let documents = json!({
         "nodes": list(3000, covered.clone(), vec![node(&nodes[0], &about), node(&nodes[1], &About::default())]),
         "tasks": list(3000, Coverage::default(), tasks.iter().map(task).collect()),
-        "jobs": list(3000, Coverage::default(), vec![job(&job_row(Kind::Service))]),
+        "jobs": list(3000, Coverage::default(), vec![job_row(Kind::Service)]),
         "job, a service": whole(Kind::Service, Some(&RolloutStatus::Complete)),
         "job, batch": whole(Kind::Batch, Some(&RolloutStatus::Failed("it failed".into()))),
         "task": Single { coverage: covered.clone(), document: task(&tasks[0]) },

@@ -12,11 +12,11 @@ use placement::{
     view::{NodeStatus, NodeView},
 };
 use wire::{
-    documents::job::{JobState, JobUpdate},
+    documents::job::{JobState, JobSummary, JobUpdate},
     summary::Condition,
 };
 
-use super::{Active, JobRow, PlacerCore, TaskRow, jobs::is_outdated};
+use super::{Active, PlacerCore, TaskRow, jobs::is_outdated};
 
 /// The tasks of one job.
 pub(crate) struct Census<'a> {
@@ -224,7 +224,7 @@ impl<'a> Census<'a> {
     }
 
     /// The same as `PlacerCore::job` and `update_status`. Unless an update is open, it makes only the rows that decide the state.
-    pub(crate) fn status(&self) -> (JobRow, Option<JobUpdate>) {
+    pub(crate) fn status(&self) -> (JobSummary, Option<JobUpdate>) {
         let Census { active, wanted, tasks } = self;
         let desired = || tasks.iter().filter(|task| wanted.verdict(task.index) == Verdict::Wanted);
         let is_outdated =
@@ -247,6 +247,6 @@ impl<'a> Census<'a> {
         };
         let running = tasks.iter().filter(runs).count() as u32;
         let pending = desired().filter(waits).map(|task| task.count).sum();
-        (JobRow { running, pending, ..active.job_row(wanted, &rows) }, update)
+        (JobSummary { running, pending, ..active.job_row(wanted, &rows) }, update)
     }
 }

@@ -4,51 +4,26 @@ use std::collections::BTreeMap;
 
 use placement::{
     change::Change,
-    ids::{JobKey, Uid, Version},
+    ids::JobKey,
     intent::DesiredJob,
     job::{Band, Kind},
     ledger::{UpdateState, truncate},
     plan::system,
     task::{Report, State},
 };
-use wire::documents::job::JobState;
+use wire::documents::job::{JobState, JobSummary};
 
 use super::{
     Active, PlacerCore,
     rows::{MAX_REASON_BYTES, TaskRow},
 };
+use crate::text::rfc3339;
 
 /// A row has so many sentences about nodes that a system job leaves out.
 const MAX_EXCLUDED: usize = 5;
 
-/// One job.
-#[derive(Debug, Clone, PartialEq)]
-pub struct JobRow {
-    pub job: JobKey,
-    pub uid: Uid,
-    pub version: Version,
-    pub band: Band,
-    pub priority: u32,
-    pub kind: Kind,
-    pub count: u32,
-    pub running: u32,
-    pub pending: u32,
-    /// Tasks that a user has stopped by their index.
-    pub stopped: u32,
-    pub state: JobState,
-    /// Why the state is not `running`.
-    pub reason: Option<String>,
-    pub labels: BTreeMap<String, String>,
-    /// The ports of its tasks answer clients outside the cell.
-    pub public: bool,
-    /// Of a system job: why some nodes have no task.
-    pub excluded: Vec<String>,
-    pub created_ms: u64,
-    pub changed_ms: u64,
-}
-
 impl PlacerCore {
-    pub fn jobs(&self) -> Vec<JobRow> {
+    pub fn jobs(&self) -> Vec<JobSummary> {
         let Some(active) = &self.active else { return Vec::new() };
         let mut rows: BTreeMap<JobKey, Vec<TaskRow>> = BTreeMap::new();
         for row in active.task_rows(None) {
@@ -59,7 +34,7 @@ impl PlacerCore {
         jobs.map(|wanted| active.job_row(wanted, rows.get(&wanted.key).unwrap_or(&none))).collect()
     }
 
-    pub fn job(&self, job: &JobKey) -> Option<JobRow> {
+    pub fn job(&self, job: &JobKey) -> Option<JobSummary> {
         let active = self.active.as_ref()?;
         Some(active.job_row(active.intent.jobs.get(job)?, &active.task_rows(Some(job))))
     }
@@ -71,29 +46,30 @@ pub(super) fn is_outdated(wanted: &DesiredJob, copy: &Report) -> bool {
 }
 
 impl Active {
-    pub(super) fn job_row(&self, wanted: &DesiredJob, rows: &[TaskRow]) -> JobRow {
+    pub(super) fn job_row(&self, wanted: &DesiredJob, rows: &[TaskRow]) -> JobSummary {
         let own = || rows.iter().filter(|r| r.key.uid == wanted.uid());
         let waits = |r: &&TaskRow| matches!(r.state, State::Pending | State::Unknown | State::Lost);
         let (state, reason) = self.job_state(wanted, rows);
         let job = wanted.job.as_ref().ok();
-        JobRow {
-            job: wanted.key.clone(),
-            uid: wanted.uid(),
-            version: wanted.record.version,
-            band: job.map_or(Band::Batch, |j| j.band),
+        JobSummary {
+            name: wanted.key.name.clone(),
+            owner: wanted.key.owner.clone(),
+            uid: Some(wanted.uid()),
+            version: wanted.record.version.number,
+            band: job.map_or(Band::Batch, |j| j.band).into(),
             priority: job.map_or(0, |j| j.priority),
-            kind: job.map_or(Kind::Service, |j| j.kind),
+            kind: job.map_or(Kind::Service, |j| j.kind).into(),
             count: wanted.record.last_count(),
             running: own().filter(|r| r.state == State::Running).count() as u32,
             pending: own().filter(waits).filter(|r| r.is_wanted_by(wanted)).map(|row| 1 + row.unlisted).sum(),
             stopped: wanted.record.stopped_tasks().count() as u32,
-            state,
+            state: state.into(),
             reason,
             labels: job.map(|j| j.labels.clone()).unwrap_or_default(),
             public: job.is_some_and(|job| job.public == Some(true)) && !wanted.record.is_ended(),
             excluded: self.excluded(wanted),
-            created_ms: wanted.record.created_ms,
-            changed_ms: wanted.record.changed_ms,
+            created: rfc3339(wanted.record.created_ms),
+            changed: rfc3339(wanted.record.changed_ms),
         }
     }
 

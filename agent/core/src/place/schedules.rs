@@ -82,7 +82,7 @@ impl PlacerCore {
                 time: run.time.local.clone(),
                 manual: run.manual,
                 version: record.version.number,
-                state: row.state.into(),
+                state: row.state,
                 reason: row.reason,
                 delay_ms: record.created_ms.saturating_sub(run.time.ms),
                 duration_ms: record

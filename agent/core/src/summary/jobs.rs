@@ -9,13 +9,16 @@ use placement::{
     view::{NodeStatus, View},
 };
 use wire::{
-    documents::{OpenEnum, job::HistoryItem},
+    documents::{
+        OpenEnum,
+        job::{HistoryItem, JobSummary},
+    },
     summary::{CellSummary, Condition, Conditions, JobLine, Sums, TaskLine, VersionLine},
 };
 
 use crate::{
     api,
-    place::{JobRow, TaskRow, census::Census},
+    place::{TaskRow, census::Census},
 };
 
 /// Numbers of tasks, the worst condition first.
@@ -24,7 +27,8 @@ pub(super) type Counts = BTreeMap<Condition, u32>;
 /// A job with its tasks counted. Summing their resources costs several times as much, so that is done only for jobs that are shown.
 #[derive(Debug)]
 pub(super) struct Tally {
-    pub(super) row: JobRow,
+    pub(super) uid: Uid,
+    pub(super) row: JobSummary,
     pub(super) counts: Counts,
     /// The condition by which it is sorted.
     pub(super) worst: Condition,
@@ -52,7 +56,7 @@ fn add_copy(sums: &mut Sums, report: &Report) {
 }
 
 impl Tally {
-    pub(super) fn new(census: &Census<'_>, row: JobRow) -> Tally {
+    pub(super) fn new(census: &Census<'_>, row: JobSummary) -> Tally {
         let record = &census.wanted.record;
         // The census does not list the tasks of a job that is stopped, or of which only a summary is kept.
         let (succeeded, failed) =
@@ -66,7 +70,7 @@ impl Tally {
         let worst = counts.keys().next().copied().unwrap_or(Condition::Stopped);
         // A schedule is listed before the jobs that have ended.
         let worst = if own == 0 && !record.is_ended() { worst.min(Condition::Running) } else { worst };
-        Tally { row, counts, worst, troubled: false }
+        Tally { uid: record.uid, row, counts, worst, troubled: false }
     }
 
     /// Adds the job to the numbers of the cell.
@@ -79,7 +83,7 @@ impl Tally {
     }
 
     fn line(&self, sums: Sums) -> JobLine {
-        JobLine { job: api::job(&self.row), conditions: by_name(&self.counts), sums, troubled: self.troubled }
+        JobLine { job: self.row.clone(), conditions: by_name(&self.counts), sums, troubled: self.troubled }
     }
 
     pub(super) fn line_of(&self, census: &Census<'_>) -> JobLine {
@@ -91,7 +95,7 @@ impl Tally {
 
 /// The lines of some jobs, from one pass over the keys of all tasks.
 pub(super) fn lines<'a>(view: &View, jobs: impl Iterator<Item = &'a Tally> + Clone) -> Vec<JobLine> {
-    let mut sums: BTreeMap<Uid, Sums> = jobs.clone().map(|job| (job.row.uid, Sums::default())).collect();
+    let mut sums: BTreeMap<Uid, Sums> = jobs.clone().map(|job| (job.uid, Sums::default())).collect();
     for (key, report) in
         view.nodes.values().filter(|node| node.status != NodeStatus::Gone).flat_map(|node| &node.tasks)
     {
@@ -99,7 +103,7 @@ pub(super) fn lines<'a>(view: &View, jobs: impl Iterator<Item = &'a Tally> + Clo
             add_copy(sums, report);
         }
     }
-    jobs.map(|job| job.line(sums.remove(&job.row.uid).unwrap_or_default())).collect()
+    jobs.map(|job| job.line(sums.remove(&job.uid).unwrap_or_default())).collect()
 }
 
 /// At most `most` tasks, worst first. The one with the index `wanted` is among them.

@@ -214,6 +214,11 @@ fn an_update_of_a_thousand_tasks_never_waits_without_a_reason() {
     loop {
         let acts = cell.step();
         let status = cell.core.update_status(&web()).unwrap();
+        let update = cell.core.view().unwrap().0.jobs.get(&web()).unwrap().record.update.as_ref().unwrap();
+        assert_eq!(
+            (status.from, status.to, status.stage),
+            (update.from.number, update.to.number, update.stage + 1)
+        );
         if !status.state.is(UpdateState::Moving) {
             assert_eq!(status.state, UpdateState::Done.into(), "{status:?}");
             break;

@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use placement::{ids::NodeId, resources::CPU};
-use wire::{PlacerCommand, ToAgent, documents::OpenEnum, service::ServiceChanges};
+use wire::{PlacerCommand, ToAgent, service::ServiceChanges};
 
 use super::Script;
 
@@ -82,7 +82,7 @@ impl Script {
 
     pub(super) fn jobs(&mut self) {
         for row in self.core.jobs() {
-            let (job, version, state) = (&row.job, row.version.number, OpenEnum::from(row.state));
+            let (job, version, state) = (format!("{}/{}", row.owner, row.name), row.version, &row.state);
             let mut text = format!("{job} v{version} {state} {}/{}", row.running, row.count);
             if row.pending > 0 {
                 write!(text, ", {} pending", row.pending).unwrap();

@@ -7,7 +7,7 @@ use std::{
 };
 
 use agent_core::{
-    api::{self, Seen},
+    api::Seen,
     place::{PlacerAction, PlacerCore, PlacerEvent},
     summary::{MayRead, Survey},
 };
@@ -162,7 +162,7 @@ impl Cell {
     pub(super) fn survey(&self) -> Survey {
         let survey = Survey::new(&self.core, self.seen()).unwrap();
         for line in survey.find_jobs(&self.core, &Default::default()).items {
-            assert_eq!(line.job, api::job(&self.core.job(&key(&line.job.name)).unwrap()));
+            assert_eq!(line.job, self.core.job(&key(&line.job.name)).unwrap());
         }
         survey
     }
