@@ -33,7 +33,7 @@ use wire::{
 };
 
 use crate::{
-    place::{JobRow, NodeRow, RolloutStatus, TaskRow, UpdateStatus},
+    place::{NodeRow, RolloutStatus, TaskRow},
     text::rfc3339,
     usage_summary,
 };
@@ -220,36 +220,12 @@ fn image(name: &str, digest: &str) -> String {
     }
 }
 
-/// An item of `covey jobs`.
-pub fn job(row: &JobRow) -> JobSummary {
-    JobSummary {
-        name: row.job.name.clone(),
-        owner: row.job.owner.clone(),
-        uid: Some(row.uid),
-        band: row.band.into(),
-        priority: row.priority,
-        kind: row.kind.into(),
-        count: row.count,
-        running: row.running,
-        pending: row.pending,
-        stopped: row.stopped,
-        version: row.version.number,
-        state: row.state.into(),
-        reason: row.reason.clone(),
-        labels: row.labels.clone(),
-        public: row.public,
-        excluded: row.excluded.clone(),
-        created: rfc3339(row.created_ms),
-        changed: rfc3339(row.changed_ms),
-    }
-}
-
 /// The complete document of one job, with its versions, its tasks and its rollout status.
 pub fn whole_job(
-    row: &JobRow,
+    row: &JobSummary,
     record: &JobRecord,
     tasks: &[TaskRow],
-    (settled, update): (Option<&RolloutStatus>, Option<&UpdateStatus>),
+    (settled, update): (Option<&RolloutStatus>, Option<&JobUpdate>),
     coverage: Coverage,
 ) -> JobDetails {
     let mut preempted_by = BTreeMap::new();
@@ -262,18 +238,18 @@ pub fn whole_job(
     };
     JobDetails {
         coverage,
-        job: job(row),
-        read: Some(ReadVersion { uid: row.uid, version: row.version, revision: record.revision }),
+        job: row.clone(),
+        read: Some(ReadVersion { uid: record.uid, version: record.version, revision: record.revision }),
         // What is left of the document must not be submitted again.
         document: if record.summary.is_none() { record.document.clone() } else { Default::default() },
         summary: record.summary.clone(),
         versions: record.versions.iter().map(version).collect(),
         tasks: tasks.iter().map(task).collect(),
         settled: settled_document(settled),
-        update: update.map(job_update),
+        update: update.cloned(),
         preempted_by,
         schedule: None,
-        succeeded: (row.kind == Kind::Batch).then(succeeded),
+        succeeded: row.kind.is(Kind::Batch).then(succeeded),
     }
 }
 
@@ -286,22 +262,6 @@ fn version(record: &VersionRecord) -> JobVersion {
         images: images.collect(),
         document: record.document.value(),
         origin: record.origin.clone(),
-    }
-}
-
-pub(crate) fn job_update(status: &UpdateStatus) -> JobUpdate {
-    JobUpdate {
-        from: status.from.number,
-        to: status.to.number,
-        state: status.state.into(),
-        text: status.text.clone(),
-        why: status.why.clone(),
-        failed: status.failed,
-        stage: status.stage + 1,
-        stages: status.stages.clone(),
-        released: status.released,
-        until: status.until_ms.map(rfc3339),
-        unavailable: status.unavailable.clone(),
     }
 }
 

@@ -142,26 +142,27 @@ fn node_rows() -> [NodeRow; 2] {
     [full, bare]
 }
 
-fn job_row(kind: Kind) -> JobRow {
+fn job_row(kind: Kind) -> JobSummary {
     let [task, _] = task_rows();
-    JobRow {
+    JobSummary {
         labels: Default::default(),
         public: false,
         excluded: Vec::new(),
-        job: task.job,
-        uid: task.key.uid,
-        version: task.version,
-        band: placement::job::Band::Production,
+        name: task.job.name,
+        owner: task.job.owner,
+        uid: Some(task.key.uid),
+        version: task.version.number,
+        band: placement::job::Band::Production.into(),
         priority: 250,
-        kind,
+        kind: kind.into(),
         count: 3,
         running: 2,
         pending: 1,
         stopped: 0,
-        state: wire::documents::job::JobState::Waiting,
+        state: wire::documents::job::JobState::Waiting.into(),
         reason: Some("no node has room".into()),
-        created_ms: 1000,
-        changed_ms: 2000,
+        created: rfc3339(1000),
+        changed: rfc3339(2000),
     }
 }
 
@@ -180,20 +181,18 @@ fn record() -> JobRecord {
     serde_json::from_value(record).unwrap()
 }
 
-fn update_status() -> UpdateStatus {
-    let version = |number| placement::ids::Version { cell: 1, number };
-    UpdateStatus {
-        needs_approval: false,
-        from: version(2),
-        to: version(3),
-        state: placement::ledger::UpdateState::Back,
+fn update_status() -> JobUpdate {
+    JobUpdate {
+        from: 2,
+        to: 3,
+        state: placement::ledger::UpdateState::Back.into(),
         text: "version 3 was taken back after 2s: web/0 failed 3 times".into(),
         why: Some("web/0 failed 3 times".into()),
         failed: Some(0),
-        stage: 0,
+        stage: 1,
         stages: vec!["1 task".into(), "10m".into()],
         released: 1,
-        until_ms: Some(3000),
+        until: Some(rfc3339(3000)),
         unavailable: wire::documents::job::Unavailable {
             max: 1,
             now: 1,
@@ -232,7 +231,7 @@ fn documents_keep_their_form() {
     let documents = json!({
         "nodes": list(3000, covered.clone(), vec![node(&nodes[0], &about), node(&nodes[1], &About::default())]),
         "tasks": list(3000, Coverage::default(), tasks.iter().map(task).collect()),
-        "jobs": list(3000, Coverage::default(), vec![job(&job_row(Kind::Service))]),
+        "jobs": list(3000, Coverage::default(), vec![job_row(Kind::Service)]),
         "job, a service": whole(Kind::Service, Some(&RolloutStatus::Complete)),
         "job, batch": whole(Kind::Batch, Some(&RolloutStatus::Failed("it failed".into()))),
         "task": Single { coverage: covered.clone(), document: task(&tasks[0]) },
