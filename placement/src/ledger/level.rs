@@ -13,8 +13,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{
-    Answer, Command, Entry, Expect, Item, LEASE_LEVEL, Ledger, ROTATION_LEVEL, RecoveryStep, Refusal,
-    RequestStamp, Role, UPGRADE_LEVEL, UpdateStep,
+    Answer, BackupStep, Command, Entry, Expect, Item, LEASE_LEVEL, Ledger, ROTATION_LEVEL, RecoveryStep,
+    Refusal, RequestStamp, Role, UPGRADE_LEVEL, UpdateStep,
     apply::{CHANGED, UNCHANGED},
     recovery::RECOVERY_LEVEL,
 };
@@ -105,6 +105,10 @@ impl Command {
             }
             Command::SubmitAll { jobs, .. } => {
                 jobs.iter().map(|new| job_level(&new.document, &new.images)).fold(2, u32::max)
+            }
+            Command::Backup(BackupStep::Restore(part)) => {
+                let jobs = part.jobs.iter().map(|job| &job.submission);
+                jobs.map(|new| job_level(&new.document, &new.images)).fold(8, u32::max)
             }
             Command::Backup(_) | Command::Monitoring(_) | Command::Freeze { .. } | Command::Thaw { .. } => 8,
             Command::Worker(..) | Command::Token { role: Role::Worker, .. } => 8,

@@ -227,3 +227,12 @@ fn rules_of_alerts_come_back() {
     restore(&saved, &mut present, 0);
     assert_eq!(present.settings.alerts, saved.settings.alerts);
 }
+
+#[test]
+fn a_restored_job_needs_the_level_of_its_keys() {
+    let (mut saved, health) = (cell("a", 9), json!({"http": "/", "port": "http", "host": "a.example"}));
+    apply(&mut saved, submission("web", json!({"task": {"ports": ["http"], "health": health}})));
+    let into = |level| RestorePlan::new(&saved, &cell("b", level), false, &job("root", "own"));
+    assert_eq!(into(8).unwrap_err().code, "unsupported");
+    into(9).unwrap();
+}
