@@ -263,7 +263,7 @@ impl Template {
 }
 
 impl Job {
-    /// A service of one task without an image, for simulations.
+    /// A service of one task without an image. Documents are read into it, so the ledger depends on these defaults.
     pub fn new(name: String, band: Band, limit: Resources) -> Job {
         Job {
             backup: backup::BackupPolicy::default(),

@@ -27,10 +27,15 @@ pub(super) fn update_in_place(jobs: &mut [JobProgress<'_>], table: &mut Table, p
         let (wanted, view) = (jobs[at].wanted, jobs[at].cell.view);
         let Some(row) = table.row_of(copy.id) else { continue };
         let (key, version) = (copy.report.key, wanted.version(index));
-        let spec = wanted.spec(index).map_err(|why| Obstacle::everywhere(Infeasible::Job(why)));
-        let (more, spec) = match spec.and_then(|spec| Ok((allocs::growth_on_node(&copy, &spec.limit)?, spec)))
-        {
-            Ok(both) => both,
+        let spec = match wanted.spec(index) {
+            Ok(spec) => spec,
+            Err(why) => {
+                plan.block(key, Obstacle::everywhere(Infeasible::Job(why)));
+                continue;
+            }
+        };
+        let more = match allocs::growth_on_node(&copy, &spec.limit) {
+            Ok(more) => more,
             Err(obstacle) => {
                 plan.block(key, obstacle);
                 continue;

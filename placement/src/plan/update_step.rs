@@ -123,11 +123,8 @@ pub(super) fn update_steps(
             Some(update) => {
                 let mut seen: Vec<Seen<'_>> = wanted.indexes().map(look).collect();
                 skip_full_nodes(wanted, &mut seen, plan);
-                (
-                    update.id,
-                    update.seq,
-                    next_step(&StepInput { wanted, job, update, seen: &seen, cell, plan }),
-                )
+                let input = StepInput { wanted, job, update, seen: &seen, cell, plan };
+                (update.id, update.seq, next_step(&input))
             }
             // Not only after the whole watch: a user who corrects a version soon after its start may go back to it, too.
             None if present.any(|index| wanted.verdict(index) == Verdict::Wanted && look(index).is_ready) => {

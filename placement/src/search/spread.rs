@@ -65,9 +65,9 @@ impl Spread {
             tasks[domain] = new;
             if let Some(blocks) = &domains.blocks {
                 let by = *unit as i128 * i128::from(change);
-                blocks[domain]
-                    .iter()
-                    .for_each(|at| self.blocks[*at] = self.blocks[*at].wrapping_add_signed(by));
+                for &block in &blocks[domain] {
+                    self.blocks[block] = self.blocks[block].wrapping_add_signed(by);
+                }
             }
         }
     }
