@@ -29,6 +29,8 @@ use crate::{
 
 /// The ledger level from which rollbacks are judged, batch jobs keep their earlier limits, and the names of resources are checked.
 const ROLLBACK_LEVEL: u32 = 3;
+/// The ledger level from which refusals show fractions of a TiB.
+const FRACTION_LEVEL: u32 = 9;
 /// Most quotas of a cell.
 const MAX_QUOTAS: usize = 10_000;
 /// Most resources that a quota names.
@@ -124,6 +126,14 @@ impl JobRecord {
 }
 
 impl Ledger {
+    /// An amount in a refusal. Refusals are stored, so all voters must write the same.
+    pub(super) fn amount_text(&self, resource: &str, amount: u64) -> String {
+        match (resource, amount >> 40) {
+            (MEMORY | DISK, whole @ 1..) if self.level < FRACTION_LEVEL => format!("{whole}TiB"),
+            _ => format_amount(resource, amount),
+        }
+    }
+
     /// Whether an owner has jobs that have not ended.
     pub(super) fn has_live_jobs(&self, owner: &str) -> bool {
         self.jobs_of(owner).any(|(_, record)| !record.is_ended())
@@ -270,7 +280,7 @@ impl Ledger {
                 if wants <= was || wants <= most {
                     continue;
                 }
-                let show = |amount| format_amount(name, amount);
+                let show = |amount| self.amount_text(name, amount);
                 let more = show(wants - was);
                 let left = match expired {
                     true => String::from("it has expired"),
@@ -333,8 +343,8 @@ impl Ledger {
             let message = format_args!(
                 "{}: with this, {} are promised to production, and the cell has {}",
                 resource_name(name),
-                format_amount(name, *promised),
-                format_amount(name, *capacity)
+                self.amount_text(name, *promised),
+                self.amount_text(name, *capacity)
             );
             let hint = "a smaller quota, or --force: then jobs within their quota may have to wait";
             return Err(Refusal::conflict(message, hint));

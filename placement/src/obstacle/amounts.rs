@@ -29,8 +29,11 @@ pub fn format_amount(resource: &str, amount: u64) -> String {
         MEMORY | DISK => {
             let (number, unit) = bytes(amount, Round::Down);
             // Fractions of a MiB do not matter.
-            let number =
-                if unit == "GiB" { number.as_str() } else { number.split('.').next().unwrap_or(&number) };
+            let number = if matches!(unit, "GiB" | "TiB") {
+                number.as_str()
+            } else {
+                number.split('.').next().unwrap_or(&number)
+            };
             format!("{number}{unit}")
         }
         _ => amount.to_string(),

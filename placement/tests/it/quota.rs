@@ -343,3 +343,14 @@ fn a_stopped_task_needs_its_rights_to_run_again() {
     apply(&mut world, 2_000, Command::Stop { job: job("ann", "web"), index: Some(0) }).unwrap();
     assert_eq!(world.ledger.authorize(&ann, &restart).unwrap_err().code, "denied");
 }
+
+#[test]
+fn refusals_show_fractions_of_a_tib_from_level_9() {
+    for (level, amount) in [(8, "1TiB"), (9, "1.5TiB")] {
+        let mut world = cell();
+        world.entry(Command::RaiseLevel { level });
+        let large = NewQuota { limits: Resources::new(1000, 3 << 39), ..quota(1) };
+        let refusal = set(&mut world, "ann", Band::Production, large).unwrap_err();
+        assert!(refusal.message.contains(&format!("this, {amount} are promised")), "{refusal}");
+    }
+}
