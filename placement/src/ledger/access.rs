@@ -33,6 +33,8 @@ pub const MAX_TOKEN_TTL_MS: u64 = 365 * 24 * 3_600_000;
 const MAX_PRINCIPALS: usize = 10_000;
 /// The ledger level from which logins are stored.
 const LOGIN_LEVEL: u32 = 2;
+/// The ledger level from which a user stays removed if a token with his name is refused.
+const KEPT_REMOVAL_LEVEL: u32 = 9;
 /// Maximum number of logins of a principal. The oldest ends.
 const MAX_LOGINS: usize = 100;
 /// The principal of root on the local socket: an admin without a record.
@@ -162,6 +164,9 @@ impl Ledger {
             (role, Some(name)) => {
                 self.check_principal(name, role)?;
                 self.check_removed(name)?;
+                if self.level < KEPT_REMOVAL_LEVEL {
+                    self.removed_users.remove(&Principal(name.into()));
+                }
             }
         }
         if !(1..=MAX_TOKEN_USES).contains(&new.uses) {
@@ -199,6 +204,9 @@ impl Ledger {
             let hint = "one token may have many uses: covey token --uses N";
             let message = format_args!("{MAX_TOKENS} tokens are unused, which is the maximum");
             return Err(Refusal::conflict(message, hint));
+        }
+        if let Some(name) = new.name {
+            self.removed_users.remove(&Principal(name.into()));
         }
         self.tokens.insert(new.hash.into(), record);
         Ok(CHANGED)

@@ -45,7 +45,7 @@ use crate::{
 /// 8: alerts, the job key `metrics`, upgrades, the freeze, restored snapshots, backups, workers, rotations, the identities of
 /// tasks, and the keys of members.
 ///
-/// 9: the key `host` of health checks; refusals show fractions of a TiB.
+/// 9: the key `host` of health checks; refusals show fractions of a TiB; a refused token leaves its user removed.
 pub const LEVEL: u32 = 9;
 
 /// From this level on, the placer says when the tasks of earlier versions are replaced. The other rules of level 4 use it too.

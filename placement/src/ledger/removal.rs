@@ -58,9 +58,8 @@ impl Ledger {
     }
 
     /// Whoever gets the name of a removed user would get his jobs.
-    pub(super) fn check_removed(&mut self, name: &str) -> Result<(), Refusal> {
-        let principal = Principal(name.into());
-        if !self.removed_users.contains(&principal) {
+    pub(super) fn check_removed(&self, name: &str) -> Result<(), Refusal> {
+        if !self.removed_users.contains(&Principal(name.into())) {
             return Ok(());
         }
         if self.has_live_jobs(name) {
@@ -74,7 +73,6 @@ impl Ledger {
                 format_args!("the user `{name}` was removed, and still has {what}: the name is taken");
             return Err(Refusal::conflict(message, &format!("choose another name, or first: {command}")));
         }
-        self.removed_users.remove(&principal);
         Ok(())
     }
 

@@ -354,3 +354,23 @@ fn refusals_show_fractions_of_a_tib_from_level_9() {
         assert!(refusal.message.contains(&format!("this, {amount} are promised")), "{refusal}");
     }
 }
+
+#[test]
+fn a_refused_token_leaves_its_user_removed_from_level_9() {
+    let token = |uses| Command::Token {
+        hash: "a".repeat(64),
+        role: Role::User,
+        name: Some("ann".into()),
+        uses,
+        ttl_ms: 1_000,
+    };
+    for (level, removed) in [(8, 0), (9, 1)] {
+        let mut world = cell();
+        world.entry(Command::RaiseLevel { level });
+        world.ledger.removed_users.insert(Principal("ann".into()));
+        apply(&mut world, 1_000, token(0)).unwrap_err();
+        assert_eq!(world.ledger.removed_users.len(), removed);
+        apply(&mut world, 1_000, token(1)).unwrap();
+        assert!(world.ledger.removed_users.is_empty());
+    }
+}
