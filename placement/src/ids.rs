@@ -1,4 +1,6 @@
 //! Identifiers, and the order between generations, activations and versions.
+//!
+//! The ids of nodes, jobs and tasks are serialized as text, so that they can be keys of JSON maps.
 
 mod task_principal;
 
@@ -9,7 +11,8 @@ use alloc::{
 use core::{fmt, str::FromStr};
 use derive_more::Display;
 use schemars::JsonSchema;
-use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_with::{DeserializeFromStr, SerializeDisplay};
 use sha2::{Digest, Sha256};
 
 pub(crate) use self::task_principal::fingerprint;
@@ -34,6 +37,7 @@ impl BadId {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, JsonSchema, Display)]
 #[schemars(with = "String")]
 #[display("{_0:016x}")]
+#[derive(SerializeDisplay, DeserializeFromStr)]
 pub struct NodeId(pub u64);
 
 impl FromStr for NodeId {
@@ -80,7 +84,7 @@ impl RequestId {
 }
 
 /// A job's name for people: owner and name.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Display)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Display, Default)]
 #[display("{owner}/{name}")]
 pub struct JobKey {
     pub owner: String,
@@ -113,6 +117,7 @@ pub fn base_name(name: &str) -> &str {
 /// Identifies one creation of a job (PROTOCOL 1). A later job of the same name has another uid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, JsonSchema)]
 #[schemars(with = "String")]
+#[derive(SerializeDisplay, DeserializeFromStr)]
 pub struct Uid {
     /// The cell generation in which it was created.
     pub cell: u64,
@@ -145,6 +150,7 @@ impl FromStr for Uid {
 /// One index of one creation of a job. Ordered by job, then by index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Display)]
 #[display("{uid}.{index}")]
+#[derive(SerializeDisplay, DeserializeFromStr)]
 pub struct TaskKey {
     pub uid: Uid,
     pub index: u32,
@@ -164,6 +170,8 @@ impl FromStr for TaskKey {
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize, JsonSchema,
 )]
 #[serde(from = "[u64; 3]", into = "[u64; 3]")]
+#[derive(Display)]
+#[display("{cell}.{activation}.{seq}")]
 pub struct Generation {
     pub cell: u64,
     /// Ledger index of the placer's own activation entry.
@@ -190,12 +198,6 @@ impl Generation {
     }
 }
 
-impl fmt::Display for Generation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{}.{}", self.cell, self.activation, self.seq)
-    }
-}
-
 /// The ledger entry by which a placer begins to act. Orders placers (PROTOCOL 3, 5, 7).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct Activation {
@@ -212,20 +214,3 @@ pub struct Version {
     pub cell: u64,
     pub number: u64,
 }
-
-/// Serialized as text, so that they can be keys of JSON maps.
-macro_rules! serde_as_text {
-    ($($t:ty),*) => {$(
-        impl Serialize for $t {
-            fn serialize<S: Serializer>(&self, s: S) -> Result<S::Ok, S::Error> {
-                s.collect_str(self)
-            }
-        }
-        impl<'de> Deserialize<'de> for $t {
-            fn deserialize<D: Deserializer<'de>>(d: D) -> Result<Self, D::Error> {
-                String::deserialize(d)?.parse().map_err(D::Error::custom)
-            }
-        }
-    )*};
-}
-serde_as_text!(NodeId, Uid, TaskKey);

@@ -13,9 +13,11 @@ pub const ARCH: &str = "arch";
 pub const VARIANTS_LEVEL: u32 = 7;
 
 /// A processor architecture for which covey is built.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, strum::EnumString, strum::IntoStaticStr)]
 pub enum Architecture {
+    #[strum(to_string = "amd64", serialize = "x86_64")]
     Amd64,
+    #[strum(to_string = "arm64", serialize = "aarch64")]
     Arm64,
 }
 
@@ -24,19 +26,12 @@ impl Architecture {
 
     /// As images name it.
     pub fn name(self) -> &'static str {
-        match self {
-            Architecture::Amd64 => "amd64",
-            Architecture::Arm64 => "arm64",
-        }
+        self.into()
     }
 
     /// By the name that images use, or by that of the kernel.
     pub fn named(name: &str) -> Option<Architecture> {
-        match name {
-            "amd64" | "x86_64" => Some(Architecture::Amd64),
-            "arm64" | "aarch64" => Some(Architecture::Arm64),
-            _ => None,
-        }
+        name.parse().ok()
     }
 }
 

@@ -26,10 +26,10 @@ use alloc::{
     sync::Arc,
     vec::Vec,
 };
-use core::{fmt, str::FromStr};
+use core::str::FromStr;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strum::Display;
+use strum::{Display, IntoStaticStr};
 
 pub use field::{DocumentError, PathSegment};
 pub use health::{Check, Health, Probe};
@@ -52,8 +52,11 @@ pub(crate) const DEFAULT_WATCH_MS: u64 = 10_000;
 /// Priority bands as in Borg, lowest first. The two highest are called *prod*.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
+#[derive(Default, Display, IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub enum Band {
     Free,
+    #[default]
     Batch,
     Production,
     Monitoring,
@@ -77,18 +80,7 @@ impl Band {
     }
 
     pub fn as_str(self) -> &'static str {
-        match self {
-            Band::Free => "free",
-            Band::Batch => "batch",
-            Band::Production => "production",
-            Band::Monitoring => "monitoring",
-        }
-    }
-}
-
-impl fmt::Display for Band {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(self.as_str())
+        self.into()
     }
 }
 
@@ -100,13 +92,13 @@ impl FromStr for Band {
     }
 }
 
-#[derive(
-    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema, Display,
-)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
+#[derive(Default, Display)]
 #[strum(serialize_all = "snake_case")]
 pub enum Kind {
     /// Tasks run until they are stopped.
+    #[default]
     Service,
     /// Each task runs until it succeeds once.
     Batch,
@@ -146,7 +138,7 @@ pub struct Constraint {
 }
 
 /// What one index runs: the `[task]` table with its `[[override]]` applied.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Template {
     pub image: String,
     /// None: the image's command. `${VAR}` is not expanded yet.
@@ -175,7 +167,7 @@ pub struct Template {
 }
 
 /// A parsed job document. The document itself is what is stored and forwarded.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Job {
     pub name: String,
     pub kind: Kind,
@@ -239,20 +231,11 @@ impl Template {
     fn new(image: String) -> Template {
         Template {
             image,
-            command: None,
-            env: BTreeMap::new(),
             limit: Resources::new(100, 128 << 20),
-            ports: Vec::new(),
-            service_ports: BTreeMap::new(),
             grace_ms: 10_000,
             settle_ms: DEFAULT_SETTLE_MS,
-            health: None,
-            ready: None,
-            startup: None,
-            container: Container::default(),
             estimate: true,
-            provides: Vec::new(),
-            needs: Vec::new(),
+            ..Template::default()
         }
     }
 
@@ -266,34 +249,13 @@ impl Job {
     /// A service of one task without an image. Documents are read into it, so the ledger depends on these defaults.
     pub fn new(name: String, band: Band, limit: Resources) -> Job {
         Job {
-            backup: backup::BackupPolicy::default(),
             name,
-            kind: Kind::Service,
             band,
             priority: band.default_priority(),
             count: 1,
-            retries: 0,
-            timing: timing::Timing::default(),
-            require: Vec::new(),
-            prefer: Vec::new(),
-            tolerate: Vec::new(),
-            max_per: BTreeMap::new(),
-            labels: BTreeMap::new(),
-            spread: Vec::new(),
             task: Template { limit, ..Template::new(String::new()) },
-            max_unavailable: None,
-            update: UpdatePolicy::default(),
-            alerts: Vec::new(),
-            after: Vec::new(),
-            overrides: BTreeMap::new(),
-            alloc: None,
             rebalance: true,
-            lease_ms: None,
-            stop_after_ms: None,
-            aliases: Vec::new(),
-            publish: Vec::new(),
-            domain: Vec::new(),
-            public: None,
+            ..Job::default()
         }
     }
 

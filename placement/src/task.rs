@@ -26,10 +26,11 @@ use crate::{
 pub const STOPPING_PREFIX: &str = "stopping: ";
 
 /// The state of a task, as users see it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema, Default)]
 #[serde(rename_all = "snake_case")]
 pub enum State {
     /// It should run, and is on no node yet.
+    #[default]
     Pending,
     /// Accepted by a node: it prepares the image or the container, or waits before the next restart.
     Starting,
@@ -228,7 +229,7 @@ impl TaskSpec {
 
 /// A copy of a task, as its node reports it.
 #[serde_with::skip_serializing_none]
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, Default)]
 pub struct Report {
     pub key: TaskKey,
     pub job: JobKey,
@@ -308,31 +309,11 @@ impl Report {
             state: State::Starting,
             image: spec.image.clone(),
             digest: spec.pinned().digest().into(),
-            pid: None,
-            ports: BTreeMap::new(),
-            address: None,
-            restarts: 0,
             restart_at: spec.restart_at,
-            healthy: None,
-            ready: false,
-            settling_ms: None,
-            since_ms: 0,
-            reason: None,
-            exit: None,
             limit: spec.limit.clone(),
             reservation: spec.limit.clone(),
-            usage: Default::default(),
-            pressure: None,
-            oom_kills: None,
-            watched: false,
-            machine_lost: false,
-            gate: None,
-            failures: 0,
-            successor: None,
-            replaces: None,
-            waits_for: Default::default(),
-            preempted_by: None,
             alloc: spec.alloc.clone(),
+            ..Report::default()
         }
     }
 }

@@ -1,7 +1,6 @@
 //! Health checks of a running task. Its node runs them.
 
 use alloc::{string::String, vec::Vec};
-use core::fmt;
 use serde::{Deserialize, Serialize};
 
 /// A periodic check.
@@ -50,12 +49,14 @@ impl Health {
     }
 }
 
-/// The kinds of health checks. Each is optional.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+/// The kinds of health checks. Each is optional. Its text is its key in the job file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, strum::Display)]
+#[strum(serialize_all = "snake_case")]
 pub enum Check {
     /// Startup: runs first, until it succeeds once. The other checks start after that.
     Startup,
     /// Liveness: the task is restarted when it fails.
+    #[strum(to_string = "health")]
     Live,
     /// Readiness: while it fails, the task counts as not ready.
     Ready,
@@ -63,15 +64,4 @@ pub enum Check {
 
 impl Check {
     pub const ALL: [Check; 3] = [Check::Startup, Check::Live, Check::Ready];
-}
-
-/// The key in the job file.
-impl fmt::Display for Check {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Check::Startup => "startup",
-            Check::Live => "health",
-            Check::Ready => "ready",
-        })
-    }
 }

@@ -80,15 +80,7 @@ impl Rule {
     /// Its condition as a gate without `http` and `port`. None: it is about problems.
     pub fn gate(&self) -> Option<Gate> {
         let Condition::Metric { metric, of, above, percent } = self.condition.clone() else { return None };
-        Some(Gate {
-            http: String::new(),
-            port: String::new(),
-            metric,
-            of,
-            above,
-            percent,
-            for_ms: self.for_ms,
-        })
+        Some(Gate { metric, of, above, percent, for_ms: self.for_ms, ..Gate::default() })
     }
 
     /// Whether it is about a metric.

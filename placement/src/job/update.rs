@@ -86,7 +86,7 @@ pub struct UpdatePolicy {
 }
 
 /// Judges a new version by a metric of its own tasks (`update.gate`).
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, Default)]
 pub struct Gate {
     /// The path that answers in Prometheus' text format.
     pub http: String,
