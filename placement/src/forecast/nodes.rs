@@ -156,7 +156,11 @@ fn start(node: &mut NodeView, copy: Report) {
     if let Some(info) = node.info.as_mut().filter(|_| !copy.digest.is_empty()) {
         info.images.insert(copy.digest.clone());
     }
-    insert(node, copy);
+    if copy.alloc.is_none() {
+        node.allocations.add(copy.band, &copy.limit, &copy.reservation);
+        node.allocations.predicted.iter_mut().for_each(|predicted| predicted.peak.add(&copy.reservation));
+    }
+    node.tasks.insert(copy.key, copy);
 }
 
 fn end(node: &mut NodeView, key: TaskKey) {
@@ -185,14 +189,6 @@ fn update(node: &mut NodeView, key: TaskKey, version: Version, spec: &TaskSpec) 
     copy.reservation.sub(&unreserved);
     copy.reservation.add(&added);
     (copy.version, copy.priority, copy.limit) = (version, spec.priority, spec.limit.clone());
-}
-
-fn insert(node: &mut NodeView, copy: Report) {
-    if copy.alloc.is_none() {
-        node.allocations.add(copy.band, &copy.limit, &copy.reservation);
-        node.allocations.predicted.iter_mut().for_each(|predicted| predicted.peak.add(&copy.reservation));
-    }
-    node.tasks.insert(copy.key, copy);
 }
 
 /// The report of a copy that is ready and has passed its watch.

@@ -239,9 +239,7 @@ impl fmt::Display for Field<'_> {
 }
 
 fn extended(path: &[PathSegment], step: PathSegment) -> Vec<PathSegment> {
-    let mut path = path.to_vec();
-    path.push(step);
-    path
+    path.iter().cloned().chain([step]).collect()
 }
 
 fn kind(value: &Value) -> &'static str {

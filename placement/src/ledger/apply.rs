@@ -129,11 +129,8 @@ impl Ledger {
                 self.check_against_others(&command.documents(), *force)?;
                 let before = self.jobs.get(job).cloned();
                 let answer = self.submit(at, job, document, images, (expect, *again))?;
-                if let (Err(refusal), true) =
-                    (self.check_order([job]), matches!(answer, Answer::Done { changed: true, .. }))
-                {
-                    self.put_back(job, before);
-                    return Err(refusal);
+                if matches!(answer, Answer::Done { changed: true, .. }) {
+                    self.check_order([job]).inspect_err(|_| self.put_back(job, before))?;
                 }
                 Ok(answer)
             }

@@ -26,18 +26,13 @@ const OWN_PREFIX: &str = "covey-";
 
 impl Ledger {
     /// The job of a task, if it has an identity now.
-    fn job_with_identity(&self, principal: &Principal) -> Option<&JobRecord> {
+    pub(super) fn job_with_identity(&self, principal: &Principal) -> Option<&JobRecord> {
         let task = principal.task()?;
         let record = self.jobs.get(&task.job).filter(|record| record.uid == task.uid)?;
         let has_identity =
             matches!(record.document.get("identity"), Some(Value::Bool(true) | Value::Array(_)));
         let is_removed = self.removed_users.contains(&Principal(task.job.owner));
         (has_identity && !is_removed).then_some(&**record)
-    }
-
-    /// A task is a plain user, whatever its owner is.
-    pub(super) fn role_of_task(&self, principal: &Principal) -> Option<Role> {
-        self.job_with_identity(principal).map(|_| Role::User)
     }
 
     /// The rights that the job of a task lists. None: the task has no identity, or was started with another list.

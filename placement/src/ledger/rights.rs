@@ -21,7 +21,8 @@ impl Ledger {
     pub fn role(&self, principal: &Principal) -> Option<Role> {
         match self.principals.get(principal) {
             Some(record) => Some(record.role),
-            None if principal.is_task() => self.role_of_task(principal),
+            // A task is a plain user, whatever its owner is.
+            None if principal.is_task() => self.job_with_identity(principal).map(|_| Role::User),
             None => (principal.0 == ROOT).then_some(Role::Admin),
         }
     }

@@ -80,11 +80,8 @@ impl Ledger {
             }
         }
         self.join_updates(at, &names);
-        let order = self.check_order(jobs.iter().map(|submission| &submission.job));
-        if let Err(refusal) = order {
-            (self.jobs, self.last_service_address) = (before, address);
-            return Err(refusal);
-        }
+        self.check_order(jobs.iter().map(|submission| &submission.job))
+            .inspect_err(|_| (self.jobs, self.last_service_address) = (before, address))?;
         Ok(Answer::done(changed))
     }
 
