@@ -13,8 +13,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{
-    Answer, Command, Entry, Expect, Item, LEASE_LEVEL, Ledger, ROTATION_LEVEL, RecoveryStep, Refusal,
-    RequestStamp, Role, UPGRADE_LEVEL, UpdateStep,
+    Answer, BackupStep, Command, Entry, Expect, Item, LEASE_LEVEL, Ledger, ROTATION_LEVEL, RecoveryStep,
+    Refusal, RequestStamp, Role, UPGRADE_LEVEL, UpdateStep,
     apply::{CHANGED, UNCHANGED},
     recovery::RECOVERY_LEVEL,
 };
@@ -45,7 +45,7 @@ use crate::{
 /// 8: alerts, the job key `metrics`, upgrades, the freeze, restored snapshots, backups, workers, rotations, the identities of
 /// tasks, and the keys of members.
 ///
-/// 9: the key `host` of health checks.
+/// 9: the key `host` of health checks; refusals show fractions of a TiB; a refused token leaves its user removed.
 pub const LEVEL: u32 = 9;
 
 /// From this level on, the placer says when the tasks of earlier versions are replaced. The other rules of level 4 use it too.
@@ -105,6 +105,10 @@ impl Command {
             }
             Command::SubmitAll { jobs, .. } => {
                 jobs.iter().map(|new| job_level(&new.document, &new.images)).fold(2, u32::max)
+            }
+            Command::Backup(BackupStep::Restore(part)) => {
+                let jobs = part.jobs.iter().map(|job| &job.submission);
+                jobs.map(|new| job_level(&new.document, &new.images)).fold(8, u32::max)
             }
             Command::Backup(_) | Command::Monitoring(_) | Command::Freeze { .. } | Command::Thaw { .. } => 8,
             Command::Worker(..) | Command::Token { role: Role::Worker, .. } => 8,

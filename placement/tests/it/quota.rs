@@ -343,3 +343,34 @@ fn a_stopped_task_needs_its_rights_to_run_again() {
     apply(&mut world, 2_000, Command::Stop { job: job("ann", "web"), index: Some(0) }).unwrap();
     assert_eq!(world.ledger.authorize(&ann, &restart).unwrap_err().code, "denied");
 }
+
+#[test]
+fn refusals_show_fractions_of_a_tib_from_level_9() {
+    for (level, amount) in [(8, "1TiB"), (9, "1.5TiB")] {
+        let mut world = cell();
+        world.entry(Command::RaiseLevel { level });
+        let large = NewQuota { limits: Resources::new(1000, 3 << 39), ..quota(1) };
+        let refusal = set(&mut world, "ann", Band::Production, large).unwrap_err();
+        assert!(refusal.message.contains(&format!("this, {amount} are promised")), "{refusal}");
+    }
+}
+
+#[test]
+fn a_refused_token_leaves_its_user_removed_from_level_9() {
+    let token = |uses| Command::Token {
+        hash: "a".repeat(64),
+        role: Role::User,
+        name: Some("ann".into()),
+        uses,
+        ttl_ms: 1_000,
+    };
+    for (level, removed) in [(8, 0), (9, 1)] {
+        let mut world = cell();
+        world.entry(Command::RaiseLevel { level });
+        world.ledger.removed_users.insert(Principal("ann".into()));
+        apply(&mut world, 1_000, token(0)).unwrap_err();
+        assert_eq!(world.ledger.removed_users.len(), removed);
+        apply(&mut world, 1_000, token(1)).unwrap();
+        assert!(world.ledger.removed_users.is_empty());
+    }
+}
