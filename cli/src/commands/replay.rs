@@ -50,6 +50,7 @@ pub(super) fn replay(args: Replay, out: &Output) -> Result<(), Failure> {
 /// Writes `bytes` at an offset, and removes all behind them.
 fn write_at(new: &NewFile, offset: u64, bytes: &[u8]) -> Result<(), Failure> {
     let written = new.file().set_len(offset).and_then(|()| new.file().write_all_at(bytes, offset));
+    // Not a `Refusal`, which would count as that of one node.
     written.map_err(Failure::file("write the file:", &new.path))
 }
 

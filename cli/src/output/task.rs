@@ -1,6 +1,6 @@
 //! Tasks (`covey tasks`, `covey task`).
 
-use std::time::SystemTime;
+use std::{borrow::Cow, time::SystemTime};
 
 use placement::{
     resources::{CPU, MEMORY},
@@ -35,8 +35,8 @@ pub(super) fn task_table<'a>(
     now: SystemTime,
     none: &str,
 ) -> String {
-    let tasks: Vec<Task> = tasks.into_iter().map(without_old_figures).collect();
-    Table::fitting(&tasks, wide)
+    let tasks: Vec<_> = tasks.into_iter().map(without_old_figures).collect();
+    Table::fitting(tasks.iter().map(Cow::as_ref), wide)
         .style(|task| match (RowStyle::of_task(&task.state), task.healthy) {
             _ if task.stopped => RowStyle::Done,
             (RowStyle::Plain, Some(false)) => RowStyle::Error,
@@ -88,19 +88,20 @@ pub(crate) fn task(task: &Task, now: SystemTime) -> String {
 }
 
 /// A task that is lost, or on no node, has only the last report of its copy. That does not say how it is now.
-fn without_old_figures(task: &Task) -> Task {
-    let mut task = task.clone();
+fn without_old_figures(task: &Task) -> Cow<'_, Task> {
     let is_silent = task.state.is(State::Lost) || task.state.is(State::Unknown);
-    if is_silent || task.state.is(State::Pending) {
-        (task.usage, task.healthy, task.pid) = Default::default();
+    if !is_silent && !task.state.is(State::Pending) {
+        return Cow::Borrowed(task);
     }
+    let mut task = task.clone();
+    (task.usage, task.healthy, task.pid) = Default::default();
     if is_silent {
         task.since = None;
     }
     if task.state.is(State::Lost) {
         (task.ports, task.address) = Default::default();
     }
-    task
+    Cow::Owned(task)
 }
 
 fn state(task: &Task) -> String {

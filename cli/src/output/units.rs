@@ -58,7 +58,7 @@ pub(super) fn age(time: &str, now: SystemTime) -> String {
     format!("{age}{unit:.1} ago")
 }
 
-/// Seconds in the largest unit of which they are at least two.
+/// Seconds in the largest unit of which they are at least two. Its first letter (`{unit:.1}`) is its symbol.
 pub(super) fn rough_time(s: u64) -> (u64, &'static str) {
     match s {
         0..120 => (s, "seconds"),
