@@ -19,11 +19,12 @@ use wire::{
 
 use super::logs::{LogOptions, print_log};
 use crate::{
-    args, document,
+    args::{self, stack::ComposeOptions},
+    document,
     failure::Failure,
     jobfile,
     names::TaskName,
-    output::{Output, describe_exit, printable},
+    output::{self, Output, describe_exit, printable},
     session::{Session, random_bits},
 };
 
@@ -38,6 +39,11 @@ pub(super) async fn once(args: args::Run, session: &Session) -> Result<(), Failu
         let message = "--create, --wait and --count are for job files, not for an image that runs once";
         return Err(Failure::Arguments(message.into()));
     }
+    let ComposeOptions { stack, profile, env_file } = &args.compose;
+    if args.prune || stack.is_some() || !profile.is_empty() || !env_file.is_empty() {
+        let message = "--prune, --stack, --profile and --env-file are not for an image that runs once";
+        return Err(Failure::Arguments(message.into()));
+    }
     let [source] = args.sources.as_slice() else {
         return Err(Failure::Arguments("a command runs in one image: covey run IMAGE -- CMD".to_owned()));
     };
@@ -46,16 +52,20 @@ pub(super) async fn once(args: args::Run, session: &Session) -> Result<(), Failu
     if job.job.count != 1 {
         return Err(Failure::Arguments("an image runs as one task; write a job file for more".into()));
     }
-    let task = TaskName { job: wire::JobName { owner: None, name: job.job.name }, index: 0 };
+    let args::Run { owner, again, force, .. } = args;
+    if args.dry_run {
+        let call = ReadCall::Diff { documents: vec![job.document], owner, keep_images: false };
+        return session.show(call, output::diff).await;
+    }
+    let task = TaskName { job: wire::JobName { owner: owner.clone(), name: job.job.name }, index: 0 };
     // Before the job exists, so that it is removed in each case.
     let mut signals = Signals::new()?;
-    let (create, read, keep_images, again, force) = (true, None, false, false, false);
     let call = ChangeCall::Run {
         document: job.document,
-        owner: None,
-        create,
-        read,
-        keep_images,
+        owner,
+        create: true,
+        read: None,
+        keep_images: false,
         keep_origin: false,
         again,
         force,
@@ -66,7 +76,7 @@ pub(super) async fn once(args: args::Run, session: &Session) -> Result<(), Failu
         Err(why) => Err(why),
     };
     if let Err(why) = remove(&task, session).await {
-        let name = &task.job.name;
+        let name = &task.job;
         say!("covey: the job {name} is left: {why}\n  hint: `covey stop {name}`, then `covey rm {name}`");
     }
     ended

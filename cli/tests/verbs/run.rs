@@ -114,6 +114,20 @@ fn create_does_not_read_the_job_first() {
 }
 
 #[test]
+fn no_option_is_ignored_for_an_image() {
+    let fake = FakeAgent::new(|_, _| vec![refuse("denied", "not for this owner", None)]);
+    for option in ["--prune", "--stack=shop", "--profile=debug", "--env-file=env"] {
+        assert_eq!(fake.covey(&["run", "hello:1", option]).code, Some(2), "{option}");
+    }
+    fake.covey(&["run", "hello:1", "--owner", "shop", "--dry-run"]);
+    fake.covey(&["run", "hello:1", "--owner", "shop", "--force"]);
+    let calls = fake.calls();
+    let [Call::Read(dry), Call::Change(real)] = &calls[..] else { panic!("{calls:?}") };
+    assert!(matches!(dry, ReadCall::Diff { owner: Some(owner), .. } if owner == "shop"));
+    assert!(matches!(real, ChangeCall::Run { owner: Some(owner), force: true, .. } if owner == "shop"));
+}
+
+#[test]
 fn a_refusal_is_printed_as_json() {
     let fake = FakeAgent::new(|n, _| match n {
         0 => existing(),
