@@ -61,13 +61,9 @@ async fn rotate(args: Rotate, session: &Session) -> Result<(), Failure> {
     if args.status || args.no_wait || id == 0 {
         return session.out.print(&begun, output::rotation);
     }
-    let (display, mut shown) = (Display::new(), String::new());
+    let display = Display::new();
     let ended = session.ask_with_progress(Call::Rotation { wait_for: Some(id) }, |what, done, total| {
-        let line = format!("{done} of {total} {}", printable(what));
-        if line != shown {
-            shown.clone_from(&line);
-            display.show(line);
-        }
+        display.show(format!("{done} of {total} {}", printable(what)));
     });
     let ended =
         display.during(ended, "the rotation continues", "`covey cell rotate --status` shows it").await?;

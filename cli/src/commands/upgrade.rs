@@ -134,7 +134,7 @@ fn release(paths: &[PathBuf], digests: &[String]) -> Result<Release, Refusal> {
 
 /// Returns the last state of the upgrade `id`.
 async fn until_ended(id: u64, session: &Session, display: &Display) -> Result<Value, Failure> {
-    let (mut answered, mut shown) = (Instant::now(), String::new());
+    let mut answered = Instant::now();
     loop {
         match session.ask(Call::UpgradeStatus).await {
             Ok(answer) => {
@@ -149,10 +149,8 @@ async fn until_ended(id: u64, session: &Session, display: &Display) -> Result<Va
                     return Ok(answer);
                 }
                 let held = if answer.get("frozen").is_some() { "; the cell is frozen" } else { "" };
-                let line = output::upgrade_progress(&upgrade).map(|line| line + held);
-                if let Some(line) = line.filter(|line| *line != shown) {
-                    shown.clone_from(&line);
-                    display.show(line);
+                if let Some(line) = output::upgrade_progress(&upgrade) {
+                    display.show(line + held);
                 }
             }
             Err(Failure::Connect { .. } | Failure::ConnectionLost { .. } | Failure::NoNodeAnswers(_))

@@ -150,6 +150,8 @@ impl Display {
     pub(super) fn show(&self, line: String) {
         match self {
             Display::Live(bar) => bar.set_message(line),
+            // A state that is repeated has not changed: it lasts.
+            Display::Lines(lines) if *lines.borrow() == line => {}
             // Without a receiver nobody is left who reads it.
             Display::Lines(lines) => drop(lines.send(line)),
         }
@@ -192,6 +194,21 @@ async fn print_lasting(mut lines: watch::Receiver<String>) {
         if line != printed {
             say!("{line}");
             printed = line;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_repeated_line_is_no_change() {
+        let (lines, mut shown) = watch::channel(String::new());
+        let display = Display::Lines(lines);
+        for (line, is_new) in [("2 left", true), ("2 left", false), ("1 left", true)] {
+            display.show(line.into());
+            assert_eq!(shown.borrow_and_update().has_changed(), is_new, "{line}");
         }
     }
 }
