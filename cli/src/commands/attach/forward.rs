@@ -1,14 +1,13 @@
 //! `covey port-forward`.
 
 use std::{
-    future::poll_fn,
     io::ErrorKind,
     net::{Ipv4Addr, SocketAddr},
     pin::pin,
-    task::Poll,
+    time::Duration,
 };
 
-use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use futures_util::{StreamExt as _, future::select_all, stream::FuturesUnordered};
 use gossip::client::StreamHalves;
 use gossip::parts::{INPUT_WINDOW_BYTES, Part, Parts};
 use serde_json::json;
@@ -17,6 +16,7 @@ use tokio::{
     net::{TcpListener, TcpStream},
     signal::ctrl_c,
     sync::Semaphore,
+    time::sleep,
 };
 use wire::{AttachCall, Call, ReadCall, documents::task::Task};
 
@@ -28,6 +28,9 @@ use crate::{
     output::joined,
     session::Session,
 };
+
+/// The pause after a connection could not be accepted. The cause may last, such as a lack of file descriptors.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 pub(in crate::commands) async fn port_forward(args: PortForward, session: &Session) -> Result<(), Failure> {
     let name = super::running_task(args.target, session).await?;
@@ -54,9 +57,10 @@ pub(in crate::commands) async fn port_forward(args: PortForward, session: &Sessi
     // Not in the loop: a new listener would miss a signal that came together with another event.
     let mut interrupted = pin!(ctrl_c());
     loop {
+        let accepted = select_all(listeners.iter().map(|(listener, _)| Box::pin(accept(listener))));
         tokio::select! {
-            (stream, mapping) = accept(&listeners) => {
-                connections.push(forward_connection(session, &name, mapping, stream));
+            (stream, at, _) = accepted => {
+                connections.push(forward_connection(session, &name, &listeners[at].1, stream));
             }
             Some(()) = connections.next() => {}
             _ = &mut interrupted => return Ok(()),
@@ -77,20 +81,14 @@ pub(in crate::commands) async fn listen(port: u16) -> Result<(TcpListener, Socke
     })
 }
 
-/// Accepts the next connection to any of the listeners.
-async fn accept(listeners: &[(TcpListener, PortMapping)]) -> (TcpStream, &PortMapping) {
-    poll_fn(|cx| {
-        for (listener, mapping) in listeners {
-            // A connection that failed before it was accepted is skipped.
-            while let Poll::Ready(accepted) = listener.poll_accept(cx) {
-                if let Ok((stream, _)) = accepted {
-                    return Poll::Ready((stream, mapping));
-                }
-            }
+/// Accepts the next connection. One that failed before it was accepted is skipped.
+async fn accept(listener: &TcpListener) -> TcpStream {
+    loop {
+        match listener.accept().await {
+            Ok((stream, _)) => return stream,
+            Err(_) => sleep(ACCEPT_PAUSE).await,
         }
-        Poll::Pending
-    })
-    .await
+    }
 }
 
 fn call(task: &TaskName, mapping: &PortMapping, check: bool) -> Call {
@@ -148,4 +146,26 @@ async fn copy_both_directions((from, to): StreamHalves, stream: TcpStream) -> Re
         }
     };
     tokio::select! { done = up => done, done = down => done }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{future::poll_fn, os::fd::AsRawFd as _};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_listener_that_keeps_failing_is_not_polled_all_the_time() -> Result<(), Failure> {
+        let (listener, _) = listen(0).await?;
+        // SAFETY: the descriptor is open. From now on it is always ready, and each `accept` fails.
+        assert_eq!(unsafe { libc::shutdown(listener.as_raw_fd(), libc::SHUT_RDWR) }, 0);
+        let (mut accepted, mut polls) = (pin!(accept(&listener)), 0);
+        let counted = poll_fn(|cx| {
+            polls += 1;
+            accepted.as_mut().poll(cx)
+        });
+        assert!(tokio::time::timeout(2 * ACCEPT_PAUSE, counted).await.is_err());
+        assert!(polls < 10, "{polls}");
+        Ok(())
+    }
 }
