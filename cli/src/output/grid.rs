@@ -20,8 +20,8 @@ impl Column {
         self.cells.iter().chain([&self.head]).map(|cell| cell.chars().count()).max().unwrap_or(0)
     }
 
-    fn cell(&self, row: Option<usize>) -> String {
-        let (text, width) = (row.map_or(&self.head, |row| &self.cells[row]), self.width());
+    fn cell(&self, row: Option<usize>, width: usize) -> String {
+        let text = row.map_or(&self.head, |row| &self.cells[row]);
         if self.right { format!("{text:>width$}") } else { format!("{text:<width$}") }
     }
 }
@@ -39,11 +39,12 @@ pub(super) fn grid(mut columns: Vec<Column>, width: usize, rows: usize) -> (Stri
         let Some((least, _)) = least else { break };
         columns.remove(least);
     }
+    let columns: Vec<_> = columns.iter().map(|column| (column, column.width())).collect();
     let line = |row: Option<usize>| {
-        let cells: Vec<String> = columns.iter().map(|column| column.cell(row)).collect();
+        let cells: Vec<String> = columns.iter().map(|(column, width)| column.cell(row, *width)).collect();
         cut(cells.join(GAP).trim_end(), width)
     };
-    let count = columns.first().map_or(0, |column| column.cells.len()).min(rows);
+    let count = columns.first().map_or(0, |(column, _)| column.cells.len()).min(rows);
     (line(None), (0..count).map(|row| line(Some(row))).collect())
 }
 
@@ -65,6 +66,14 @@ mod tests {
         ];
         let (head, lines) = grid(columns, width, rows);
         [vec![head], lines].concat()
+    }
+
+    #[test]
+    fn the_time_is_linear_in_the_rows() {
+        let (rows, begun) = (100_000, std::time::Instant::now());
+        let (_, lines) = grid(vec![Column::new(0, ">N", (0..rows).map(|n| n.to_string()))], 80, rows);
+        assert_eq!((lines.len(), lines[0].as_str()), (rows, "    0"));
+        assert!(begun.elapsed().as_secs() < 20);
     }
 
     #[test]
