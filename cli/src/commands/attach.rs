@@ -5,14 +5,16 @@ mod exec;
 mod forward;
 pub(super) mod terminal;
 
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::{io, sync::Arc, time::Duration};
 
 use gossip::parts::{self, INPUT_WINDOW_BYTES, Part, Parts};
 use placement::{ledger::Refusal, task::State};
 use tokio::{
     io::{AsyncRead, AsyncWrite, AsyncWriteExt},
-    sync::mpsc,
-    task::JoinHandle,
+    runtime::Handle,
+    sync::{Semaphore, mpsc},
+    task::AbortHandle,
+    time::timeout,
 };
 use wire::{
     ReadCall,
@@ -36,43 +38,65 @@ const CHUNK_SIZE: usize = 32 << 10;
 /// Parts that may wait to be sent.
 const MAX_QUEUED_PARTS: usize = 4;
 
-/// Starts a task that sends parts to the node. When all senders are dropped it closes this direction of the stream, which tells
-/// the node that the client is done.
-fn part_sender(mut to: Box<dyn AsyncWrite + Send + Unpin>) -> (mpsc::Sender<Part>, JoinHandle<()>) {
-    let (sender, mut parts) = mpsc::channel::<Part>(MAX_QUEUED_PARTS);
-    let sending = tokio::spawn(async move {
-        while let Some(part) = parts.recv().await {
-            // A node that stops reading sends the reason in its own parts.
-            if parts::write(&mut to, &part).await.is_err() {
-                break;
-            }
-        }
-        let _ = to.shutdown().await;
-    });
-    (sender, sending)
+/// How long the node has to kill a command or remove a partial copy, or to send its error.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Sends parts to the node. When all clones are dropped it closes this direction of the stream, which tells the node that the client
+/// is done.
+#[derive(Clone)]
+struct PartSender {
+    queue: mpsc::Sender<Part>,
+    /// Flow control: the bytes of input that may be sent before the node acknowledges more.
+    window: Arc<Semaphore>,
+    sending: AbortHandle,
+    runtime: Handle,
 }
 
-/// Flow control: the bytes of input that may be sent before the node acknowledges more.
-#[derive(Clone)]
-struct SendWindow(Arc<(Mutex<usize>, Condvar)>);
-
-impl SendWindow {
-    fn new() -> SendWindow {
-        SendWindow(Arc::new((Mutex::new(INPUT_WINDOW_BYTES), Condvar::new())))
+impl PartSender {
+    fn new(mut to: Box<dyn AsyncWrite + Send + Unpin>) -> Self {
+        let (queue, mut parts) = mpsc::channel::<Part>(MAX_QUEUED_PARTS);
+        let sending = tokio::spawn(async move {
+            while let Some(part) = parts.recv().await {
+                // A node that stops reading sends the reason in its own parts.
+                if parts::write(&mut to, &part).await.is_err() {
+                    break;
+                }
+            }
+            let _ = to.shutdown().await;
+        });
+        let window = Arc::new(Semaphore::new(INPUT_WINDOW_BYTES));
+        PartSender { queue, window, sending: sending.abort_handle(), runtime: Handle::current() }
     }
 
-    /// Blocks until `bytes` may be sent.
-    fn acquire(&self, bytes: usize) {
-        let (left, more) = &*self.0;
-        let left = left.lock().unwrap_or_else(PoisonError::into_inner);
-        *more.wait_while(left, |left| *left < bytes).unwrap_or_else(PoisonError::into_inner) -= bytes;
+    /// Input waits for room in the window. Fails with `BrokenPipe` if the node has stopped reading.
+    async fn send(&self, part: Part) -> io::Result<()> {
+        if let Part::In(bytes) = &part {
+            self.window.acquire_many(bytes.len() as u32).await.map_err(io::Error::other)?.forget();
+        }
+        self.queue.send(part).await.map_err(|_| io::ErrorKind::BrokenPipe.into())
     }
 
-    /// The node has read `bytes`.
-    fn release(&self, bytes: u32) {
-        let (left, more) = &*self.0;
-        *left.lock().unwrap_or_else(PoisonError::into_inner) += bytes as usize;
-        more.notify_all();
+    fn blocking_send(&self, part: Part) -> io::Result<()> {
+        self.runtime.block_on(self.send(part))
+    }
+
+    /// Closes the stream, although the thread that reads the input may keep its clone for ever. Waits for the node to do the same.
+    async fn hang_up(&self, parts: &mut Parts<impl AsyncRead + Unpin>) {
+        self.sending.abort();
+        self.queue.closed().await;
+        let _ = timeout(CLOSE_TIMEOUT, async { while let Ok(Some(_)) = parts.next().await {} }).await;
+    }
+}
+
+/// Sends input. Blocking.
+impl io::Write for &PartSender {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let length = bytes.len().min(CHUNK_SIZE);
+        self.blocking_send(Part::In(bytes[..length].to_vec())).map(|()| length)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
     }
 }
 

@@ -2,10 +2,9 @@
 
 use std::{
     collections::VecDeque,
-    io::{self, Read, Write},
+    io::{self, BufWriter, Read, Write},
     path::{Path, PathBuf},
     thread,
-    time::Duration,
 };
 
 use gossip::parts::{Part, Parts};
@@ -24,7 +23,7 @@ use wire::{
     documents::attach::{Copied, CopyStarted},
 };
 
-use super::{CHUNK_SIZE, SendWindow, next_part, part_sender};
+use super::{CHUNK_SIZE, CLOSE_TIMEOUT, PartSender, next_part};
 use crate::{
     args::attach::{CopyPath, Cp},
     document,
@@ -33,9 +32,6 @@ use crate::{
     output,
     session::Session,
 };
-
-/// How long the node has to remove a partial copy, or to send its error.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 const PROGRESS: &str = "{spinner} {bytes} copied, {bytes_per_sec}";
 
@@ -175,35 +171,28 @@ async fn upload(
     let all = from.is_none();
     let (_, (answers, to)) =
         session.open_stream(Call::Attach(AttachCall::CopyIn { job, index, path, all })).await?;
-    let (sender, sending) = part_sender(to);
-    let window = SendWindow::new();
+    let sender = PartSender::new(to);
     let (done, packed) = oneshot::channel();
     let bar = output::bar(PROGRESS);
-    let (shown, outlet) =
-        (bar.clone(), ArchiveWriter { sender: sender.clone(), window: window.clone(), buffer: Vec::new() });
-    thread::spawn(move || drop(done.send(pack(from.as_deref(), outlet, &shown))));
-    let ended = upload_result(answers, packed, &window, || {
-        drop(sender);
-        sending.abort();
-    });
-    let ended = ended.await;
+    let (shown, outlet) = (bar.clone(), sender.clone());
+    thread::spawn(move || drop(done.send(pack(from.as_deref(), &outlet, &shown))));
+    let ended = upload_result(answers, packed, &sender).await;
     bar.finish_and_clear();
     ended
 }
 
-/// Waits for the result of an upload. `hang_up` closes the stream if the upload must be aborted.
+/// Waits for the result of an upload. Closes the stream if the upload must be aborted.
 async fn upload_result(
     answers: Box<dyn AsyncRead + Send + Unpin>,
     mut packed: oneshot::Receiver<Result<(), copy::Error>>,
-    window: &SendWindow,
-    hang_up: impl FnOnce(),
+    sender: &PartSender,
 ) -> Result<Value, Failure> {
     let mut parts = Parts::new(answers);
     let mut interrupts = interrupts()?;
     let ended = loop {
         tokio::select! {
             part = next_part(&mut parts) => match part? {
-                Part::Taken(bytes) => window.release(bytes),
+                Part::Taken(bytes) => sender.window.add_permits(bytes as usize),
                 Part::End(copied) => return Ok(copied),
                 _ => {}
             },
@@ -220,12 +209,11 @@ async fn upload_result(
             Some(()) = interrupts.recv() => break interrupted(),
         }
     };
-    hang_up();
-    let _ = timeout(CLOSE_TIMEOUT, async { while let Ok(Some(_)) = parts.next().await {} }).await;
+    sender.hang_up(&mut parts).await;
     Err(ended)
 }
 
-/// Whether the node stopped reading. `ArchiveWriter::send` is the only source of this error.
+/// Whether the node stopped reading. `PartSender::send` is the only source of this error.
 fn is_broken_pipe(error: &copy::Error) -> bool {
     let (copy::Error::Io { source, .. } | copy::Error::Archive(source)) = error else { return false };
     source.kind() == io::ErrorKind::BrokenPipe
@@ -241,48 +229,14 @@ async fn read_refusal<R: AsyncRead + Unpin>(parts: &mut Parts<R>) -> Option<Refu
 }
 
 /// Sends the archive of `from`, or of standard input. Blocking.
-fn pack(from: Option<&Path>, mut outlet: ArchiveWriter, bar: &ProgressBar) -> Result<(), copy::Error> {
-    match from {
-        Some(path) => {
-            copy::pack(path, &mut outlet, &mut |bytes| bar.inc(bytes))?;
-        }
-        None => {
-            io::copy(&mut io::stdin().lock(), &mut outlet).map_err(copy::Error::Archive)?;
-        }
-    }
-    let end = outlet.flush().and_then(|()| outlet.send(Part::InEnd));
-    end.map_err(copy::Error::Archive)
-}
-
-/// Sends an archive to the node, in parts of `CHUNK_SIZE`.
-struct ArchiveWriter {
-    sender: mpsc::Sender<Part>,
-    window: SendWindow,
-    buffer: Vec<u8>,
-}
-
-impl ArchiveWriter {
-    fn send(&self, part: Part) -> io::Result<()> {
-        self.sender.blocking_send(part).map_err(|_| io::ErrorKind::BrokenPipe.into())
-    }
-}
-
-impl Write for ArchiveWriter {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let taken = bytes.len().min(CHUNK_SIZE - self.buffer.len());
-        self.buffer.extend_from_slice(&bytes[..taken]);
-        if self.buffer.len() == CHUNK_SIZE {
-            self.flush()?;
-        }
-        Ok(taken)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        if self.buffer.is_empty() {
-            return Ok(());
-        }
-        let piece = std::mem::take(&mut self.buffer);
-        self.window.acquire(piece.len());
-        self.send(Part::In(piece))
-    }
+fn pack(from: Option<&Path>, sender: &PartSender, bar: &ProgressBar) -> Result<(), copy::Error> {
+    let mut outlet = BufWriter::with_capacity(CHUNK_SIZE, sender);
+    let packed = match from {
+        Some(path) => copy::pack(path, &mut outlet, &mut |bytes| bar.inc(bytes)).map(drop),
+        None => io::copy(&mut io::stdin().lock(), &mut outlet).map(drop).map_err(copy::Error::Archive),
+    };
+    let sent = packed.and_then(|()| outlet.flush().map_err(copy::Error::Archive));
+    // Dropping it would send the rest of an archive that has failed.
+    let _ = outlet.into_parts();
+    sent.and_then(|()| sender.blocking_send(Part::InEnd).map_err(copy::Error::Archive))
 }

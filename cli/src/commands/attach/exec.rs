@@ -2,31 +2,25 @@
 
 use std::{
     env, fs,
-    io::{self, Read},
+    io::{self, BufReader},
     os::unix::fs::FileTypeExt as _,
     thread,
-    time::Duration,
 };
 
 use gossip::parts::{Part, Parts};
 use tokio::{
     io::AsyncRead,
     signal::unix::{SignalKind, signal},
-    sync::mpsc,
-    time::timeout,
 };
 use wire::{AttachCall, Call, documents::attach::ExecEnded};
 
 use super::{
-    CHUNK_SIZE, SendWindow, next_part, part_sender,
+    CHUNK_SIZE, PartSender, next_part,
     terminal::{RawMode, size},
 };
 use crate::{
     args::attach::Exec, document, failure::Failure, names::TaskName, output::write_now, session::Session,
 };
-
-/// How long the node has to kill the command and confirm it, after an error or an interrupt.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(in crate::commands) async fn exec(args: Exec, session: &Session) -> Result<(), Failure> {
     let Exec { target, command, user, workdir, .. } = args;
@@ -49,18 +43,17 @@ pub(in crate::commands) async fn exec(args: Exec, session: &Session) -> Result<(
     let (_, (from, to)) = session.open_stream(call).await?;
 
     let _raw = if tty { RawMode::begin() } else { None };
-    let (sender, sending) = part_sender(to);
-    let window = SendWindow::new();
-    let input = (sender.clone(), window.clone());
-    thread::spawn(move || forward_stdin(&input.0, &input.1));
+    let sender = PartSender::new(to);
+    let input = sender.clone();
+    thread::spawn(move || {
+        // An error is handled as the end of the input.
+        let _ = io::copy(&mut BufReader::with_capacity(CHUNK_SIZE, io::stdin()), &mut &input);
+        input.blocking_send(Part::InEnd)
+    });
     let mut parts = Parts::new(from);
-    let ended = run_until_exit(&mut parts, &sender, &window, tty).await;
+    let ended = run_until_exit(&mut parts, &sender, tty).await;
     if ended.is_err() {
-        // The thread that reads standard input may keep its sender for ever, so the stream is closed here.
-        drop(sender);
-        sending.abort();
-        let _ = sending.await;
-        let _ = timeout(CLOSE_TIMEOUT, async { while let Ok(Some(_)) = parts.next().await {} }).await;
+        sender.hang_up(&mut parts).await;
     }
     match ended? {
         0 => Ok(()),
@@ -68,32 +61,10 @@ pub(in crate::commands) async fn exec(args: Exec, session: &Session) -> Result<(
     }
 }
 
-/// Sends standard input to the command until it ends. Blocking.
-fn forward_stdin(sender: &mpsc::Sender<Part>, window: &SendWindow) {
-    let mut stdin = io::stdin().lock();
-    let mut buffer = vec![0; CHUNK_SIZE];
-    loop {
-        match stdin.read(&mut buffer) {
-            Ok(0) => break,
-            Ok(read) => {
-                window.acquire(read);
-                if sender.blocking_send(Part::In(buffer[..read].to_vec())).is_err() {
-                    return;
-                }
-            }
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            // Any other error is handled as the end of the input.
-            Err(_) => break,
-        }
-    }
-    let _ = sender.blocking_send(Part::InEnd);
-}
-
 /// Passes output and signals on until the command has ended. Returns the exit code for this process.
 async fn run_until_exit(
     parts: &mut Parts<impl AsyncRead + Unpin>,
-    sender: &mpsc::Sender<Part>,
-    window: &SendWindow,
+    sender: &PartSender,
     tty: bool,
 ) -> Result<u8, Failure> {
     let listen = |kind| signal(kind).map_err(Failure::system("handle signals"));
@@ -106,7 +77,7 @@ async fn run_until_exit(
             part = next_part(parts) => match part? {
                 Part::Out(bytes) => write_now(io::stdout(), &bytes)?,
                 Part::Err(bytes) => write_now(io::stderr(), &bytes)?,
-                Part::Taken(bytes) => window.release(bytes),
+                Part::Taken(bytes) => sender.window.add_permits(bytes as usize),
                 Part::End(status) => return Ok(exit_code(document::read(&status)?)),
                 _ => {}
             },

@@ -9,18 +9,17 @@ use std::{
 
 use futures_util::{StreamExt as _, future::select_all, stream::FuturesUnordered};
 use gossip::client::StreamHalves;
-use gossip::parts::{INPUT_WINDOW_BYTES, Part, Parts};
+use gossip::parts::{Part, Parts};
 use serde_json::json;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
     signal::ctrl_c,
-    sync::Semaphore,
     time::sleep,
 };
 use wire::{AttachCall, Call, ReadCall, documents::task::Task};
 
-use super::{CHUNK_SIZE, next_part, part_sender};
+use super::{CHUNK_SIZE, PartSender, next_part};
 use crate::{
     args::attach::{PortForward, PortMapping},
     failure::Failure,
@@ -109,23 +108,14 @@ async fn forward_connection(session: &Session, task: &TaskName, mapping: &PortMa
 
 async fn copy_both_directions((from, to): StreamHalves, stream: TcpStream) -> Result<(), Failure> {
     let (mut read, mut write) = stream.into_split();
-    let (sender, _sending) = part_sender(to);
-    let window = Semaphore::new(INPUT_WINDOW_BYTES);
+    let sender = PartSender::new(to);
     let up = async {
         let mut buffer = vec![0; CHUNK_SIZE];
         loop {
-            match read.read(&mut buffer).await {
-                Ok(0) => break,
-                Ok(length) => {
-                    if let Ok(taken) = window.acquire_many(length as u32).await {
-                        taken.forget();
-                    }
-                    if sender.send(Part::In(buffer[..length].to_vec())).await.is_err() {
-                        return std::future::pending().await;
-                    }
-                }
-                // The local client closed its connection.
-                Err(_) => return Ok(()),
+            // An error means that the local client closed its connection.
+            let Ok(length) = read.read(&mut buffer).await else { return Ok(()) };
+            if length == 0 || sender.send(Part::In(buffer[..length].to_vec())).await.is_err() {
+                break;
             }
         }
         let _ = sender.send(Part::InEnd).await;
@@ -139,7 +129,7 @@ async fn copy_both_directions((from, to): StreamHalves, stream: TcpStream) -> Re
                     let Ok(()) = write.write_all(&bytes).await else { return Ok(()) };
                 }
                 Part::OutEnd => drop(write.shutdown().await),
-                Part::Taken(bytes) => window.add_permits(bytes as usize),
+                Part::Taken(bytes) => sender.window.add_permits(bytes as usize),
                 Part::End(_) => return Ok(()),
                 _ => {}
             }
