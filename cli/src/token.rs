@@ -1,23 +1,17 @@
 //! Reads tokens from options, files (`@FILE`) and the environment. Other users can see a command line, so a token should not
 //! be in it.
 
-use std::{env, fs, io, path::PathBuf};
+use std::{env, fs};
 
-use gossip::token::{BadToken, Token};
+use gossip::token::Token;
 
 /// The environment variable that holds the token if no option gives one.
 pub(crate) const TOKEN_VARIABLE: &str = "COVEY_TOKEN";
 
 /// Why a token cannot be used.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum TokenError {
-    #[error("cannot read the token in {path}: {source}")]
-    Read { path: PathBuf, source: io::Error },
-    #[error("{from}: {path} is a file; to use the token in it, write @{path}")]
-    IsFile { from: String, path: String },
-    #[error("{from}: {source}")]
-    Invalid { from: String, source: BadToken },
-}
+#[error("{0}")]
+pub(crate) struct TokenError(String);
 
 /// The token in the environment, if it is set and not empty.
 pub(crate) fn from_env() -> Option<String> {
@@ -26,17 +20,15 @@ pub(crate) fn from_env() -> Option<String> {
 
 /// Parses `given`, which is a token or `@FILE`. `from` names the source of `given` in errors.
 pub(crate) fn read(given: &str, from: &str) -> Result<Token, TokenError> {
-    let bad = |from: String| move |source| TokenError::Invalid { from, source };
+    let parse = |text: &str, from| text.parse().map_err(|why| TokenError(format!("{from}: {why}")));
     match given.strip_prefix('@') {
         None if fs::metadata(given).is_ok() => {
-            Err(TokenError::IsFile { from: from.into(), path: given.into() })
+            Err(TokenError(format!("{from}: {given} is a file; to use the token in it, write @{given}")))
         }
-        None => given.parse().map_err(bad(from.to_owned())),
+        None => parse(given, from),
         Some(path) => {
-            let path = PathBuf::from(path);
-            let text = fs::read_to_string(&path)
-                .map_err(|source| TokenError::Read { path: path.clone(), source })?;
-            text.parse().map_err(bad(path.display().to_string()))
+            let unreadable = |why| TokenError(format!("cannot read the token in {path}: {why}"));
+            parse(&fs::read_to_string(path).map_err(unreadable)?, path)
         }
     }
 }

@@ -20,31 +20,7 @@ const MAX_LINE_LENGTH: u64 = 64 << 10;
 /// The largest accepted amount. Larger ones lose accuracy in single precision.
 const MAX_AMOUNT: f64 = 1e15;
 const HINT: &str = "`covey simulate overcommit --help` describes the CSV file of a trace";
-
-/// What is wrong with a line.
-#[derive(Debug, PartialEq, thiserror::Error)]
-pub(crate) enum BadLine {
-    #[error("the header lacks the column {missing}; a trace needs the columns {columns}", columns = COLUMNS.join(","))]
-    MissingColumn { missing: &'static str },
-    #[error("the header has the column {0} twice")]
-    DuplicateColumn(&'static str),
-    #[error("this line has {found} columns, the header {wanted}")]
-    ColumnCount { wanted: usize, found: usize },
-    #[error("the file ends in the middle of this line: it may be incomplete")]
-    Truncated,
-    #[error("{column} is empty")]
-    EmptyName { column: &'static str },
-    #[error("{column} is {text:?}: must be a number, 0 or more")]
-    Number { column: &'static str, text: String },
-    #[error("band is {text:?}: must be free, batch, production or monitoring")]
-    UnknownBand { text: String },
-    #[error("the line is not UTF-8 text")]
-    NotText,
-    #[error("the line is longer than {MAX_LINE_LENGTH} bytes")]
-    TooLong,
-    #[error(transparent)]
-    Misfit(#[from] estimate::TraceError),
-}
+const TRUNCATED: &str = "the file ends in the middle of this line: it may be incomplete";
 
 /// Reads a trace, and shows the progress in `bar`.
 pub(crate) fn read(path: &Path, bar: &ProgressBar) -> Result<Trace, Failure> {
@@ -65,7 +41,7 @@ pub(crate) fn read(path: &Path, bar: &ProgressBar) -> Result<Trace, Failure> {
 #[derive(Debug)]
 enum ParseError {
     Io(io::Error),
-    Line(u64, BadLine),
+    Line(u64, String),
 }
 
 fn parse(mut from: impl BufRead, bar: &ProgressBar) -> Result<Trace, ParseError> {
@@ -84,10 +60,10 @@ fn parse(mut from: impl BufRead, bar: &ProgressBar) -> Result<Trace, ParseError>
         bar.inc(read as u64);
         let at = |why| ParseError::Line(number, why);
         if read as u64 > MAX_LINE_LENGTH {
-            return Err(at(BadLine::TooLong));
+            return Err(at(format!("the line is longer than {MAX_LINE_LENGTH} bytes")));
         }
         let whole = bytes.ends_with(b"\n");
-        let line = str::from_utf8(&bytes).map_err(|_| at(BadLine::NotText))?;
+        let line = str::from_utf8(&bytes).map_err(|_| at("the line is not UTF-8 text".into()))?;
         // Some programs write a byte order mark first.
         let line = line.trim_start_matches('\u{feff}').trim_end_matches(['\n', '\r']);
         match &places {
@@ -95,11 +71,10 @@ fn parse(mut from: impl BufRead, bar: &ProgressBar) -> Result<Trace, ParseError>
             _ if line.is_empty() && number > 1 => {}
             None => places = Some(head(line).map_err(at)?),
             Some((places, columns)) => {
-                let done = row(line, places, *columns).and_then(|row| Ok(trace.push(&row)?));
                 // An error in a last line without newline probably means that the file was cut off.
-                let cut_off =
-                    |why| if whole || matches!(why, BadLine::Misfit(_)) { why } else { BadLine::Truncated };
-                done.map_err(|why| at(cut_off(why)))?;
+                let cut_off = |why| at(if whole { why } else { TRUNCATED.into() });
+                let row = row(line, places, *columns).map_err(cut_off)?;
+                trace.push(&row).map_err(|why| at(why.to_string()))?;
             }
         }
     }
@@ -107,20 +82,22 @@ fn parse(mut from: impl BufRead, bar: &ProgressBar) -> Result<Trace, ParseError>
 }
 
 /// Parses the header: the position of each required column, and the number of all columns.
-fn head(line: &str) -> Result<([usize; COLUMNS.len()], usize), BadLine> {
+fn head(line: &str) -> Result<([usize; COLUMNS.len()], usize), String> {
     let names: Vec<&str> = line.split(',').map(str::trim).collect();
     let mut places = [0; COLUMNS.len()];
     for (place, column) in places.iter_mut().zip(COLUMNS) {
         let mut found = names.iter().enumerate().filter(|(_, name)| **name == column).map(|(at, _)| at);
-        *place = found.next().ok_or(BadLine::MissingColumn { missing: column })?;
+        *place = found.next().ok_or_else(|| {
+            format!("the header lacks the column {column}; a trace needs the columns {}", COLUMNS.join(","))
+        })?;
         if found.next().is_some() {
-            return Err(BadLine::DuplicateColumn(column));
+            return Err(format!("the header has the column {column} twice"));
         }
     }
     Ok((places, names.len()))
 }
 
-fn row<'a>(line: &'a str, places: &[usize; COLUMNS.len()], columns: usize) -> Result<TraceRow<'a>, BadLine> {
+fn row<'a>(line: &'a str, places: &[usize; COLUMNS.len()], columns: usize) -> Result<TraceRow<'a>, String> {
     let mut fields = [""; COLUMNS.len()];
     let mut found = 0;
     for (at, text) in line.split(',').enumerate() {
@@ -132,18 +109,18 @@ fn row<'a>(line: &'a str, places: &[usize; COLUMNS.len()], columns: usize) -> Re
         found += 1;
     }
     if found != columns {
-        return Err(BadLine::ColumnCount { wanted: columns, found });
+        return Err(format!("this line has {found} columns, the header {columns}"));
     }
     let name = |at: usize| match fields[at] {
-        "" => Err(BadLine::EmptyName { column: COLUMNS[at] }),
+        "" => Err(format!("{} is empty", COLUMNS[at])),
         name => Ok(name),
     };
     let number = |at: usize| match fields[at].parse::<f64>() {
         Ok(number) if (0.0..=MAX_AMOUNT).contains(&number) => Ok(number),
-        _ => Err(BadLine::Number { column: COLUMNS[at], text: fields[at].to_owned() }),
+        _ => Err(format!("{} is {:?}: must be a number, 0 or more", COLUMNS[at], fields[at])),
     };
     if fields[3].parse::<Band>().is_err() {
-        return Err(BadLine::UnknownBand { text: fields[3].to_owned() });
+        return Err(format!("band is {:?}: must be free, batch, production or monitoring", fields[3]));
     }
     let bytes = |mib: f64| mib * 1048576.0;
     Ok(TraceRow {

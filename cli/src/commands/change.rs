@@ -1,6 +1,5 @@
 //! Verbs that change a job and return once the change is committed: stop, restart, rm, scale.
 
-use placement::ledger::Refusal;
 use serde_json::json;
 use wire::{
     Call, ChangeCall, JobName,
@@ -103,7 +102,7 @@ async fn selected(action: Action, selector: &Selector, session: &Session) -> Res
         let hint = format!(
             "`covey jobs --all -l '{selector}'` lists them; for those of another owner add ,owner=NAME"
         );
-        return Err(Refusal::new("not_found", format!("no such job {which}"), Some(&hint)).into());
+        return Err(Failure::new("not_found", format!("no such job {which}"), Some(&hint)));
     }
     Ok(targets)
 }

@@ -2,7 +2,6 @@
 
 use std::io::{IsTerminal, Write, stderr, stdin};
 
-use placement::ledger::Refusal;
 use wire::{
     Call, ChangeCall, Secret,
     documents::recovery::Trusted,
@@ -55,7 +54,7 @@ async fn recover_cell(call: RecoverCall, yes: bool, session: &Session) -> Result
 pub(super) fn confirm(question: &str) -> Result<(), Failure> {
     if !stdin().is_terminal() {
         let message = "this needs a confirmation, and there is no terminal to ask on";
-        return Err(Refusal::new("invalid", message, Some("repeat the command with --yes")).into());
+        return Err(Failure::new("invalid", message, Some("repeat the command with --yes")));
     }
     let mut answer = String::new();
     write!(stderr(), "{question} [y/N] ")
@@ -63,7 +62,7 @@ pub(super) fn confirm(question: &str) -> Result<(), Failure> {
         .map_err(Failure::system("ask for the confirmation"))?;
     match answer.trim().to_lowercase().as_str() {
         "y" | "yes" => Ok(()),
-        _ => Err(Refusal::new("interrupted", "it was not confirmed; nothing has changed", None).into()),
+        _ => Err(Failure::new("interrupted", "it was not confirmed; nothing has changed", None)),
     }
 }
 

@@ -6,7 +6,7 @@ use std::{
     path::Path,
 };
 
-use placement::ledger::{MAX_SECRET_BYTES, Refusal};
+use placement::ledger::MAX_SECRET_BYTES;
 use wire::{Call, ChangeCall, JobName, documents::secret::SecretChanged};
 
 use crate::{args::secret::Secret, failure::Failure, output, session::Session};
@@ -26,7 +26,7 @@ pub(crate) async fn set(session: &Session, secret: JobName, value: &[u8]) -> Res
         let message =
             format!("the value has more than {} MiB, the most for a secret", MAX_SECRET_BYTES >> 20);
         let hint = "encrypt the data, put it into an image or a volume, and make its key the secret";
-        return Err(Refusal::new("invalid", message, Some(hint)).into());
+        return Err(Failure::new("invalid", message, Some(hint)));
     }
     session.read(ChangeCall::SetSecret { secret, value: wire::Secret::encode(value) }).await
 }
@@ -42,7 +42,7 @@ fn read_value() -> Result<Vec<u8>, Failure> {
     // Most likely the command before it in a pipe has failed.
     if value.is_empty() {
         let hint = "give it a file or a pipe: covey secret set NAME < FILE";
-        return Err(Refusal::new("invalid", "there is no value on standard input", Some(hint)).into());
+        return Err(Failure::new("invalid", "there is no value on standard input", Some(hint)));
     }
     Ok(value)
 }

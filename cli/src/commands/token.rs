@@ -3,10 +3,7 @@
 use std::io::{IsTerminal, stderr};
 
 use gossip::token::Token;
-use placement::{
-    ids::CellId,
-    ledger::{Refusal, Role},
-};
+use placement::{ids::CellId, ledger::Role};
 use serde_json::json;
 use wire::{
     ChangeCall,
@@ -28,7 +25,7 @@ pub(super) async fn token(args: cell::Token, session: &Session) -> Result<(), Fa
     }
     if let (Role::Node | Role::Worker, Some(name)) = (args.role, &args.name) {
         let hint = format!("for a user: covey token --role user --name {name}; a node brings its own name");
-        return Err(Refusal::new("invalid", "a token for nodes has no name", Some(&hint)).into());
+        return Err(Failure::new("invalid", "a token for nodes has no name", Some(&hint)));
     }
     let call = |hash| ChangeCall::Token { hash, role, name: args.name, uses, ttl_ms };
     let (token, made) = create(call, session).await?;

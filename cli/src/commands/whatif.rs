@@ -2,7 +2,6 @@
 
 use std::path::PathBuf;
 
-use placement::ledger::Refusal;
 use serde_json::Value;
 use wire::{ReadCall, WhatIfCall};
 
@@ -71,7 +70,7 @@ async fn more(
             Err(_) => ("the file must describe exactly one job", "`covey render FILE` prints its jobs"),
         },
     };
-    Err(Refusal::new("invalid", message, Some(hint)).into())
+    Err(Failure::new("invalid", message, Some(hint)))
 }
 
 async fn documents(

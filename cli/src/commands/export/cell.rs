@@ -9,7 +9,6 @@ use std::{
 
 use placement::{
     job::Band,
-    ledger::Refusal,
     node::TAINT,
     resources::{CPU, DISK, MEMORY},
 };
@@ -42,7 +41,7 @@ pub(super) async fn export(
     if nodes.is_empty() {
         let time = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(at_s));
         let hint = "give --at a moment of the last week at which the cell ran, at least 15 s ago";
-        return Err(Refusal::new("not_found", format_args!("no node has recorded {time}"), Some(hint)).into());
+        return Err(Failure::new("not_found", format!("no node has recorded {time}"), Some(hint)));
     }
     let tasks = tasks(download, at_s, &then, args.reservations).await?;
     fs::create_dir_all(directory).map_err(Failure::file("write", directory))?;

@@ -7,7 +7,6 @@ use std::{
     path::Path,
 };
 
-use placement::ledger::Refusal;
 use query::{
     export::{Encoder, Format},
     tables::Table,
@@ -43,7 +42,7 @@ impl<'a> Download<'a> {
             // After a broken connection the statement begins again, and its rows may have another order.
             if part.offset != rows {
                 let message = format!("the connection broke after {rows} rows");
-                return Err(Refusal::new("failed", message, Some("repeat the command")).into());
+                return Err(Failure::new("failed", message, Some("repeat the command")));
             }
             rows += part.rows.len() as u64;
             self.missing.extend(part.missing.iter().cloned());

@@ -1,10 +1,7 @@
 //! `covey snapshot restore`. It compares the snapshot with one of the present, and sends the difference in parts.
 
 use ::agent::secrets::saved::{self, Opened, Opener};
-use placement::{
-    ids::JobKey,
-    ledger::{Refusal, RestorePlan},
-};
+use placement::{ids::JobKey, ledger::RestorePlan};
 use serde_json::json;
 use wire::{
     Call, ChangeCall, JobName,
@@ -82,7 +79,7 @@ fn open_secrets(args: &Restore, snapshot: &CellSnapshot) -> Result<Opened, Failu
         (None, None) => {
             let option = if sealed.key.is_some() { "--password-file" } else { "--key-file" };
             let hint = format!("{option} FILE opens them; --without-secrets leaves them out");
-            return Err(Refusal::new("invalid", "the snapshot has sealed secrets", Some(&hint)).into());
+            return Err(Failure::new("invalid", "the snapshot has sealed secrets", Some(&hint)));
         }
     };
     Ok(saved::open(sealed, &opener)?)
