@@ -8,7 +8,7 @@ use std::{
     ffi::OsString,
     fs, io,
     io::Write,
-    os::unix::fs::{DirBuilderExt, OpenOptionsExt},
+    os::unix::fs::DirBuilderExt,
     path::{Path, PathBuf},
 };
 
@@ -177,16 +177,10 @@ impl ContextStore {
             .mode(0o700)
             .create(dir)
             .map_err(failed("create the directory of"))?;
-        let temp = path.with_extension(format!("{}.tmp", std::process::id()));
-        let written = fs::OpenOptions::new()
-            .write(true)
-            .create(true)
-            .truncate(true)
-            .mode(0o600)
-            .open(&temp)
-            .and_then(|mut file| file.write_all(bytes).and_then(|()| file.sync_all()))
-            .and_then(|()| fs::rename(&temp, path));
-        written.inspect_err(|_| _ = fs::remove_file(&temp)).map_err(failed("write"))
+        let mut temp = tempfile::NamedTempFile::new_in(dir).map_err(failed("write"))?;
+        let file = temp.as_file_mut();
+        file.write_all(bytes).and_then(|()| file.sync_all()).map_err(failed("write"))?;
+        temp.persist(path).map(drop).map_err(|why| failed("write")(why.error))
     }
 }
 

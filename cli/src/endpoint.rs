@@ -1,19 +1,13 @@
 //! Where requests go: to this machine's agent by its socket, or to any node of a cell that the user has logged in to.
 
-use std::{
-    env, fmt,
-    io::ErrorKind,
-    path::PathBuf,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{env, fmt, io::ErrorKind, path::PathBuf, sync::Arc, time::Duration};
 
 use gossip::{
     client::{self, ClientError, ReplyStream},
     transport::{JoinError, OnRenewal},
 };
-use placement::job::document::CREDENTIAL_VARIABLE;
-use placement::ledger::Refusal;
+use parking_lot::Mutex;
+use placement::{job::document::CREDENTIAL_VARIABLE, ledger::Refusal};
 use tokio::{net::lookup_host, sync::watch, time::timeout};
 use wire::Request;
 
@@ -89,14 +83,14 @@ impl Endpoint {
     pub(crate) fn nodes(&self) -> Vec<String> {
         match self {
             Endpoint::Socket(_) => Vec::new(),
-            Endpoint::Remote(remote) => remote.nodes().clone(),
+            Endpoint::Remote(remote) => remote.nodes.lock().clone(),
         }
     }
 
     /// Adds addresses to those that are tried last.
     pub(crate) fn add_nodes(&self, addresses: impl Iterator<Item = String>) {
         if let Endpoint::Remote(remote) = self {
-            let mut nodes = remote.nodes();
+            let mut nodes = remote.nodes.lock();
             let new: Vec<String> = addresses.filter(|new| !nodes.contains(new)).take(MAX_NODES).collect();
             nodes.extend(new);
         }
@@ -107,7 +101,9 @@ impl Endpoint {
     pub(crate) fn node_failure(&self) -> impl Future<Output = ()> + use<> {
         let watched = match self {
             Endpoint::Socket(_) => None,
-            Endpoint::Remote(remote) => remote.nodes().first().cloned().zip(Some(remote.failed.subscribe())),
+            Endpoint::Remote(remote) => {
+                remote.nodes.lock().first().cloned().zip(Some(remote.failed.subscribe()))
+            }
         };
         async move {
             if let Some((node, mut failed)) = watched {
@@ -124,7 +120,7 @@ impl Endpoint {
     /// Moves the first node to the end, after it failed.
     pub(crate) fn try_next_first(&self) {
         if let Endpoint::Remote(remote) = self {
-            remote.nodes().rotate_left(1);
+            remote.nodes.lock().rotate_left(1);
         }
     }
 }
@@ -133,7 +129,7 @@ impl fmt::Display for Endpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Endpoint::Socket(socket) => write!(f, "the agent on {}", socket.display()),
-            Endpoint::Remote(remote) => match remote.nodes().first() {
+            Endpoint::Remote(remote) => match remote.nodes.lock().first() {
                 Some(node) => write!(f, "the node at {node}"),
                 None => f.write_str("no node"),
             },
@@ -145,10 +141,6 @@ impl RemoteCell {
     /// `nodes` are tried in this order.
     pub(crate) fn new(me: Login, nodes: Vec<String>) -> Self {
         RemoteCell { me: Arc::new(me), nodes: Mutex::new(nodes), failed: watch::Sender::default() }
-    }
-
-    fn nodes(&self) -> MutexGuard<'_, Vec<String>> {
-        self.nodes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     async fn send(&self, request: &Request) -> Result<ReplyStream, SendError> {
@@ -172,12 +164,12 @@ impl RemoteCell {
         other_authority: &mut bool,
     ) -> Result<ReplyStream, SendError> {
         let mut tried = Vec::new();
-        let nodes = self.nodes().clone();
+        let nodes = self.nodes.lock().clone();
         for node in &nodes {
             match self.send_to(node, request, other_authority).await {
                 Ok(answer) => {
                     // Another request may have changed the order meanwhile.
-                    let mut order = self.nodes();
+                    let mut order = self.nodes.lock();
                     let at = order.iter().position(|known| known == node).unwrap_or(0);
                     order.rotate_left(at);
                     return Ok(answer);

@@ -96,13 +96,7 @@ pub(crate) enum Context {
 }
 
 fn parse_role(text: &str) -> Result<Role, String> {
-    match text {
-        "node" => Ok(Role::Node),
-        "worker" => Ok(Role::Worker),
-        "user" => Ok(Role::User),
-        "admin" => Ok(Role::Admin),
-        _ => Err("must be node, worker, user or admin".into()),
-    }
+    serde_json::from_value(text.into()).map_err(|_| "must be node, worker, user or admin".into())
 }
 
 pub(super) fn parse_user_name(text: &str) -> Result<String, String> {
@@ -371,11 +365,9 @@ impl std::str::FromStr for Setting {
                 .map(Setting::AcmeCa)
                 .map_err(|why| format!("cannot read {value}: {why}")),
             "proxy-image" => Ok(Setting::ProxyImage(value.into())),
-            "host-network" => match value {
-                "all" => Ok(Setting::HostNetwork(HostNetwork::All)),
-                "granted" => Ok(Setting::HostNetwork(HostNetwork::Granted)),
-                other => Err(format!("host-network is all or granted, not `{other}`")),
-            },
+            "host-network" => serde_json::from_value(value.into())
+                .map(Setting::HostNetwork)
+                .map_err(|_| format!("host-network is all or granted, not `{value}`")),
             other => Err(format!(
                 "unknown setting `{other}`; the settings are: lost-after, host-network, brake-nodes, brake-rate, \
                  rebalance-after, recover-after, acme, acme-ca, proxy-image"

@@ -1,8 +1,7 @@
 //! The credentials with which a command connects. They change when the cell's authority is replaced.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 use gossip::tls::ClientCredentials;
+use parking_lot::Mutex;
 use wire::rotation::RenewedLogin;
 
 use super::{Context, ContextError, ContextStore};
@@ -20,17 +19,13 @@ impl Login {
         Login { store, name, context: Mutex::new(context) }
     }
 
-    fn context(&self) -> MutexGuard<'_, Context> {
-        self.context.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn credentials(&self) -> Result<ClientCredentials, ContextError> {
-        self.context().credentials(&self.name)
+        self.context.lock().credentials(&self.name)
     }
 
     /// Uses and stores a certificate that a node has sent. Returns false if it is not one of this user.
     pub(crate) fn renew(&self, RenewedLogin { certificate, authority }: RenewedLogin) -> bool {
-        let mut context = self.context();
+        let mut context = self.context.lock();
         let checked = ClientCredentials::new(&context.key, &certificate, &authority);
         let Some(new) = checked.ok().filter(|new| new.principal == context.principal) else { return false };
         if new.cell == context.cell {
@@ -52,7 +47,7 @@ impl Login {
 
     /// Takes the credentials that another command has stored for this user. Returns whether they are of another authority.
     pub(crate) fn reload(&self) -> bool {
-        let mut context = self.context();
+        let mut context = self.context.lock();
         let stored = self.store.load(&self.name).ok();
         let newer = stored.filter(|it| it.principal == context.principal && it.cell != context.cell);
         newer.map(|newer| *context = newer).is_some()

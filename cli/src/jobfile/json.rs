@@ -3,7 +3,8 @@
 use std::{collections::BTreeSet, ops::Range};
 
 use placement::job::PathSegment;
-use serde_json::Value;
+use serde::de::IgnoredAny;
+use serde_json::{Deserializer, Value};
 
 use super::{TextError, spans::SpanTree};
 
@@ -39,10 +40,10 @@ struct Scanner<'t> {
 }
 
 impl Scanner<'_> {
-    /// Skips white space. Returns the next byte, 0 at the end.
+    /// Skips white space and separators. Returns the next byte, 0 at the end.
     fn peek(&mut self) -> u8 {
         let bytes = self.text.as_bytes();
-        while bytes.get(self.at).is_some_and(u8::is_ascii_whitespace) {
+        while bytes.get(self.at).is_some_and(|byte| byte.is_ascii_whitespace() || b",:".contains(byte)) {
             self.at += 1;
         }
         bytes.get(self.at).copied().unwrap_or(0)
@@ -52,30 +53,16 @@ impl Scanner<'_> {
         match self.peek() {
             b'{' => self.object(),
             b'[' => self.array(),
-            b'"' => Ok(SpanTree::leaf(self.string())),
-            _ => {
-                let start = self.at;
-                let rest = &self.text[start..];
-                let end = rest.find(|c: char| ",]}".contains(c) || c.is_ascii_whitespace());
-                self.at = start + end.unwrap_or(rest.len());
-                Ok(SpanTree::leaf(start..self.at))
-            }
+            _ => Ok(SpanTree::leaf(self.scalar())),
         }
     }
 
-    /// Skips a string. The span includes the quotes.
-    fn string(&mut self) -> Range<usize> {
+    /// Skips a string, a number or a word. The span includes the quotes.
+    fn scalar(&mut self) -> Range<usize> {
         let start = self.at;
-        let bytes = self.text.as_bytes();
-        self.at += 1;
-        while let Some(byte) = bytes.get(self.at) {
-            match byte {
-                b'\\' => self.at += 2,
-                b'"' => break,
-                _ => self.at += 1,
-            }
-        }
-        self.at = (self.at + 1).min(bytes.len());
+        let mut values = Deserializer::from_str(&self.text[start..]).into_iter::<IgnoredAny>();
+        self.at =
+            if let Some(Ok(_)) = values.next() { start + values.byte_offset() } else { self.text.len() };
         start..self.at
     }
 
@@ -85,9 +72,6 @@ impl Scanner<'_> {
         self.at += 1;
         while !matches!(self.peek(), b']' | 0) {
             items.push(self.value()?);
-            if self.peek() == b',' {
-                self.at += 1;
-            }
         }
         self.at += 1;
         Ok(SpanTree::array(start..self.at, items))
@@ -99,19 +83,13 @@ impl Scanner<'_> {
         let mut keys = BTreeSet::new();
         self.at += 1;
         while self.peek() == b'"' {
-            let at = self.string();
+            let at = self.scalar();
             let key: String = serde_json::from_str(&self.text[at.clone()]).unwrap_or_default();
             if !keys.insert(key.clone()) {
                 // `serde_json` would use the last value.
                 return Err(TextError::new(at, format!("duplicate key `{key}`")).hint("remove one of them"));
             }
-            if self.peek() == b':' {
-                self.at += 1;
-            }
             entries.push((PathSegment::Key(key), at, self.value()?));
-            if self.peek() == b',' {
-                self.at += 1;
-            }
         }
         self.at += 1;
         Ok(SpanTree::table(start..self.at, entries))
