@@ -37,18 +37,12 @@ impl FromStr for TimeArg {
     }
 }
 
-/// A day or a time in the future, in milliseconds since 1970.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct DateArg(pub(crate) u64);
-
-impl FromStr for DateArg {
-    type Err = String;
-    fn from_str(text: &str) -> Result<Self, String> {
-        let midnight = format!("{text}T00:00:00Z");
-        let time = humantime::parse_rfc3339_weak(text).or_else(|_| humantime::parse_rfc3339(&midnight));
-        let date = time.ok().and_then(epoch_ms).map(DateArg);
-        date.ok_or_else(|| "must be a date such as 2027-06-30, or a time such as 2027-06-30T12:00:00Z".into())
-    }
+/// Parses a day or a time in the future. Returns milliseconds since 1970.
+pub(crate) fn parse_date(text: &str) -> Result<u64, String> {
+    let midnight = format!("{text}T00:00:00Z");
+    let time = humantime::parse_rfc3339_weak(text).or_else(|_| humantime::parse_rfc3339(&midnight));
+    let date = time.ok().and_then(epoch_ms);
+    date.ok_or_else(|| "must be a date such as 2027-06-30, or a time such as 2027-06-30T12:00:00Z".into())
 }
 
 /// Parses an RFC 3339 time, or an age before `now`. Returns milliseconds since 1970; an age beyond 1970 is 0.
@@ -76,9 +70,9 @@ mod tests {
         assert_eq!(parse_time("1970-01-01T00:00:01Z", now), Some(1000));
         assert_eq!(parse_time("100000d", now), Some(0));
         assert_eq!(parse_time("yesterday", now), None);
-        assert_eq!("1970-01-02".parse(), Ok(DateArg(86_400_000)));
-        assert_eq!("1970-01-01T00:00:01Z".parse(), Ok(DateArg(1000)));
-        assert!("June".parse::<DateArg>().unwrap_err().contains("2027"));
+        assert_eq!(parse_date("1970-01-02"), Ok(86_400_000));
+        assert_eq!(parse_date("1970-01-01T00:00:01Z"), Ok(1000));
+        assert!(parse_date("June").unwrap_err().contains("2027"));
         assert_eq!("90s".parse::<DurationArg>().unwrap().0.as_secs(), 90);
         assert!("soon".parse::<DurationArg>().unwrap_err().contains("30s"));
     }

@@ -4,7 +4,7 @@ use clap::{Args, Subcommand};
 use placement::job::{Band, quantity::parse_bytes};
 use wire::audit::MAX_ENTRIES;
 
-use crate::times::{DateArg, TimeArg};
+use crate::times::{TimeArg, parse_date};
 
 #[derive(Debug, Subcommand)]
 #[command(defer = true)]
@@ -92,8 +92,8 @@ pub(crate) struct SetQuota {
     #[arg(value_name = "RESOURCE=AMOUNT", required = true)]
     pub(crate) limits: Vec<String>,
     /// Admit nothing more from this day or time on
-    #[arg(long, value_name = "DATE")]
-    pub(crate) until: Option<DateArg>,
+    #[arg(long, value_name = "DATE", value_parser = parse_date)]
+    pub(crate) until: Option<u64>,
     /// Promise more than the cell has
     #[arg(long)]
     pub(crate) force: bool,

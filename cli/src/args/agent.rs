@@ -7,7 +7,7 @@ use clap::Args;
 
 use crate::{
     address::{HostPort, parse_advertise, parse_listen},
-    args::node_values::{Capacity, Device, Label, OvercommitPreset},
+    args::node_values::{Capacity, Label, OvercommitPreset, parse_device},
 };
 
 /// Run this node's agent in the foreground
@@ -57,8 +57,8 @@ pub(crate) struct Agent {
     #[arg(long, value_name = "RESOURCES")]
     pub(crate) capacity: Option<Capacity>,
     /// A device that one task gets for itself, such as fpga=/dev/fpga0; may be repeated
-    #[arg(long, value_name = "RESOURCE=PATH")]
-    pub(crate) device: Vec<Device>,
+    #[arg(long, value_name = "RESOURCE=PATH", value_parser = parse_device)]
+    pub(crate) device: Vec<(String, String)>,
     /// Overcommit: conservative, normal, aggressive, off [default: normal]
     #[arg(long, value_name = "PRESET")]
     pub(crate) estimate: Option<OvercommitPreset>,

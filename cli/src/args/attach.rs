@@ -32,8 +32,8 @@ pub(crate) struct Exec {
     #[arg(short, long, value_name = "DIR")]
     pub(crate) workdir: Option<String>,
     /// Environment variable, in addition to the task's; may be repeated
-    #[arg(short, long, value_name = "NAME=VALUE")]
-    pub(crate) env: Vec<EnvVariable>,
+    #[arg(short, long, value_name = "NAME=VALUE", value_parser = parse_variable)]
+    pub(crate) env: Vec<(String, String)>,
     /// The task; of a job, its first task that runs
     #[arg(value_name = "JOB[/INDEX]")]
     pub(crate) target: Target,
@@ -42,17 +42,10 @@ pub(crate) struct Exec {
     pub(crate) command: Vec<String>,
 }
 
-/// `NAME=VALUE`.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct EnvVariable(pub(crate) String, pub(crate) String);
-
-impl FromStr for EnvVariable {
-    type Err = String;
-    fn from_str(text: &str) -> Result<Self, String> {
-        match text.split_once('=') {
-            Some((name, value)) if !name.is_empty() => Ok(EnvVariable(name.into(), value.into())),
-            _ => Err("must have the form NAME=VALUE".into()),
-        }
+fn parse_variable(text: &str) -> Result<(String, String), String> {
+    match text.split_once('=') {
+        Some((name, value)) if !name.is_empty() => Ok((name.into(), value.into())),
+        _ => Err("must have the form NAME=VALUE".into()),
     }
 }
 

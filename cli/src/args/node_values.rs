@@ -34,20 +34,14 @@ impl FromStr for Label {
     }
 }
 
-/// `gpu=/dev/nvidia0`.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Device(pub(crate) String, pub(crate) String);
-
-impl FromStr for Device {
-    type Err = String;
-    fn from_str(text: &str) -> Result<Self, String> {
-        let is_name = |name| is_label(name) && !["cpu", "memory", "disk"].contains(&name);
-        match text.split_once('=') {
-            Some((name, path)) if is_name(name) && path.starts_with("/dev/") && !path.contains(',') => {
-                Ok(Device(name.into(), path.into()))
-            }
-            _ => Err(format!("`{text}` must be a resource and one path in /dev, such as gpu=/dev/nvidia0")),
+/// Parses `gpu=/dev/nvidia0`.
+pub(crate) fn parse_device(text: &str) -> Result<(String, String), String> {
+    let is_name = |name| is_label(name) && !["cpu", "memory", "disk"].contains(&name);
+    match text.split_once('=') {
+        Some((name, path)) if is_name(name) && path.starts_with("/dev/") && !path.contains(',') => {
+            Ok((name.into(), path.into()))
         }
+        _ => Err(format!("`{text}` must be a resource and one path in /dev, such as gpu=/dev/nvidia0")),
     }
 }
 

@@ -53,9 +53,8 @@ pub(super) async fn quota(verb: Quota, session: &Session) -> Result<(), Failure>
     match verb {
         Quota::Ls => session.show(ReadCall::Quotas, output::quotas).await,
         Quota::Capacity => session.show(ReadCall::Quotas, output::quota_capacity).await,
-        Quota::Set(SetQuota { owner, band, limits, until, force }) => {
+        Quota::Set(SetQuota { owner, band, limits, until: until_ms, force }) => {
             let Capacity(limits) = limits.join(",").parse().map_err(Failure::Arguments)?;
-            let until_ms = until.map(|until| until.0);
             let call = ChangeCall::SetQuota { owner, band, limits: limits.clone(), until_ms, force };
             session.show(call, |quota| output::quota_changed(quota, &limits)).await
         }

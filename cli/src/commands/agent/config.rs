@@ -18,7 +18,7 @@ use crate::{
     address::{self, HostPort},
     args::{
         self,
-        node_values::{Capacity, Device, Label, OvercommitPreset, parse_resource},
+        node_values::{Capacity, Label, OvercommitPreset, parse_device, parse_resource},
     },
     failure::ConfigError,
     times::DurationArg,
@@ -242,14 +242,14 @@ fn capacity(file: BTreeMap<String, Amount>) -> Result<Resources, String> {
 
 fn devices(
     file: &BTreeMap<String, Vec<String>>,
-    mut all: Vec<Device>,
+    mut all: Vec<(String, String)>,
 ) -> Result<Vec<(String, String)>, String> {
     for (name, paths) in file {
         for path in paths {
-            all.push(format!("{name}={path}").parse()?);
+            all.push(parse_device(&format!("{name}={path}"))?);
         }
     }
-    Ok(all.into_iter().map(|Device(name, path)| (name, path)).collect())
+    Ok(all)
 }
 
 impl RegistryTable {

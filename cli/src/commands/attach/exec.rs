@@ -25,8 +25,7 @@ use crate::{
 pub(in crate::commands) async fn exec(args: Exec, session: &Session) -> Result<(), Failure> {
     let Exec { target, command, user, workdir, .. } = args;
     let TaskName { job, index } = super::running_task(target, session).await?;
-    let mut env: std::collections::BTreeMap<String, String> =
-        args.env.into_iter().map(|variable| (variable.0, variable.1)).collect();
+    let mut env = std::collections::BTreeMap::from_iter(args.env);
     // A terminal would change the bytes of a file, and take some of them for Ctrl-C. Through a pipe, a program may be typing.
     let stdin = fs::metadata("/proc/self/fd/0").ok().map(|input| input.file_type());
     let tty = args.tty && !stdin.is_some_and(|kind| kind.is_file());
