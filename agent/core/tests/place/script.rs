@@ -23,7 +23,7 @@ use wire::{AgentReport, Delta, FromAgent, OfferRefusal, SessionId};
 use crate::models::NodeModel;
 
 /// Number of scripts, so that none can vanish unnoticed.
-const SCRIPTS: usize = 39;
+const SCRIPTS: usize = 40;
 
 #[test]
 fn scripts() {
