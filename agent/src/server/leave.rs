@@ -83,7 +83,7 @@ async fn insist(cx: &Context<'_>, part: &str, change: ChangeCall) -> Result<(), 
 }
 
 /// An id that would be too long is replaced by its hash.
-fn part_id(request: &RequestId, part: &str) -> RequestId {
+pub(super) fn part_id(request: &RequestId, part: &str) -> RequestId {
     let id = format!("{}-{part}", request.0);
     let fits = id.len() <= RequestId::MAX_BYTES;
     RequestId(if fits { id } else { wire::hex(digest(&SHA256, id.as_bytes()).as_ref()) })

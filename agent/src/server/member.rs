@@ -7,7 +7,7 @@ use agent_core::{
     doctor::voter_loss,
 };
 use placement::{
-    ids::{JobKey, NodeId, RequestId},
+    ids::{JobKey, NodeId},
     job::name::is_node_label,
     ledger::{Answer, Command, Ledger, Refusal, RequestStamp},
 };
@@ -170,7 +170,7 @@ pub(super) async fn give_up_vote(
     node: NodeId,
     command: Command,
 ) -> Result<(), ForwardError> {
-    let stamp = RequestStamp { id: RequestId(format!("{:.59}-vote", cx.stamp.id.0)), ..cx.stamp.clone() };
+    let stamp = RequestStamp { id: super::leave::part_id(&cx.stamp.id, "vote"), ..cx.stamp.clone() };
     Context { stamp, ..cx.clone() }.propose(command).await?;
     let mut role = cx.cell.ledger.role();
     tokio::select! {
