@@ -19,6 +19,12 @@ pub(crate) struct ComposeOptions {
     pub(crate) env_file: Vec<PathBuf>,
 }
 
+impl ComposeOptions {
+    pub(crate) fn is_set(&self) -> bool {
+        self.stack.is_some() || !self.profile.is_empty() || !self.env_file.is_empty()
+    }
+}
+
 #[derive(Debug, Subcommand)]
 pub(crate) enum Compose {
     /// Print the job files that `covey run` makes of Compose files

@@ -19,8 +19,7 @@ use wire::{
 
 use super::logs::{LogOptions, print_log};
 use crate::{
-    args::{self, stack::ComposeOptions},
-    document,
+    args, document,
     failure::Failure,
     jobfile,
     names::TaskName,
@@ -39,8 +38,7 @@ pub(super) async fn once(args: args::Run, session: &Session) -> Result<(), Failu
         let message = "--create, --wait and --count are for job files, not for an image that runs once";
         return Err(Failure::Arguments(message.into()));
     }
-    let ComposeOptions { stack, profile, env_file } = &args.compose;
-    if args.prune || stack.is_some() || !profile.is_empty() || !env_file.is_empty() {
+    if args.prune || args.compose.is_set() {
         let message = "--prune, --stack, --profile and --env-file are not for an image that runs once";
         return Err(Failure::Arguments(message.into()));
     }

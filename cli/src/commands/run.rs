@@ -30,6 +30,10 @@ pub(super) async fn run(args: args::Run, session: &Session) -> Result<(), Failur
         let request =
             Request { files: &args.sources, options: &args.compose, owner: args.owner.as_ref(), sets: &sets };
         stack::prepare(&request, args.dry_run, session).await?
+    } else if args.compose.is_set() {
+        return Err(Failure::Arguments(
+            "--stack, --profile and --env-file are only for Compose files".into(),
+        ));
     } else {
         (configuration::read(&args.sources, &sets, session).await?, Places::default())
     };

@@ -114,6 +114,12 @@ fn create_does_not_read_the_job_first() {
 }
 
 #[test]
+fn the_options_of_compose_files_are_refused_for_a_job_file() {
+    let ran = FakeAgent::new(|_, _| Vec::new()).covey(&["run", "web.toml", "--env-file=env"]);
+    assert!(ran.stderr.contains("only for Compose files"), "{}", ran.stderr);
+}
+
+#[test]
 fn no_option_is_ignored_for_an_image() {
     let fake = FakeAgent::new(|_, _| vec![refuse("denied", "not for this owner", None)]);
     for option in ["--prune", "--stack=shop", "--profile=debug", "--env-file=env"] {
