@@ -116,7 +116,7 @@ fn create_does_not_read_the_job_first() {
 #[test]
 fn the_options_of_compose_files_are_refused_for_a_job_file() {
     let ran = FakeAgent::new(|_, _| Vec::new()).covey(&["run", "web.toml", "--env-file=env"]);
-    assert!(ran.stderr.contains("only for Compose files"), "{}", ran.stderr);
+    assert!(ran.err.contains("only for Compose files"), "{}", ran.err);
 }
 
 #[test]

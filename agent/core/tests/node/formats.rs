@@ -33,7 +33,7 @@ fn offered() -> Vec<Action> {
     spec.env = [("GREETING", "hi"), ("COVEY_JOB", "another")].map(|(k, v)| (k.into(), v.into())).into();
     spec.ports = vec!["http".into()];
     spec.health = Some(Health {
-        probe: Probe::Http { http: "/healthz".into(), port: "http".into(), host: None },
+        probe: Probe::Http { http: "/healthz".into(), port: "http".into(), host: Some("a.example".into()) },
         interval_ms: 2_000,
         timeout_ms: 1_000,
         failures: 3,

@@ -1,0 +1,55 @@
+//! Variables, and the files that set them.
+
+use super::*;
+
+#[test]
+fn variables_come_from_the_environment_and_from_files() {
+    let env = "# comment\nSET=2\nexport A=a # comment\nB=\"${A}\\n\\$x\"\nC='$A\nb'\n";
+    let values = "$SET ${A} ${EMPTY:-d} ${EMPTY-d}. ${UNSET-${A}} ${A:+x}${UNSET+y} $$A $ 5$";
+    let text = one(&format!("env_file: .env, environment: {{V: '{values}', A: own}}"));
+    let stack = stack(&[("app/compose.yaml", &text), ("app/.env", env)]);
+    let wanted = json!({"SET": "2", "A": "own", "B": "a\n$$x", "C": "$$A\nb", "V": "1 a d . a x $$A $$ 5$$"});
+    assert_eq!((&job(&stack, "shop-a")["task"]["env"], notes(&stack)), (&wanted, String::new()));
+}
+
+#[test]
+fn a_file_of_variables_uses_its_own_values_and_then_those_of_earlier_files() {
+    let (first, second) = (("1.env", "HOST=a\nDB=d\n"), ("2.env", "HOST=b\nURL=$HOST/$DB\n"));
+    let of_service = stack(&[("c.yaml", &one("env_file: [1.env, 2.env]")), first, second]);
+    let text = one("environment: [URL]");
+    let named = |input: &mut Input| input.env_files = vec!["1.env".into(), "2.env".into()];
+    let of_command = with(&[("c.yaml", &text), first, second], &Facts::default(), named).unwrap();
+    for stack in [of_service, of_command] {
+        assert_eq!(job(&stack, "shop-a")["task"]["env"]["URL"], "b/d");
+    }
+}
+
+#[test]
+fn an_env_file_overrides_the_file_of_the_project_but_not_the_environment() {
+    let stack = stack(&[
+        ("c.yaml", &one("env_file: [1.env, 2.env]")),
+        (".env", "HOST=a\nDB=d\nSET=2\n"),
+        ("1.env", "HOST=b\nSET=3\n"),
+        ("2.env", "URL=$HOST/$DB/$SET\n"),
+    ]);
+    assert_eq!(job(&stack, "shop-a")["task"]["env"]["URL"], "b/d/1");
+}
+
+#[test]
+fn an_env_file_does_not_override_the_name_of_the_stack() {
+    let (text, lines) = (one("env_file: .env"), "COMPOSE_PROJECT_NAME=prod\nDB=$COMPOSE_PROJECT_NAME\n");
+    let files = [("c.yaml", text.as_str()), (".env", lines)];
+    let stack = with(&files, &Facts::default(), |input| input.stack = Some("test".into())).unwrap();
+    assert_eq!(job(&stack, "test-a")["task"]["env"]["DB"], "test");
+}
+
+#[test]
+fn the_name_of_the_stack_is_also_that_in_its_variable() {
+    let text = format!("name: own\n{}", one("environment: {N: $COMPOSE_PROJECT_NAME}"));
+    let env = "COMPOSE_PROJECT_NAME=set";
+    for (env, given, wanted) in [("", None, "own"), (env, None, "set"), (env, Some("given"), "given")] {
+        let named = |input: &mut Input| input.stack = given.map(String::from);
+        let stack = with(&[("c.yaml", &text), (".env", env)], &Facts::default(), named).unwrap();
+        assert_eq!(job(&stack, &format!("{wanted}-a"))["task"]["env"]["N"], wanted);
+    }
+}
