@@ -82,7 +82,7 @@ impl Registries {
     pub fn open(settings: Settings, file: &Path) -> Result<Registries, RegistriesError> {
         // reqwest's default. It fails if the process has installed a provider already.
         let _ = rustls::crypto::ring::default_provider().install_default();
-        let roots = settings.ca_files.iter().map(certificates).collect::<Result<Vec<_>, _>>()?;
+        let roots = settings.ca.iter().map(certificates).collect::<Result<Vec<_>, _>>()?;
         let credentials = Credentials::open(file, settings.auth_file.clone())?;
         Ok(Registries(Arc::new(Inner {
             settings,
@@ -102,7 +102,7 @@ impl Registries {
 
     /// Whether the configuration lists the registries from which users may pull.
     pub(super) fn are_listed(&self) -> bool {
-        self.0.settings.allowed.is_some()
+        self.0.settings.allow.is_some()
     }
 
     /// The registry of an image, if only admins may pull from it.
@@ -319,7 +319,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mirrors = ["127.0.0.1:1", "127.0.0.1:2"].map(|mirror| mirror.parse().unwrap());
         let mirrors = [("127.0.0.1:3".to_string(), mirrors.to_vec())].into();
-        let settings = Settings { mirrors, ..Settings::named_only() };
+        let settings = Settings { mirror: mirrors, ..Settings::named_only() };
         let registries = Registries::open(settings, &dir.path().join("registries.json")).unwrap();
         let (reference, asked) = ("127.0.0.1:3/web:1".parse().unwrap(), Mutex::new(Vec::new()));
         let ask = |endpoint: Endpoint, _: Client| {

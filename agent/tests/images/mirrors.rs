@@ -19,7 +19,7 @@ async fn mirrored() -> (Fake, Fake, String, Node) {
     mirror.publish(elsewhere[0].images.store(), &image, "cache/team/web", "1");
     let address = format!("http://{}/cache", mirror.host);
     let mirrors = [(registry.host.clone(), vec![address.parse().unwrap()])].into();
-    let settings = Settings { mirrors, response_timeout: TIMEOUT, ..Settings::named_only() };
+    let settings = Settings { mirror: mirrors, response_timeout: TIMEOUT, ..Settings::named_only() };
     (registry, mirror, name, cell_with(&["h1"], settings).await.remove(0))
 }
 

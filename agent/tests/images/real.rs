@@ -153,7 +153,7 @@ async fn a_registry_with_tls_and_credentials() {
     let strange = elsewhere[0].images.resolve(&name).await.unwrap_err();
     assert!(strange.message.contains("certificate") && strange.code == "not_found", "{strange}");
     let ca = registry.dir.path().join("ca.pem");
-    let settings = Settings { ca_files: vec![ca], response_timeout: TIMEOUT, ..Settings::named_only() };
+    let settings = Settings { ca: vec![ca], response_timeout: TIMEOUT, ..Settings::named_only() };
     let nodes = cell_with(&["h1", "h2"], settings).await;
     let refused = nodes[0].images.resolve(&name).await.unwrap_err();
     assert_eq!(refused.code, "denied", "{refused}");

@@ -3,8 +3,11 @@
 use super::{markdown, row};
 
 /// Where the tables are defined.
-const SOURCES: [&str; 2] =
-    [include_str!("../commands/agent/config.rs"), include_str!("../../../agent/src/config.rs")];
+const SOURCES: [&str; 3] = [
+    include_str!("../commands/agent/config.rs"),
+    include_str!("../../../agent/src/config.rs"),
+    include_str!("../../../agent/src/images/registry/endpoint.rs"),
+];
 
 const INTRODUCTION: &str = "\
 # Keys of the agent's file
@@ -28,7 +31,9 @@ fn body(name: &str) -> Option<&'static str> {
 fn section(text: &mut String, title: &str, name: &str) {
     *text += &format!("\n## {title}\n\n| key | value | |\n|---|---|---|\n");
     let (mut about, mut tables) = (String::new(), Vec::new());
-    for line in body(name).unwrap().lines().map(str::trim).filter(|line| !line.starts_with("#[")) {
+    // Fields that are no keys come last.
+    let keys = body(name).unwrap().lines().map(str::trim).take_while(|line| *line != "#[serde(skip)]");
+    for line in keys.filter(|line| !line.starts_with("#[")) {
         if let Some(comment) = line.strip_prefix("///") {
             about += comment;
             continue;

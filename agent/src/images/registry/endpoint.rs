@@ -10,23 +10,24 @@ use super::{error::RequestContext, mirror::Mirror};
 /// The registry of names without a registry, by Docker's convention.
 pub const DOCKER_HUB: &str = "docker.io";
 
-/// The registry settings of the agent's configuration.
-#[derive(Debug, Clone)]
+/// The table `registry` of the configuration file. The comments of its keys are the texts of docs/agent-file.md.
+#[derive(Debug, Clone, serde::Deserialize)]
+#[serde(default, deny_unknown_fields)]
 pub struct Settings {
-    /// The registry of names that have none. `None`: such names are only looked up in the cell.
+    /// The registry of image names that have none. Empty: such images are not pulled.
     pub default: Option<String>,
-    /// `host[:port]` of registries without TLS. Registries on localhost never use it.
-    pub plain_http: Vec<String>,
-    /// The registries from which users who are not admins may pull. `None`: all but those on localhost.
-    pub allowed: Option<Vec<String>>,
-    /// PEM files with certificates to trust, in addition to the system's.
-    pub ca_files: Vec<PathBuf>,
-    /// Registry → its mirrors, which are asked first.
-    pub mirrors: BTreeMap<String, Vec<Mirror>>,
-    /// A file in the format of Docker's `config.json`. Its `auths` are used for registries without credentials
-    /// of the cell.
+    /// Registries without TLS. localhost never needs it.
+    pub insecure: Vec<String>,
+    /// The registries from which users may pull, besides admins. Default: all but localhost.
+    pub allow: Option<Vec<String>>,
+    /// Files with further certificate authorities.
+    pub ca: Vec<PathBuf>,
+    /// Credentials of this machine, in the format of Docker's `config.json`. Default `/etc/covey/registries.json`.
     pub auth_file: Option<PathBuf>,
+    /// Mirrors that are tried first: `"docker.io" = ["mirror.example.org"]`.
+    pub mirror: BTreeMap<String, Vec<Mirror>>,
     /// Time limit for a response, and for each chunk of a blob.
+    #[serde(skip)]
     pub response_timeout: Duration,
 }
 
@@ -34,10 +35,10 @@ impl Default for Settings {
     fn default() -> Settings {
         Settings {
             default: Some(DOCKER_HUB.into()),
-            plain_http: Vec::new(),
-            allowed: None,
-            ca_files: Vec::new(),
-            mirrors: BTreeMap::new(),
+            insecure: Vec::new(),
+            allow: None,
+            ca: Vec::new(),
+            mirror: BTreeMap::new(),
             auth_file: None,
             response_timeout: Duration::from_secs(8),
         }
@@ -69,20 +70,20 @@ impl Settings {
                 ..usual
             }
         };
-        let mirrors = self.mirrors.get(registry).into_iter().flatten().map(mirror);
+        let mirrors = self.mirror.get(registry).into_iter().flatten().map(mirror);
         mirrors.chain([self.endpoint(registry)]).collect()
     }
 
     /// Whether users who are not admins may make this node send requests to a registry.
     pub(super) fn is_allowed(&self, registry: &str) -> bool {
-        match &self.allowed {
+        match &self.allow {
             Some(allowed) => allowed.iter().any(|allowed| allowed == registry),
             None => !is_localhost(registry) || self.default.as_deref() == Some(registry),
         }
     }
 
     pub(super) fn endpoint(&self, host: &str) -> Endpoint {
-        let plain_http = is_localhost(host) || self.plain_http.iter().any(|plain_http| plain_http == host);
+        let plain_http = is_localhost(host) || self.insecure.iter().any(|insecure| insecure == host);
         Endpoint { host: host.to_string(), plain_http, mirror_of: None, prefix: String::new() }
     }
 }
@@ -147,7 +148,7 @@ mod tests {
     #[test]
     fn users_pull_from_localhost_only_if_it_is_allowed() {
         let names = ["docker.io", "localhost:5000", "127.0.0.9:9200"];
-        let listed = Settings { allowed: Some(vec!["localhost:5000".into()]), ..Settings::default() };
+        let listed = Settings { allow: Some(vec!["localhost:5000".into()]), ..Settings::default() };
         assert_eq!(names.map(|name| Settings::default().is_allowed(name)), [true, false, false]);
         assert_eq!(names.map(|name| listed.is_allowed(name)), [false, true, false]);
         assert!(!listed.endpoint("127.example.org").plain_http);
@@ -156,8 +157,8 @@ mod tests {
     #[test]
     fn a_name_leads_where_users_expect() {
         let settings = Settings {
-            plain_http: vec!["10.0.0.5:5000".into()],
-            mirrors: [
+            insecure: vec!["10.0.0.5:5000".into()],
+            mirror: [
                 ("docker.io".to_string(), vec!["mirror.example.org".parse().unwrap()]),
                 ("quay.io".to_string(), vec!["http://10.0.0.6/quay".parse().unwrap()]),
             ]

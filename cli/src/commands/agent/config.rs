@@ -4,10 +4,7 @@ use std::{collections::BTreeMap, fs, net::SocketAddr, path::PathBuf, time::Durat
 
 use agent::{
     config::{Config, Http, LISTEN, PrivateNetwork, SOCKET},
-    images::{
-        GcPolicy,
-        registry::{Mirror, Settings},
-    },
+    images::{GcPolicy, registry::Settings},
 };
 use estimate::{Preset, Settings as Estimates};
 use oci::network::{InvalidSubnet, Subnet};
@@ -27,7 +24,7 @@ use crate::{
 
 /// The configuration file, as it is written. The comments of the fields are the texts of docs/agent-file.md.
 #[derive(Debug, Default, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(default, deny_unknown_fields)]
 struct ConfigFile {
     /// The data directory. Required, here or as `--data`.
     data: Option<PathBuf>,
@@ -52,31 +49,22 @@ struct ConfigFile {
     /// The addresses of services, the same on all nodes: `10.99.0.0/16`. Default: 240.N.0.0/16.
     service_range: Option<String>,
     /// Addresses and networks outside the cell that may connect to all ports of tasks: `["10.0.0.0/8", "fd00::/8"]`.
-    #[serde(default)]
     trusted: Vec<String>,
     /// What tasks in private networks reach of this node.
-    #[serde(default)]
     private_network: PrivateNetwork,
     /// The page and the HTTP API on the network.
-    #[serde(default)]
     http: Http,
     /// Labels of the node: `rack = "r1"`.
-    #[serde(default)]
     label: BTreeMap<String, String>,
     /// What tasks may use: `cpu = 2`, `memory = "4GiB"`, or any countable resource. Default: all of the machine.
-    #[serde(default)]
     capacity: BTreeMap<String, Amount>,
     /// Devices that a task gets for itself: `fpga = ["/dev/fpga0"]`.
-    #[serde(default)]
     device: BTreeMap<String, Vec<String>>,
     /// Where images are pulled from.
-    #[serde(default)]
-    registry: RegistryTable,
+    registry: Settings,
     /// When unused images, and the files of ended tasks, are removed.
-    #[serde(default)]
     collect: CollectTable,
     /// How the node predicts the usage of its tasks.
-    #[serde(default)]
     estimate: EstimateTable,
 }
 
@@ -90,27 +78,6 @@ struct EstimateTable {
     hold: Option<String>,
     /// The time for which peaks are predicted. Default `24h`.
     horizon: Option<String>,
-}
-
-/// Table `registry`: where images are pulled from.
-#[derive(Debug, Default, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct RegistryTable {
-    /// The registry of image names that have none. Empty: such images are not pulled.
-    default: Option<String>,
-    /// Registries without TLS. localhost never needs it.
-    #[serde(default)]
-    insecure: Vec<String>,
-    /// The registries from which users may pull, besides admins. Default: all but localhost.
-    allow: Option<Vec<String>>,
-    /// Files with further certificate authorities.
-    #[serde(default)]
-    ca: Vec<PathBuf>,
-    /// Credentials of this machine, in the format of Docker's `config.json`. Default `/etc/covey/registries.json`.
-    auth_file: Option<PathBuf>,
-    /// Mirrors that are tried first: `"docker.io" = ["mirror.example.org"]`.
-    #[serde(default)]
-    mirror: BTreeMap<String, Vec<Mirror>>,
 }
 
 /// Table `collect`: when unused images, and the files of ended tasks, are removed.
@@ -180,7 +147,11 @@ pub(super) fn config(
     let collect = file.collect.rules().map_err(value)?;
     let estimate = file.estimate.settings(args.estimate).map_err(value)?;
     let config = Config {
-        registries: file.registry.settings(),
+        registries: Settings {
+            default: file.registry.default.filter(|name| !name.is_empty()),
+            auth_file: file.registry.auth_file.or_else(|| Some(AUTH_FILE.into())),
+            ..file.registry
+        },
         collect,
         estimate,
         data: args.data.or(file.data).ok_or_else(|| ConfigError::NoData { path: path.clone() })?,
@@ -250,21 +221,6 @@ fn devices(
         }
     }
     Ok(all)
-}
-
-impl RegistryTable {
-    fn settings(self) -> Settings {
-        let usual = Settings::default();
-        Settings {
-            default: self.default.or(usual.default).filter(|name| !name.is_empty()),
-            plain_http: self.insecure,
-            allowed: self.allow,
-            ca_files: self.ca,
-            mirrors: self.mirror,
-            auth_file: Some(self.auth_file.unwrap_or_else(|| PathBuf::from(AUTH_FILE))),
-            response_timeout: usual.response_timeout,
-        }
-    }
 }
 
 impl CollectTable {

@@ -1,5 +1,6 @@
 #![allow(clippy::unwrap_used)]
 
+use agent::images::registry::Mirror;
 use clap::Parser;
 use placement::resources::{CPU, MEMORY};
 
@@ -80,12 +81,9 @@ fn registries_and_image_collection_are_configured_in_the_file() {
          [collect]\nunused = \"36h\"\nabove = 90\nbelow = 80\n",
     )
     .unwrap();
-    let Settings { default, plain_http, ca_files, mirrors, .. } = config.registries;
-    assert_eq!(
-        (default, plain_http, ca_files),
-        (None, vec!["r:5000".to_string()], vec![PathBuf::from("/ca.pem")])
-    );
-    assert_eq!(mirrors["docker.io"], ["m".parse::<Mirror>().unwrap()]);
+    let Settings { default, insecure, ca, mirror, .. } = config.registries;
+    assert_eq!((default, insecure, ca), (None, vec!["r:5000".to_string()], vec![PathBuf::from("/ca.pem")]));
+    assert_eq!(mirror["docker.io"], ["m".parse::<Mirror>().unwrap()]);
     let why = written("[registry]\nmirror = { \"docker.io\" = [\"ftp://m\"] }\n").unwrap_err();
     assert!(why.contains("not the address of a mirror"), "{why}");
     let why = written("[registry.mirror]\ntrusted = [\"10.0.0.4\"]\n").unwrap_err();
