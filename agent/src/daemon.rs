@@ -94,7 +94,7 @@ async fn run_until_end(config: Config, ready: Box<dyn FnOnce(Ready) + '_>) -> Re
     let agent = assemble(&config, &mut opened)?;
     let (ends, mut asked_to_end) = unbounded_channel();
     let (running, report) = agent.start(opened, &config, &supervisor, ends);
-    let mut next_binary = running.services.upgrades.next_binary();
+    let mut next_binary = running.services.upgrades.next.subscribe();
     ready(report);
     let end = tokio::select! {
         _ = terminate.recv() => End::Told,

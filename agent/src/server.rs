@@ -125,7 +125,7 @@ pub(crate) struct Services {
     pub(crate) scraper: Arc<crate::task_metrics::Scraper>,
     pub(crate) hand_over: alerts::HandOver,
     pub(crate) recovery: recover::State,
-    pub(crate) upgrades: crate::upgrade::Upgrades,
+    pub(crate) upgrades: Arc<crate::upgrade::Upgrades>,
     pub(crate) backups: backups::State,
     pub(crate) worker_events: worker::QuietUntil,
     /// This node's last diagnosis for `covey doctor`. Sending none makes the self-check run at once.

@@ -80,7 +80,7 @@ pub(super) fn assemble(config: &Config, opened: &mut Opened) -> Result<Agent, Ag
     let placer = placer.with_recorder(recorder.clone());
     publish.send_replace(core.local_services());
     let exe = (!config.dev).then(|| config.exe.clone());
-    let upgrades = Upgrades::new(dir.path(), exe, cell.clone(), journal.clone(), epoch);
+    let upgrades = Arc::new(Upgrades::new(dir.path(), exe, cell.clone(), journal.clone(), epoch));
     warnings.extend(quarantine::warnings(dir.path()));
     let services = Arc::new(Services {
         node: node.clone(),

@@ -122,13 +122,10 @@ fn start_recording(supervisor: &Supervisor, services: &Arc<Services>, tasks: Sna
 
 /// Starts the parts of upgrades and recoveries. `dir`: the data directory.
 fn start_upgrades_and_recovery(supervisor: &Supervisor, services: &Arc<Services>, dir: &Path) {
-    let Services { upgrades, cell, placer, journal, .. } = &**services;
-    supervisor.spawn(
-        "upgrades",
-        upgrade::roll::run(upgrades.clone(), cell.clone(), placer.clone(), journal.clone()),
-    );
+    let Services { upgrades, cell, placer, .. } = &**services;
+    supervisor.spawn("upgrades", upgrade::roll::run(upgrades.clone(), placer.clone()));
     // These two end when their work is done.
-    tokio::spawn(level::follow(cell.clone(), dir.to_path_buf(), upgrades.known_since().clone()));
+    tokio::spawn(level::follow(cell.clone(), dir.to_path_buf(), upgrades.known_since.clone()));
     tokio::spawn(upgrades.clone().end_trial());
     supervisor.spawn("cell generation", server::recover::give_way::run(services.clone(), dir.join(SURPLUS)));
     supervisor.spawn("automatic recovery", server::recover::automatic::run(services.clone()));
@@ -138,7 +135,7 @@ fn start_upgrades_and_recovery(supervisor: &Supervisor, services: &Arc<Services>
 fn start_cell(supervisor: &Supervisor, services: &Services, ends: UnboundedSender<End>) {
     let Services { node, placer, cell, journal, identity, .. } = services;
     let (cell, identity) = (|| cell.clone(), || identity.clone());
-    let survey = level::Survey::new(services.upgrades.known_since().clone());
+    let survey = level::Survey::new(services.upgrades.known_since.clone());
     supervisor.spawn("voters", voters::run(cell(), placer.clone(), identity(), journal.clone(), survey));
     supervisor.spawn("audit log", services.audit.clone().keep(journal.clone()));
     if !services.cell.peers.is_worker_here() {

@@ -169,7 +169,7 @@ async fn dispatch(from: NodeId, request: PeerRequest, stream: Stream, services: 
         }
         PeerRequest::Image(request) => return images::handle_request(request, stream, images).await,
         PeerRequest::Upgrade(UpgradeRequest::Binary { digest }) => {
-            return transfer::send(upgrades.binaries(), &digest, stream).await;
+            return transfer::send(&upgrades.binaries, &digest, stream).await;
         }
         PeerRequest::Backup(request) => return server::backups::serve(services, from, request, stream).await,
         // These are answered with one message.
@@ -177,7 +177,7 @@ async fn dispatch(from: NodeId, request: PeerRequest, stream: Stream, services: 
         PeerRequest::Recovery(request) => server::recover::answer(services, from, request).await,
         PeerRequest::Upgrade(UpgradeRequest::Switch { id }) => Ok(PeerResponse::Switch(upgrades.switch(id))),
         PeerRequest::Upgrade(UpgradeRequest::KnownLevel) => {
-            Ok(PeerResponse::KnownLevel(upgrades.known_since().now()))
+            Ok(PeerResponse::KnownLevel(upgrades.known_since.now()))
         }
         PeerRequest::Secret { task, name, recipient, have } => {
             let parts = (cell, identity, &services.placer);

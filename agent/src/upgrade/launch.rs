@@ -7,7 +7,6 @@ use std::{
     process::Command,
 };
 
-use agent_core::upgrade::choice::Installed;
 use nix::unistd::{alarm, geteuid};
 
 use super::{binary::version, files::Binaries};
@@ -32,7 +31,7 @@ pub fn hand_over(data: &Path) -> Result<(), DirError> {
     let _lock = dir::lock_private(&data)?;
     let before = binaries.choice()?;
     let mut choice = before.clone();
-    choice.start(Installed { version: version(), identity: &identity() });
+    choice.start(version(), &identity());
     let mut stored = before;
     loop {
         if choice != stored {
@@ -61,7 +60,7 @@ pub fn hand_over(data: &Path) -> Result<(), DirError> {
     }
 }
 
-/// Of the running binary: see [`Installed::identity`]. Copies of a machine and restored backups keep it.
+/// Of the running binary: it changes when the file is replaced. Copies of a machine and restored backups keep it.
 pub(super) fn identity() -> String {
     let file = fs::metadata("/proc/self/exe").map(|meta| (meta.len(), meta.mtime())).unwrap_or_default();
     format!("{} {} {}", version(), file.0, file.1)

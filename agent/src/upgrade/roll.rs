@@ -27,7 +27,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Runs until the ledger is shut down.
-pub(crate) async fn run(upgrades: Upgrades, cell: Cell, placer: PlacerHandle, journal: Journal) {
+pub(crate) async fn run(upgrades: Arc<Upgrades>, placer: PlacerHandle) {
+    let Upgrades { cell, journal, .. } = &*upgrades;
     let (mut role, mut applied) = (cell.ledger.role(), cell.ledger.applied_index());
     // The upgrade at its last step, and the monotonic time of that.
     let mut last: Option<(Arc<Upgrade>, u64)> = None;
@@ -52,11 +53,11 @@ pub(crate) async fn run(upgrades: Upgrades, cell: Cell, placer: PlacerHandle, jo
         let now = clock::now().mono_ms;
         last.take_if(|(known, _)| *known != upgrade);
         let since = last.get_or_insert_with(|| (upgrade.clone(), now)).1;
-        let answers = ask(&upgrades, &cell, &upgrade).await;
+        let answers = ask(&upgrades, cell, &upgrade).await;
         let step =
-            members(&cell, &placer).await.and_then(|all| next_step(&upgrade, &all, &answers, now - since));
+            members(cell, &placer).await.and_then(|all| next_step(&upgrade, &all, &answers, now - since));
         if let Some(step) = step {
-            propose(&cell, &journal, &upgrade, step).await;
+            propose(cell, journal, &upgrade, step).await;
         }
         sleep(POLL_INTERVAL).await;
     }
@@ -68,7 +69,7 @@ pub(crate) async fn members(cell: &Cell, placer: &PlacerHandle) -> Option<Vec<No
     placer.read(move |core| Some(nodes(&*core.ledger()?, core.view()?.1, &voters))).await.flatten()
 }
 
-async fn ask(upgrades: &Upgrades, cell: &Cell, upgrade: &Upgrade) -> BTreeMap<NodeId, Switch> {
+async fn ask(upgrades: &Arc<Upgrades>, cell: &Cell, upgrade: &Upgrade) -> BTreeMap<NodeId, Switch> {
     let request = &PeerRequest::Upgrade(UpgradeRequest::Switch { id: upgrade.id });
     let ask = |node: NodeId| async move {
         if node == cell.me() {

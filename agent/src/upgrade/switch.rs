@@ -29,23 +29,22 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(30);
 const FETCH_TIMEOUT: Duration = Duration::from_secs(15);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// This node's part in upgrades. Clones share their state.
-#[derive(Clone)]
-pub(crate) struct Upgrades(Arc<Inner>);
-
-struct Inner {
-    binaries: Binaries,
-    cell: Cell,
-    journal: Journal,
+/// This node's part in upgrades.
+pub(crate) struct Upgrades {
+    pub(crate) binaries: Binaries,
+    pub(super) cell: Cell,
+    pub(super) journal: Journal,
     /// The running binary. None: that of a throw-away cell, which cannot restart.
     exe: Option<PathBuf>,
+    /// The trial in which this agent has started.
+    trial: Option<Trial>,
     /// The last upgrade in which this node has had its turn.
     progress: Mutex<Option<(u64, Switch)>>,
     /// Held while binaries are added or deleted.
     changing_files: tokio::sync::Mutex<()>,
     /// The binary for which the agent is to end.
-    next: watch::Sender<Option<PathBuf>>,
-    known_since: KnownSince,
+    pub(crate) next: watch::Sender<Option<PathBuf>>,
+    pub(crate) known_since: KnownSince,
 }
 
 impl Upgrades {
@@ -59,31 +58,19 @@ impl Upgrades {
     ) -> Upgrades {
         let binaries = Binaries::of(data);
         let choice = binaries.choice().unwrap_or_default();
-        let on_trial = choice.trial.filter(|trial| binaries.path(&trial.binary.digest).ok() == exe);
+        let trial = choice.trial.filter(|trial| binaries.path(&trial.binary.digest).ok() == exe);
         let failed = choice.failed.map(|(id, why)| (id, Switch::Failed(why)));
-        Upgrades(Arc::new(Inner {
+        Upgrades {
             binaries,
             cell,
             journal,
             exe,
-            progress: Mutex::new(on_trial.map(|trial| (trial.upgrade, Switch::Working)).or(failed)),
+            progress: Mutex::new(trial.as_ref().map(|trial| (trial.upgrade, Switch::Working)).or(failed)),
+            trial,
             changing_files: Default::default(),
             next: watch::Sender::new(None),
             known_since: KnownSince::read(data, epoch),
-        }))
-    }
-
-    pub(crate) fn binaries(&self) -> &Binaries {
-        &self.0.binaries
-    }
-
-    pub(crate) fn known_since(&self) -> &KnownSince {
-        &self.0.known_since
-    }
-
-    /// Gets the path of a binary when the agent is to end and execute it.
-    pub(crate) fn next_binary(&self) -> watch::Receiver<Option<PathBuf>> {
-        self.0.next.subscribe()
+        }
     }
 
     /// Stores a binary that an admin sends.
@@ -93,34 +80,33 @@ impl Upgrades {
         digest: &str,
         bytes: u64,
     ) -> Result<(), String> {
-        let _alone = self.0.changing_files.lock().await;
+        let _alone = self.changing_files.lock().await;
         // That for the other architecture may have come just before.
         self.prune(1).await;
-        self.0.binaries.receive(from, digest, bytes).await
+        self.binaries.receive(from, digest, bytes).await
     }
 
     async fn prune(&self, spare: usize) {
-        let (binaries, ledger) = (self.0.binaries.clone(), self.0.cell.state());
+        let (binaries, ledger) = (self.binaries.clone(), self.cell.state());
         let wanted = ledger.running_upgrade().into_iter().flat_map(|upgrade| &upgrade.release.binaries);
         let wanted: Vec<String> = wanted.map(|binary| binary.digest.clone()).collect();
         let _ = spawn_blocking(move || binaries.prune(&wanted, spare)).await;
     }
 
     /// Begins to change the binary if the ledger says that it is this node's turn in the upgrade `id` (PROTOCOL 260).
-    pub(crate) fn switch(&self, id: u64) -> Switch {
-        let (ledger, mut progress) = (self.0.cell.state(), locked(&self.0.progress));
+    pub(crate) fn switch(self: &Arc<Self>, id: u64) -> Switch {
+        let (ledger, mut progress) = (self.cell.state(), locked(&self.progress));
         match &*progress {
             Some((of, answer)) if *of == id || *answer == Switch::Working => return answer.clone(),
             _ => {}
         }
-        let upgrade =
-            ledger.upgrade.clone().filter(|it| it.id == id && ledger.is_upgrading(self.0.cell.me()));
+        let upgrade = ledger.upgrade.clone().filter(|it| it.id == id && ledger.is_upgrading(self.cell.me()));
         if let Some(upgrade) = upgrade {
             *progress = Some((id, Switch::Working));
             let this = self.clone();
             tokio::spawn(async move {
                 let answer = this.prepare(&upgrade).await.unwrap_or_else(Switch::Failed);
-                *locked(&this.0.progress) = Some((id, answer));
+                *locked(&this.progress) = Some((id, answer));
             });
         }
         Switch::Working
@@ -128,7 +114,7 @@ impl Upgrades {
 
     /// Does all that can fail while the present agent runs, and then ends it.
     async fn prepare(&self, upgrade: &Upgrade) -> Result<Switch, String> {
-        let Inner { binaries, cell, journal, exe, .. } = &*self.0;
+        let Upgrades { binaries, cell, journal, exe, .. } = self;
         let exe = exe.as_ref().ok_or("the agent of `covey dev` cannot restart")?;
         let release = &upgrade.release;
         let binary = release.binary_for(std::env::consts::ARCH).ok_or("no binary is for its processor")?;
@@ -136,7 +122,7 @@ impl Upgrades {
         if matches!(own, Ok(Ok(own)) if own.binary == *binary) {
             return Ok(Switch::Well);
         }
-        let _alone = self.0.changing_files.lock().await;
+        let _alone = self.changing_files.lock().await;
         self.prune(0).await;
         let verified = || {
             let digest = binary.digest.clone();
@@ -175,19 +161,13 @@ impl Upgrades {
         };
         on_disk(binaries, |it| it.change_choice(begin_trial)).await?;
         journal.node("upgrading", text);
-        self.0.next.send_replace(Some(path));
+        self.next.send_replace(Some(path));
         Ok(Switch::Working)
     }
 
     /// If this agent is on trial: keeps its binary once it has run for the time of the watch, and a placer has reached it.
-    pub(crate) async fn end_trial(self) {
-        let Inner { binaries, cell, journal, exe, .. } = &*self.0;
-        if !exe.as_ref().is_some_and(|exe| binaries.holds(exe)) {
-            return;
-        }
-        let trial = on_disk(binaries, |binaries| binaries.choice().map_err(|why| why.to_string())).await;
-        let trial = trial.ok().and_then(|choice| choice.trial);
-        let Some(trial) = trial.filter(|trial| binaries.path(&trial.binary.digest).ok() == *exe) else {
+    pub(crate) async fn end_trial(self: Arc<Self>) {
+        let Upgrades { binaries, cell, journal, exe: Some(_), trial: Some(trial), .. } = &*self else {
             return;
         };
         sleep(Duration::from_millis(trial.watch_ms)).await;
@@ -198,9 +178,9 @@ impl Upgrades {
         }
         alarm::cancel();
         journal.node("upgraded", format!("covey {} is well on this node", trial.binary.version));
-        let _alone = self.0.changing_files.lock().await;
+        let _alone = self.changing_files.lock().await;
         self.prune(0).await;
-        *locked(&self.0.progress) = Some((trial.upgrade, Switch::Well));
+        *locked(&self.progress) = Some((trial.upgrade, Switch::Well));
     }
 }
 

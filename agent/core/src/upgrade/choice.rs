@@ -15,7 +15,7 @@ pub struct Choice {
     pub trial: Option<Trial>,
     /// The last upgrade whose binary was given up, and why.
     pub failed: Option<(u64, String)>,
-    /// [`Installed::identity`] of the installed binary at its last start.
+    /// The identity of the installed binary at its last start.
     pub installed: String,
     #[serde(flatten)]
     pub unknown_fields: UnknownFields,
@@ -38,25 +38,18 @@ pub struct Trial {
     pub starts: u32,
 }
 
-/// The binary that the service manager starts.
-#[derive(Debug, Clone, Copy)]
-pub struct Installed<'a> {
-    pub version: &'a str,
-    /// Changes when the file is replaced.
-    pub identity: &'a str,
-}
-
 impl Choice {
-    /// Counts a start of the installed binary. Afterwards [`Choice::chosen`] is what it hands over to.
-    pub fn start(&mut self, installed: Installed<'_>) {
+    /// Counts a start of the installed binary, which the service manager runs. `identity` changes when its file is replaced.
+    /// Afterwards [`Choice::chosen`] is what it hands over to.
+    pub fn start(&mut self, version: &str, identity: &str) {
         // A package that was there before the upgrade does not win: the upgrade may have been a downgrade.
-        let is_new = self.installed != installed.identity;
-        installed.identity.clone_into(&mut self.installed);
-        let loses = |binary: &Candidate| is_new && !is_older(installed.version, &binary.version);
+        let is_new = self.installed != identity;
+        identity.clone_into(&mut self.installed);
+        let loses = |binary: &Candidate| is_new && !is_older(version, &binary.version);
         self.current.take_if(|binary| loses(binary));
         match &mut self.trial {
             Some(trial) if loses(&trial.binary) => {
-                self.give_up(format!("the package of covey {} was installed meanwhile", installed.version));
+                self.give_up(format!("the package of covey {version} was installed meanwhile"));
             }
             Some(trial) if trial.starts >= MAX_STARTS => self.give_up(format!(
                 "the new agent did not get well in {MAX_STARTS} starts, so the previous one runs again"

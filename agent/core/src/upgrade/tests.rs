@@ -110,7 +110,7 @@ fn on_trial() -> Choice {
 }
 
 fn start(choice: &mut Choice, version: &str, identity: &str) -> String {
-    choice.start(Installed { version, identity });
+    choice.start(version, identity);
     choice.chosen().map_or("installed".into(), |binary| binary.version.clone())
 }
 
