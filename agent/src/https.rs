@@ -99,7 +99,7 @@ fn open_at(
     let stored =
         dir::quarantine::read_json(dir.path(), &path, "the keys of the HTTP API")?.unwrap_or_default();
     let failed = |why| Refusal::new("failed", why, Some("free some space on the node's disk, and try again"));
-    let keys = Keys::new(stored, Box::new(move |keys| dir::write_json(&path, keys, 0o600).map_err(failed)));
+    let keys = Keys::new(stored, Box::new(move |keys| dir::write_json(&path, keys).map_err(failed)));
     Ok((Site { address, keys: Arc::new(keys) }, Port { listener: TcpListener::from_std(listener)?, tls }))
 }
 

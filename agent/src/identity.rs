@@ -249,7 +249,7 @@ impl Identity {
             None => {}
         }
         let key = Key::generate()?;
-        write_json(&path, &Joining { version: 1, key: key.pem() }, 0o600)?;
+        write_json(&path, &Joining { version: 1, key: key.pem() })?;
         Ok(key)
     }
 

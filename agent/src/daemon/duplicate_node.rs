@@ -51,7 +51,7 @@ fn is_free(addr: SocketAddr) -> bool {
 /// Stores the address to check at the next start: this agent's, or that of the duplicate node because of
 /// which it ends.
 pub(super) fn remember(dir: &DataDir, addr: SocketAddr) -> Result<(), AgentError> {
-    Ok(dir::write_json(&path(dir), &addr, 0o600)?)
+    Ok(dir::write_json(&path(dir), &addr)?)
 }
 
 /// `/run/covey/NODE.epoch`, beside the socket: the last epoch. Like the containers, it is gone after a reboot.

@@ -155,7 +155,7 @@ pub(super) async fn keep(cell: Cell, path: PathBuf) {
             continue;
         }
         let (path, addrs) = (path.clone(), next.clone());
-        match spawn_blocking(move || dir::write_json(&path, &addrs, 0o600)).await {
+        match spawn_blocking(move || dir::write_json(&path, &addrs)).await {
             Ok(Ok(())) => written = next,
             Ok(Err(error)) => tracing::warn!("{error}"),
             Err(_) => return,

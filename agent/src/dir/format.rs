@@ -42,7 +42,7 @@ pub(super) fn check(dir: &Path) -> Result<(), DirError> {
 /// For a directory without a cell.
 pub(super) fn reset(dir: &Path) -> Result<(), DirError> {
     let format = Format { format: FIRST_FORMAT, written_by: WRITTEN_BY.into(), ledger_level: None };
-    write_json(&dir.join("format"), &format, 0o600)
+    write_json(&dir.join("format"), &format)
 }
 
 /// Refuses an agent that does not know the level of the directory's ledger.
@@ -60,5 +60,5 @@ pub(crate) fn mark_level(dir: &Path, level: u32) -> Result<(), DirError> {
     }
     let written_by =
         format!("{WRITTEN_BY} (its cell has ledger level {level}, so a downgrade is not possible)");
-    write_json(&dir.join("format"), &Format { format: FORMAT, written_by, ledger_level: Some(level) }, 0o600)
+    write_json(&dir.join("format"), &Format { format: FORMAT, written_by, ledger_level: Some(level) })
 }

@@ -4,7 +4,6 @@
 
 use std::path::{Path, PathBuf};
 
-use host::private_files::FILE_MODE;
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{DirError, quarantine, read_json, write_json};
@@ -15,13 +14,13 @@ pub(crate) fn copy_of(path: &Path) -> PathBuf {
 }
 
 pub(crate) fn write(path: &Path, value: &impl Serialize) -> Result<(), DirError> {
-    write_json(path, value, FILE_MODE)?;
+    write_json(path, value)?;
     write_copy(path, value)
 }
 
 /// On a full disk there is no copy until the next start, which is better than an old one.
 fn write_copy(path: &Path, value: &impl Serialize) -> Result<(), DirError> {
-    write_json(&copy_of(path), value, FILE_MODE).or_else(|_| super::remove(&copy_of(path)))
+    write_json(&copy_of(path), value).or_else(|_| super::remove(&copy_of(path)))
 }
 
 pub(crate) fn remove(path: &Path) -> Result<(), DirError> {

@@ -50,7 +50,7 @@ impl RotationKeys {
         let kept = self.0.iter().filter(|(_, it)| stays(it.cell()) && !is_new(it.cell()));
         let all: Vec<_> = kept.chain(&new).cloned().collect();
         let (path, keys) = (dir.join(ROTATION_KEYS), all.iter().map(|(key, _)| key).collect::<Vec<_>>());
-        if keys.is_empty() { remove(&path) } else { write_json(&path, &keys, 0o600) }?;
+        if keys.is_empty() { remove(&path) } else { write_json(&path, &keys) }?;
         self.0 = all;
         Ok(())
     }

@@ -69,7 +69,7 @@ impl Binaries {
     }
 
     pub(super) fn choose(&self, choice: &Choice) -> Result<(), DirError> {
-        dir::write_json(&self.choice_file(), choice, private_files::FILE_MODE)
+        dir::write_json(&self.choice_file(), choice)
     }
 
     pub(super) fn change_choice(&self, change: impl FnOnce(&mut Choice)) -> Result<(), String> {

@@ -8,7 +8,7 @@ use std::{
 
 use agent_core::upgrade::is_settled;
 use futures_util::future::join_all;
-use host::{clock, private_files};
+use host::clock;
 use ledger::known_level;
 use serde::{Deserialize, Serialize};
 use tokio::{task::spawn_blocking, time::Instant};
@@ -60,7 +60,7 @@ pub(crate) async fn follow(cell: Cell, data: PathBuf, known: KnownSince) {
             let (data, known) = (data.clone(), known.clone());
             let written = spawn_blocking(move || {
                 if level < known.level {
-                    dir::write_json(&data.join(KNOWN_LEVEL), &known, private_files::FILE_MODE)?;
+                    dir::write_json(&data.join(KNOWN_LEVEL), &known)?;
                 }
                 dir::format::mark_level(&data, level)
             });

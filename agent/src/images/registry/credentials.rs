@@ -77,7 +77,7 @@ impl Credentials {
             return Ok(false);
         }
         let kept = StoredCredentials { registries: merged.values().cloned().collect() };
-        dir::write_json(&self.path, &kept, 0o600)?;
+        dir::write_json(&self.path, &kept)?;
         *known = merged;
         Ok(true)
     }

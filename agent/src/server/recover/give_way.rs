@@ -139,7 +139,7 @@ async fn give_way(
         all.held.extend(new.held);
         all.succeeded.extend(new.succeeded);
         if all != Surplus::default() {
-            write_json(&path, &all, 0o600).map_err(failed)?;
+            write_json(&path, &all).map_err(failed)?;
         }
         Ok::<usize, Refusal>(count)
     });
@@ -172,7 +172,7 @@ async fn report(services: &Services, path: &Path) -> Result<(), Refusal> {
             send(ReportPart::Succeeded(done.to_vec())).await?;
         }
         // The rest may have to wait until an operator has made room.
-        write_json(path, &Surplus { held: held.clone(), succeeded: Vec::new() }, 0o600).map_err(failed)?;
+        write_json(path, &Surplus { held: held.clone(), succeeded: Vec::new() }).map_err(failed)?;
     }
     for part in held.into_iter().map(ReportPart::Held).chain([ReportPart::End]) {
         send(part).await?;
