@@ -284,6 +284,6 @@ impl Cell {
 
     /// The name of a node in the ledger. If it has none, its id.
     pub fn name(&self, node: NodeId) -> String {
-        self.state().roster.get(&node).map_or_else(|| node.to_string(), |member| member.name.clone())
+        self.state().member_name(node)
     }
 }

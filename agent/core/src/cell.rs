@@ -94,7 +94,7 @@ pub fn copy_source(
 /// # Errors
 /// `conflict`: it is the only node. `no_quorum`: no other node is alive.
 pub fn check_leave(ledger: &Ledger, me: NodeId, alive: &BTreeSet<NodeId>) -> Result<(), Refusal> {
-    let name = ledger.roster.get(&me).map_or_else(|| me.to_string(), |member| member.name.clone());
+    let name = ledger.member_name(me);
     let mut others = ledger.full_nodes().map(|(node, _)| node).filter(|node| **node != me).peekable();
     if others.peek().is_none() && ledger.roster.len() > 1 {
         let message = format_args!("{name} is the only full node of its cell, and workers cannot take over");

@@ -20,7 +20,8 @@ pub fn check_needed(me: NodeId, survey: &Survey, ledger: &Ledger) -> Result<(), 
     let newest = survey.values().map(|node| node.generation.number).max();
     let present = || survey.iter().filter(|(_, node)| Some(node.generation.number) == newest);
     if let Some((placer, _)) = present().find(|(_, node)| node.is_placer) {
-        let message = format_args!("a majority of the voters answers the placer {}", name(ledger, *placer));
+        let message =
+            format_args!("a majority of the voters answers the placer {}", ledger.member_name(*placer));
         return Err(Refusal::new(HAS_MAJORITY, message, Some(hint)));
     }
     // A voter that has lost its ledger does not count.
@@ -36,7 +37,7 @@ pub fn check_needed(me: NodeId, survey: &Survey, ledger: &Ledger) -> Result<(), 
         return Err(Refusal::new(HAS_MAJORITY, message, Some(hint)));
     }
     match survey.values().filter_map(|node| node.claimed_by).find(|other| *other != me) {
-        Some(other) => Err(recovered_by(&name(ledger, other))),
+        Some(other) => Err(recovered_by(&ledger.member_name(other))),
         None => Ok(()),
     }
 }
@@ -56,20 +57,20 @@ pub fn needs_authority(me: NodeId, survey: &Survey, ledger: &Ledger, allowed: bo
         survey.iter().filter(|(_, node)| node.has_authority).map(|(id, _)| *id).collect();
     if holders.contains(&me) && allowed {
         let message =
-            format_args!("{} has the key of the cell's authority, so none is made", name(ledger, me));
+            format_args!("{} has the key of the cell's authority, so none is made", ledger.member_name(me));
         return Err(Refusal::new("invalid", message, Some("leave out --new-authority")));
     }
     if holders.contains(&me) || holders.is_empty() && allowed {
         return Ok(holders.is_empty());
     }
-    let lacks = format!("{} does not have the key of the cell's authority", name(ledger, me));
+    let lacks = format!("{} does not have the key of the cell's authority", ledger.member_name(me));
     if let Some(first) = holders.first() {
         let message =
             format_args!("{lacks}; these nodes have it: {}", names(ledger, holders.clone()).join(", "));
-        let hint = format!("run `covey recover` on {}", name(ledger, *first));
+        let hint = format!("run `covey recover` on {}", ledger.member_name(*first));
         return Err(Refusal::conflict(message, &hint));
     }
-    let placer = ledger.placer.map(|id| format!(", such as {}", name(ledger, id))).unwrap_or_default();
+    let placer = ledger.placer.map(|id| format!(", such as {}", ledger.member_name(id))).unwrap_or_default();
     let message = format_args!("{lacks}; only the voters have it{placer}, and none of them answers");
     let hint = "start one of them, and recover there; or add --new-authority: then each other node needs a command, and users log in again";
     Err(Refusal::conflict(message, hint))
@@ -103,13 +104,9 @@ pub fn gives_way(own: CellGeneration, other: CellGeneration, is_promised: bool) 
 
 /// The names of nodes, sorted. A node outside of the roster has its id.
 pub fn names(ledger: &Ledger, nodes: impl IntoIterator<Item = NodeId>) -> Vec<String> {
-    let mut names: Vec<String> = nodes.into_iter().map(|node| name(ledger, node)).collect();
+    let mut names: Vec<String> = nodes.into_iter().map(|node| ledger.member_name(node)).collect();
     names.sort();
     names
-}
-
-fn name(ledger: &Ledger, node: NodeId) -> String {
-    ledger.roster.get(&node).map_or_else(|| node.to_string(), |member| member.name.clone())
 }
 
 #[cfg(test)]

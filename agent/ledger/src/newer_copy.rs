@@ -51,8 +51,7 @@ impl LedgerHandle {
     /// `conflict`, with the node on which to recover.
     pub fn check_complete(&self) -> Result<(), Refusal> {
         let Some(NewerCopy { node, .. }) = self.newer_copy() else { return Ok(()) };
-        let name =
-            self.state().roster.get(&node).map_or_else(|| node.to_string(), |member| member.name.clone());
+        let name = self.state().member_name(node);
         let message = format_args!("the ledger of the only voter has lost changes that {name} still has");
         Err(Refusal::new("conflict", message, Some(&format!("run `covey recover` on {name}"))))
     }

@@ -16,7 +16,7 @@ use crate::journal::of_cell;
 
 /// `covey cell`.
 pub(super) fn cell(ledger: &Ledger, voters: &BTreeSet<NodeId>) -> Cell {
-    let name = |id| ledger.roster.get(&id).map_or_else(|| id.to_string(), |member| member.name.clone());
+    let name = |id| ledger.member_name(id);
     let voters: Vec<String> = voters.iter().copied().map(name).collect();
     let cell = ledger.cell.as_ref();
     Cell {

@@ -62,7 +62,7 @@ pub(super) async fn recover(services: &Services, call: &RecoverCall, by: &str) -
         copy.roster.keys().copied().filter(|node| !survey.contains_key(node) && !off.contains(node));
     let mut document = Recovered {
         cell: services.identity.identity().cell_name,
-        copy_of: names(&copy, [source]).concat(),
+        copy_of: copy.member_name(source),
         applied: copy.applied,
         last_change: clock::rfc3339(copy.clock_ms),
         heard: names(&copy, survey.keys().copied()),

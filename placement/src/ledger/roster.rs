@@ -1,6 +1,6 @@
 //! The roster: the members of the cell and their labels.
 
-use alloc::{collections::BTreeMap, string::String};
+use alloc::{collections::BTreeMap, format, string::String};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -48,6 +48,11 @@ pub struct Member {
 }
 
 impl Ledger {
+    /// The name of a node. One outside of the roster has its id.
+    pub fn member_name(&self, node: NodeId) -> String {
+        self.roster.get(&node).map_or_else(|| format!("{node}"), |member| member.name.clone())
+    }
+
     /// Admits a node. A member that returns with another name is renamed; its `admitted` index stays (PROTOCOL 8).
     /// Returns the index of the entry that admitted the node, and whether anything changed.
     pub(super) fn add_member(
