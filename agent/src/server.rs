@@ -416,7 +416,7 @@ fn invalid(why: impl Display) -> Refusal {
     Refusal { code: "invalid".into(), message: why.to_string(), hint: None }
 }
 
-fn failed(why: impl Display) -> Refusal {
+pub(crate) fn failed(why: impl Display) -> Refusal {
     Refusal::new("failed", why, None)
 }
 

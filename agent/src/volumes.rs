@@ -16,7 +16,6 @@ mod retention;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    ffi::OsStr,
     fmt::Write as _,
     fs, io,
     path::{Path, PathBuf},
@@ -39,7 +38,6 @@ use tokio::{
 
 use crate::{node_handle::NodeHandle, sync::locked};
 pub(crate) use copies::relative_path;
-pub(crate) use remove::VolumeList;
 pub(crate) use retention::remove_expired;
 
 /// `OWNER/NAME` → index → its volumes. The form of the node's report.
@@ -84,7 +82,7 @@ impl Volumes {
 
     /// The path of a volume, which may not exist yet.
     pub fn path(&self, job: &JobKey, index: u32, name: &str) -> PathBuf {
-        self.job_dir(job).join(index.to_string()).join(name)
+        self.index_dir(job, index).join(name)
     }
 
     /// Whether the volume exists, or its owner may have another one here. Blocks on the disk.
@@ -101,7 +99,7 @@ impl Volumes {
         let _starts = self.starts.blocking_lock();
         // So they cannot expire before the run's bundle shows that they are mounted.
         let _ = fs::remove_file(self.job_dir(job).join(ENDED_FILE));
-        let dir = self.job_dir(job).join(index.to_string());
+        let dir = self.index_dir(job, index);
         private_files::create_directory(&dir)?;
         write_json(&dir.join(LAST_USE_FILE), &LastUse { generation })
     }
@@ -190,8 +188,7 @@ fn read_json<T: DeserializeOwned>(path: &Path) -> Option<T> {
 
 /// Writes a file atomically.
 fn write_json(path: &Path, value: &impl Serialize) -> io::Result<()> {
-    let name = path.file_name().unwrap_or(OsStr::new("")).to_string_lossy();
-    let temporary = path.with_file_name(format!("{name}.tmp"));
+    let temporary = path.with_added_extension("tmp");
     let file = fs::File::create(&temporary)?;
     serde_json::to_writer(&file, value)?;
     file.sync_all()?;

@@ -159,18 +159,16 @@ impl Error {
 pub fn run(request: &Request, writers: &mut dyn Writers) -> Result<Outcome> {
     let Request { store, repository, work } = request;
     let only = |backups| Outcome { backups, warning: None };
+    if !matches!(work, Work::Prepare) {
+        store::check_mounted(store)?;
+    }
     match work {
         Work::Prepare => Repo::open_or_create(store, repository).map(|_| Outcome::default()),
-        Work::List => {
-            store::check_mounted(store)?;
-            Repo::open(store, repository)?.map_or(Ok(Vec::new()), |repo| repo.backups()).map(only)
-        }
+        Work::List => Repo::open(store, repository)?.map_or(Ok(Vec::new()), |repo| repo.backups()).map(only),
         Work::Save(save) => {
-            store::check_mounted(store)?;
             save::save(&Repo::open_or_create(store, repository)?, save, &save::USUAL, writers)
         }
         Work::Restore(restore) => {
-            store::check_mounted(store)?;
             let repo = Repo::open(store, repository)?;
             let repo = repo.ok_or_else(|| Error::new(Fault::NoBackup, "the store has no backup of it"))?;
             restore::restore(&repo, restore).map(|backup| only(vec![backup]))

@@ -1,7 +1,7 @@
 //! The placer's part of a rotation: it makes the new authority, sends its key to the voters, asks the nodes how far they are, seals
 //! values again, and commits the stages.
 
-use std::{collections::BTreeSet, fmt::Display, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use agent_core::{
     cell::second_holder,
@@ -25,6 +25,7 @@ use crate::{
     identity::IdentityHandle,
     journal::{Journal, of_cell},
     secrets,
+    server::failed,
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -161,8 +162,4 @@ fn record(journal: &Journal, before: &Rotation, ledger: &Ledger) {
         );
     }
     journal.add(of_cell("rotation_done", text));
-}
-
-fn failed(error: impl Display) -> Refusal {
-    Refusal::new("failed", error, None)
 }

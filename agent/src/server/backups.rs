@@ -204,13 +204,12 @@ async fn ask(services: &Services, node: NodeId, request: BackupRequest) -> Resul
             )
         }
     };
-    let silent = |_| Err(AskError::Silent { node, after: SILENCE_TIMEOUT });
+    let silent = |_| AskError::Silent { node, after: SILENCE_TIMEOUT };
     let request = PeerRequest::Backup(request);
     let begun = timeout(SILENCE_TIMEOUT, services.cell.peers.begin(node, &request)).await;
-    let mut answers = begun.unwrap_or_else(silent).map_err(explained)?;
+    let mut answers = begun.map_err(silent).flatten().map_err(explained)?;
     loop {
-        let next = timeout(SILENCE_TIMEOUT, answers.next()).await;
-        match next.unwrap_or(Err(AskError::Silent { node, after: SILENCE_TIMEOUT })).map_err(explained)? {
+        match timeout(SILENCE_TIMEOUT, answers.next()).await.map_err(silent).flatten().map_err(explained)? {
             PeerResponse::Backup(answer) if *answer == BackupResponse::Working => {}
             PeerResponse::Backup(answer) => return Ok(*answer),
             _ => return Err(unexpected()),

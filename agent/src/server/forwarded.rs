@@ -106,8 +106,7 @@ pub(crate) async fn answer_peer_request(request: &PeerRequest, services: &Servic
             log::last_line(services, *task).await.map(|text| PeerResponse::LastLine { text })
         }
         PeerRequest::Volumes { of, remove } => {
-            let found = volume::here(services, of, *remove).await;
-            found.map(|found| PeerResponse::Volumes { names: found.names, bytes: found.bytes })
+            volume::here(services, of, *remove).await.map(PeerResponse::Volumes)
         }
         PeerRequest::History { job } => advise::answer_history(services, job.clone()).await,
         PeerRequest::StoreAudit { entries } => {

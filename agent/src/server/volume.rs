@@ -18,12 +18,11 @@ use wire::{
         Coverage,
         volume::{NodeVolumesRemoved, VolumesRemoved},
     },
-    peer_request::{PeerRequest, PeerResponse, VolumeSelector},
+    peer_request::{PeerRequest, PeerResponse, VolumeList, VolumeSelector},
 };
 
 use super::{Context, Services, failed, invalid, member::find};
-use crate::journal::of_job;
-use crate::{api, volumes::VolumeList};
+use crate::{api, journal::of_job};
 
 /// Timeouts for a node to find the volumes, and to delete them. A volume can contain much data.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(3);
@@ -107,9 +106,7 @@ async fn ask(
     }
     while let Some((node, answer)) = asked.next().await {
         match answer {
-            Ok(PeerResponse::Volumes { names, bytes }) => {
-                answers.found.push((node, VolumeList { names, bytes }))
-            }
+            Ok(PeerResponse::Volumes(found)) => answers.found.push((node, found)),
             Ok(_) => answers.missing.push((cell.name(node), "it answered something else".into())),
             Err(crate::peers::AskError::Refused { refusal, .. }) => return Err(refusal),
             Err(error) => answers.missing.push((cell.name(node), error.of_it())),

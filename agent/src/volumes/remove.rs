@@ -8,18 +8,12 @@ use std::{
 use oci::container;
 use placement::ids::JobKey;
 use tokio::sync::OwnedMutexGuard;
+use wire::peer_request::VolumeList;
 
 use super::{LAST_USE_FILE, Volumes, subdirectories};
 
 /// The suffix of a volume that is being deleted: `.NAME.gone`.
 pub(super) const DELETED_SUFFIX: &str = ".gone";
-
-/// Some volumes of an index.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct VolumeList {
-    pub names: Vec<String>,
-    pub bytes: u64,
-}
 
 impl Volumes {
     /// While this is held, no run can start to use a volume.
@@ -44,7 +38,7 @@ impl Volumes {
     /// are not in use, see `block_starts`.
     pub fn remove(&self, job: &JobKey, index: u32, name: Option<&str>) -> io::Result<VolumeList> {
         let removed = self.find(job, index, name);
-        let home = self.job_dir(job).join(index.to_string());
+        let home = self.index_dir(job, index);
         for (name, dir) in self.dirs(job, index, name) {
             // The rename removes the volume at once, however long the deletion takes.
             let gone = home.join(format!(".{name}{DELETED_SUFFIX}"));
@@ -61,7 +55,7 @@ impl Volumes {
     }
 
     fn dirs(&self, job: &JobKey, index: u32, name: Option<&str>) -> Vec<(String, PathBuf)> {
-        let mut dirs = subdirectories(&self.job_dir(job).join(index.to_string()));
+        let mut dirs = subdirectories(&self.index_dir(job, index));
         dirs.retain(|(have, _)| name.is_none_or(|name| name == have));
         dirs
     }

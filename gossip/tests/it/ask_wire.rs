@@ -17,7 +17,7 @@ use wire::{
     diagnosis::Orphan,
     monitoring::{MonitoringRequest, MonitoringResponse, RuleFigures},
     peer_request::{
-        ForwardTarget, ForwardedRequest, NodeSnapshot, PeerRequest, PeerResponse, VolumeSelector,
+        ForwardTarget, ForwardedRequest, NodeSnapshot, PeerRequest, PeerResponse, VolumeList, VolumeSelector,
     },
     recovery::{RecoveryRequest, ReportPart},
     usage::EndedRuns,
@@ -181,7 +181,7 @@ fn told() -> Vec<PeerResponse> {
         PeerResponse::Monitoring(MonitoringResponse::Taken),
         PeerResponse::LastLine { text: "no database".into() },
         PeerResponse::Secret { index: 9, sealed: Some("YWdl".into()) },
-        PeerResponse::Volumes { names: vec!["data".into()], bytes: 4096 },
+        PeerResponse::Volumes(VolumeList { names: vec!["data".into()], bytes: 4096 }),
         PeerResponse::Refused(Refusal { code: "invalid".into(), message: "no".into(), hint: None }),
         PeerResponse::Switch(wire::upgrade::Switch::Well),
         PeerResponse::Switch(wire::upgrade::Switch::Failed("why".into())),

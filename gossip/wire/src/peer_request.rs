@@ -167,6 +167,13 @@ fn is_first_level(level: &u32) -> bool {
     *level == 1
 }
 
+/// Some volumes of an index.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VolumeList {
+    pub names: Vec<String>,
+    pub bytes: u64,
+}
+
 /// The volumes of one index of a job, or the one of that name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeSelector {
@@ -225,10 +232,7 @@ pub enum PeerResponse {
         text: String,
     },
     /// The volumes that it has, or that it has deleted.
-    Volumes {
-        names: Vec<String>,
-        bytes: u64,
-    },
+    Volumes(VolumeList),
     /// Usage histories by `OWNER/NAME`, as the agent stores them.
     History {
         jobs: BTreeMap<String, Value>,

@@ -15,14 +15,14 @@ use ring::digest::{SHA256, digest};
 use tokio::time::Instant;
 use wire::{
     Call, ChangeCall, EventRecord, JobName, ReadCall,
-    backup::{BackupRequest, Step},
+    backup::Step,
     documents::backup::VolumesCopied,
     peer_request::{NodeSnapshot, PeerRequest, PeerResponse, VolumeSelector},
 };
 
 use super::{
-    Cancel, Index, ask, failed, step,
-    volumes::{copy, holders, home, is_in_use, settle, until, wait_unused},
+    Cancel, Index, failed, step,
+    volumes::{copy, holders, home, look, settle, until, wait_unused},
 };
 use crate::{
     journal::of_job,
@@ -60,9 +60,7 @@ pub(super) async fn run(
             let text = format!("its volumes were moved from {} to {}", services.cell.name(from), moved.node);
             cx.record(EventRecord { index: Some(index), ..of_job("volume_moved", &job, text) });
         }
-        Err(_) => {
-            drop(ask(services, to, BackupRequest::Step { job, index, step: Step::Discard, by: None }).await)
-        }
+        Err(_) => drop(look(services, &moving.of, to, Step::Discard).await),
     }
     moved
 }
@@ -146,8 +144,7 @@ impl Move<'_> {
         }
         let volumes = self.report(self.from).await?.node.volumes;
         let bytes = volumes.get(&key.to_string()).and_then(|all| all.get(&index)).map_or(0, |it| it.bytes);
-        let request = BackupRequest::Step { job: key, index, step: Step::CheckRoom { bytes }, by: None };
-        ask(self.services, self.to, request).await.map(drop)
+        look(self.services, &self.of, self.to, Step::CheckRoom { bytes }).await.map(drop)
     }
 
     async fn report(&self, node: NodeId) -> Result<NodeSnapshot, Refusal> {
@@ -214,7 +211,7 @@ impl Move<'_> {
         let (services, (job, index)) = (self.services, &self.of);
         let is_done =
             || services.cell.state().jobs.get(job).is_some_and(|record| record.finished.contains_key(index));
-        let is_accepted = || async { Ok(is_in_use(services, &self.of, self.to).await? || is_done()) };
+        let is_accepted = || async { Ok(look(services, &self.of, self.to, Step::Look).await? || is_done()) };
         if until(PLACEMENT_TIMEOUT, is_accepted).await? {
             return Ok(());
         }

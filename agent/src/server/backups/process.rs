@@ -95,34 +95,32 @@ pub(super) async fn run(
     process.end_pause();
     let _ = blocking(move || process.cgroup.remove().map_err(io::Error::other)).await;
     let (node, url) = (services.name(), &request.store.url);
-    let (code, text) = match outcome? {
+    let (fault, text) = match outcome? {
         Ok(Ok(Some(Ok(outcome)))) => return Ok(outcome),
-        Ok(Ok(Some(Err(error)))) => (code(error.fault), error.text),
-        Ok(Ok(None)) => ("failed", format!("the process that copies has ended: {}", status.map_err(failed)?)),
-        Ok(Err(refusal)) => ("failed", refusal.message),
+        Ok(Ok(Some(Err(error)))) => (error.fault, error.text),
+        Ok(Ok(None)) => {
+            (Fault::Local, format!("the process that copies has ended: {}", status.map_err(failed)?))
+        }
+        Ok(Err(refusal)) => (Fault::Local, refusal.message),
         Err(_) => (
-            "unreachable",
+            Fault::Store,
             format!("the store {url} is too slow: {} minutes were not enough", most.as_secs() / 60),
         ),
     };
-    let hint = match code {
-        "unreachable" => Some("earlier backups are unchanged; repair the store, and repeat the command"),
-        "invalid" => {
-            Some("a directory must exist on all nodes; `covey volume store set --help` has the details")
+    let (code, hint) = match fault {
+        Fault::Store => {
+            ("unreachable", Some("earlier backups are unchanged; repair the store, and repeat the command"))
         }
-        "not_found" => Some("`covey volume backups JOB/INDEX` and `covey snapshot ls` list what it has"),
-        _ => None,
+        Fault::Settings => (
+            "invalid",
+            Some("a directory must exist on all nodes; `covey volume store set --help` has the details"),
+        ),
+        Fault::NoBackup => {
+            ("not_found", Some("`covey volume backups JOB/INDEX` and `covey snapshot ls` list what it has"))
+        }
+        Fault::Local => ("failed", None),
     };
     Err(Refusal::new(code, format_args!("on {node}: {text}"), hint))
-}
-
-fn code(fault: Fault) -> &'static str {
-    match fault {
-        Fault::Store => "unreachable",
-        Fault::Settings => "invalid",
-        Fault::NoBackup => "not_found",
-        Fault::Local => "failed",
-    }
 }
 
 async fn send(to: &mut ChildStdin, message: &impl Serialize) -> Result<(), Refusal> {

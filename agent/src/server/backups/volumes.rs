@@ -123,13 +123,9 @@ pub(super) async fn copy(
     Ok(VolumesCopied { owner: job.owner, job: job.name, index, node, backup, stopped_ms: None, warning })
 }
 
-/// Whether a task on the node uses the volumes.
-pub(super) async fn is_in_use(
-    services: &Services,
-    (job, index): &Index,
-    node: NodeId,
-) -> Result<bool, Refusal> {
-    let request = BackupRequest::Step { job: job.clone(), index: *index, step: Step::Look, by: None };
+/// Has a node do a step that copies nothing. Returns whether a task there uses the volumes.
+pub(super) async fn look(services: &Services, of: &Index, node: NodeId, step: Step) -> Result<bool, Refusal> {
+    let request = BackupRequest::Step { job: of.0.clone(), index: of.1, step, by: None };
     Ok(ask(services, node, request).await? != BackupResponse::InUse(false))
 }
 
@@ -141,7 +137,7 @@ pub(super) async fn wait_unused(services: &Services, of: &Index, node: NodeId) -
         Some(record) if record.desired_indexes().any(|index| index == of.1) => Duration::ZERO,
         record => record.and_then(|record| record.job().ok()).map(grace).unwrap_or_default() + STOP_MARGIN,
     };
-    match until(patience, || async { Ok(!is_in_use(services, of, node).await?) }).await? {
+    match until(patience, || async { Ok(!look(services, of, node, Step::Look).await?) }).await? {
         true => Ok(()),
         false => Err(step::in_use(of, &services.cell.name(node))),
     }
