@@ -35,7 +35,7 @@ pub(crate) fn relative_path(job: &JobKey, index: u32) -> String {
 impl Volumes {
     /// The directory with the volumes of an index.
     pub(crate) fn index_dir(&self, job: &JobKey, index: u32) -> PathBuf {
-        self.root.join(relative_path(job, index))
+        self.job_dir(job).join(index.to_string())
     }
 
     /// A directory for the work on a repository. It may not exist.
