@@ -144,16 +144,14 @@ pub(super) fn config(
     };
     let subnet = file.subnet.map(|text| text.parse().map_err(|why: InvalidSubnet| value(why.to_string())));
     let service_range = file.service_range.map(|text| Subnet::parse_service_range(&text).map_err(value));
-    let collect = file.collect.rules().map_err(value)?;
-    let estimate = file.estimate.settings(args.estimate).map_err(value)?;
     let config = Config {
         registries: Settings {
             default: file.registry.default.filter(|name| !name.is_empty()),
             auth_file: file.registry.auth_file.or_else(|| Some(AUTH_FILE.into())),
             ..file.registry
         },
-        collect,
-        estimate,
+        collect: file.collect.rules().map_err(value)?,
+        estimate: file.estimate.settings(args.estimate).map_err(value)?,
         data: args.data.or(file.data).ok_or_else(|| ConfigError::NoData { path: path.clone() })?,
         socket: socket.or(file.socket).unwrap_or_else(|| PathBuf::from(SOCKET)),
         name: args.name.or(file.name),
