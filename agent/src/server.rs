@@ -49,7 +49,6 @@ mod stop_here;
 mod survey;
 mod task_socket;
 mod upgrade;
-mod usage;
 mod volume;
 mod watch;
 pub(crate) mod worker;

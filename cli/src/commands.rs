@@ -267,7 +267,7 @@ pub(crate) fn describe(verb: &Verb) -> String {
         Verb::Doctor => "check the cell".into(),
         Verb::Advise(args) => advise::describe(args),
         Verb::Top(_) => "show live usage".into(),
-        Verb::Usage(args) => format!("show usage by {}", args.by.as_str()),
+        Verb::Usage(args) => format!("show usage by {}", args.by),
         Verb::Grant(args::cell::Grant { user: Some(user), .. }) => format!("change the rights of {user}"),
         Verb::Grant(_) => "list users and their rights".into(),
         Verb::User(verb) => access::describe_user(verb),

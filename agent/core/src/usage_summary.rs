@@ -1,96 +1,265 @@
-//! Sums of limits, reservations and usage over the cell's tasks, by band, owner, job, node or task (`covey top`). Calculated
-//! from the nodes' own reports.
+//! `covey usage` and `covey top`: the limits, reservations and usage of tasks. Each node is queried for its
+//! own data, because the placer's data may be slightly outdated.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use placement::{
-    ids::{JobKey, NodeId},
+    ids::NodeId,
     job::Band,
+    ledger::Ledger,
     node::Allocations,
-    resources::Resources,
-    task::{Report, ResourcePressure, State},
+    resources::{CPU, MEMORY, Resources},
+    task::{Cause, Report, ResourcePressure},
 };
 use wire::{
+    documents::{
+        Coverage, OpenEnum,
+        usage::{
+            BandUsage, BandsUsage, CellUsage, EvictionCount, Evictions, JobUsage, NodeUsage, Notice,
+            NoticeCount, OwnerUsage, Share, TaskUsage, Top, Usage, UsageItems,
+        },
+    },
     peer_request::NodeSnapshot,
     usage::{EndedRuns, UsageBy},
 };
 
-/// What the tasks of one sum have in common. Ordered as users see them.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum UsageGroup {
-    Band(Band),
-    Owner(String),
-    Job(JobKey),
-    Node(NodeId),
-    Task(JobKey, u32, NodeId),
+use crate::{api::allocatable, text::rfc3339};
+
+/// The snapshots of the nodes that answered.
+pub struct Seen {
+    parts: Vec<NodeSnapshot>,
+    as_of: String,
+    coverage: Coverage,
+    /// The nodes that are being drained.
+    draining: BTreeSet<NodeId>,
 }
 
-/// Sums over tasks that hold resources.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct UsageSum {
-    pub tasks: u32,
-    pub limit: Resources,
-    pub reservation: Resources,
-    pub usage: Resources,
-    /// Band and state of the task that was added last.
-    pub band: Option<Band>,
-    pub state: Option<State>,
-}
-
-impl UsageSum {
-    fn add(&mut self, report: &Report) {
-        self.tasks += 1;
-        self.limit.add(&report.limit);
-        self.reservation.add(&report.reservation);
-        self.usage.add(&report.usage);
-        (self.band, self.state) = (Some(report.band), Some(report.state));
-    }
-
-    /// Limits minus reservations: what batch and free tasks may use meanwhile.
-    pub fn reclaimed(&self) -> Resources {
-        let mut reclaimed = self.limit.clone();
-        reclaimed.sub(&self.reservation);
-        reclaimed
-    }
-}
-
-/// The sums over the nodes' tasks that hold resources. Contains every band and every node, also without tasks.
-pub fn usage_by(parts: &[NodeSnapshot], by: UsageBy) -> BTreeMap<UsageGroup, UsageSum> {
-    let mut shares: BTreeMap<UsageGroup, UsageSum> = match by {
-        UsageBy::Band => Band::ALL.map(|band| (UsageGroup::Band(band), UsageSum::default())).into(),
-        UsageBy::Node => {
-            parts.iter().map(|part| (UsageGroup::Node(part.node.id), UsageSum::default())).collect()
+impl Seen {
+    pub fn new(parts: Vec<NodeSnapshot>, ledger: &Ledger, placer: Option<NodeId>, now_ms: u64) -> Seen {
+        let heard: BTreeSet<NodeId> = parts.iter().map(|part| part.node.id).collect();
+        let members = || ledger.roster.iter();
+        let mut missing: Vec<String> =
+            members().filter(|(id, _)| !heard.contains(id)).map(|(_, m)| m.name.clone()).collect();
+        missing.sort();
+        // A node that is cut off keeps its last known placer for some time. The data is current only if the
+        // placer has answered.
+        let stale = !placer.is_some_and(|placer| heard.contains(&placer));
+        let draining = members().filter(|(_, m)| m.draining).map(|(id, _)| *id).collect();
+        Seen {
+            parts,
+            as_of: rfc3339(now_ms),
+            coverage: Coverage { stale, ..Coverage::without(missing) },
+            draining,
         }
-        UsageBy::Owner | UsageBy::Job | UsageBy::Task => BTreeMap::new(),
-    };
-    // An alloc includes its tasks, so sums over both leave these out.
-    let is_sum = !matches!(by, UsageBy::Job | UsageBy::Task);
-    for (part, report) in holding(parts).filter(|(_, report)| !is_sum || report.alloc.is_none()) {
-        let (job, node) = (&report.job, part.node.id);
-        let group = match by {
-            UsageBy::Band => UsageGroup::Band(report.band),
-            UsageBy::Owner => UsageGroup::Owner(job.owner.clone()),
-            UsageBy::Job => UsageGroup::Job(job.clone()),
-            UsageBy::Node => UsageGroup::Node(node),
-            UsageBy::Task => UsageGroup::Task(job.clone(), report.key.index, node),
-        };
-        shares.entry(group).or_default().add(report);
     }
-    shares
+
+    pub fn usage(&self, by: UsageBy) -> Usage {
+        Usage {
+            as_of: self.as_of.clone(),
+            coverage: self.coverage.clone(),
+            items: match by {
+                UsageBy::Band => UsageItems::Band(self.bands()),
+                UsageBy::Owner => UsageItems::Owner(self.owners()),
+                UsageBy::Job => UsageItems::Job(self.jobs()),
+                UsageBy::Node => UsageItems::Node(self.nodes()),
+                UsageBy::Task => UsageItems::Task(self.tasks()),
+            },
+            cell: self.cell(),
+            nodes: self.parts.len(),
+        }
+    }
+
+    pub fn top(&self) -> Top {
+        Top {
+            as_of: self.as_of.clone(),
+            coverage: self.coverage.clone(),
+            cell: self.cell(),
+            nodes: self.nodes(),
+            bands: self.bands(),
+            tasks: self.tasks(),
+        }
+    }
+
+    fn cell(&self) -> CellUsage {
+        let (mut capacity, mut available) = (Resources::default(), Allocatable::default());
+        for part in &self.parts {
+            capacity.add(&part.node.capacity);
+            available.add(&self.available(part));
+        }
+        CellUsage {
+            prod: self.of_bands(Band::is_prod),
+            non_prod: self.of_bands(|band| !band.is_prod()),
+            total: self.of_bands(|_| true),
+            capacity,
+            available: allocatable(&available),
+            prod_reserve: available.prod_reserve,
+        }
+    }
+
+    fn available(&self, part: &NodeSnapshot) -> Allocatable {
+        if self.draining.contains(&part.node.id) {
+            return Allocatable::default();
+        }
+        Allocatable::new(&part.allocations, &part.node.capacity)
+    }
+
+    /// One sum over the tasks of some bands.
+    fn of_bands(&self, counts: impl Fn(Band) -> bool) -> BandsUsage {
+        let ended = sum_exit_counts(&self.parts);
+        BandsUsage {
+            share: share(self.parts.iter().flat_map(outside_allocs).filter(|task| counts(task.band))),
+            evicted: evicted(&ended, &counts),
+            notice: notice(&ended, &counts),
+        }
+    }
+
+    /// The usage by band, the highest band first.
+    fn bands(&self) -> Vec<BandUsage> {
+        let item = |band: Band| {
+            let BandsUsage { share, evicted, notice } = self.of_bands(|of| of == band);
+            let pressure = band_pressure(&self.parts, band);
+            BandUsage { band: band.into(), prod: band.is_prod(), share, evicted, notice, pressure }
+        };
+        Band::ALL.into_iter().rev().map(item).collect()
+    }
+
+    fn owners(&self) -> Vec<OwnerUsage> {
+        let tasks = self.parts.iter().flat_map(outside_allocs).map(|task| (&task.job.owner, task));
+        grouped(tasks).map(|(owner, all)| OwnerUsage { owner: owner.clone(), share: share(all) }).collect()
+    }
+
+    fn jobs(&self) -> Vec<JobUsage> {
+        let tasks = self.parts.iter().flat_map(holding).map(|task| (&task.job, task));
+        let items = grouped(tasks).map(|(job, all)| JobUsage {
+            job: job.name.clone(),
+            owner: job.owner.clone(),
+            band: all.last().map(|task| task.band.into()),
+            share: share(all),
+        });
+        items.collect()
+    }
+
+    fn tasks(&self) -> Vec<TaskUsage> {
+        let tasks = self.parts.iter().flat_map(|part| {
+            holding(part).map(|task| ((&task.job, task.key.index, part.node.id, &part.node.name), task))
+        });
+        let items = grouped(tasks).map(|((job, index, _, node), all)| TaskUsage {
+            job: job.name.clone(),
+            owner: job.owner.clone(),
+            index,
+            band: all.last().map(|task| task.band.into()),
+            state: all.last().map(|task| task.state.into()),
+            node: Some(node.clone()),
+            share: share(all),
+        });
+        items.collect()
+    }
+
+    /// The usage by node, ordered by name.
+    fn nodes(&self) -> Vec<NodeUsage> {
+        let item = |part: &NodeSnapshot| {
+            let available = self.available(part);
+            let predicted = part.allocations.predicted.as_ref();
+            // Version 0.1.0 does not say why.
+            let basis = predicted.filter(|predicted| !predicted.measured.is_empty());
+            NodeUsage {
+                node: Some(part.node.name.clone()),
+                share: share(outside_allocs(part)),
+                capacity: part.node.capacity.clone(),
+                available: allocatable(&available),
+                prod_reserve: available.prod_reserve,
+                pressure: part
+                    .pressure
+                    .iter()
+                    .map(|(band, pressure)| (band.to_string(), *pressure))
+                    .collect(),
+                predicted: predicted.map(|predicted| predicted.peak.clone()),
+                measured: basis.map(|basis| basis.measured.clone()),
+                untested: basis.map(|basis| basis.untested.clone()),
+                observed_s: basis.map(|basis| basis.observed_s),
+                idle_cpu_milli: basis.map(|basis| basis.idle_cpu).filter(|idle| *idle > 0),
+            }
+        };
+        let mut parts: Vec<&NodeSnapshot> = self.parts.iter().collect();
+        parts.sort_by_key(|part| (&part.node.name, part.node.id));
+        parts.into_iter().map(item).collect()
+    }
 }
 
-/// One sum over the tasks of some bands.
-pub fn usage_of_bands(parts: &[NodeSnapshot], which: impl Fn(Band) -> bool) -> UsageSum {
-    let mut share = UsageSum::default();
-    holding(parts)
-        .filter(|(_, report)| which(report.band) && report.alloc.is_none())
-        .for_each(|(_, report)| share.add(report));
-    share
+/// The tasks of a node that hold resources.
+fn holding(part: &NodeSnapshot) -> impl Iterator<Item = &Report> {
+    part.tasks.iter().filter(|task| task.state.holds_resources())
 }
 
-fn holding(parts: &[NodeSnapshot]) -> impl Iterator<Item = (&NodeSnapshot, &Report)> {
-    let tasks = parts.iter().flat_map(|part| part.tasks.iter().map(move |report| (part, report)));
-    tasks.filter(|(_, report)| report.state.holds_resources())
+/// An alloc includes its tasks, so sums over both leave these out.
+fn outside_allocs(part: &NodeSnapshot) -> impl Iterator<Item = &Report> {
+    holding(part).filter(|task| task.alloc.is_none())
+}
+
+/// The items of each key, in the order of the keys.
+fn grouped<K: Ord, T>(items: impl Iterator<Item = (K, T)>) -> impl Iterator<Item = (K, Vec<T>)> {
+    let mut groups = BTreeMap::<K, Vec<T>>::new();
+    items.for_each(|(key, item)| groups.entry(key).or_default().push(item));
+    groups.into_iter()
+}
+
+fn share<'a>(reports: impl IntoIterator<Item = &'a Report>) -> Share {
+    // CPU and memory are always present.
+    let (mut limit, mut reservation) = (Resources::new(0, 0), Resources::new(0, 0));
+    let (mut tasks, mut usage) = (0, Resources::default());
+    for report in reports {
+        tasks += 1;
+        limit.add(&report.limit);
+        reservation.add(&report.reservation);
+        usage.add(&report.usage);
+    }
+    let mut reclaimed = limit.clone();
+    reclaimed.sub(&reservation);
+    Share { tasks, limit, reservation, usage: used(tasks, &usage), reclaimed }
+}
+
+/// A resource that was not measured yet is null.
+fn used(tasks: u32, usage: &Resources) -> BTreeMap<String, Option<u64>> {
+    let mut used: BTreeMap<String, Option<u64>> =
+        usage.0.iter().map(|(name, amount)| (name.clone(), Some(*amount))).collect();
+    for name in [CPU, MEMORY] {
+        used.entry(name.to_owned()).or_insert((tasks == 0).then_some(0));
+    }
+    used
+}
+
+/// Counts the runs of these bands that the cell ended without a user's request.
+fn evicted(ended: &[EndedRuns], counts: impl Fn(Band) -> bool) -> Evictions {
+    let mut evicted = Evictions::default();
+    for one in ended.iter().filter(|one| counts(one.band) && one.cause != Cause::Stopped) {
+        let own = matches!(one.cause, Cause::OomLimit | Cause::Unhealthy | Cause::Disk | Cause::ShimLost);
+        if !own {
+            evicted.hour += one.hour;
+            evicted.day += one.day;
+        }
+        let sum: &mut EvictionCount = evicted.causes.entry(word(one.cause)).or_default();
+        sum.hour += one.hour;
+        sum.day += one.day;
+    }
+    evicted
+}
+
+/// Counts the runs of these bands that received SIGTERM in the last day, and those of them that exited after it
+/// or had their whole grace period.
+fn notice(ended: &[EndedRuns], counts: impl Fn(Band) -> bool) -> Notice {
+    let mut notice = Notice::default();
+    for one in ended.iter().filter(|one| counts(one.band) && one.told > 0) {
+        let of_cause: &mut NoticeCount = notice.causes.entry(word(one.cause)).or_default();
+        for sum in [&mut notice.all, of_cause] {
+            sum.terminated += one.told;
+            sum.with_full_grace += one.notified;
+        }
+    }
+    notice
+}
+
+fn word(cause: Cause) -> String {
+    OpenEnum::Known(cause).to_string()
 }
 
 /// What a node can still allocate to prod tasks, and to others.
@@ -121,13 +290,13 @@ impl Allocatable {
 }
 
 /// What ended tasks on all nodes, by band and cause.
-pub fn sum_exit_counts(parts: &[NodeSnapshot]) -> Vec<EndedRuns> {
+fn sum_exit_counts(parts: &[NodeSnapshot]) -> Vec<EndedRuns> {
     crate::history::sum_ended(parts.iter().flat_map(|part| part.ended.clone()))
 }
 
 /// The resource pressure of a band: amounts are sums over all nodes; shares of time are those of the node with the highest.
 /// `None`: no node has reported it.
-pub fn band_pressure(parts: &[NodeSnapshot], band: Band) -> Option<ResourcePressure> {
+fn band_pressure(parts: &[NodeSnapshot], band: Band) -> Option<ResourcePressure> {
     let sum = |a: Option<u64>, b: Option<u64>| a.map_or(b, |a| Some(a.saturating_add(b.unwrap_or(0))));
     parts.iter().filter_map(|part| part.pressure.get(&band)).copied().reduce(|a, b| ResourcePressure {
         memory_peak_bytes: sum(a.memory_peak_bytes, b.memory_peak_bytes),
@@ -140,167 +309,4 @@ pub fn band_pressure(parts: &[NodeSnapshot], band: Band) -> Option<ResourcePress
 }
 
 #[cfg(test)]
-pub mod tests {
-    use std::collections::{BTreeMap, BTreeSet};
-
-    use placement::{
-        ids::{Activation, Generation, TaskKey, Uid, Version},
-        job::Kind,
-        node::NodeInfo,
-        task::Cause,
-    };
-
-    use super::*;
-
-    /// A task of Ann's. `of`: limit, reservation and usage, in thousandths of a core and in MiB.
-    pub fn report(job: &str, index: u32, band: Band, state: State, of: [u64; 3]) -> Report {
-        let [limit, reservation, usage] = of.map(|n| Resources::new(n, n << 20));
-        Report {
-            key: TaskKey { uid: Uid { cell: 1, index: 7, part: 0 }, index },
-            job: JobKey { owner: "ann".into(), name: job.into() },
-            kind: Kind::Service,
-            band,
-            priority: band.min_priority(),
-            generation: Generation { cell: 1, activation: 1, seq: 0 },
-            version: Version { number: 1, cell: 1 },
-            state,
-            image: String::new(),
-            digest: String::new(),
-            pid: None,
-            ports: BTreeMap::new(),
-            address: None,
-            restarts: 0,
-            restart_at: 0,
-            healthy: None,
-            ready: false,
-            settling_ms: None,
-            since_ms: 0,
-            reason: None,
-            exit: None,
-            limit,
-            reservation,
-            usage,
-            pressure: None,
-            oom_kills: None,
-            watched: false,
-            machine_lost: false,
-            failures: 0,
-            successor: None,
-            replaces: None,
-            waits_for: Vec::new(),
-            preempted_by: None,
-            alloc: None,
-            gate: None,
-        }
-    }
-
-    pub fn part(id: u64, tasks: Vec<Report>, ended: Vec<EndedRuns>) -> NodeSnapshot {
-        let node = NodeInfo {
-            id: NodeId(id),
-            name: format!("n{id}"),
-            addr: String::new(),
-            version: String::new(),
-            ledger_level: 1,
-            labels: BTreeMap::new(),
-            capacity: Resources::new(1000, 1 << 30),
-            images: BTreeSet::new(),
-            volumes: BTreeMap::new(),
-            failures: Vec::new(),
-            findings: Vec::new(),
-        };
-        let (books, usage, promise) = (Allocations::default(), Resources::default(), Activation::default());
-        NodeSnapshot {
-            node,
-            allocations: books,
-            usage,
-            tasks,
-            promise,
-            applied: 1,
-            voter: true,
-            ended,
-            pressure: BTreeMap::new(),
-        }
-    }
-
-    #[test]
-    fn amounts_are_summed_and_the_highest_pressure_counts() {
-        let of = |id, io, cpu| {
-            let strain = ResourcePressure {
-                io_bytes_per_second: io,
-                waits_for_cpu_permille: cpu,
-                ..ResourcePressure::default()
-            };
-            NodeSnapshot { pressure: [(Band::Batch, strain)].into(), ..part(id, Vec::new(), Vec::new()) }
-        };
-        let parts = [of(1, Some(5), None), of(2, None, Some(70)), of(3, Some(6), Some(900))];
-        let expected = ResourcePressure {
-            io_bytes_per_second: Some(11),
-            waits_for_cpu_permille: Some(900),
-            ..ResourcePressure::default()
-        };
-        assert_eq!(band_pressure(&parts, Band::Batch), Some(expected));
-        assert_eq!(band_pressure(&parts, Band::Free), None);
-    }
-
-    fn cell() -> Vec<NodeSnapshot> {
-        let free =
-            |cause, hour, day| EndedRuns { band: Band::Free, cause, hour, day, told: day, notified: hour };
-        let (running, ended) = (State::Running, State::Succeeded);
-        vec![
-            part(
-                1,
-                vec![
-                    report("web", 0, Band::Production, running, [400, 100, 50]),
-                    report("etl", 0, Band::Batch, running, [200, 150, 120]),
-                    report("etl", 1, Band::Batch, ended, [200, 0, 0]),
-                ],
-                vec![free(Cause::Reclaimed, 1, 4)],
-            ),
-            part(2, vec![report("web", 1, Band::Production, running, [400, 200, 70])], Vec::new()),
-            part(3, Vec::new(), vec![free(Cause::Reclaimed, 0, 2), free(Cause::OomLimit, 1, 1)]),
-        ]
-    }
-
-    /// Tasks and CPU: limit, reservation, usage.
-    fn figures(share: &UsageSum) -> (u32, [u64; 3]) {
-        let amounts = [&share.limit, &share.reservation, &share.usage];
-        (share.tasks, amounts.map(|of| of.get(placement::resources::CPU)))
-    }
-
-    #[test]
-    fn the_total_is_the_same_for_all_groups() {
-        let parts = cell();
-        let total = figures(&usage_of_bands(&parts, |_| true));
-        assert_eq!(total, (3, [1000, 450, 240]));
-        for by in UsageBy::ALL {
-            let mut sum = (0, [0; 3]);
-            for share in usage_by(&parts, by).values() {
-                let (tasks, amounts) = figures(share);
-                sum.0 += tasks;
-                amounts.iter().zip(&mut sum.1).for_each(|(amount, sum)| *sum += amount);
-            }
-            assert_eq!(sum, total, "{by:?}");
-        }
-        let prod = usage_of_bands(&parts, Band::is_prod);
-        assert_eq!(figures(&prod), (2, [800, 300, 120]));
-        assert_eq!(prod.reclaimed(), Resources::new(500, 500 << 20));
-    }
-
-    #[test]
-    fn bands_and_nodes_are_there_without_tasks_too() {
-        let parts = cell();
-        let by_node: Vec<u32> = usage_by(&parts, UsageBy::Node).values().map(|share| share.tasks).collect();
-        assert_eq!(by_node, [2, 1, 0]);
-        let by_band: Vec<u32> = usage_by(&parts, UsageBy::Band).values().map(|share| share.tasks).collect();
-        assert_eq!(by_band, [0, 1, 2, 0]);
-    }
-
-    #[test]
-    fn the_endings_of_all_nodes_are_added_up() {
-        let sums: Vec<_> = sum_exit_counts(&cell())
-            .into_iter()
-            .map(|e| (e.cause, e.hour, e.day, e.told, e.notified))
-            .collect();
-        assert_eq!(sums, [(Cause::OomLimit, 1, 1, 1, 1), (Cause::Reclaimed, 1, 6, 6, 1)]);
-    }
-}
+pub mod tests;

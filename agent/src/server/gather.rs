@@ -3,7 +3,10 @@
 
 use std::{pin::pin, sync::Arc, time::Duration};
 
-use agent_core::place::{self, PlacerCore};
+use agent_core::{
+    place::{self, PlacerCore},
+    usage_summary,
+};
 use host::clock;
 use ledger::known_level;
 use placement::{
@@ -203,6 +206,12 @@ pub(super) async fn parts(services: &Services, within: Duration) -> Result<Vec<N
         }
     }
     Ok(parts)
+}
+
+/// What `covey usage` and `covey top` are calculated from.
+pub(super) async fn usage(services: &Services) -> Result<usage_summary::Seen, Refusal> {
+    let (cell, parts) = (&services.cell, parts(services, SNAPSHOT_TIMEOUT).await?);
+    Ok(usage_summary::Seen::new(parts, &cell.state(), cell.placer(), clock::now().wall_ms))
 }
 
 /// An answer that is merged from the snapshots of all nodes.

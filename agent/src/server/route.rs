@@ -11,7 +11,7 @@ use wire::{
 use super::{
     Answered, Context, Out, Stopped, access, advise, audit, backups, change, doctor, endpoints, events,
     follow, gather, image, invalid, leave, locate::exists, log, orphans, past, reach, read::Read, recover,
-    registries, snapshot, stop_here, upgrade, usage, volume, watch,
+    registries, snapshot, stop_here, upgrade, volume, watch,
 };
 use crate::removed;
 
@@ -72,8 +72,8 @@ async fn answer(cx: &Context<'_>, client: &super::Client, out: &mut Out) -> Answ
             let wish = AdviceOptions { max_risk: risk.clamp(0.0, 1.0), min_history_ms: enough_ms };
             out.item(advise::advise(services, named(job).await?, wish).await?).await
         }
-        Call::Usage { by } => out.item(json!(usage::Seen::look(services).await?.usage(by))).await,
-        Call::Top => out.item(json!(usage::Seen::look(services).await?.top())).await,
+        Call::Usage { by } => out.item(json!(gather::usage(services).await?.usage(by))).await,
+        Call::Top => out.item(json!(gather::usage(services).await?.top())).await,
         Call::Leave { deadline_ms } => leave::leave(cx, deadline_ms, out).await,
         Call::Recover(call) => out.item(json!(recover::recover(services, &call, cx.by()).await?)).await,
         Call::Trust { address, fingerprint, secret } => {

@@ -33,7 +33,7 @@ pub(crate) struct Usage {
 }
 
 fn parse_by(text: &str) -> Result<UsageBy, &'static str> {
-    UsageBy::ALL.into_iter().find(|by| by.as_str() == text).ok_or("must be band, owner, job, node or task")
+    text.parse().map_err(|_| "must be band, owner, job, node or task")
 }
 
 /// Show live usage of nodes, bands and tasks

@@ -22,7 +22,7 @@ pub(crate) fn past_usage(usage: &PastUsage) -> String {
     let rows = usage.items.iter().map(|item| (Some(item.name.as_str()), std::slice::from_ref(item)));
     let table = Table::new(rows.chain([(None, usage.items.as_slice())]))
         .style(|(of, _)| if of.is_some() { RowStyle::Plain } else { RowStyle::Done })
-        .column(&usage.by.as_str().to_uppercase(), |(of, _)| of.map_or_else(|| "total".to_owned(), name))
+        .column(&usage.by.to_string().to_uppercase(), |(of, _)| of.map_or_else(|| "total".to_owned(), name))
         .column(">HOURS", sum(|item| item.task_seconds as f64 / 3600.0))
         .column(">CPU LIMIT", sum(|item| item.cpu_core_hours.limit))
         .column(">RESERVED", sum(|item| item.cpu_core_hours.reservation))

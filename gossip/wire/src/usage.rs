@@ -7,6 +7,8 @@ use serde::{Deserialize, Serialize};
 /// How tasks are grouped in a usage report.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
+#[derive(strum::Display, strum::EnumString)]
+#[strum(serialize_all = "snake_case")]
 pub enum UsageBy {
     #[default]
     Band,
@@ -15,20 +17,6 @@ pub enum UsageBy {
     Node,
     /// No grouping.
     Task,
-}
-
-impl UsageBy {
-    pub const ALL: [UsageBy; 5] = [UsageBy::Band, UsageBy::Owner, UsageBy::Job, UsageBy::Node, UsageBy::Task];
-
-    pub fn as_str(self) -> &'static str {
-        match self {
-            UsageBy::Band => "band",
-            UsageBy::Owner => "owner",
-            UsageBy::Job => "job",
-            UsageBy::Node => "node",
-            UsageBy::Task => "task",
-        }
-    }
 }
 
 /// Runs of a band's tasks that were ended on a node, by cause. Runs that exited by themselves are not counted.
