@@ -1,17 +1,10 @@
 //! Statements for common questions. The command line, the page and the book show them, and `make bench NAME=sql` measures them.
 
-/// A question, and its statement.
-#[derive(Debug)]
-pub struct Example {
-    /// For `covey sql --example`.
-    pub name: &'static str,
-    pub title: &'static str,
-    pub sql: &'static str,
-}
+use wire::sql::SqlExample;
 
-/// All examples.
-pub static EXAMPLES: [Example; 10] = [
-    Example {
+/// All examples. Their names are for `covey sql --example`.
+pub static EXAMPLES: [SqlExample; 10] = [
+    SqlExample {
         name: "evictions",
         title: "Evictions by band and hour",
         sql: "\
@@ -20,7 +13,7 @@ select strftime('%Y-%m-%d %H:00', time_s, 'unixepoch') as hour, band,
 from events where kind in ('evicted', 'preempted')
 group by hour, band order by hour, band",
     },
-    Example {
+    SqlExample {
         name: "waste",
         title: "The largest waste",
         sql: "\
@@ -30,7 +23,7 @@ select owner, job,
 from usage where not in_alloc
 group by owner, job order by idle_core_hours desc, owner, job limit 10",
     },
-    Example {
+    SqlExample {
         name: "restarts",
         title: "Restarts by image",
         sql: "\
@@ -38,7 +31,7 @@ select image, count(*) as restarts, count(distinct owner || '/' || job) as jobs
 from events where kind = 'restarting'
 group by image order by restarts desc, image",
     },
-    Example {
+    SqlExample {
         name: "mine",
         title: "What I used last week",
         sql: "\
@@ -48,7 +41,7 @@ select job, round(sum(seconds) / 3600.0, 2) as task_hours,
 from usage where owner = current_user() and time_s >= unixepoch('now', '-7 days')
 group by job order by job",
     },
-    Example {
+    SqlExample {
         name: "charges",
         title: "Limits by month, owner and band",
         sql: "\
@@ -57,7 +50,7 @@ select substr(day, 1, 7) as month, owner, band,
 from daily
 group by month, owner, band order by month, owner, band",
     },
-    Example {
+    SqlExample {
         name: "failures",
         title: "Why tasks fail",
         sql: "\
@@ -65,7 +58,7 @@ select owner, job, cause, detail ->> 'code' as code, count(*) as exits
 from events where kind = 'exited' and cause != 'stopped' and code is not 0
 group by owner, job, cause, code order by exits desc, owner, job, cause, code limit 20",
     },
-    Example {
+    SqlExample {
         name: "preemptions",
         title: "Who preempts whom",
         sql: "\
@@ -73,7 +66,7 @@ select caused_by, owner || '/' || job as victim, count(*) as times
 from events where kind = 'preempted'
 group by caused_by, victim order by times desc, caused_by, victim limit 20",
     },
-    Example {
+    SqlExample {
         name: "load",
         title: "The load of the cell by hour",
         sql: "\
@@ -82,7 +75,7 @@ select strftime('%Y-%m-%d %H:00', min(time_s), 'unixepoch') as hour,
 from usage where not in_alloc
 group by time_s / 3600 order by hour",
     },
-    Example {
+    SqlExample {
         name: "headroom",
         title: "Jobs near their memory limit",
         sql: "\
@@ -91,7 +84,7 @@ select owner, job, max(memory_peak_bytes) >> 20 as peak_mib,
 from usage
 group by owner, job order by percent_of_limit desc, owner, job limit 10",
     },
-    Example {
+    SqlExample {
         name: "kills",
         title: "Memory in the minute before a kill",
         sql: "\

@@ -17,24 +17,19 @@ pub mod tables;
 mod tests;
 mod virtual_table;
 
-use wire::sql::{SqlCatalog, SqlColumn, SqlExample, SqlTable};
+use wire::sql::{SqlCatalog, SqlColumn, SqlTable};
 
 /// All tables and examples.
 pub fn catalog() -> SqlCatalog {
     let column = |column: &tables::Column| SqlColumn {
-        name: column.name.into(),
-        kind: column.kind.name().into(),
-        about: column.about.into(),
+        name: column.name,
+        kind: column.kind.name(),
+        about: column.about,
     };
     let tables = tables::TABLES.iter().map(|table| SqlTable {
-        name: table.name.into(),
-        about: table.about.into(),
+        name: table.name,
+        about: table.about,
         columns: table.columns.iter().map(column).collect(),
     });
-    let examples = examples::EXAMPLES.iter().map(|example| SqlExample {
-        name: example.name.into(),
-        title: example.title.into(),
-        sql: example.sql.into(),
-    });
-    SqlCatalog { tables: tables.collect(), examples: examples.collect() }
+    SqlCatalog { tables: tables.collect(), examples: examples::EXAMPLES.to_vec() }
 }

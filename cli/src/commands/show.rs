@@ -141,7 +141,8 @@ pub(super) async fn usage(args: &Usage, session: &Session) -> Result<(), Failure
 pub(super) async fn sql(args: Sql, session: &Session) -> Result<(), Failure> {
     let example = EXAMPLES.iter().find(|example| Some(example.name) == args.example.as_deref());
     let Some(sql) = args.statement.or(example.map(|example| example.sql.to_owned())) else {
-        return session.out.print(&json!(query::catalog()), output::sql_catalog);
+        let catalog = query::catalog();
+        return session.out.print_either(&json!(catalog), &output::sql_catalog(&catalog));
     };
     if example.is_some() && !session.out.is_json() {
         say!("{sql}\n");

@@ -51,7 +51,7 @@ pub struct ExportPart {
 }
 
 /// What can be asked.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, JsonSchema)]
 #[serde(default)]
 pub struct SqlCatalog {
     pub tables: Vec<SqlTable>,
@@ -59,31 +59,31 @@ pub struct SqlCatalog {
 }
 
 /// A table of the history.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, JsonSchema)]
 #[serde(default)]
 pub struct SqlTable {
-    pub name: String,
-    pub about: String,
+    pub name: &'static str,
+    pub about: &'static str,
     pub columns: Vec<SqlColumn>,
 }
 
 /// A column of such a table.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, JsonSchema)]
 #[serde(default)]
 pub struct SqlColumn {
-    pub name: String,
+    pub name: &'static str,
     /// `integer`, `real` or `text`.
-    pub kind: String,
-    pub about: String,
+    pub kind: &'static str,
+    pub about: &'static str,
 }
 
 /// A statement that answers a common question.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, JsonSchema)]
 #[serde(default)]
 pub struct SqlExample {
-    pub name: String,
-    pub title: String,
-    pub sql: String,
+    pub name: &'static str,
+    pub title: &'static str,
+    pub sql: &'static str,
 }
 
 /// The columns that a statement needs of a table, and conditions that all needed rows fulfil.
