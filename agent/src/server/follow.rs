@@ -136,13 +136,7 @@ async fn from_node(
 fn advance(place: &mut Option<LogPosition>, reply: &Reply) {
     let Reply::Log { run, stream, offset, text, bytes, .. } = reply else { return };
     let length = if bytes.is_empty() { text.len() } else { bytes.len() };
-    place.take_if(|place| place.run != *run);
-    let place = place.get_or_insert_with(|| LogPosition { run: run.clone(), stdout: 0, stderr: 0 });
-    let next = offset + length as u64;
-    match stream {
-        wire::LogStream::Stdout => place.stdout = next,
-        wire::LogStream::Stderr => place.stderr = next,
-    }
+    *place.get_or_insert_default().offset_in(run, *stream) = offset + length as u64;
 }
 
 fn nothing(about: &Index<'_>, why: &str) -> Refusal {

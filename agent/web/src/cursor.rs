@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, time::UNIX_EPOCH};
 
 use placement::ledger::Refusal;
 use serde_json::Value;
-use wire::{Call, LogPosition, LogStream, Reply, audit::MAX_ENTRIES};
+use wire::{Call, LogPosition, Reply, audit::MAX_ENTRIES};
 
 use crate::error::invalid;
 
@@ -57,13 +57,8 @@ impl Cursor {
     pub(crate) fn advance(&mut self, reply: &Reply, now_ms: u64) -> bool {
         match (self, reply) {
             (Cursor::Log(position), Reply::Log { run, stream, offset, text, bytes, lost, .. }) => {
-                if position.run != *run {
-                    *position = LogPosition { run: run.clone(), stdout: 0, stderr: 0 };
-                }
                 let length = if bytes.is_empty() { text.len() } else { bytes.len() };
-                let next =
-                    if *stream == LogStream::Stdout { &mut position.stdout } else { &mut position.stderr };
-                *next = offset.saturating_add(length as u64);
+                *position.offset_in(run, *stream) = offset.saturating_add(length as u64);
                 length > 0 || *lost > 0
             }
             (Cursor::Records { at_start, now }, Reply::Item(item)) => {
@@ -189,7 +184,7 @@ mod tests {
         let (mut cursor, (text, bytes, lost)) = (Cursor::Log(LogPosition::default()), Default::default());
         let start = Reply::Log {
             run: "r".into(),
-            stream: LogStream::Stderr,
+            stream: wire::LogStream::Stderr,
             offset: 7,
             text,
             bytes,

@@ -59,3 +59,13 @@ pub struct LogPosition {
     #[serde(default)]
     pub stderr: u64,
 }
+
+impl LogPosition {
+    /// The offset of the next byte of a stream. If the position is in another run, it first moves to the start of this one.
+    pub fn offset_in(&mut self, run: &str, stream: LogStream) -> &mut u64 {
+        if self.run != run {
+            *self = LogPosition { run: run.to_owned(), stdout: 0, stderr: 0 };
+        }
+        if stream == LogStream::Stdout { &mut self.stdout } else { &mut self.stderr }
+    }
+}

@@ -119,14 +119,7 @@ impl Follower<'_> {
 
     /// Records that `len` bytes from `offset` were received. Returns how many of them had been received before a reconnect.
     fn advance(&mut self, run: &str, stream: LogStream, offset: u64, len: usize) -> usize {
-        let place = self.place.get_or_insert_with(LogPosition::default);
-        if place.run != run {
-            *place = LogPosition { run: run.to_owned(), stdout: 0, stderr: 0 };
-        }
-        let next = match stream {
-            LogStream::Stdout => &mut place.stdout,
-            LogStream::Stderr => &mut place.stderr,
-        };
+        let next = self.place.get_or_insert_default().offset_in(run, stream);
         let known = usize::try_from(next.saturating_sub(offset)).unwrap_or(len).min(len);
         *next = (*next).max(offset + len as u64);
         known
