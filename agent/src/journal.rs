@@ -6,10 +6,10 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use agent_core::event::TaskEvent;
+pub(crate) use agent_core::event::{of_cell, of_job, of_node};
 use history::{History, bounded};
 use host::clock;
-use placement::ids::{JobKey, Principal};
+use placement::ids::Principal;
 use tokio::sync::broadcast;
 use wire::{EventRecord, EventsCall, diagnosis::NodeWarning, history::Query};
 
@@ -56,21 +56,6 @@ impl Journal {
     /// Where the events are stored.
     pub fn history(&self) -> &History {
         &self.history
-    }
-
-    /// Adds an event of the core, about a task or the node.
-    pub fn note(&self, note: TaskEvent) {
-        let mut record = match note.task {
-            Some(task) => EventRecord {
-                index: Some(task.index),
-                generation: Some(task.generation),
-                ..of_job(note.kind, &task.job, note.text)
-            },
-            None => of_node(note.kind, &self.node, note.text),
-        };
-        let detail = note.detail.into_iter().chain(note.duration_ms.map(|ms| ("ms", ms.into())));
-        record.detail.extend(detail.map(|(name, value)| (name.to_string(), value)));
-        self.add(EventRecord { by: note.by, ..record });
     }
 
     /// Adds an event that a user has caused.
@@ -152,21 +137,6 @@ impl Journal {
     }
 }
 
-/// An event about the cell as a whole.
-pub(crate) fn of_cell(kind: &str, text: String) -> EventRecord {
-    EventRecord { kind: kind.to_string(), text, ..EventRecord::default() }
-}
-
-/// An event about the node of this name.
-pub(crate) fn of_node(kind: &str, node: &str, text: String) -> EventRecord {
-    EventRecord { about: Some(node.to_string()), ..of_cell(kind, text) }
-}
-
-/// An event about a job.
-pub(crate) fn of_job(kind: &str, job: &JobKey, text: String) -> EventRecord {
-    EventRecord { owner: Some(job.owner.clone()), job: Some(job.name.clone()), ..of_cell(kind, text) }
-}
-
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
@@ -186,7 +156,7 @@ mod tests {
         let journal = open(temp.path());
         let long = "ä".repeat(500_000);
         journal.node("denied", format!("ann: the job root/{long} is not its own"));
-        let job = JobKey { owner: long.clone(), name: long.clone() };
+        let job = placement::ids::JobKey { owner: long.clone(), name: long.clone() };
         journal.by(&Principal(long.clone()), of_job("volume_removed", &job, long.clone()));
         journal.warn(long);
         assert!(journal.warnings()[0].text.len() < 1_100);

@@ -15,7 +15,7 @@ use placement::{
     resources::Resources,
     task::{Cause, ResourcePressure, TaskSpec},
 };
-use wire::{FromAgent, Hello, SessionId, ToAgent, Welcome};
+use wire::{EventRecord, FromAgent, Hello, SessionId, ToAgent, Welcome};
 
 use crate::{
     device::Device,
@@ -317,8 +317,8 @@ pub enum Action {
     SetTimer {
         mono_ms: u64,
     },
-    /// Add an event to the journal (`covey events`).
-    RecordEvent(TaskEvent),
+    /// Add an event to the journal (`covey events`), which adds time, node and number.
+    RecordEvent(Box<EventRecord>),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -379,32 +379,23 @@ pub struct UpdateRun {
     pub to: TaskSpec,
 }
 
-/// An event for users. The agent adds time, node and number.
-#[derive(Debug, Clone, PartialEq, Default)]
-pub struct TaskEvent {
-    /// `accepted`, `started`, `exited`, …: one word, for filters.
-    pub kind: &'static str,
-    /// None: the event is about the node.
-    pub task: Option<TaskRef>,
-    pub text: String,
-    /// How long it took, if that is of interest.
-    pub duration_ms: Option<u64>,
-    /// Who caused it: a user or a job.
-    pub by: Option<String>,
-    /// Parts of the text as values, for programs.
-    pub detail: Vec<(&'static str, serde_json::Value)>,
+/// An event about the cell as a whole.
+pub fn of_cell(kind: &str, text: String) -> EventRecord {
+    EventRecord { kind: kind.to_string(), text, ..EventRecord::default() }
 }
 
-impl TaskEvent {
-    pub(crate) fn new(kind: &'static str, text: String) -> TaskEvent {
-        TaskEvent { kind, text, ..TaskEvent::default() }
-    }
+/// An event about the node of this name.
+pub fn of_node(kind: &str, node: &str, text: String) -> EventRecord {
+    EventRecord { about: Some(node.to_string()), ..of_cell(kind, text) }
 }
 
-/// The copy of a task that an event is about.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct TaskRef {
-    pub job: JobKey,
-    pub index: u32,
-    pub generation: Generation,
+/// An event about a job.
+pub fn of_job(kind: &str, job: &JobKey, text: String) -> EventRecord {
+    EventRecord { owner: Some(job.owner.clone()), job: Some(job.name.clone()), ..of_cell(kind, text) }
+}
+
+/// Makes an event one about a copy of a task.
+pub fn about_task(job: &JobKey, copy: CopyId, event: EventRecord) -> EventRecord {
+    let (owner, job) = (Some(job.owner.clone()), Some(job.name.clone()));
+    EventRecord { owner, job, index: Some(copy.key.index), generation: Some(copy.generation), ..event }
 }

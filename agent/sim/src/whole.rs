@@ -45,7 +45,7 @@ const LONG_RUN_INTERVAL: u64 = 20;
 /// Statistics of a run.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Outcome {
-    event_counts: BTreeMap<&'static str, u32>,
+    event_counts: BTreeMap<String, u32>,
     acknowledged: usize,
     elections: usize,
     /// How long it took until everything ran again, and until the placer had nothing left to do.

@@ -153,7 +153,7 @@ impl NodeLoop {
                     }
                 }
                 Action::SetTimer { mono_ms } => self.wake = Some(instant_at(mono_ms)),
-                Action::RecordEvent(note) => self.journal.note(note),
+                Action::RecordEvent(event) => self.journal.add(*event),
                 Action::Start(start) => self.runner.start(*start),
                 Action::Signal { run, signal } => self.runner.signal(run, signal),
                 Action::SetLease { run, kill_at_ms } => self.runner.set_lease(run, kill_at_ms),

@@ -38,6 +38,14 @@ pub struct EventRecord {
     pub by: Option<String>,
 }
 
+impl EventRecord {
+    /// Adds values to `detail`.
+    pub fn with_detail(mut self, values: Vec<(&str, Value)>) -> EventRecord {
+        self.detail.extend(values.into_iter().map(|(name, value)| (name.to_owned(), value)));
+        self
+    }
+}
+
 /// Selects events. All conditions must hold.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]

@@ -13,7 +13,7 @@ use super::{
     task::{Goal, Task, Writing},
 };
 use crate::{
-    event::{Action, TaskEvent, TaskRef},
+    event::{Action, about_task, of_cell},
     record::{CopyId, TaskRecord, Trial},
     refusal::offer_refusal,
 };
@@ -37,10 +37,8 @@ impl NodeCore {
         let (ports, preemption) = match room {
             Ok(room) => room,
             Err(refused) => {
-                let task = TaskRef { job: spec.job, index: key.index, generation };
-                let event =
-                    TaskEvent { task: Some(task), ..TaskEvent::new("refused", offer_refusal(&refused)) };
-                self.out.push(Action::RecordEvent(event));
+                let event = about_task(&spec.job, copy, of_cell("refused", offer_refusal(&refused)));
+                self.out.push(Action::RecordEvent(event.into()));
                 return self.refuse(copy, refused);
             }
         };
@@ -90,7 +88,7 @@ impl NodeCore {
                 ("from", moved.split([' ', ',', ':']).nth(1).into()),
                 ("to", self.config.node.name.clone().into()),
             ];
-            self.record(copy, TaskEvent { detail, ..TaskEvent::new("moved", format!("moved {moved}")) });
+            self.record(copy, of_cell("moved", format!("moved {moved}")).with_detail(detail));
         }
     }
 

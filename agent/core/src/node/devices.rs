@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{NodeCore, task::Task};
 use crate::{
     device::Device,
-    event::{Action, TaskEvent},
+    event::{Action, of_node},
     record::CopyId,
 };
 
@@ -32,7 +32,7 @@ impl NodeCore {
         {
             for device in some.iter().filter(|device| others.iter().all(|other| other.path != device.path)) {
                 let text = format!("the {} {} {what}", device.resource, device.path);
-                self.out.push(Action::RecordEvent(TaskEvent { kind, text, ..TaskEvent::default() }));
+                self.out.push(Action::RecordEvent(of_node(kind, &self.config.node.name, text).into()));
             }
         }
         self.publish_devices(&before);

@@ -20,7 +20,7 @@ use super::{
     task::{Goal, Notice, Task, Writing},
 };
 use crate::{
-    event::TaskEvent,
+    event::of_cell,
     record::{CopyId, Preemption, Stopping},
 };
 
@@ -291,7 +291,7 @@ impl NodeCore {
         let text = format!("{reason}, which is short of {shortage}{alternatives}");
         let preempted_by = Some(by.record.spec.job.clone());
         let by = preempted_by.as_ref().map(JobKey::to_string);
-        self.record(copy, TaskEvent { kind: "preempted", text, by, ..TaskEvent::default() });
+        self.record(copy, wire::EventRecord { by, ..of_cell("preempted", text) });
         self.begin_removal(copy, Stopping { reason, preempted_by, ..Stopping::default() });
         self.cap_grace(copy);
         // A successor on trial takes over.

@@ -20,7 +20,7 @@ use super::{
     task::{Task, WaitsFor},
 };
 use crate::{
-    event::{Action, RunId, TaskEvent, TaskRef},
+    event::{Action, RunId, about_task, of_cell, of_node},
     history::History,
     record::CopyId,
 };
@@ -178,19 +178,18 @@ impl NodeCore {
     }
 
     pub(crate) fn record_event(&mut self, copy: CopyId, kind: &'static str, text: String) {
-        self.record(copy, TaskEvent::new(kind, text));
+        self.record(copy, of_cell(kind, text));
     }
 
     pub(crate) fn record_node_event(&mut self, kind: &'static str, text: String) {
-        self.out.push(Action::RecordEvent(TaskEvent::new(kind, text)));
+        self.out.push(Action::RecordEvent(of_node(kind, &self.config.node.name, text).into()));
     }
 
-    pub(crate) fn record(&mut self, copy: CopyId, mut event: TaskEvent) {
+    pub(crate) fn record(&mut self, copy: CopyId, event: wire::EventRecord) {
         let Some(task) = self.tasks.get(&copy) else { return };
-        event.detail.extend(described(event.kind, &task.record.spec));
-        let about =
-            TaskRef { job: task.record.spec.job.clone(), index: copy.key.index, generation: copy.generation };
-        self.out.push(Action::RecordEvent(TaskEvent { task: Some(about), ..event }));
+        let detail = described(&event.kind, &task.record.spec);
+        let event = about_task(&task.record.spec.job, copy, event.with_detail(detail));
+        self.out.push(Action::RecordEvent(event.into()));
     }
 }
 

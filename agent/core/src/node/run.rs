@@ -13,7 +13,7 @@ use super::{
     task::{Goal, Stage},
 };
 use crate::{
-    event::{ContainerExit, Fault, RunEvent, RunId, TaskEvent},
+    event::{ContainerExit, Fault, RunEvent, RunId, of_cell},
     history::RunExit,
     record::CopyId,
 };
@@ -39,7 +39,7 @@ impl NodeCore {
                 self.set_reason(copy, &text)
             }
             (RunEvent::PhaseDone { kind, text, duration_ms: ms }, Stage::Starting) => {
-                self.record(copy, TaskEvent { duration_ms: Some(ms), ..TaskEvent::new(kind, text) });
+                self.record(copy, of_cell(kind, text).with_detail(vec![("ms", ms.into())]));
             }
             (RunEvent::Address(address), _) => {
                 run.address = Some(address);
@@ -179,7 +179,7 @@ impl NodeCore {
         self.history.record_exit(run, &job.base(), RunExit { band, cause, notified }, &limit, now.wall_ms);
         let detail =
             vec![("cause", json!(cause)), ("code", json!(exit.code)), ("signal", json!(exit.signal))];
-        self.record(copy, TaskEvent { kind: "exited", text: how.clone(), detail, ..TaskEvent::default() });
+        self.record(copy, of_cell("exited", how.clone()).with_detail(detail));
         if ended.log_bytes_lost > 0 {
             let lost = ended.log_bytes_lost;
             let text = format!(

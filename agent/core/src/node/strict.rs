@@ -12,7 +12,7 @@ use super::{
     task::{Stage, Stored, Task, WaitsFor},
 };
 use crate::{
-    event::{Action, TaskEvent},
+    event::{Action, of_cell},
     record::CopyId,
 };
 
@@ -95,7 +95,7 @@ impl NodeCore {
         }
         let (text, detail) =
             (format!("got its lease, with fencing token {token}"), vec![("token", token.into())]);
-        self.record(copy, TaskEvent { kind: "leased", text, detail, ..TaskEvent::default() });
+        self.record(copy, of_cell("leased", text).with_detail(detail));
         self.reconcile(copy);
     }
 

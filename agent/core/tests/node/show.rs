@@ -56,7 +56,10 @@ pub(crate) fn action(action: &Action) -> String {
         Action::Withdraw { run, .. } => format!("withdraw {run}"),
         Action::SetTimer { mono_ms } => format!("wake at {mono_ms}"),
         Action::RecordEvent(note) => {
-            let about = note.task.as_ref().map(|a| format!(" {}/{}", a.job, a.index)).unwrap_or_default();
+            let about = match (&note.owner, &note.job, note.index) {
+                (Some(owner), Some(job), Some(index)) => format!(" {owner}/{job}/{index}"),
+                _ => String::new(),
+            };
             format!("note {}{about}: {}", note.kind, note.text)
         }
     }

@@ -284,7 +284,7 @@ impl Cell {
             self.checks.starts(id, *run, copy.batch, &self.ledger);
         }
         for kind in told.notes {
-            self.reach(kind);
+            self.reach(&kind);
         }
         if let Some(session) = told.opened {
             let node = self.nodes.get_mut(&id).unwrap();

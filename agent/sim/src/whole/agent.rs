@@ -8,7 +8,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use agent_core::{
-    event::{Action, Event, RunEvent, TaskEvent},
+    event::{Action, Event, RunEvent},
     node::{NodeConfig, NodeCore},
 };
 use ledger::{LedgerView, ResponseTracker};
@@ -169,7 +169,7 @@ impl World {
                 Action::Remove { run, .. } => self.remove(id, run),
                 Action::SetTimer { mono_ms } => self.wake_core(id, mono_ms),
                 Action::RecordEvent(note) => {
-                    self.count_event(note.kind);
+                    self.count_event(&note.kind);
                     self.check_successor(id, &note);
                 }
                 Action::StartProbe { run, check, .. } => self.probe(id, run, check),
@@ -202,11 +202,11 @@ impl World {
         }
     }
 
-    fn check_successor(&mut self, id: NodeId, note: &TaskEvent) {
-        let Some(task) = note.task.as_ref().filter(|_| note.kind == "took_over") else { return };
+    fn check_successor(&mut self, id: NodeId, note: &wire::EventRecord) {
+        let Some(generation) = note.generation.filter(|_| note.kind == "took_over") else { return };
         let machine = &self.machines[&id];
         let next = machine.living().map(|(run, _)| run);
-        let next = next.filter(|run| run.generation == task.generation).max();
+        let next = next.filter(|run| run.generation == generation).max();
         if let Some(next) = next {
             self.checks.took_over(id, machine, next);
         }
@@ -294,11 +294,11 @@ impl World {
 }
 
 /// How often each kind of event happened, to prove that the runs test them.
-pub(super) type EventCounts = BTreeMap<&'static str, u32>;
+pub(super) type EventCounts = BTreeMap<String, u32>;
 
 impl World {
-    pub(super) fn count_event(&mut self, what: &'static str) {
-        *self.event_counts.entry(what).or_default() += 1;
+    pub(super) fn count_event(&mut self, what: &str) {
+        *self.event_counts.entry(what.to_owned()).or_default() += 1;
     }
 }
 

@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use agent_core::event::{RunId, TaskEvent, TaskRef};
+use agent_core::event::{RunId, about_task, of_cell};
 use oci::{
     bundle::{Bundle, Process},
     exec::{self, Exec},
@@ -188,9 +188,7 @@ impl Followed {
     }
 
     fn record(&self, containers: &Containers, state: &State, kind: &'static str, text: String) {
-        let task =
-            TaskRef { job: state.job.clone(), index: self.run.key.index, generation: self.run.generation };
-        containers.files.journal.note(TaskEvent { kind, task: Some(task), text, ..TaskEvent::default() });
+        containers.files.journal.add(about_task(&state.job, self.run.copy(), of_cell(kind, text)));
     }
 }
 

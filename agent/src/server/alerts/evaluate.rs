@@ -232,8 +232,5 @@ fn event(ledger: &Ledger, id: &str, alert: &Alert) -> EventRecord {
         Subject::Cell(_) | Subject::Others(_) => of_cell(kind, text),
     };
     event.owner = (!alert.key.is_public()).then(|| alert.key.audience().into());
-    event
-        .detail
-        .extend([("id", id), ("rule", &alert.key.rule)].map(|(name, it)| (name.to_owned(), it.into())));
-    event
+    event.with_detail(vec![("id", id.into()), ("rule", alert.key.rule.as_str().into())])
 }

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use agent_core::event::{self, RunId, TaskEvent};
+use agent_core::event::{RunId, about_task, of_cell};
 use host::clock;
 use oci::{
     bundle::{Bundle, ExitRecord},
@@ -69,11 +69,9 @@ impl<'a> Here<'a> {
 
     /// Records an event with the principal and its action.
     pub(super) fn note(&self, kind: &'static str, action: String) {
-        let About { job, index } = self.about.clone();
-        let task = Some(event::TaskRef { job, index, generation: self.run.generation });
-        let by = self.cx.stamp.principal.name();
-        let (text, by) = (format!("{by} {action}"), Some(by.to_owned()));
-        self.cx.services.journal.note(TaskEvent { kind, task, text, by, ..TaskEvent::default() });
+        let user = &self.cx.stamp.principal;
+        let event = of_cell(kind, format!("{} {action}", user.name()));
+        self.cx.services.journal.by(user, about_task(&self.about.job, self.run.copy(), event));
     }
 
     /// Starts a helper process in the container. `start` gets the covey binary, which runs it. `what`: for the refusal.

@@ -42,7 +42,7 @@ pub(crate) struct World {
     reports: VecDeque<FromAgent>,
     placer: Placer,
     pub(crate) checks: Checks,
-    pub(crate) notes: BTreeMap<&'static str, u32>,
+    pub(crate) notes: BTreeMap<String, u32>,
     /// No more faults.
     settling: bool,
 }

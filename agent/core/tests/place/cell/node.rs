@@ -63,7 +63,7 @@ enum Stage {
 pub(crate) struct Told {
     pub(crate) started: Vec<RunId>,
     pub(crate) opened: Option<SessionId>,
-    pub(crate) notes: Vec<&'static str>,
+    pub(crate) notes: Vec<String>,
 }
 
 /// A node that is new in its cell, and estimates nothing.
