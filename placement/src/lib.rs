@@ -19,6 +19,7 @@ pub mod job;
 pub mod ledger;
 pub mod node;
 pub mod obstacle;
+pub mod open_enum;
 pub mod plan;
 pub mod preemption;
 pub mod resources;

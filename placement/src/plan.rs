@@ -38,7 +38,7 @@ pub use self::{
     node_avoidance::{current_failure, is_current},
     pending::{Pending, PendingTasks},
     planner::Planner,
-    preview::{Effect, TaskEffect, preview},
+    preview::{TaskChange, TaskDiff, preview},
 };
 
 use crate::{

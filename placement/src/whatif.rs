@@ -14,10 +14,11 @@ use serde::{Deserialize, Serialize};
 pub use self::more::{More, more};
 use crate::{
     forecast::{Forecast, HasTime},
-    ids::{JobKey, NodeId, TaskKey},
+    ids::{NodeId, TaskKey},
     intent::Verdict,
     ledger::{Command, Refusal, UpdateState, UpdateVerb, level::LEVEL},
     node::{Allocations, NodeInfo, PredictedUsage},
+    open_enum::OpenEnum,
     plan::Plan,
     resources::Resources,
     task::Report,
@@ -27,6 +28,8 @@ use crate::{
 
 /// The most nodes that one question adds.
 pub const MAX_NEW_NODES: u32 = 1_000;
+/// The most tasks in an answer.
+const MAX_LISTED_TASKS: usize = 5_000;
 
 /// A change that is not made.
 #[derive(Debug, Clone, PartialEq)]
@@ -62,37 +65,42 @@ pub enum Outcome {
     Start,
 }
 
-/// A task to which the change makes a difference.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
 pub struct TaskOutcome {
-    pub job: JobKey,
+    pub job: String,
+    pub owner: String,
     pub index: u32,
-    pub outcome: Outcome,
-    /// Names of the nodes on which it runs without the change, and with it.
+    pub change: OpenEnum<Outcome>,
+    /// The node on which it runs without the change, and with it.
     pub node: Option<String>,
     pub to: Option<String>,
-    /// The task for which it is evicted.
-    pub evicted_by: Option<(JobKey, u32)>,
+    /// `OWNER/JOB/INDEX` of the task for which it is evicted.
+    pub evicted_by: Option<String>,
     /// Why it has no place, or a remark about its start.
     pub text: String,
 }
 
-/// The effects of a scenario.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Prediction {
-    /// By outcome, job and index.
+/// What a change would do, once the cell is at rest.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct WhatIf {
+    /// The tasks to which it makes a difference, the worst outcomes first.
     pub tasks: Vec<TaskOutcome>,
-    /// Number of tasks without a place, without the change and with it.
-    pub pending: (usize, usize),
+    /// Number of further such tasks, for which the answer has no room.
+    pub omitted: usize,
+    /// Number of tasks without a place in the whole cell: without the change, and with it.
+    pub pending_before: usize,
+    pub pending: usize,
+    /// The majority of voters would be lost. Nothing is placed until it is back.
+    pub loses_quorum: bool,
 }
 
+/// The caller sets `loses_quorum`: a forecast does not know the voters.
+///
 /// # Errors
 /// The ledger would refuse the change, or the time was not enough.
-pub fn whatif(
-    mut before: Forecast,
-    scenario: &Scenario,
-    has_time: HasTime<'_>,
-) -> Result<Prediction, Refusal> {
+pub fn whatif(mut before: Forecast, scenario: &Scenario, has_time: HasTime<'_>) -> Result<WhatIf, Refusal> {
     if let Scenario::Commands(commands) = scenario {
         commands.iter().for_each(|command| hold_update(&mut before, command));
     }
@@ -148,18 +156,21 @@ pub fn whatif(
         }
         let texts = rest.obstacles_of(key).iter().map(ToString::to_string).chain(remarks.remove(&key));
         let [node, to] = [old, new].map(|copy| copy.map(|(_, name, _)| name.to_string()));
-        let (evicted_by, text) = (
-            evicted.remove(&key),
-            truncate(texts.collect::<Vec<_>>().join("; "), crate::obstacle::MAX_SHOWN_BYTES),
-        );
-        tasks.push(TaskOutcome { job: job.clone(), index: key.index, outcome, node, to, evicted_by, text });
+        let evicted_by = evicted.remove(&key).map(|(job, index)| format!("{job}/{index}"));
+        let text = truncate(texts.collect::<Vec<_>>().join("; "), crate::obstacle::MAX_SHOWN_BYTES);
+        let (owner, job, change) = (job.owner.clone(), job.name.clone(), outcome.into());
+        tasks.push(TaskOutcome { job, owner, index: key.index, change, node, to, evicted_by, text });
     }
-    tasks.sort_by(|a, b| (a.outcome, &a.job, a.index).cmp(&(b.outcome, &b.job, b.index)));
+    tasks.sort_by(|a, b| {
+        (a.change.known(), &a.owner, &a.job, a.index).cmp(&(b.change.known(), &b.owner, &b.job, b.index))
+    });
     let pending_before = match scenario {
         Scenario::AsItIs => tasks.iter().filter(|task| task.node.is_none()).count(),
         _ => old_rest.pending.len(),
     };
-    Ok(Prediction { tasks, pending: (pending_before, rest.pending.len()) })
+    let omitted = tasks.len().saturating_sub(MAX_LISTED_TASKS);
+    tasks.truncate(MAX_LISTED_TASKS);
+    Ok(WhatIf { tasks, omitted, pending_before, pending: rest.pending.len(), loses_quorum: false })
 }
 
 /// A decision about an update is compared with the update as it is now. Otherwise the forecast without the decision would

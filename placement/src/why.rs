@@ -21,6 +21,8 @@ use core::{
     cell::OnceCell,
     ops::{Range, RangeInclusive},
 };
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 
 pub use self::{
     cuts::exact_amount,
@@ -55,14 +57,15 @@ pub struct Why {
     pub timed_out: bool,
 }
 
-/// A command that would make the task run.
-#[derive(Debug, Clone, PartialEq, Eq)]
+/// A change that would make the task run.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
 pub struct Fix {
     pub command: String,
-    /// What the command does, and its disadvantages.
+    /// What the command does, and what it costs.
     pub text: String,
-    /// For sorting, without a unit. Below 10: no disadvantage. 10 to 99: this job gets less. From 100: another job
-    /// loses something.
+    /// To sort by; no unit.
+    // Below 10: no disadvantage. 10 to 99: this job gets less. From 100: another job loses something.
     pub cost: u32,
 }
 

@@ -17,7 +17,7 @@ use placement::{
     task::State,
     time::Now,
     view::NodeStatus,
-    why::{Fix, Why},
+    why::Why,
 };
 use wire::{
     ReadVersion,
@@ -199,7 +199,6 @@ pub fn task(row: &TaskRow) -> Task {
 /// The obstacles that prevent a task from running, and possible fixes.
 pub fn why(row: &TaskRow, why: &Why) -> why::Why {
     let obstacles = why.obstacles.iter().map(|o| why::Obstacle { text: o.text(), nodes: o.nodes.clone() });
-    let fix = |f: &Fix| why::Fix { command: f.command.clone(), text: f.text.clone(), cost: f.cost };
     why::Why {
         job: row.job.name.clone(),
         owner: row.job.owner.clone(),
@@ -208,7 +207,7 @@ pub fn why(row: &TaskRow, why: &Why) -> why::Why {
         reason: row.reason.clone(),
         obstacles: obstacles.collect(),
         timed_out: why.timed_out,
-        fixes: why.fixes.iter().map(fix).collect(),
+        fixes: why.fixes.clone(),
     }
 }
 

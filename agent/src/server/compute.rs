@@ -17,7 +17,7 @@ use placement::{
     },
     ledger::{Command, Expect, Refusal, RequestStamp, RunTime, Submission},
     plan::system,
-    whatif::{self, Prediction, Scenario, out_of_time},
+    whatif::{self, Scenario, WhatIf, out_of_time},
     why,
 };
 use serde_json::{Value, json};
@@ -27,8 +27,6 @@ use wire::{
     documents::{
         Coverage,
         diff::{Diff, JobDiff},
-        whatif::{TaskOutcome, WhatIf},
-        why::Fit,
     },
 };
 
@@ -44,8 +42,6 @@ use crate::api;
 const MAX_COMPUTATIONS: usize = 2;
 /// How long a question waits for its turn, and how long it may take then. Together less than a client waits.
 pub(super) const COMPUTE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The most tasks in an answer of `whatif`.
-const MAX_LISTED_TASKS: usize = 5_000;
 /// About the size of a task in the answer of `diff`, without its text.
 const TASK_DIFF_BYTES: usize = 100;
 
@@ -106,16 +102,7 @@ impl Question {
                 }
                 Ok(document)
             }
-            Topic::Fit => {
-                let item = |why::Fit { band, priority, limit, node, evicts }| Fit {
-                    band: band.into(),
-                    priority,
-                    limit,
-                    node,
-                    evicts,
-                };
-                Ok(list(seen, coverage, why::fits(&cell.view).into_iter().map(item).collect()))
-            }
+            Topic::Fit => Ok(list(seen, coverage, why::fits(&cell.view))),
             Topic::Diff { documents, owner } => {
                 let jobs = documents.iter().map(|document| self.submission(&cell, document, owner.as_ref()));
                 let jobs = jobs.collect::<Result<Vec<_>, _>>()?;
@@ -187,7 +174,7 @@ impl Question {
             }
         };
         let loses_quorum = matches!(&scenario, Scenario::Crash(lost) if !has_majority(seen, lost));
-        Ok(json!(document(whatif::whatif(cell, &scenario, has_time)?, loses_quorum)))
+        Ok(json!(WhatIf { loses_quorum, ..whatif::whatif(cell, &scenario, has_time)? }))
     }
 
     /// Without digests in the question, the job keeps those that it has.
@@ -252,23 +239,4 @@ fn select(cell: &Forecast, texts: &[String]) -> Result<BTreeSet<NodeId>, Refusal
         all.extend(nodes.map(|(id, _)| *id));
     }
     Ok(all)
-}
-
-pub(super) fn document(
-    Prediction { tasks, pending: (pending_before, pending) }: Prediction,
-    loses_quorum: bool,
-) -> WhatIf {
-    let item = |task: whatif::TaskOutcome| TaskOutcome {
-        job: task.job.name,
-        owner: task.job.owner,
-        index: task.index,
-        change: task.outcome.into(),
-        node: task.node,
-        to: task.to,
-        evicted_by: task.evicted_by.map(|(job, index)| format!("{job}/{index}")),
-        text: task.text,
-    };
-    let omitted = tasks.len().saturating_sub(MAX_LISTED_TASKS);
-    let tasks = tasks.into_iter().take(MAX_LISTED_TASKS).map(item).collect();
-    WhatIf { tasks, omitted, pending_before, pending, loses_quorum }
 }

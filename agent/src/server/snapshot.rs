@@ -23,7 +23,7 @@ use wire::{
 
 use super::{
     Answered, Context, Out, Services,
-    compute::{self, Question, Topic},
+    compute::{Question, Topic},
     gather, invalid,
     read::one,
     request_limits::Turn,
@@ -134,10 +134,7 @@ pub fn whatif_on_snapshot(snapshot: CellSnapshot, call: Option<WhatIfCall>) -> R
         node.status = NodeStatus::Gone;
     }
     let Some(call) = call else {
-        return Ok(one(
-            coverage,
-            compute::document(whatif::whatif(cell, &Scenario::AsItIs, &|| true)?, false),
-        ));
+        return Ok(one(coverage, whatif::whatif(cell, &Scenario::AsItIs, &|| true)?));
     };
     // No registry is asked. An image keeps the digest that it has in a job of this name; any other counts as a new one.
     let mut images = BTreeMap::new();

@@ -15,7 +15,6 @@ pub mod freeze;
 pub mod image;
 pub mod job;
 pub mod node;
-mod open_enum;
 pub mod recovery;
 pub mod replay;
 pub mod rotation;
@@ -28,10 +27,9 @@ pub mod volume;
 pub mod whatif;
 pub mod why;
 
+pub use placement::open_enum::OpenEnum;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-
-pub use self::open_enum::OpenEnum;
 
 /// A list, as `covey jobs --json` prints it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

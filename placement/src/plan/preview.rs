@@ -2,9 +2,12 @@
 
 use alloc::{
     collections::{BTreeMap, BTreeSet},
+    format,
     string::{String, ToString},
     vec::Vec,
 };
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 
 use super::{
     Planner,
@@ -19,39 +22,40 @@ use crate::{
     intent::{Intent, Verdict},
     ledger::truncate,
     obstacle::Obstacle,
+    open_enum::OpenEnum,
     preemption::Victim,
     search::Nodes,
     view::View,
 };
 
-/// What happens to a task.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Effect {
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum TaskChange {
     None,
     InPlace,
-    /// It starts anew on its node.
     Restart,
     Move,
     Create,
     Stop,
 }
 
-/// The effect on one index.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct TaskEffect {
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct TaskDiff {
     pub index: u32,
-    pub effect: Effect,
-    /// Names of the nodes on which it runs, and will run.
+    pub change: OpenEnum<TaskChange>,
+    /// The node on which it runs.
     pub node: Option<String>,
+    /// The node on which it will run. None: no node has a place for it.
     pub to: Option<String>,
-    /// Why it has no place.
-    pub obstacle: Option<String>,
-    /// The tasks that would be preempted for it: job and index.
-    pub evicts: Vec<(JobKey, u32)>,
+    /// The tasks that it would evict: `OWNER/JOB/INDEX`.
+    pub evicts: Vec<String>,
+    /// The change, or what prevents it: a sentence.
+    pub text: String,
 }
 
 /// The effects on all tasks of a job. `next` has the job as it would be, without an update.
-pub fn preview(next: &Intent, view: &View, job: &JobKey) -> Vec<TaskEffect> {
+pub fn preview(next: &Intent, view: &View, job: &JobKey) -> Vec<TaskDiff> {
     let with_nodes = super::system::with_nodes(next, view, job);
     let next = with_nodes.as_ref().unwrap_or(next);
     let Some(wanted) = next.jobs.get(job) else { return Vec::new() };
@@ -67,23 +71,22 @@ pub fn preview(next: &Intent, view: &View, job: &JobKey) -> Vec<TaskEffect> {
         let key = wanted.task(index);
         let copy = cell.newest(locations, key).filter(|copy| !copy.has_ended());
         let node = copy.map(|copy| copy.node.name.clone());
-        let mut task =
-            TaskEffect { index, effect: Effect::Create, node, to: None, obstacle: None, evicts: Vec::new() };
-        match (copy, wanted.verdict(index) == Verdict::Wanted) {
-            (None, false) => continue,
-            (None, true) => match offers.get(&key) {
-                Some(offer) => task.goes_to(offer.node, &offer.victims, view),
-                None => {
-                    task.obstacle = planned.pending.get(&key).and_then(|pending| first(&pending.obstacles))
+        let mut task = TaskDiff { index, node, ..TaskDiff::default() };
+        let change = match (copy, wanted.verdict(index)) {
+            (None, Verdict::Wanted) => {
+                if let Some(offer) = offers.get(&key) {
+                    task.goes_to(offer.node, &offer.victims, view);
+                } else if let Some(pending) = planned.pending.get(&key) {
+                    task.text = first(&pending.obstacles);
                 }
-            },
-            (Some(_), false) if matches!(wanted.verdict(index), Verdict::Unmanaged(_)) => {
-                task.effect = Effect::None
+                TaskChange::Create
             }
-            (Some(_), false) => task.effect = Effect::Stop,
-            (Some(copy), true) => task.effect = task.changes(&copy, &mut now, nodes),
-        }
-        effects.push(task);
+            (None, _) => continue,
+            (Some(copy), Verdict::Wanted) => task.changes(&copy, &mut now, nodes),
+            (Some(_), Verdict::Unmanaged(_)) => TaskChange::None,
+            (Some(_), _) => TaskChange::Stop,
+        };
+        effects.push(TaskDiff { change: change.into(), ..task });
     }
     // Several tasks may share the room of one victim.
     let mut named = BTreeSet::new();
@@ -91,23 +94,23 @@ pub fn preview(next: &Intent, view: &View, job: &JobKey) -> Vec<TaskEffect> {
     effects
 }
 
-fn first(obstacles: &[Obstacle]) -> Option<String> {
-    obstacles.first().map(|obstacle| truncate(obstacle.to_string(), crate::obstacle::MAX_SHOWN_BYTES))
+fn first(obstacles: &[Obstacle]) -> String {
+    truncate(obstacles.first().map(ToString::to_string).unwrap_or_default(), crate::obstacle::MAX_SHOWN_BYTES)
 }
 
-impl TaskEffect {
+impl TaskDiff {
     fn goes_to(&mut self, id: NodeId, victims: &[Victim], view: &View) {
         let Some(node) = view.nodes.get(&id) else { return };
         self.to = Some(node.name.clone());
         let victims = victims.iter().filter_map(|victim| node.tasks.get(&victim.key));
         self.evicts = victims
             .filter(|copy| !node.is_leaving(copy))
-            .map(|copy| (copy.job.clone(), copy.key.index))
+            .map(|copy| format!("{}/{}", copy.job, copy.key.index))
             .collect();
     }
 
     /// Finds what happens to a running copy.
-    fn changes(&mut self, copy: &Copy<'_>, now: &mut JobProgress<'_>, nodes: &mut Nodes) -> Effect {
+    fn changes(&mut self, copy: &Copy<'_>, now: &mut JobProgress<'_>, nodes: &mut Nodes) -> TaskChange {
         let more = now.wanted.template(self.index).and_then(|task| growth_on_node(copy, &task.limit).ok());
         let more = more.map(|more| nodes.table.demand(copy.report.band, &more, 0));
         let here = nodes
@@ -117,17 +120,17 @@ impl TaskEffect {
             .filter(|(row, more)| nodes.table.shortage(*row, more).is_none());
         self.to.clone_from(&self.node);
         match (now.wanted.change(copy.report.version, self.index), here) {
-            (Change::None, _) => Effect::None,
+            (Change::None, _) => TaskChange::None,
             (Change::Metadata | Change::InPlace, Some((row, more))) => {
                 nodes.table.allocate(row, &more);
-                Effect::InPlace
+                TaskChange::InPlace
             }
             _ => {
                 match reserve_for_successor(now, copy, Target::HereFirst, nodes) {
                     Ok(place) => self.goes_to(nodes.table.rows[place.row].id, &place.victims, now.cell.view),
-                    Err(obstacles) => (self.to, self.obstacle) = (None, first(&obstacles)),
+                    Err(obstacles) => (self.to, self.text) = (None, first(&obstacles)),
                 }
-                if self.to == self.node { Effect::Restart } else { Effect::Move }
+                if self.to == self.node { TaskChange::Restart } else { TaskChange::Move }
             }
         }
     }

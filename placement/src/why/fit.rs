@@ -1,24 +1,28 @@
 //! The largest tasks that would be placed now: `covey why --fit`.
 
 use alloc::{string::String, vec::Vec};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 
 use super::{cuts::unit, room::holders};
 use crate::{
     job::Band,
     node::TAINT,
+    open_enum::OpenEnum,
     preemption::{MIN_NODE_LEVEL, may_preempt},
     resources::{CPU, MEMORY, Resources},
     view::{NodeStatus, NodeView, View},
 };
 
-/// Limits that one more task without constraints can have, all at once.
-#[derive(Debug, Clone, PartialEq, Eq)]
+/// An item of `covey why --fit`: limits that one more task without constraints can have, all at once.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
 pub struct Fit {
-    pub band: Band,
+    pub band: OpenEnum<Band>,
     /// The default of the band.
     pub priority: u32,
     pub limit: Resources,
-    /// The name of a node that has this much.
+    /// A node that has this much.
     pub node: String,
     /// Tasks of lower priority would end for it.
     pub evicts: bool,
@@ -34,7 +38,7 @@ pub fn fits(view: &View) -> Vec<Fit> {
         for order in [[MEMORY, CPU], [CPU, MEMORY]] {
             let best = each.iter().max_by_key(|fit| order.map(|name| fit.limit.get(name)));
             let is_new =
-                |best: &&Fit| !all.iter().any(|known| known.band == band && known.limit == best.limit);
+                |best: &&Fit| !all.iter().any(|known| known.band.is(band) && known.limit == best.limit);
             let best = best.filter(is_new).cloned();
             all.extend(best);
         }
@@ -52,7 +56,7 @@ fn fit(node: &NodeView, band: Band, evicts: bool) -> Option<Fit> {
     let mut limit = free.all_available(band);
     limit.0.iter_mut().for_each(|(name, amount)| *amount -= *amount % unit(name));
     (limit.get(CPU) > 0 && limit.get(MEMORY) > 0).then(|| Fit {
-        band,
+        band: band.into(),
         priority,
         limit,
         node: node.name.clone(),

@@ -137,8 +137,8 @@ fn a_drain_moves_allocs_as_a_whole_within_the_limit_of_each_job() {
 fn whatif_shows_the_tasks_that_move_with_an_alloc() {
     for scenario in [Scenario::Crash, Scenario::Drain] {
         let tasks = whatif(Cell::with_allocs().0, &scenario([NodeId(1)].into()), &|| true).unwrap().tasks;
-        let moves: Vec<_> = tasks.iter().map(|task| (task.outcome, task.to.as_deref())).collect();
-        assert_eq!(moves, [(Outcome::Move, Some("n3")); 3]);
+        let moves: Vec<_> = tasks.iter().map(|task| (task.change.known(), task.to.as_deref())).collect();
+        assert_eq!(moves, [(Some(&Outcome::Move), Some("n3")); 3]);
     }
 }
 

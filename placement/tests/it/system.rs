@@ -5,7 +5,7 @@ use placement::{
     intent::Intent,
     job::Band,
     ledger::{Command, Expect, Ledger, UpdateState},
-    plan::{Effect, Planner, preview, system::excluded},
+    plan::{Planner, TaskChange, preview, system::excluded},
     resources::CPU,
     view::NodeStatus,
     whatif::{Outcome, Scenario, whatif},
@@ -67,8 +67,8 @@ fn a_new_node_gets_its_task_before_pending_ones_fill_it() {
     world.submit("me", "many", json!({"count": 20, "task.cpu": 1})).rest();
     let add = Scenario::AddNodes { count: 1, like: None, capacity: Default::default(), labels: [].into() };
     let tasks = whatif(world.forecast(), &add, &|| true).unwrap().tasks;
-    assert!(tasks.iter().all(|task| task.outcome == Outcome::Start));
-    assert_eq!(tasks.iter().map(|task| &task.job.name).collect::<Vec<_>>(), ["many", "many", "many", "sys"]);
+    assert!(tasks.iter().all(|task| task.change.is(Outcome::Start)));
+    assert_eq!(tasks.iter().map(|task| &task.job).collect::<Vec<_>>(), ["many", "many", "many", "sys"]);
 }
 
 #[test]
@@ -129,8 +129,11 @@ fn diff_names_its_nodes_quota_counts_all_and_it_cannot_be_scaled() {
     let (mut world, job) = (three().at_newest_level(), job("me", "sys"));
     submit(&mut world, json!({"require": ["node!=n1"]}));
     let tasks =
-        preview(&world.intent(), &world.view, &job).into_iter().map(|task| (task.effect, task.to.unwrap()));
-    assert_eq!(tasks.collect::<Vec<_>>(), ["n2", "n3"].map(|node| (Effect::Create, node.to_string())));
+        preview(&world.intent(), &world.view, &job).into_iter().map(|task| (task.change, task.to.unwrap()));
+    assert_eq!(
+        tasks.collect::<Vec<_>>(),
+        ["n2", "n3"].map(|node| (TaskChange::Create.into(), node.to_string()))
+    );
     assert_eq!(world.ledger.demand("me")[&Band::Batch].get(CPU), 300);
     assert!(world.forecast().apply(Command::Scale { job, count: 1, expect: Expect::Any }).is_err());
 }

@@ -28,8 +28,14 @@ fn cell() -> World {
 fn shown(world: &World, scenario: &Scenario) -> Vec<String> {
     let line = |task: TaskOutcome| {
         let [node, to] = [task.node, task.to].map(|node| node.unwrap_or("-".into()));
-        let by = task.evicted_by.map_or(String::new(), |(job, index)| format!(" by {job}/{index}"));
-        format!("{}/{} {:?} {node} {to}{by}", task.job, task.index, task.outcome)
+        let by = task.evicted_by.map_or(String::new(), |by| format!(" by {by}"));
+        format!(
+            "{}/{}/{} {:?} {node} {to}{by}",
+            task.owner,
+            task.job,
+            task.index,
+            task.change.known().unwrap()
+        )
     };
     whatif(world.forecast(), scenario, &|| true).unwrap().tasks.into_iter().map(line).collect()
 }
@@ -38,7 +44,8 @@ fn shown(world: &World, scenario: &Scenario) -> Vec<String> {
 fn the_tasks_of_a_crashed_node_evict_lower_ones() {
     let crash = Scenario::Crash([NodeId(2)].into());
     assert_eq!(shown(&cell(), &crash), ["you/low/0 Pending n1 - by me/web/0", "me/web/0 Move n2 n1"]);
-    assert_eq!(whatif(cell().forecast(), &crash, &|| true).unwrap().pending, (0, 1));
+    let answer = whatif(cell().forecast(), &crash, &|| true).unwrap();
+    assert_eq!((answer.pending_before, answer.pending), (0, 1));
     assert_eq!(whatif(cell().forecast(), &crash, &|| false).unwrap_err().code, "busy");
 }
 

@@ -8,10 +8,10 @@ use placement::{
     intent::{DesiredJob, Intent},
     job::{document::difference, update::Stage},
     ledger::{Answer, Command, Entry, Ledger, Refusal, Submission},
-    plan::{Effect, TaskEffect, preview},
+    plan::preview,
     view::View,
 };
-use wire::documents::diff::{JobDiff, TaskChange, TaskDiff};
+use wire::documents::diff::JobDiff;
 
 use super::PlacerCore;
 
@@ -66,21 +66,8 @@ fn preview_job(cell: &Forecast, ledger: &Ledger, job: &JobKey) -> Result<JobDiff
         to: Some(record.version.number),
         changed: before.map_or(String::new(), |before| difference(&before.document, &record.document)),
         stages,
-        tasks: preview(&next, &cell.view, job).into_iter().map(task_diff).collect(),
+        tasks: preview(&next, &cell.view, job),
     })
-}
-
-fn task_diff(TaskEffect { index, effect, node, to, evicts, obstacle }: TaskEffect) -> TaskDiff {
-    let change = match effect {
-        Effect::None => TaskChange::None,
-        Effect::InPlace => TaskChange::InPlace,
-        Effect::Restart => TaskChange::Restart,
-        Effect::Move => TaskChange::Move,
-        Effect::Create => TaskChange::Create,
-        Effect::Stop => TaskChange::Stop,
-    };
-    let evicts = evicts.iter().map(|(job, index)| format!("{job}/{index}")).collect();
-    TaskDiff { index, change: change.into(), node, to, evicts, text: obstacle.unwrap_or_default() }
 }
 
 /// A stage for a label that no node has passes at once, which is mostly a mistake.

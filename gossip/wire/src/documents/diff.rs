@@ -1,9 +1,8 @@
 //! What a change of jobs would do: `covey diff`.
 
+pub use placement::plan::{TaskChange, TaskDiff};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-
-use super::OpenEnum;
 
 /// `covey diff`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
@@ -25,30 +24,4 @@ pub struct JobDiff {
     /// The stages of the update, as in the job file. Empty: there is none.
     pub stages: Vec<String>,
     pub tasks: Vec<TaskDiff>,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
-pub struct TaskDiff {
-    pub index: u32,
-    pub change: OpenEnum<TaskChange>,
-    /// The node on which it runs.
-    pub node: Option<String>,
-    /// The node on which it will run. None: no node has a place for it.
-    pub to: Option<String>,
-    /// The tasks that it would evict: `OWNER/JOB/INDEX`.
-    pub evicts: Vec<String>,
-    /// The change, or what prevents it: a sentence.
-    pub text: String,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "snake_case")]
-pub enum TaskChange {
-    None,
-    InPlace,
-    Restart,
-    Move,
-    Create,
-    Stop,
 }

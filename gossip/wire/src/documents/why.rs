@@ -1,6 +1,7 @@
 //! `covey why`.
 
-use placement::{job::Band, resources::Resources, task::State};
+use placement::task::State;
+pub use placement::why::{Fit, Fix};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -56,29 +57,4 @@ pub struct Obstacle {
     pub text: String,
     /// Names of the nodes that it concerns. None: it concerns all.
     pub nodes: Vec<String>,
-}
-
-/// A change that would make the task run.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
-pub struct Fix {
-    pub command: String,
-    /// What the command does, and what it costs.
-    pub text: String,
-    /// To sort by; no unit.
-    pub cost: u32,
-}
-
-/// An item of `covey why --fit`: limits that one more task without constraints can have, all at once.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
-pub struct Fit {
-    pub band: OpenEnum<Band>,
-    /// The default of the band.
-    pub priority: u32,
-    pub limit: Resources,
-    /// A node that has this much.
-    pub node: String,
-    /// Tasks of lower priority would end for it.
-    pub evicts: bool,
 }

@@ -1,6 +1,7 @@
 //! Words of a set that later versions may extend.
 
-use std::fmt;
+use alloc::string::String;
+use core::fmt;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
