@@ -46,11 +46,11 @@ pub fn frozen(ledger: &Ledger) -> Option<Box<wire::documents::freeze::Frozen>> {
 }
 
 /// The state in which a read was answered.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct Seen {
     /// The ledger that the core used.
     pub ledger: Arc<Ledger>,
-    /// No placer could be queried.
+    /// No placer could be queried. In this case, a missing report does not mean that a node is gone.
     pub stale: bool,
     /// The placer, if it is known.
     pub placer: Option<NodeId>,
@@ -61,40 +61,9 @@ pub struct Seen {
     pub now: Now,
 }
 
-impl Seen {
-    /// What it says about one node.
-    pub fn about(&self, node: NodeId) -> About<'_> {
-        About {
-            placer: self.placer == Some(node),
-            voter: self.voters.contains(&node),
-            worker: self.ledger.is_worker(node),
-            alive: self.alive.contains(&node),
-            stale: self.stale,
-            draining: self.ledger.roster.get(&node).is_some_and(|member| member.draining),
-            addr: self.addresses.get(&node).map(String::as_str),
-        }
-    }
-}
-
 /// Makes a list document. `wall_ms`: the time of the data, in milliseconds since 1970.
 pub fn list<T>(wall_ms: u64, coverage: Coverage, items: Vec<T>) -> List<T> {
     List { as_of: rfc3339(wall_ms), coverage, items }
-}
-
-/// Properties of a node that the placer's core does not know.
-#[derive(Debug, Default)]
-pub struct About<'a> {
-    pub placer: bool,
-    pub voter: bool,
-    pub worker: bool,
-    /// The node is alive according to the membership protocol.
-    pub alive: bool,
-    /// No placer was queried. In this case, a missing report does not mean that the node is gone.
-    pub stale: bool,
-    /// The node is being drained.
-    pub draining: bool,
-    /// The current or last address in the membership protocol.
-    pub addr: Option<&'a str>,
 }
 
 /// `alive`: according to the membership protocol. `stale`: no placer was queried.
@@ -111,9 +80,9 @@ pub(crate) fn node_state(status: NodeStatus, alive: bool, stale: bool) -> NodeSt
 }
 
 /// An item of `covey nodes`.
-pub fn node(row: &NodeRow, about: &About<'_>) -> Node {
-    let state = node_state(row.status, about.alive && !row.suspect, about.stale);
-    let admin = match about.draining {
+pub fn node(row: &NodeRow, seen: &Seen) -> Node {
+    let state = node_state(row.status, seen.alive.contains(&row.id) && !row.suspect, seen.stale);
+    let admin = match seen.ledger.roster.get(&row.id).is_some_and(|member| member.draining) {
         false => AdminState::Active,
         true if row.is_empty => AdminState::Drained,
         true => AdminState::Draining,
@@ -122,12 +91,12 @@ pub fn node(row: &NodeRow, about: &About<'_>) -> Node {
     Node {
         id: row.id,
         name: row.name.clone(),
-        addr: about.addr.or(info.map(|i| i.addr.as_str())).map(str::to_owned),
+        addr: seen.addresses.get(&row.id).or(info.map(|i| &i.addr)).cloned(),
         state: state.into(),
         admin: admin.into(),
-        placer: about.placer,
-        voter: about.voter,
-        worker: about.worker,
+        placer: seen.placer == Some(row.id),
+        voter: seen.voters.contains(&row.id),
+        worker: seen.ledger.is_worker(row.id),
         labels: row.labels.clone(),
         version: info.map(|i| i.version.clone()),
         capacity: info.map(|i| i.capacity.clone()),

@@ -252,7 +252,7 @@ impl Survey {
             as_of: rfc3339(seen.now.wall_ms),
             refresh_ms: reuse_ms(seen.ledger.roster.len() * NODE_COST).max(MIN_REFRESH_MS),
             coverage: self.summary.coverage.clone(),
-            node: api::node(&core.node(id)?, &seen.about(id)),
+            node: api::node(&core.node(id)?, seen),
             last_seen: core.last_heard_ms(id).map(|ms| rfc3339(seen.now.wall_at(ms) / 1000 * 1000)),
             problems: self
                 .shown(self.problems.iter().filter(|(found, _)| found.nodes.contains(&id)), may_read),

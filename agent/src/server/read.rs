@@ -114,7 +114,7 @@ impl Read {
             }
             Read::Nodes => {
                 let rows = core.nodes();
-                listed(move |seen| Ok(rows.iter().map(|row| api::node(row, &seen.about(row.id))).collect()))
+                listed(move |seen| Ok(rows.iter().map(|row| api::node(row, seen)).collect()))
             }
             Read::Jobs => {
                 let rows = core.jobs();

@@ -53,8 +53,13 @@ fn a_node_is_what_the_placer_and_membership_say_together() {
             is_empty: true,
             drain: None,
         };
-        let about = About { alive, stale, addr: Some("10.0.0.1:7411"), ..About::default() };
-        let document = node(&row, &about);
+        let seen = Seen {
+            alive: alive.then_some(row.id).into_iter().collect(),
+            stale,
+            addresses: [(row.id, "10.0.0.1:7411".into())].into(),
+            ..Seen::default()
+        };
+        let document = node(&row, &seen);
         assert!(document.state.is(word), "{standing:?} {alive} {stale}: {document:?}");
         assert_eq!(document.addr.as_deref(), Some("10.0.0.1:7411"));
     }
@@ -212,14 +217,15 @@ fn reasons() -> Why {
 #[test]
 fn documents_keep_their_form() {
     let (tasks, nodes) = (task_rows(), node_rows());
-    let about = About {
-        placer: true,
-        voter: true,
-        worker: false,
-        alive: true,
-        draining: true,
-        addr: Some("10.0.0.9:7411"),
-        ..About::default()
+    let (id, mut ledger) = (nodes[0].id, Ledger::default());
+    ledger.roster.insert(id, Member { draining: true, ..Member::default() });
+    let seen = Seen {
+        ledger: Arc::new(ledger),
+        placer: Some(id),
+        voters: [id].into(),
+        alive: [id].into(),
+        addresses: [(id, "10.0.0.9:7411".into())].into(),
+        ..Seen::default()
     };
     let covered = Coverage { stale: true, missing: vec!["n2".into()], ..Coverage::default() };
     let update = update_status();
@@ -229,7 +235,7 @@ fn documents_keep_their_form() {
     };
     let why = json!(why(&tasks[1], &reasons()));
     let documents = json!({
-        "nodes": list(3000, covered.clone(), vec![node(&nodes[0], &about), node(&nodes[1], &About::default())]),
+        "nodes": list(3000, covered.clone(), vec![node(&nodes[0], &seen), node(&nodes[1], &Seen::default())]),
         "tasks": list(3000, Coverage::default(), tasks.iter().map(task).collect()),
         "jobs": list(3000, Coverage::default(), vec![job_row(Kind::Service)]),
         "job, a service": whole(Kind::Service, Some(&RolloutStatus::Complete)),

@@ -78,7 +78,7 @@ pub(super) fn summary(core: &PlacerCore, view: &View, seen: &Seen) -> CellSummar
         capacity,
         sums,
         pages: pages.take(MAX_PAGES).collect(),
-        nodes: rows.map(|row| Node { volumes: Vec::new(), ..api::node(&row, &seen.about(row.id)) }).collect(),
+        nodes: rows.map(|row| Node { volumes: Vec::new(), ..api::node(&row, seen) }).collect(),
         map,
         ..CellSummary::default()
     }
