@@ -27,16 +27,17 @@ use std::{
 };
 
 pub use placement::node::Severity;
-use placement::{ids::NodeId, ledger::Held, resources::Resources};
+use placement::{
+    ids::NodeId,
+    ledger::{Held, Ledger},
+    resources::Resources,
+};
 use serde::Serialize;
 use wire::diagnosis::NodeDiagnosis;
 
-pub use self::alerts::alert_findings;
 pub(crate) use self::alerts::failing_receivers;
-pub use self::backups::without_store;
 pub(crate) use self::brake::brake_text;
 pub(crate) use self::domains::failing_domains;
-pub use self::open_ports::open_jobs;
 pub use self::own::SelfCheck;
 pub(crate) use self::quota::unmet_promise;
 pub(crate) use self::reported::notes_of_cell;
@@ -67,8 +68,8 @@ pub struct CellFacts {
     pub workers: BTreeSet<NodeId>,
     /// The results of the module `workers`.
     pub about_workers: Vec<Finding>,
-    /// What has a schedule of backups, if the cell has no store.
-    pub without_store: Vec<String>,
+    /// The result of [`ledger_findings`].
+    pub about_ledger: Vec<Finding>,
     /// The nodes that have not returned since a recovery.
     pub unheard: BTreeSet<NodeId>,
     /// The changes that wait for an operator, by name.
@@ -87,14 +88,9 @@ pub struct CellFacts {
     pub other_authorities: BTreeSet<NodeId>,
     /// If a recovery has made the authority of this node: the command that makes another node trust it.
     pub trust_command: Option<String>,
-    /// The nodes that have missed a rotation, and the result of [`rotation_findings`].
+    /// The nodes that have missed a rotation.
     pub missed_rotation: BTreeSet<NodeId>,
-    pub rotation: Vec<Finding>,
     pub domains: crate::domains::Domains,
-    /// The result of [`alert_findings`].
-    pub alerts: Vec<Finding>,
-    /// The jobs whose ports are open only because they are older than ledger level 7.
-    pub open_jobs: Vec<String>,
 }
 
 /// One result, for operators.
@@ -109,6 +105,15 @@ pub struct Finding {
     pub means: String,
     /// What to do.
     pub hint: String,
+}
+
+/// The findings that need only the ledger.
+pub fn ledger_findings(ledger: &Ledger, now_ms: u64) -> Vec<Finding> {
+    let mut found = rotation_findings(ledger, now_ms);
+    found.extend(alerts::alert_findings(ledger, now_ms));
+    found.extend(backups::no_store(ledger));
+    found.extend(open_ports::of_old_jobs(ledger));
+    found
 }
 
 /// All findings, the most severe first.
@@ -137,14 +142,11 @@ pub fn diagnose(facts: &CellFacts) -> Vec<Finding> {
     node::warnings(facts, &mut found);
     brake::brake(facts, &mut found);
     recovery::recovery(facts, &mut found);
-    found.extend(facts.rotation.iter().cloned());
     memory::killed(facts, &mut found);
     found.extend(facts.examined.values().filter_map(|node| backups::missed(node, facts.now_ms)));
-    found.extend(backups::no_store(&facts.without_store));
     found.extend(unmet_promise(&facts.promised, &facts.examined.values().map(|node| &node.capacity).sum()));
     found.extend(domains::domains(&facts.domains, facts.now_ms));
-    found.extend(facts.alerts.iter().chain(&facts.about_workers).cloned());
-    found.extend(open_ports::of_old_jobs(&facts.open_jobs));
+    found.extend(facts.about_ledger.iter().chain(&facts.about_workers).cloned());
     node::disks(facts, &mut found);
     found.sort();
     found

@@ -23,7 +23,7 @@ pub(crate) fn failing_receivers(ledger: &Ledger, now_ms: u64) -> Vec<Finding> {
 }
 
 /// All findings about alerts. `now_ms`: milliseconds since 1970.
-pub fn alert_findings(ledger: &Ledger, now_ms: u64) -> Vec<Finding> {
+pub(super) fn alert_findings(ledger: &Ledger, now_ms: u64) -> Vec<Finding> {
     let mut found = failing_receivers(ledger, now_ms);
     let rules = ledger.alert_rules();
     let idle = rules.iter().filter(|it| ledger.check_rule(&it.owner, &it.rule).is_err());

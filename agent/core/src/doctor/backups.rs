@@ -8,19 +8,16 @@ use super::{Finding, approximate_duration, finding, list};
 const MEANS: &str = "the last good copy stays in the store; what was written since is lost if the disk fails";
 
 /// What has a schedule, although the cell has no store.
-pub fn without_store(ledger: &Ledger) -> Vec<String> {
+pub(super) fn no_store(ledger: &Ledger) -> Option<Finding> {
     let backups = &ledger.settings.backups;
     if backups.store.is_some() {
-        return Vec::new();
+        return None;
     }
     let jobs = ledger.jobs.iter().filter(|(_, record)| !record.is_ended() && record.run.is_none());
     let jobs = jobs.filter(|(_, record)| record.document["backup"].get("schedule").is_some());
     let cell = backups.snapshots.is_some().then(|| "the cell".to_owned());
-    cell.into_iter().chain(jobs.map(|(job, _)| job.to_string())).collect()
-}
-
-pub(super) fn no_store(scheduled: &[String]) -> Option<Finding> {
-    let text = format!("backups of {} are scheduled, but the cell has no store", list(scheduled));
+    let scheduled: Vec<String> = cell.into_iter().chain(jobs.map(|(job, _)| job.to_string())).collect();
+    let text = format!("backups of {} are scheduled, but the cell has no store", list(&scheduled));
     let hint = "covey volume store set URL --password-file FILE";
     (!scheduled.is_empty()).then(|| finding("backup_store", Vec::new(), text, "no backup is made", hint))
 }

@@ -7,8 +7,7 @@ use placement::{
 
 use super::{Finding, list, note};
 
-/// Their names.
-pub fn open_jobs(ledger: &Ledger) -> Vec<String> {
+pub(super) fn of_old_jobs(ledger: &Ledger) -> Option<Finding> {
     let has_ports =
         |job: Job| !job.task.ports.is_empty() || job.overrides.values().any(|task| !task.ports.is_empty());
     let is_open = |record: &JobRecord| {
@@ -17,12 +16,10 @@ pub fn open_jobs(ledger: &Ledger) -> Vec<String> {
             && record.run.is_none()
             && record.job().is_ok_and(has_ports)
     };
-    ledger.jobs.iter().filter(|(_, record)| is_open(record)).map(|(job, _)| job.to_string()).collect()
-}
-
-pub(super) fn of_old_jobs(jobs: &[String]) -> Option<Finding> {
+    let jobs: Vec<String> =
+        ledger.jobs.iter().filter(|(_, record)| is_open(record)).map(|(job, _)| job.to_string()).collect();
     let first = jobs.first()?;
-    let text = format!("the ports of {} are open, as they were before the upgrade", list(jobs));
+    let text = format!("the ports of {} are open, as they were before the upgrade", list(&jobs));
     let means = "everybody who reaches a node can connect to these tasks; new jobs answer only the cell";
     let hint = format!(
         "covey set {first} public=false closes a job without a restart; for clients outside the cell put public = true into its file"
