@@ -45,6 +45,7 @@ use std::{
     sync::OnceLock,
 };
 
+pub(crate) use placement::text::counted;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use wire::documents::Coverage;
@@ -65,7 +66,7 @@ pub(crate) use self::{
     event::{event_line, events, task_history},
     freeze::{freeze_changed, freeze_note},
     image::{images, logged_in, pruned, removed},
-    job::{environment, has_ended, job, jobs, stacks, version},
+    job::{environment, job, jobs, stacks, version},
     node::{drain_notes, nodes},
     overcommit::{overcommit, scored_resource},
     packing::{Packing, packing},
@@ -222,12 +223,6 @@ fn first_names(names: impl IntoIterator<Item = impl ToString>, most: usize) -> S
         0 => first,
         more => format!("{first} and {more} more"),
     }
-}
-
-/// `1 task`, `2 tasks`.
-pub(crate) fn counted(count: impl ToString, noun: &str) -> String {
-    let count = count.to_string();
-    if count == "1" { format!("1 {noun}") } else { format!("{count} {noun}s") }
 }
 
 /// A job or task: `JOB` or `JOB/INDEX`, with `OWNER/` in front if it belongs to another user.

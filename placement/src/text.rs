@@ -1,6 +1,11 @@
 //! Texts of a limited size, numbers as text, and similar words.
 
-use alloc::{format, string::String, vec, vec::Vec};
+use alloc::{
+    format,
+    string::{String, ToString},
+    vec,
+    vec::Vec,
+};
 
 /// Truncates a text to `most` bytes, with `…` at the end.
 pub fn truncate(mut text: String, most: usize) -> String {
@@ -10,6 +15,12 @@ pub fn truncate(mut text: String, most: usize) -> String {
         text.shrink_to_fit();
     }
     text
+}
+
+/// `1 task`, `2 tasks`.
+pub fn counted(count: impl ToString, noun: &str) -> String {
+    let count = count.to_string();
+    if count == "1" { format!("1 {noun}") } else { format!("{count} {noun}s") }
 }
 
 /// Bytes as lower-case hex digits.

@@ -90,6 +90,12 @@ impl View {
     pub fn all_reported(&self) -> bool {
         self.nodes.values().all(|n| n.status != NodeStatus::NotReported)
     }
+
+    /// The capacity of all nodes that are not gone.
+    pub fn capacity(&self) -> Resources {
+        let present = self.nodes.values().filter(|node| node.status != NodeStatus::Gone);
+        present.filter_map(|node| node.info.as_ref()).map(|info| &info.capacity).sum()
+    }
 }
 
 /// The state of a node for the placer.

@@ -8,21 +8,12 @@ use placement::{
     job::Band,
     ledger::{Command, Ledger, NewBounds, NewQuota, Refusal, Role, grants},
     resources::Resources,
-    view::{NodeStatus, View},
 };
 use serde_json::json;
 use wire::documents::cell::{Bounds, KnownToken, Quota, QuotaChange, Removed};
 
 use super::{Context, Decided, Services, forward::ForwardError, invalid};
 use crate::journal::of_cell;
-
-/// The capacity of all nodes that are not gone.
-pub(super) fn capacity(view: &View) -> Resources {
-    let mut sum = Resources::default();
-    let nodes = view.nodes.values().filter(|node| node.status != NodeStatus::Gone);
-    nodes.filter_map(|node| node.info.as_ref()).for_each(|info| sum.add(&info.capacity));
-    sum
-}
 
 /// All quotas, with what is used of them.
 pub(super) fn list(ledger: &Ledger) -> Vec<Quota> {
@@ -141,7 +132,7 @@ pub(super) async fn set(
     force: bool,
 ) -> Decided {
     check_owner(&cx.ledger(), owner)?;
-    let seen = cx.services.placer.read(|core| core.view().map(|(_, view)| capacity(view))).await;
+    let seen = cx.services.placer.read(|core| core.view().map(|(_, view)| view.capacity())).await;
     let Some(capacity) = seen.flatten() else {
         return Err(ForwardError::Broken("no placer acts that knows the cell's capacity".into()));
     };

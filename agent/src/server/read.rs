@@ -5,6 +5,7 @@ use agent_core::{alerts::messages, place::PlacerCore};
 use placement::{
     ids::{JobKey, Principal, TaskKey},
     ledger::{JobRecord, Ledger, Refusal},
+    text::counted,
     view::NodeStatus,
 };
 use serde::Serialize;
@@ -106,7 +107,7 @@ impl Read {
                 Ok(json!(messages::list(&seen.ledger, &reader, empty)))
             }),
             Read::Quotas => {
-                let capacity = core.view().map(|(_, view)| quota::capacity(view)).unwrap_or_default();
+                let capacity = core.view().map(|(_, view)| view.capacity()).unwrap_or_default();
                 Box::new(move |Seen { ledger, .. }, coverage| {
                     let (items, promised) = (quota::list(ledger), ledger.promised());
                     Ok(one(coverage, Quotas { items, capacity, promised, bounds: quota::all_bounds(ledger) }))
@@ -207,8 +208,7 @@ pub(super) fn no_such_task(ledger: &Ledger, job: &JobKey, index: u32) -> Refusal
 
 /// The number of a job's tasks, and how their indexes are counted.
 pub(super) fn task_count(count: u32) -> String {
-    let tasks = if count == 1 { "task" } else { "tasks" };
-    format!("{count} {tasks}, numbered from 0")
+    format!("{}, numbered from 0", counted(count, "task"))
 }
 
 /// The ledger contains the job, but the core does not yet.

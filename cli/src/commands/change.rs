@@ -11,7 +11,7 @@ use crate::{
     args::Targets,
     failure::Failure,
     names::Target,
-    output::{counted, current_user, has_ended, printable},
+    output::{counted, current_user, printable},
     session::Session,
 };
 
@@ -91,7 +91,7 @@ pub(super) async fn each(action: Action, targets: Targets, session: &Session) ->
 async fn selected(action: Action, selector: &Selector, session: &Session) -> Result<Vec<Target>, Failure> {
     let mut targets = Vec::new();
     for job in super::show::select(selector, session).await? {
-        let is_wanted = has_ended(&job) == (action == Action::Remove);
+        let is_wanted = job.has_ended() == (action == Action::Remove);
         let owner = Some(job.owner).filter(|owner| owner != current_user());
         if is_wanted && (owner.is_none() || selector.names_owner()) {
             targets.push(Target { job: JobName { owner, name: job.name }, index: None });

@@ -31,13 +31,9 @@ pub(crate) fn stacks(list: &List<StackSummary>) -> String {
     table.render("no stacks; `covey run compose.yaml` creates one") + &notes(&list.coverage)
 }
 
-pub(crate) fn has_ended(job: &JobSummary) -> bool {
-    matches!(job.state.known(), Some(JobState::Succeeded | JobState::Failed | JobState::Stopped))
-}
-
 /// Jobs that have ended are left out, unless `all`. A note says how many.
 pub(crate) fn jobs(list: &List<JobSummary>, all: bool) -> String {
-    let ended = |job: &&JobSummary| !all && has_ended(job);
+    let ended = |job: &&JobSummary| !all && job.has_ended();
     let (hidden, shown): (Vec<&JobSummary>, Vec<&JobSummary>) = list.items.iter().partition(ended);
     let failed = hidden.iter().filter(|job| job.state.is(JobState::Failed)).count();
     let none = if hidden.is_empty() { "no jobs; `covey run FILE` creates one" } else { "no jobs run" };

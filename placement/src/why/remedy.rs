@@ -12,6 +12,7 @@ use crate::{
     ids::{JobKey, NodeId},
     job::{Band, Job},
     ledger::Command,
+    text::counted,
 };
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -120,10 +121,8 @@ impl Question<'_> {
             format!("{} {}", same[0].0, objects.join(" and "))
         };
         let mut texts: Vec<String> = words.chunk_by(|a, b| a.0 == b.0).map(sentence).collect();
-        match evicted {
-            0 => {}
-            1 => texts.push("evicts 1 task".into()),
-            _ => texts.push(format!("evicts {evicted} tasks")),
+        if evicted > 0 {
+            texts.push(format!("evicts {}", counted(evicted, "task")));
         }
         let (commands, lines): (Vec<Command>, Vec<String>) = self.commands(job, remedies).into_iter().unzip();
         if !commands.iter().all(|command| self.is_allowed(command)) {

@@ -302,9 +302,7 @@ impl Cell<'_> {
     fn promised(&self) -> Option<Found> {
         let promised =
             Some(self.seen.ledger.promised()).filter(|sum| !sum.is_empty() && self.view.all_reported())?;
-        let present = self.view.nodes.values().filter(|node| node.status != NodeStatus::Gone);
-        let capacity = present.filter_map(|node| node.info.as_ref()).map(|info| &info.capacity).sum();
-        let cause = doctor::unmet_promise(&promised, &capacity)?.text;
+        let cause = doctor::unmet_promise(&promised, &self.view.capacity())?.text;
         Some(finding("quotas", cause, "covey quota ls", "shows the quotas; lower them, or add nodes"))
     }
 }

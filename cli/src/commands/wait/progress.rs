@@ -119,8 +119,8 @@ impl Progress {
         let gone = details.update.as_ref().filter(|update| {
             update.to == target.version && update.state.is(UpdateState::Back) && job.version < target.version
         });
-        let open = [UpdateState::Queued, UpdateState::Moving, UpdateState::Paused, UpdateState::Halted];
-        let open = details.update.as_ref().filter(|update| open.iter().any(|state| update.state.is(*state)));
+        let open =
+            details.update.as_ref().filter(|update| update.state.known().is_some_and(|it| it.is_open()));
         let verdict = match settled.state.known() {
             _ if job.version > target.version => Verdict::Never(Some(format!(
                 "version {} was replaced by version {}, which somebody else has submitted",

@@ -50,6 +50,12 @@ pub struct JobSummary {
     pub changed: String,
 }
 
+impl JobSummary {
+    pub fn has_ended(&self) -> bool {
+        matches!(self.state.known(), Some(JobState::Succeeded | JobState::Failed | JobState::Stopped))
+    }
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum JobState {
@@ -249,11 +255,7 @@ impl JobDetails {
             let message = format_args!("you may not change the jobs of `{owner}`");
             return Err(Refusal::new("denied", message, Some(&hint)));
         }
-        let has_ended = matches!(
-            self.job.state.known(),
-            Some(JobState::Stopped | JobState::Succeeded | JobState::Failed)
-        );
-        if has_ended && !again {
+        if self.job.has_ended() && !again {
             let hint = "with --again it is created anew with these values, and all its tasks run again";
             return Err(Refusal::new("conflict", format_args!("{name} has ended"), Some(hint)));
         }
