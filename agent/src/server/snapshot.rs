@@ -148,14 +148,6 @@ pub fn whatif_on_snapshot(snapshot: CellSnapshot, call: Option<WhatIfCall>) -> R
     }
     let stamp = RequestStamp { principal: Principal(ROOT.into()), id: RequestId(String::new()), node: None };
     let question = Question { topic: Topic::WhatIf(call.clone()), stamp, images: Some(images) };
-    let seen = Seen {
-        ledger,
-        stale: false,
-        placer: None,
-        voters: Default::default(),
-        alive,
-        addresses: BTreeMap::new(),
-        now,
-    };
+    let seen = Seen { ledger, alive, now, ..Seen::default() };
     Ok(one(coverage, question.whatif(&call, cell, &seen, &|| true)?))
 }
