@@ -10,7 +10,7 @@ use std::{
 
 use placement::{
     ids::{Activation, BadId, Generation, JobKey, TaskKey, Version},
-    job::{Band, Check, Health, container::Container},
+    job::{Band, Check, Health},
     node::{FailureRecord, IndexVolumes, NodeFinding},
     resources::Resources,
     task::{Cause, ResourcePressure, TaskSpec},
@@ -342,26 +342,14 @@ pub enum StoreChange {
 #[derive(Debug, Clone, PartialEq)]
 pub struct StartRun {
     pub run: RunId,
-    pub owner: String,
-    /// The job's name.
-    pub job_name: String,
-    /// The image as the user wrote it.
-    pub image: String,
+    /// The variables in its command are not yet expanded.
+    pub spec: TaskSpec,
     /// The container's host name.
     pub hostname: String,
-    /// The text of a [`placement::image::Pinned`].
-    pub pinned: String,
-    /// None: the image's entrypoint and command. Variables are not yet expanded.
-    pub command: Option<Vec<String>>,
     /// The task's variables and covey's (COVEY_…, PORT_…). They override the image's.
     pub env: BTreeMap<String, String>,
-    /// Time between SIGTERM and SIGKILL.
-    pub grace_ms: u64,
-    pub band: Band,
-    pub limit: Resources,
     /// The runner tests before the start that they can be bound.
     pub ports: BTreeMap<String, u16>,
-    pub container: Container,
     pub devices: Vec<Device>,
     /// The alloc in which it runs, and its CPU limit in thousandths of a core.
     pub alloc: Option<(CopyId, u64)>,

@@ -49,12 +49,12 @@ pub(super) fn command_line(
     image: &oci::content::Image,
     env: &BTreeMap<String, String>,
 ) -> Result<Vec<String>, Failure> {
-    let mut words = match (&start.command, &start.container.args) {
+    let mut words = match (&start.spec.command, &start.spec.container.args) {
         (Some(command), _) => expanded(command, env)?,
         (None, Some(_)) => image.entrypoint.clone(),
         (None, None) => image.entrypoint.iter().chain(&image.cmd).cloned().collect(),
     };
-    words.extend(expanded(start.container.args.as_deref().unwrap_or_default(), env)?);
+    words.extend(expanded(start.spec.container.args.as_deref().unwrap_or_default(), env)?);
     match words.is_empty() {
         true => Err(impossible("the image names no program and the job has no command: set task.command")),
         false => Ok(words),
@@ -68,7 +68,7 @@ pub(super) fn supervised(
     env: &BTreeMap<String, String>,
 ) -> Result<Vec<String>, Failure> {
     let of = |kind: ProcessKind| {
-        let processes = start.container.processes.iter().filter(move |p| p.kind == kind);
+        let processes = start.spec.container.processes.iter().filter(move |p| p.kind == kind);
         let named =
             processes.map(|p| Ok(NamedProcess { name: p.name.clone(), command: expanded(&p.command, env)? }));
         named.collect::<Result<Vec<NamedProcess>, Failure>>()
@@ -78,7 +78,7 @@ pub(super) fn supervised(
         init: of(ProcessKind::Init)?,
         side: of(ProcessKind::Side)?,
         last: of(ProcessKind::Final)?,
-        grace_ms: start.grace_ms,
+        grace_ms: start.spec.grace_ms,
     };
     let given = serde_json::to_string(&processes).map_err(lasting)?;
     Ok(vec![supervisor::PATH.to_string(), given])

@@ -14,7 +14,7 @@ use oci::{
 };
 use oci_spec::runtime::Capability;
 use placement::{
-    ids::{JobKey, Principal},
+    ids::Principal,
     job::container::{STAY_VOLUME, Source},
     ledger::{
         Ledger,
@@ -41,13 +41,12 @@ pub(super) fn of(
     data: &[String],
 ) -> Result<Surroundings, Failure> {
     let volumes = &containers.storage.volumes;
-    let privileges = &start.container.privileges;
+    let (owner, privileges) = (&start.spec.job.owner, &start.spec.container.privileges);
     let names = privileges.capabilities.iter();
     let capabilities = names.map(|name| spec::capability(name)).collect::<Result<_, _>>().map_err(lasting)?;
-    let job = JobKey { owner: start.owner.clone(), name: start.job_name.clone() };
-    let (job, index) = start.container.volume_holder(&job, start.run.key.index);
+    let (job, index) = start.spec.container.volume_holder(&start.spec.job, start.run.key.index);
     let (mut tmpfs, mut binds) = (Vec::new(), Vec::new());
-    for volume in &start.container.volumes {
+    for volume in &start.spec.container.volumes {
         let target = PathBuf::from(&volume.path);
         let (source, kind) = match &volume.source {
             Source::Tmpfs(bytes) => {
@@ -72,16 +71,16 @@ pub(super) fn of(
             Source::Image(image) => (in_image(containers, image, &volume.path)?, BindKind::Files),
             Source::Host(path) if volume.no_links => exact_path(path, volume.write)?,
             Source::Host(path) if volume.write => {
-                (writable_path(&containers.cell.state(), &start.owner, path)?, BindKind::HostWritable)
+                (writable_path(&containers.cell.state(), owner, path)?, BindKind::HostWritable)
             }
-            Source::Host(path) => (host_path(&containers.cell.state(), &start.owner, path)?, BindKind::Host),
+            Source::Host(path) => (host_path(&containers.cell.state(), owner, path)?, BindKind::Host),
         };
         binds.push(Bind { source, target, kind });
     }
     // Not on a node that lacks the path: the task may find it on another.
     let has_paths = binds.iter().all(|bind| bind.kind != BindKind::Host || bind.source.exists());
-    let stays = start.container.volumes.iter().any(|volume| volume.stay) && has_paths;
-    if start.container.kept_volumes().next().is_some() {
+    let stays = start.spec.container.volumes.iter().any(|volume| volume.stay) && has_paths;
+    if start.spec.container.kept_volumes().next().is_some() {
         let mut marked = volumes.mark_used(&job, index, start.run.generation);
         if stays && volumes.has_room_for(&job, index, STAY_VOLUME) {
             marked = marked.and_then(|()| fs::create_dir_all(volumes.path(&job, index, STAY_VOLUME)));
@@ -90,7 +89,7 @@ pub(super) fn of(
             transient(format!("cannot write down who uses the volumes of {job}/{index}: {e}"))
         })?;
     }
-    for target in anonymous::mount_points(data, &start.container.volumes) {
+    for target in anonymous::mount_points(data, &start.spec.container.volumes) {
         let source = containers.storage.anonymous.path(start.run, &target);
         binds.push(Bind { source, target, kind: BindKind::Volume });
     }

@@ -35,11 +35,11 @@ impl Watched {
         start: &StartRun,
         called_off: &mut oneshot::Receiver<()>,
     ) -> Result<Vec<Hold>, Failure> {
-        let pinned = Pinned(&start.pinned);
-        let manifest = own_manifest(&start.image, pinned).map_err(lasting)?;
-        let mut all = vec![self.have_image(&start.image, pinned, manifest, called_off).await?];
+        let pinned = start.spec.pinned();
+        let manifest = own_manifest(&start.spec.image, pinned).map_err(lasting)?;
+        let mut all = vec![self.have_image(&start.spec.image, pinned, manifest, called_off).await?];
         // The files of a volume are the same on each architecture.
-        for (name, digest) in Vec::from_iter(start.container.images()) {
+        for (name, digest) in Vec::from_iter(start.spec.container.images()) {
             all.push(
                 self.have_image(name, Pinned(digest), digest.parse().map_err(lasting)?, called_off).await?,
             );

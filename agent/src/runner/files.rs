@@ -92,7 +92,7 @@ impl TaskFiles {
             let source = self.root.of(start.run).map_err(transient)?.file(path);
             Ok(Bind { source, target: path.into(), kind: BindKind::Files })
         };
-        start.container.files.mounts().map(|file| bind(&file.path)).collect()
+        start.spec.container.files.mounts().map(|file| bind(&file.path)).collect()
     }
 
     /// Writes the files of a run that is about to start. Blocking.
@@ -102,7 +102,7 @@ impl TaskFiles {
         (bundle, config): (&Bundle, &BundleConfig),
         rendered: &Rendered,
     ) -> Result<(), Failure> {
-        if start.container.files.is_empty() {
+        if start.spec.container.files.is_empty() {
             return Ok(());
         }
         let create = || {
@@ -128,7 +128,7 @@ impl TaskFiles {
 
     /// Creates it, unless [`TaskFiles::create`] has. Blocking.
     pub(super) fn ensure_directory(&self, start: &StartRun) -> io::Result<PathBuf> {
-        if start.container.files.is_empty() {
+        if start.spec.container.files.is_empty() {
             self.root.create(start.run)?;
         }
         self.directory(start.run)
@@ -222,11 +222,11 @@ impl Watched {
         start: &StartRun,
         called_off: &mut oneshot::Receiver<()>,
     ) -> Result<Rendered, Failure> {
-        let (shared, files) = (&self.containers.files, &start.container.files);
+        let (shared, files) = (&self.containers.files, &start.spec.container.files);
         let wait = async {
             let (mut changed, mut pause) = (shared.changed.subscribe(), RETRY_INTERVALS[0]);
             loop {
-                let inputs = shared.inputs(start.run, &start.owner, files, Age::Newest).await;
+                let inputs = shared.inputs(start.run, &start.spec.job.owner, files, Age::Newest).await;
                 match inputs.and_then(|inputs| render(files, &inputs, &start.env)) {
                     Ok(rendered) => return rendered,
                     Err(why) => self.tell(RunEvent::Phase(why)),

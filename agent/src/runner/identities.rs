@@ -24,7 +24,7 @@ use agent_core::event::{RunId, StartRun};
 use host::clock;
 use oci::bundle::{Bind, BindKind};
 use placement::{
-    ids::{JobKey, Principal},
+    ids::Principal,
     job::document::{CREDENTIAL_VARIABLE, SOCKET_VARIABLE},
 };
 use tokio::sync::{Notify, oneshot};
@@ -111,7 +111,7 @@ impl Containers {
         start: &StartRun,
         env: &mut BTreeMap<String, String>,
     ) -> Result<Vec<Bind>, Failure> {
-        if start.container.identity.is_none() {
+        if start.spec.container.identity.is_none() {
             return Ok(Vec::new());
         }
         env.insert(SOCKET_VARIABLE.into(), format!("{MOUNT_POINT}/socket"));
@@ -132,9 +132,8 @@ impl Containers {
 
     /// Creates the socket and the credential of a run that is about to start, if it has an identity. Blocking.
     pub(super) fn create_identity(&self, start: &StartRun) -> Result<(), Failure> {
-        let Some(rights) = &start.container.identity else { return Ok(()) };
-        let job = JobKey { owner: start.owner.clone(), name: start.job_name.clone() };
-        let principal = Principal::of_task(&job, start.run.key, rights);
+        let Some(rights) = &start.spec.container.identity else { return Ok(()) };
+        let principal = Principal::of_task(&start.spec.job, start.run.key, rights);
         let create = || {
             let directory = self.files.ensure_directory(start)?;
             fs::write(directory.join("principal"), &principal.0)?;

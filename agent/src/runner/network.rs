@@ -60,21 +60,21 @@ impl Containers {
 
     /// Creates the run's network. `Containers::remove` removes it.
     pub(super) fn wire(&self, start: &StartRun) -> Result<Wired, Failure> {
-        if start.container.network.is_host() {
+        if start.spec.container.network.is_host() {
             return Ok(Wired::default());
         }
         let failed = |error: Error| if error.is_transient() { transient(error) } else { lasting(error) };
         let mut namespace = self.spares.take().map_err(failed)?;
-        for (name, value) in &start.container.sysctls {
+        for (name, value) in &start.spec.container.sysctls {
             namespace.set(name, value).map_err(|error| {
                 impossible(format!("cannot set {name} to {value} in the task's network: {error}"))
             })?;
         }
-        let attachment = match start.container.network {
+        let attachment = match start.spec.container.network {
             Network::Host | Network::None => None,
             Network::Private => {
                 let inside = |name: &String, port: u16| {
-                    start.container.container_ports.get(name).copied().unwrap_or(port)
+                    start.spec.container.container_ports.get(name).copied().unwrap_or(port)
                 };
                 let ports: Vec<Published> = start
                     .ports

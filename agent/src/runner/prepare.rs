@@ -17,13 +17,12 @@ use oci::{
     supervisor,
 };
 use placement::{
-    ids::JobKey,
-    image::Pinned,
     job::{
         self,
         container::{Class, Container, Network, ProcessKind},
     },
-    resources::{CPU, DISK, MEMORY, Resources},
+    resources::{CPU, DISK, MEMORY},
+    task::TaskSpec,
 };
 use tokio::task::spawn_blocking;
 
@@ -68,9 +67,9 @@ pub(super) async fn spawn(
     start: StartRun,
     files: super::files::Rendered,
 ) -> Result<(Bundle, PipeReader, Wired), Failure> {
-    let idmap = match (start.container.privileges.host_users, &containers.idmaps) {
+    let idmap = match (start.spec.container.privileges.host_users, &containers.idmaps) {
         (true, _) => None,
-        (false, Ok(())) => Some(idmap(containers, &start.owner).await?),
+        (false, Ok(())) => Some(idmap(containers, &start.spec.job.owner).await?),
         (false, Err(why)) => {
             return Err(transient(format!(
                 "this node cannot give the container a user namespace, and root in it would be root on the node: {why}"
@@ -78,9 +77,9 @@ pub(super) async fn spawn(
         }
     };
     let containers = containers.clone();
-    let dns = match start.container.host_dns || start.container.network == Network::None {
+    let dns = match start.spec.container.host_dns || start.spec.container.network == Network::None {
         true => None,
-        false => containers.dns.server(&start.owner, start.container.stack.as_deref()).await,
+        false => containers.dns.server(&start.spec.job.owner, start.spec.container.stack.as_deref()).await,
     };
     let made = spawn_blocking(move || {
         let dir = containers.bundles.join(start.run.to_string());
@@ -88,16 +87,16 @@ pub(super) async fn spawn(
         let resolv_conf = dns.map(|server| {
             let host = std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
             let server = wired.attachment.as_ref().map_or(server, Attachment::gateway);
-            containers.dns.resolv_conf(&host, server, &start.owner)
+            containers.dns.resolv_conf(&host, server, &start.spec.job.owner)
         });
         let mut etc = EtcFiles::new(Bundle::at(&dir).etc(), &start.hostname, wired.whose(), resolv_conf);
-        start.container.hosts.iter().for_each(|(name, to)| etc.add_host(&wired.host_address(to), name));
+        start.spec.container.hosts.iter().for_each(|(name, to)| etc.add_host(&wired.host_address(to), name));
         let (config, spec) = bundle(&containers, &start, idmap, &wired, etc.mounts.clone())?;
         // Left by an earlier, interrupted start of the same run.
         let _ = std::fs::remove_dir_all(&dir);
         let bundle = containers.pool.create(dir, &config, &spec).map_err(transient)?;
         if let (Some(quotas), Some(project)) = (&containers.quotas, config.project)
-            && let Some(bytes) = layer(&start.limit, &start.container)
+            && let Some(bytes) = layer(&start.spec)
             && let Err(error) = quotas.limit_bundle(&bundle, project, bytes)
         {
             tracing::warn!("{}: its disk is measured, and not held to a quota: {error}", config.run);
@@ -105,8 +104,7 @@ pub(super) async fn spawn(
         etc.write().map_err(transient)?;
         containers.files.create(&start, (&bundle, &config), &files)?;
         containers.create_identity(&start)?;
-        let job = JobKey { owner: start.owner.clone(), name: start.job_name.clone() };
-        logs::record_job(&bundle.log(), &job).map_err(transient)?;
+        logs::record_job(&bundle.log(), &start.spec.job).map_err(transient)?;
         if let Some((alloc, cpu_milli)) = start.alloc {
             config.cgroup.create().map_err(transient)?;
             containers
@@ -138,13 +136,13 @@ fn bundle(
     wired: &Wired,
     etc: Vec<(PathBuf, PathBuf)>,
 ) -> Result<(BundleConfig, oci_spec::runtime::Spec), Failure> {
-    let digest = crate::images::own_manifest(&start.image, Pinned(&start.pinned)).map_err(lasting)?;
+    let digest = crate::images::own_manifest(&start.spec.image, start.spec.pinned()).map_err(lasting)?;
     let image = containers.storage.images.store().image(&digest).map_err(lasting)?;
     let layers = containers.storage.images.store().ensure_unpacked(&digest).map_err(lasting)?;
     let mut env = environment(&image.env, &start.env)?;
     let identity = containers.identity_binds(start, &mut env)?;
     let args = arguments::command_line(start, &image, &env)?;
-    let container = &start.container;
+    let container = &start.spec.container;
     let mut surroundings = devices::of(containers, start, &image.volumes)?;
     surroundings.binds.extend(identity);
     let args = match container.processes.is_empty() && !container.init {
@@ -168,7 +166,7 @@ fn bundle(
         hostname: start.hostname.clone(),
         idmap,
         read_only: container.read_only,
-        oom_score_adj: oom_score(start.band),
+        oom_score_adj: oom_score(start.spec.band),
         network: wired.namespace.as_ref().map(Namespace::path),
         etc,
         capabilities: surroundings.capabilities,
@@ -183,10 +181,10 @@ fn bundle(
     if let Some((alloc, _)) = start.alloc {
         containers.tree.join_group(&run, &alloc.generation.to_string());
     }
-    let limits = limits(containers, start.band, &start.limit, container);
+    let limits = limits(containers, &start.spec);
     let cgroup = match container.privileges.devices.is_empty() && start.devices.is_empty() {
-        true => containers.tree.placement(cgroup_band(start.band), &run),
-        false => containers.tree.placement_with_devices(cgroup_band(start.band), &run),
+        true => containers.tree.placement(cgroup_band(start.spec.band), &run),
+        false => containers.tree.placement_with_devices(cgroup_band(start.spec.band), &run),
     };
     let config = BundleConfig {
         version: oci::bundle::VERSION,
@@ -199,7 +197,7 @@ fn bundle(
         log_cap_bytes: container.log_bytes.unwrap_or(DEFAULT_MAX_LOG_BYTES),
         network: wired.attachment.clone(),
         binds: surroundings.binds,
-        project: layer(&start.limit, container).and(containers.quotas.as_ref()).map(Quotas::new_project),
+        project: layer(&start.spec).and(containers.quotas.as_ref()).map(Quotas::new_project),
         init_processes: has_init_processes(container),
     };
     Ok((config, spec))
@@ -229,18 +227,13 @@ pub(super) fn signal_number(name: &str) -> Option<i32> {
 /// The quota of a task's writable layer in bytes, for file systems with quotas: the task's disk limit minus
 /// the maximum size of its logs, but at least half of the limit. The logs are subtracted because a quota
 /// cannot stop them.
-pub(super) fn layer(limit: &Resources, container: &Container) -> Option<u64> {
+pub(super) fn layer(TaskSpec { limit, container, .. }: &TaskSpec) -> Option<u64> {
     let (all, logs) = (limit.get(DISK), 2 * container.log_bytes.unwrap_or(DEFAULT_MAX_LOG_BYTES));
     (all > 0).then(|| all.saturating_sub(logs).max(all / 2))
 }
 
 /// The resource limits of a container.
-pub(super) fn limits(
-    containers: &Containers,
-    band: job::Band,
-    limit: &Resources,
-    container: &Container,
-) -> Limits {
+pub(super) fn limits(containers: &Containers, TaskSpec { band, limit, container, .. }: &TaskSpec) -> Limits {
     let some = |name| limit.0.get(name).copied().filter(|n| *n > 0);
     let io = container.io;
     let disk = if io.is_unlimited() { None } else { Disk::containing(&containers.bundles) };

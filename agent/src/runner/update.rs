@@ -1,7 +1,7 @@
 //! Changes the limits and the files of a running container.
 
 use agent_core::event::{Event, RunEvent, UpdateRun};
-use placement::{job::Kind, resources::CPU, task::TaskSpec};
+use placement::{job::Kind, resources::CPU};
 use tokio::task::spawn_blocking;
 
 use super::{Runner, prepare};
@@ -28,9 +28,7 @@ impl Runner {
                     );
                     return limited.map_err(|e| e.to_string()).inspect_err(|e| tracing::warn!("{run}: {e}"));
                 }
-                let limits =
-                    |spec: &TaskSpec| prepare::limits(&containers, spec.band, &spec.limit, &spec.container);
-                let (mut from, mut to_limits) = (limits(&from), limits(&to));
+                let [mut from, mut to_limits] = [&from, &to].map(|spec| prepare::limits(&containers, spec));
                 // If either the old or the new limits contain an IO limit, both need the disk, so that the
                 // limit can be set or removed.
                 let disk = from.io.disk.or(to_limits.io.disk);
@@ -42,7 +40,7 @@ impl Runner {
                 // As at the start, a quota error is not fatal: the disk usage is measured instead, and the
                 // other limits have changed.
                 if let (Some(quotas), Some(project)) = (&containers.quotas, config.project)
-                    && let Err(error) = quotas.set_limit(project, prepare::layer(&to.limit, &to.container))
+                    && let Err(error) = quotas.set_limit(project, prepare::layer(&to))
                 {
                     tracing::warn!("{run}: its quota cannot be changed: {error}");
                 }

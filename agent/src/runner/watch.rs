@@ -66,8 +66,8 @@ impl Watched {
             return Ok(());
         }
         self.containers.close_ports(&start).await?;
-        let limited = !start.container.io.is_unlimited();
-        let init_processes = prepare::has_init_processes(&start.container);
+        let limited = !start.spec.container.io.is_unlimited();
+        let init_processes = prepare::has_init_processes(&start.spec.container);
         let (bundle, channel, wired) = prepare::spawn(&self.containers, start, files).await?;
         let said = announcement(channel.into()).await;
         if wired.namespace.is_some() {

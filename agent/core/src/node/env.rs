@@ -17,19 +17,11 @@ impl NodeCore {
         let default_hostname = || format!("{}-{}", spec.job.name.replace('.', "-"), copy.key.index);
         Some(Action::Start(Box::new(StartRun {
             run,
-            owner: spec.job.owner.clone(),
-            job_name: spec.job.name.clone(),
-            image: spec.image.clone(),
+            spec: spec.clone(),
             hostname: spec.container.hostname.clone().unwrap_or_else(default_hostname),
-            pinned: spec.pinned().0.into(),
-            command: spec.command.clone(),
             env: self.environment(task),
-            grace_ms: spec.grace_ms,
-            band: spec.band,
-            limit: spec.limit.clone(),
             ports: task.record.ports.clone(),
             devices: self.devices_of(task).cloned().collect(),
-            container: spec.container.clone(),
             alloc: task.alloc().map(|alloc| (alloc, self.cpu_quota(task))),
             kill_at_ms: task.lease.granted.map(|(_, kill_at)| kill_at),
         })))

@@ -178,7 +178,7 @@ fn a_run_gets_its_identity_in_variables() {
     ];
     assert_eq!(env, want.into());
     assert_eq!(start.hostname, "web-2");
-    assert_eq!(start.command.unwrap()[2], ":${PORT_http}", "the image's variables are not known here");
+    assert_eq!(start.spec.command.unwrap()[2], ":${PORT_http}", "the image's variables are not known here");
 }
 
 #[test]

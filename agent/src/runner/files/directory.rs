@@ -65,8 +65,8 @@ pub(super) struct State {
 impl State {
     pub(super) fn new(start: &StartRun, config: &BundleConfig) -> State {
         State {
-            job: JobKey { owner: start.owner.clone(), name: start.job_name.clone() },
-            files: start.container.files.clone(),
+            job: start.spec.job.clone(),
+            files: start.spec.container.files.clone(),
             variables: start.env.clone(),
             first_id: config.idmap.map_or(0, |map| map.host),
             written: BTreeMap::new(),
@@ -212,13 +212,14 @@ impl Directory {
         start: &StartRun,
         config: &BundleConfig,
     ) -> io::Result<()> {
-        let is_volume =
-            |target: &Path| start.container.volumes.iter().any(|volume| target == Path::new(&volume.path));
+        let is_volume = |target: &Path| {
+            start.spec.container.volumes.iter().any(|volume| target == Path::new(&volume.path))
+        };
         let binds =
             config.binds.iter().filter(|bind| bind.kind != BindKind::Files || is_volume(&bind.target));
         let binds =
             binds.map(|bind| (bind.target.to_string_lossy(), bind.source.exists() && !bind.source.is_dir()));
-        let volumes = start.container.volumes.iter().map(|volume| (volume.path.as_str().into(), false));
+        let volumes = start.spec.container.volumes.iter().map(|volume| (volume.path.as_str().into(), false));
         for (target, is_file) in binds.chain(volumes) {
             let path = self.file(&target);
             if path.exists() || !state.files.entries().any(|file| file.contains(&target)) {

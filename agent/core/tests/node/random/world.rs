@@ -177,12 +177,12 @@ impl World {
                 let record = self.disk.get(&start.run.key).and_then(|record| record.of(start.run.generation));
                 let batch = record.is_some_and(|r| r.spec.kind == Kind::Batch);
                 let name = start.hostname.rsplit_once('-').unwrap().0.to_string();
-                let job = JobKey { owner: start.owner.clone(), name };
+                let job = JobKey { owner: start.spec.job.owner.clone(), name };
                 let living = self.living(&job, start.run);
                 self.checks.starts(start.run, batch, record.map(|r| (r.generation, r.run)), &living);
                 let ports = start.ports.values().copied().collect();
                 let (told, killed, probed, healthy, removing) = (false, false, false, false, false);
-                let (stage, limit) = (Stage::Starting, start.limit);
+                let (stage, limit) = (Stage::Starting, start.spec.limit);
                 let run = Run { job, batch, ports, limit, stage, told, killed, probed, healthy, removing };
                 self.runs.insert(start.run, run);
             }

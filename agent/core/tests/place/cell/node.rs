@@ -145,7 +145,7 @@ impl Node {
                     let run = Run {
                         job: record.spec.job.clone(),
                         batch: record.spec.kind == Kind::Batch,
-                        limit: start.limit.clone(),
+                        limit: start.spec.limit.clone(),
                         stage: Stage::Starting,
                         told: false,
                         removing: false,
