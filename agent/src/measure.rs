@@ -90,7 +90,7 @@ pub(crate) fn warnings() -> Option<String> {
 
 /// Measures until the node's loop ends.
 pub(crate) async fn run(containers: Arc<Containers>, node: NodeHandle, journal: Journal) {
-    let disks = Disks::new(&containers.bundles, containers.storage.anonymous.clone());
+    let disks = Disks::default();
     let (machine, told) = (Machine::this(), BTreeSet::new());
     let (runs, bands) = (BTreeMap::new(), BTreeMap::new());
     let mut known = Known { runs, bands, disks, marks: TimeIndex::default(), machine, told, journal };
@@ -119,7 +119,7 @@ impl Known {
         let (mut events, mut usage, mut strain) = (Vec::new(), BTreeMap::new(), BTreeMap::new());
         let mut before = std::mem::take(&mut self.runs);
         let log = KernelLog::default();
-        self.disks.begin(running.iter().map(|(run, ..)| *run));
+        self.disks.begin(&containers.bundles, running.iter().map(|(run, ..)| *run));
         self.marks.retain_runs(running.iter().map(|(run, ..)| *run));
         for &(run, on, disk) in running {
             let cgroup = containers.tree.placement(cgroup_band(on), &run.to_string());
@@ -138,7 +138,7 @@ impl Known {
                     Err(_) => {}
                 }
             }
-            used.set(DISK, self.disks.used((run, &cgroup), disk, now.cpu_us, now.at_ms));
+            used.set(DISK, self.disks.used(containers, (run, &cgroup), disk, now.cpu_us, now.at_ms));
             usage.insert(run, used);
             strain.extend(now.strain(&cgroup, last.as_ref()).map(|strain| (run, strain)));
             if now.oom_kills > last.map_or(0, |last| last.oom_kills) {

@@ -15,7 +15,7 @@ use crate::bundle::{Bind, IdMap, bind_source};
 use crate::seccomp;
 
 /// For images without a `PATH`.
-const DEFAULT_PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+pub const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// Limit of open files (and sockets) in a container, if the host allows as many.
 const MAX_OPEN_FILES: u64 = 1_048_576;
@@ -214,8 +214,8 @@ pub(crate) fn take_namespace(spec: &mut Spec, which: fn(&LinuxNamespace) -> bool
 /// The last value of each name, in the order of first appearance.
 pub(crate) fn environment(given: &[String]) -> Vec<String> {
     let name = |entry: &str| entry.split('=').next().unwrap_or_default().to_string();
-    let mut env: Vec<String> = Vec::new();
-    for entry in std::iter::once(&DEFAULT_PATH.to_string()).chain(given) {
+    let mut env = vec![format!("PATH={DEFAULT_PATH}")];
+    for entry in given {
         match env.iter_mut().find(|known| name(known) == name(entry)) {
             Some(known) => known.clone_from(entry),
             None => env.push(entry.clone()),

@@ -71,7 +71,10 @@ fn without_a_map_there_is_no_user_namespace() {
 #[test]
 fn a_later_variable_wins_and_path_is_never_missing() {
     let spec = build(&input(), &host()).unwrap();
-    assert_eq!(spec.process().as_ref().unwrap().env().as_ref().unwrap(), &[DEFAULT_PATH, "A=3", "B=2"]);
+    assert_eq!(
+        spec.process().as_ref().unwrap().env().as_ref().unwrap(),
+        &[format!("PATH={DEFAULT_PATH}").as_str(), "A=3", "B=2"]
+    );
     let own = SpecInput { env: vec!["PATH=/opt".into()], ..input() };
     let spec = build(&own, &host()).unwrap();
     assert_eq!(spec.process().as_ref().unwrap().env().as_ref().unwrap(), &["PATH=/opt"]);

@@ -8,14 +8,14 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    path::{Path, PathBuf},
+    path::Path,
     time::Instant,
 };
 
 use agent_core::event::RunId;
-use oci::{bundle::Bundle, cgroup::Placement};
+use oci::cgroup::Placement;
 
-use crate::volumes::anonymous::AnonymousVolumes;
+use crate::runner::Containers;
 
 /// Shortest pause after a walk in milliseconds, with a limit and without one.
 const MIN_LIMITED_INTERVAL_MS: u64 = 1_000;
@@ -26,9 +26,8 @@ const LIMITED_PAUSE_FACTOR: u64 = 20;
 const URGENT_PAUSE_FACTOR: u64 = 3;
 const UNLIMITED_PAUSE_FACTOR: u64 = 100;
 
+#[derive(Default)]
 pub(super) struct Disks {
-    bundles: PathBuf,
-    anonymous: AnonymousVolumes,
     runs: BTreeMap<RunId, Look>,
     /// Free space of the file system now, in bytes.
     free: u64,
@@ -47,20 +46,17 @@ struct Look {
 }
 
 impl Disks {
-    pub(super) fn new(bundles: &Path, anonymous: AnonymousVolumes) -> Disks {
-        Disks { bundles: bundles.to_path_buf(), anonymous, runs: BTreeMap::new(), free: 0 }
-    }
-
     /// Starts a round for these runs, and forgets all others.
-    pub(super) fn begin(&mut self, runs: impl Iterator<Item = RunId>) {
+    pub(super) fn begin(&mut self, bundles: &Path, runs: impl Iterator<Item = RunId>) {
         let there: BTreeSet<RunId> = runs.collect();
         self.runs.retain(|run, _| there.contains(run));
-        self.free = oci::disk::free(&self.bundles).unwrap_or(0);
+        self.free = oci::disk::free(bundles).unwrap_or(0);
     }
 
     /// Bytes that a run has written and not freed, as of the last walk. `most`: its limit.
     pub(super) fn used(
         &mut self,
+        containers: &Containers,
         (run, cgroup): (RunId, &Placement),
         most: Option<u64>,
         cpu_us: Option<u64>,
@@ -71,9 +67,9 @@ impl Disks {
         {
             return last.used;
         }
-        let bundle = Bundle::at(self.bundles.join(run.to_string()));
+        let (bundle, anonymous) = (containers.bundle(run), &containers.storage.anonymous);
         let began = Instant::now();
-        let used = oci::disk::used(&[&bundle.upper(), &bundle.log(), &self.anonymous.copy_dir(run)])
+        let used = oci::disk::used(&[&bundle.upper(), &bundle.log(), &anonymous.copy_dir(run)])
             + oci::disk::used_by_deleted(&cgroup.processes());
         let took = began.elapsed().as_millis() as u64;
         let pause = match most {

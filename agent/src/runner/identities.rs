@@ -40,8 +40,6 @@ use crate::sync::locked;
 const MOUNT_POINT: &str = "/.covey/identity";
 /// Where it has the command `covey`.
 const BINARIES: &str = "/.covey/bin";
-/// For images without a `PATH`.
-const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 const CREDENTIAL_LIFETIME_MS: u64 = 600_000;
 /// Tests shorten the lifetime with it.
 const TEST_LIFETIME: &str = "COVEY_TEST_CREDENTIAL_MS";
@@ -117,7 +115,7 @@ impl Containers {
         env.insert(SOCKET_VARIABLE.into(), format!("{MOUNT_POINT}/socket"));
         env.insert(CREDENTIAL_VARIABLE.into(), format!("{MOUNT_POINT}/credential"));
         // At the end, so that a `covey` of the image wins.
-        let path = format!("{}:{BINARIES}", env.get("PATH").map_or(DEFAULT_PATH, String::as_str));
+        let path = format!("{}:{BINARIES}", env.get("PATH").map_or(oci::spec::DEFAULT_PATH, String::as_str));
         env.insert("PATH".into(), path);
         let source = self.files.directory(start.run).map_err(cannot_create)?.join("identity");
         Ok(vec![

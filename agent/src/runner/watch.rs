@@ -237,7 +237,7 @@ pub(super) fn ended(bundle: &Bundle) -> ContainerExit {
 
 /// A restart of the machine leaves the bundles of containers, but not their cgroups.
 fn has_no_cgroup(bundle: &Bundle) -> bool {
-    bundle.config().is_ok_and(|config| config.cgroup.dirs().iter().all(|dir| !dir.exists()))
+    bundle.config().is_ok_and(|config| !config.cgroup.exists())
 }
 
 /// The cause of an OOM kill of this run.
