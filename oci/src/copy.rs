@@ -93,26 +93,24 @@ impl Error {
     }
 }
 
-/// Write the file or directory `path` of a running container to the stdout of the returned command. A [`CopyResult`]
+/// Write the file or directory `path` of a container to the stdout of the returned command. A [`CopyResult`]
 /// follows on its stderr.
-pub fn copy_out(exe: &Path, bundle: &Bundle, path: &Path) -> Result<RunningCommand, ExecError> {
-    spawn_request(exe, bundle, &request(bundle, Operation::Send(path.into())))
-}
-
-/// As [`copy_out`], for an exited container: `bundle` has its config and its writable layer.
-pub fn copy_out_exited(exe: &Path, bundle: &Bundle, path: &Path) -> Result<RunningCommand, ExecError> {
-    spawn_request(exe, bundle, &ExecRequest { ended: true, ..request(bundle, Operation::Send(path.into())) })
+///
+/// `ended`: the container has exited, and `bundle` has its config and its writable layer.
+pub fn copy_out(exe: &Path, bundle: &Bundle, path: &Path, ended: bool) -> Result<RunningCommand, ExecError> {
+    spawn_request(exe, &ExecRequest { ended, ..request(bundle, Operation::Send(path.into())) })
 }
 
 /// Extract an archive in a running container. The caller writes it to the stdin of the returned command, in chunks: a
 /// [`chunk_header`] before each, [`END_CHUNK`] after the last. A [`CopyResult`] follows on its stderr.
 pub fn copy_in(exe: &Path, bundle: &Bundle, to: Destination) -> Result<RunningCommand, ExecError> {
-    spawn_request(exe, bundle, &request(bundle, Operation::Receive(to)))
+    spawn_request(exe, &request(bundle, Operation::Receive(to)))
 }
 
 fn request(bundle: &Bundle, operation: Operation) -> ExecRequest {
     // Relative paths are relative to `/`, not to the program's working directory.
-    ExecRequest::new(bundle, operation, Exec { cwd: Some("/".into()), ..Exec::default() })
+    let exec = Exec { cwd: Some("/".into()), ..Exec::default() };
+    ExecRequest { bundle: bundle.dir().into(), operation, exec, ended: false }
 }
 
 #[cfg(test)]

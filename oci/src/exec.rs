@@ -56,9 +56,10 @@ pub enum Error {
 }
 
 /// A command to execute in a container.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Exec {
     /// The program and its arguments. The program is searched in the task's `PATH`.
+    #[serde(skip)] // The helper gets them as its operation.
     pub args: Vec<String>,
     /// `NAME=value`, added to the task's environment; replaces variables of the same name.
     pub env: Vec<String>,
@@ -70,6 +71,7 @@ pub struct Exec {
     pub terminal: Option<WindowSize>,
     /// If it must be killed, children end before their parents, which reap them. Otherwise they become zombies of a task that reaps no
     /// orphans. Only for checks: a script goes on for a moment, as if its command had failed.
+    #[serde(default)]
     pub kill_children_first: bool,
 }
 
@@ -115,19 +117,20 @@ pub enum CommandIo {
 /// # Errors
 /// The container does not run, or it has no such program, user or directory. No process is left then.
 pub fn spawn(exe: &Path, bundle: &Bundle, exec: &Exec) -> Result<RunningCommand, Error> {
-    spawn_request(exe, bundle, &ExecRequest::new(bundle, Operation::Program(exec.args.clone()), exec.clone()))
+    let operation = Operation::Program(exec.args.clone());
+    spawn_request(
+        exe,
+        &ExecRequest { bundle: bundle.dir().into(), operation, exec: exec.clone(), ended: false },
+    )
 }
 
 /// As [`spawn`], for any kind of request.
-pub(crate) fn spawn_request(
-    exe: &Path,
-    bundle: &Bundle,
-    request: &ExecRequest,
-) -> Result<RunningCommand, Error> {
+pub(crate) fn spawn_request(exe: &Path, request: &ExecRequest) -> Result<RunningCommand, Error> {
+    let bundle = &Bundle::at(&request.bundle);
     if !request.ended {
         check_running(bundle)?;
     }
-    let pipes = match request.terminal {
+    let pipes = match request.exec.terminal {
         Some(_) => None,
         None => Some([pipe()?, pipe()?, pipe()?]),
     };

@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::{Exec, ExitStatus, WindowSize};
-use crate::bundle::{Bundle, Failure};
+use super::{Exec, ExitStatus};
+use crate::bundle::Failure;
 use crate::packet;
 
 /// The maximum size of a message; it must fit into a socket's buffer.
@@ -22,26 +22,11 @@ pub(crate) struct ExecRequest {
     pub(crate) bundle: PathBuf,
     #[serde(rename = "work")]
     pub(crate) operation: Operation,
-    /// Added to the task's environment.
-    pub(crate) env: Vec<String>,
-    /// `None`: that of the task.
-    pub(crate) cwd: Option<PathBuf>,
-    pub(crate) user: Option<String>,
-    pub(crate) terminal: Option<WindowSize>,
+    #[serde(flatten)]
+    pub(crate) exec: Exec,
     /// The container has exited: work on the files that it has left.
     #[serde(default)]
     pub(crate) ended: bool,
-    #[serde(default)]
-    pub(crate) kill_children_first: bool,
-}
-
-impl ExecRequest {
-    /// For a running container. `operation` replaces the program of `exec`.
-    pub(crate) fn new(bundle: &Bundle, operation: Operation, exec: Exec) -> ExecRequest {
-        let Exec { args: _, env, cwd, user, terminal, kill_children_first } = exec;
-        let bundle = bundle.dir().into();
-        ExecRequest { bundle, operation, env, cwd, user, terminal, ended: false, kill_children_first }
-    }
 }
 
 /// What the helper does in the container.

@@ -107,7 +107,7 @@ fn start(request: &ExecRequest, fds: Vec<OwnedFd>, control: &OwnedFd) -> Result<
         setns(namespace, CloneFlags::CLONE_NEWPID).step("enter the container's pid namespace")?;
     }
     let ending = match request.operation {
-        Operation::Program(_) if request.kill_children_first => Ending::ChildrenFirst,
+        Operation::Program(_) if request.exec.kill_children_first => Ending::ChildrenFirst,
         Operation::Program(_) => Ending::HangUp,
         Operation::Send(_) | Operation::Receive(_) => Ending::ByItself,
     };

@@ -29,10 +29,7 @@ const MAX_RESULT_BYTES: u64 = 64 << 10;
 pub(super) async fn out(here: &Here<'_>, path: &str, read: Incoming<'_>, out: &mut Out) -> Answered {
     let (from, over) = (absolute(path)?, here.over);
     here.note("cp", format!("copies {path} out of {}", if over { "what it has left" } else { "it" }));
-    let running = here.spawn("copy files", move |exe, bundle| match over {
-        true => copy::copy_out_exited(exe, bundle, &from),
-        false => copy::copy_out(exe, bundle, &from),
-    });
+    let running = here.spawn("copy files", move |exe, bundle| copy::copy_out(exe, bundle, &from, over));
     carry(here, running.await?, As::Bytes, read, out).await
 }
 

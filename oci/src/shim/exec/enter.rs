@@ -62,7 +62,8 @@ impl<'a> ContainerEntry<'a> {
     ) -> Result<ContainerEntry<'a>, Failure> {
         let enter = |e: io::Error| failed("enter the container", e, "");
         let root = ContainerRoot::open(&PathBuf::from(format!("/proc/{}/root", init.pid))).map_err(enter)?;
-        let user = user::resolve(&root, request.user.as_deref().or(config.user.as_deref()), config.idmap)?;
+        let user =
+            user::resolve(&root, request.exec.user.as_deref().or(config.user.as_deref()), config.idmap)?;
         let base = config.idmap.map_or(0, |map| map.host);
         let mut namespaces = Vec::new();
         for (name, kind) in NAMESPACES {
@@ -71,12 +72,14 @@ impl<'a> ContainerEntry<'a> {
             }
         }
         let process = spec.process().as_ref();
-        let cwd = request.cwd.clone().or_else(|| process.map(|p| p.cwd().clone()));
+        let cwd = request.exec.cwd.clone().or_else(|| process.map(|p| p.cwd().clone()));
         let mut env = user.with_home(process.and_then(|p| p.env().clone()).unwrap_or_default());
-        if request.terminal.is_some() && !env.iter().chain(&request.env).any(|it| it.starts_with("TERM=")) {
+        if request.exec.terminal.is_some()
+            && !env.iter().chain(&request.exec.env).any(|it| it.starts_with("TERM="))
+        {
             env.push("TERM=xterm".into());
         }
-        env.extend_from_slice(&request.env);
+        env.extend_from_slice(&request.exec.env);
         Ok(ContainerEntry {
             spec,
             host_uid: base + user.uid,
@@ -110,7 +113,7 @@ impl<'a> ContainerEntry<'a> {
         // Stay the container's root until everything is prepared.
         become_root().step("become root inside")?;
         nix::unistd::setsid().step("begin a session")?;
-        match (request.terminal, <[OwnedFd; 3]>::try_from(fds)) {
+        match (request.exec.terminal, <[OwnedFd; 3]>::try_from(fds)) {
             (Some(size), _) => self.open_terminal(size, control)?,
             (None, Ok(fds)) => set_stdio(fds.each_ref()).step("connect its pipes")?,
             (None, Err(_)) => return Err(failed("connect its pipes", "the agent has sent none", "")),
