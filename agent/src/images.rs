@@ -45,7 +45,7 @@ pub use self::{
     prune::{GcPolicy, collect_garbage},
     pull::{FILE_SCHEME, PullProgress, PulledImage},
     replica_check::maintain_replicas,
-    replicate::{ReplicaProgress, ReplicatedImage},
+    replicate::ReplicaProgress,
     serve::handle_request,
     shared_fetch::{FetchPhase, Fetched},
     variants::own_manifest,

@@ -9,6 +9,7 @@ use oci::{digest::Digest, reference::Reference};
 use placement::{ids::NodeId, ledger::Refusal};
 use tokio::{sync::mpsc, task::JoinSet, time::timeout};
 use wire::{
+    documents::image::Image,
     image::{ImageName, ImageRequest, ImageResponse},
     peer_request::{PeerRequest, PeerResponse},
 };
@@ -25,26 +26,13 @@ const PROGRESS_TIMEOUT: Duration = Duration::from_secs(10);
 /// The label that names a node's rack. Replicas in one rack may be lost together.
 const RACK_LABEL: &str = "rack";
 
-/// The result of the replication of an image.
-pub struct ReplicatedImage {
-    pub name: ImageName,
-    /// Names of the nodes that have it now.
-    pub nodes: Vec<String>,
-    /// Why there are fewer replicas than there should be.
-    pub trouble: Vec<String>,
-}
-
 /// The progress of a replica: its node, the bytes done and in all.
 pub type ReplicaProgress = (NodeId, u64, u64);
 
 impl Images {
     /// Announces an image that was just loaded here to all other nodes, and replicates it to some of them.
     /// `progress_sender` gets the progress, if there is a receiver.
-    pub async fn replicate(
-        &self,
-        name: ImageName,
-        progress_sender: mpsc::Sender<ReplicaProgress>,
-    ) -> ReplicatedImage {
+    pub async fn replicate(&self, name: ImageName, progress_sender: mpsc::Sender<ReplicaProgress>) -> Image {
         self.notify_changed();
         let announcement = ImageRequest::Loaded { name: name.clone() };
         for (node, answer) in self.request_each(self.other_nodes(), announcement).await {
@@ -81,7 +69,7 @@ impl Images {
             true => failed.iter().map(|(node, why)| format!("{}: {why}", self.node_name(*node))).collect(),
             false => Vec::new(),
         };
-        ReplicatedImage { name, nodes: self.node_names(replicas), trouble }
+        Image { trouble: Some(trouble), ..name.document(self.node_names(replicas)) }
     }
 
     /// Chooses the node for the next replica: from the rack with the fewest replicas. The hash gives each image

@@ -154,7 +154,7 @@ async fn keep_copies(services: &Services, name: ImageName, out: &mut Out) -> Res
     let mut steps = BTreeMap::<NodeId, (u64, u64)>::new();
     loop {
         tokio::select! {
-            kept = &mut spreading => return Ok(Image { trouble: Some(kept.trouble), ..image(kept.name, kept.nodes) }),
+            kept = &mut spreading => return Ok(kept),
             Some((node, done, total)) = told.recv() => {
                 steps.insert(node, (done, total));
                 let nodes: Vec<String> = steps.keys().map(|node| services.storage.images.node_name(*node)).collect();
@@ -172,7 +172,7 @@ pub(super) async fn list(services: &Services) -> Result<Value, Refusal> {
     let all = images.list().await?;
     let items = all.names.into_iter().map(|row| {
         let nodes: BTreeSet<String> = row.nodes.iter().map(|node| images.node_name(*node)).collect();
-        image(row.name, nodes.into_iter().collect())
+        row.name.document(nodes.into_iter().collect())
     });
     // No placer is involved, so the coverage lists only the nodes that did not answer.
     Ok(json!(api::list(clock::now().wall_ms, Coverage::without(all.unanswered), items.collect())))
@@ -228,10 +228,4 @@ pub(super) async fn prune(services: &Services, unused_ms: u64) -> Value {
     let images: BTreeSet<String> = all.iter().flat_map(|pruned| pruned.images.iter().cloned()).collect();
     let list = api::list(clock::now().wall_ms, Coverage::without(missing), all);
     json!(ImagesPruned { list, changed: freed_bytes > 0 || !images.is_empty(), freed_bytes, images })
-}
-
-fn image(name: ImageName, nodes: Vec<String>) -> Image {
-    let digest = name.pinned().digest().to_owned();
-    let ImageName { reference, size_bytes, layers, .. } = name;
-    Image { reference, digest, size_bytes, layers, nodes, ..Image::default() }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use agent::images::{ReplicatedImage, maintain_replicas};
+use agent::images::maintain_replicas;
 use oci::digest::Digest;
 use tokio::sync::mpsc;
 
@@ -11,7 +11,7 @@ use super::{
     node::{Node, TIMEOUT, cell},
 };
 
-async fn spread(node: &Node, name: &str) -> ReplicatedImage {
+async fn spread(node: &Node, name: &str) -> wire::documents::image::Image {
     let told = node.images.named_image(&name.parse().unwrap()).unwrap().unwrap();
     node.images.replicate(told, mpsc::channel(1).0).await
 }
@@ -41,7 +41,7 @@ async fn a_load_is_kept_on_three_nodes_in_different_racks() {
     let image = load(&nodes[0], "web:1", 1, &[400_000, 300_000]);
     let kept = spread(&nodes[0], "web:1").await;
     assert_eq!(
-        (kept.nodes.as_slice(), kept.trouble.len()),
+        (kept.nodes.as_slice(), kept.trouble.unwrap().len()),
         (["h1", "h4", "h5"].map(String::from).as_slice(), 0)
     );
     for node in [&nodes[3], &nodes[4]] {
@@ -85,7 +85,7 @@ async fn a_small_cell_has_fewer_copies_without_an_error() {
     let nodes = cell(&["h1", "h2"]).await;
     let image = load(&nodes[0], "web:1", 1, &[100_000]);
     let kept = spread(&nodes[0], "web:1").await;
-    assert_eq!((kept.nodes, kept.trouble), (vec!["h1".to_string(), "h2".to_string()], vec![]));
+    assert_eq!((kept.nodes, kept.trouble.unwrap()), (vec!["h1".to_string(), "h2".to_string()], vec![]));
     assert!(nodes[1].whole(&image));
 }
 

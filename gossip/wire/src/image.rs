@@ -4,7 +4,7 @@
 use placement::image::Pinned;
 use serde::{Deserialize, Serialize};
 
-use super::Secret;
+use super::{Secret, documents::image::Image};
 
 /// A request about images.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -109,6 +109,13 @@ pub struct ImageName {
 }
 
 impl ImageName {
+    /// What users see of it. `nodes`: those that have it.
+    pub fn document(self, nodes: Vec<String>) -> Image {
+        let digest = self.pinned().digest().to_owned();
+        let ImageName { reference, size_bytes, layers, .. } = self;
+        Image { reference, digest, size_bytes, layers, nodes, ..Image::default() }
+    }
+
     /// What a job with this name keeps.
     pub fn pinned(&self) -> Pinned<'_> {
         Pinned(self.variants.as_ref().unwrap_or(&self.digest))
