@@ -13,8 +13,6 @@ pub enum Error {
     Io { doing: &'static str, path: PathBuf, source: io::Error },
     #[error("no image is named {reference}{}", known(known_names))]
     UnknownImage { reference: Reference, known_names: Vec<Reference> },
-    #[error("{reference} is not stored: no blob has that digest; load or pull the image again")]
-    UnknownDigest { reference: Reference },
     #[error("{what} {digest} is missing from the store: load or pull the image again")]
     MissingBlob { what: &'static str, digest: Digest },
     #[error(

@@ -100,28 +100,16 @@ impl Store {
         Ok(listing)
     }
 
-    /// The digest of the manifest that `reference` refers to. A digest in the reference takes precedence over its
-    /// tag.
-    pub fn resolve(&self, reference: &Reference) -> Result<Digest, Error> {
-        if let Some(digest) = reference.digest() {
-            return match self.blob_path(digest).exists() {
-                true => Ok(*digest),
-                false => Err(Error::UnknownDigest { reference: reference.clone() }),
-            };
-        }
-        match read_record(&self.name_path(reference))? {
-            Some(record) => Ok(record.digest),
-            None => Err(self.unknown(reference)?),
-        }
-    }
-
     /// Delete a name, and return the digest it referred to. The content stays until [`Store::collect`].
     pub fn remove(&self, reference: &Reference) -> Result<Digest, Error> {
         let _state = self.state.lock();
         let path = self.name_path(reference);
         // If the reference has a digest, the name must refer to it. Otherwise another image would lose its name.
         let record = read_record(&path)?.map(named).filter(|image| image.is_meant_by(reference));
-        let Some(record) = record else { return Err(self.unknown(reference)?) };
+        let Some(record) = record else {
+            let known_names = self.list()?.names.into_iter().map(|named| named.reference).collect();
+            return Err(Error::UnknownImage { reference: reference.clone(), known_names });
+        };
         self.remove_name(reference)?;
         Ok(record.digest)
     }
@@ -191,11 +179,6 @@ impl Store {
             }
         }
         Ok(())
-    }
-
-    fn unknown(&self, reference: &Reference) -> Result<Error, Error> {
-        let known_names = self.list()?.names.into_iter().map(|named| named.reference).collect();
-        Ok(Error::UnknownImage { reference: reference.clone(), known_names })
     }
 }
 

@@ -63,7 +63,7 @@ fn a_compression_that_is_not_supported_is_named() {
 }
 
 fn check(store: &Store, digest: &Digest) {
-    assert_eq!(store.resolve(&reference("docker.io/library/hello:1")).unwrap(), *digest);
+    assert_eq!(store.lookup(&reference("docker.io/library/hello:1")).unwrap().unwrap().digest, *digest);
     let image = store.image(digest).unwrap();
     assert_eq!(
         (&image.entrypoint[..], &image.env[..], &image.cmd[..]),

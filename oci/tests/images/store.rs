@@ -27,7 +27,7 @@ fn image(name: &str) -> Image {
 #[test]
 fn names_come_and_go() {
     let world = World::new();
-    let unknown = world.store.resolve(&reference("web:1")).unwrap_err();
+    let unknown = world.store.remove(&reference("web:1")).unwrap_err();
     let expected = "no image is named web:1; no image is stored, load one with `covey image load FILE`";
     assert_eq!(unknown.to_string(), expected);
     let loaded = world.load(&image("web:1").files()).unwrap().remove(0);
@@ -37,10 +37,8 @@ fn names_come_and_go() {
     };
     assert_eq!(names(&world.store), ["web:1", "web:also"]);
     assert_eq!(world.store.image(&loaded.digest).unwrap().size, loaded.size);
-    let error = world.store.resolve(&reference("web:2")).unwrap_err();
+    let error = world.store.remove(&reference("web:2")).unwrap_err();
     assert_eq!(error.to_string(), "no image is named web:2; stored are web:1, web:also");
-    let by_digest = reference(&format!("anything@{}", loaded.digest));
-    assert_eq!(world.store.resolve(&by_digest).unwrap(), loaded.digest);
     let other = reference(&format!("web:1@{}", Digest::of(b"another")));
     assert!(matches!(world.store.remove(&other), Err(Error::UnknownImage { .. })));
     assert_eq!(world.store.remove(&reference("web:1")).unwrap(), loaded.digest);
@@ -51,7 +49,7 @@ fn names_come_and_go() {
     // A name refers to the image that was loaded last.
     let newer =
         world.load(&Image::new("web:also").layer(Tar::default().file("new", "")).files()).unwrap().remove(0);
-    assert_eq!(world.store.resolve(&reference("web:also")).unwrap(), newer.digest);
+    assert_eq!(world.store.lookup(&reference("web:also")).unwrap().unwrap().digest, newer.digest);
 }
 
 #[test]
@@ -120,7 +118,7 @@ fn an_unreadable_record_is_named_and_stops_nothing_else() {
             .starts_with("the record of an image name, DIR/content/names/broken.json, cannot be read: EOF"),
         "{message}"
     );
-    assert_eq!(world.store.resolve(&reference("web:1")).unwrap(), loaded.digest);
+    assert_eq!(world.store.lookup(&reference("web:1")).unwrap().unwrap().digest, loaded.digest);
     // The needs of the damaged manifest are unknown, so nothing may be deleted.
     let before = world.content();
     assert!(matches!(world.store.collect(&[]), Err(Error::NameRecord { .. })));
@@ -216,13 +214,12 @@ fn a_crash_at_any_step() {
         let status = nix::sys::wait::waitpid(child, None).unwrap();
         let store = Store::open(&root).unwrap();
         assert_eq!(fs::read_dir(root.join("tmp")).unwrap().count(), 0);
-        match store.resolve(&reference("web:1")) {
-            Ok(digest) => {
+        match store.lookup(&reference("web:1")).unwrap().map(|named| named.digest) {
+            Some(digest) => {
                 assert_eq!(store.ensure_unpacked(&digest).unwrap().len(), 3);
                 whole += 1;
             }
-            Err(error) => {
-                assert!(matches!(error, Error::UnknownImage { .. }), "{error}");
+            None => {
                 // Its content so far is complete: it is garbage, or the next load reuses it.
                 let again = layout::load(&store, &dir, None, &mut |_, _| {}).unwrap();
                 assert_eq!(store.ensure_unpacked(&again[0].digest).unwrap().len(), 3);
@@ -330,7 +327,7 @@ fn an_image_of_one_binary() {
         image_from_binary(store, &binary, &reference("hello:1")).unwrap()
     };
     let made = make(&world.store, &exe);
-    assert_eq!(world.store.resolve(&reference("hello:1")).unwrap(), made.digest);
+    assert_eq!(world.store.lookup(&reference("hello:1")).unwrap().unwrap().digest, made.digest);
     let image = world.store.image(&made.digest).unwrap();
     assert_eq!(
         (&image.entrypoint[..], &image.cmd[..], image.size),
