@@ -342,7 +342,7 @@ pub enum StoreChange {
 #[derive(Debug, Clone, PartialEq)]
 pub struct StartRun {
     pub run: RunId,
-    /// The variables in its command are not yet expanded.
+    /// The variables in its command are not yet expanded. The container's variables and ports are those below.
     pub spec: TaskSpec,
     /// The container's host name.
     pub hostname: String,
