@@ -24,7 +24,7 @@ use agent_core::event::{RunId, StartRun};
 use host::clock;
 use oci::bundle::{Bind, BindKind};
 use placement::{
-    ids::{JobKey, Principal},
+    ids::Principal,
     job::document::{CREDENTIAL_VARIABLE, SOCKET_VARIABLE},
 };
 use tokio::sync::{Notify, oneshot};
@@ -40,8 +40,6 @@ use crate::sync::locked;
 const MOUNT_POINT: &str = "/.covey/identity";
 /// Where it has the command `covey`.
 const BINARIES: &str = "/.covey/bin";
-/// For images without a `PATH`.
-const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 const CREDENTIAL_LIFETIME_MS: u64 = 600_000;
 /// Tests shorten the lifetime with it.
 const TEST_LIFETIME: &str = "COVEY_TEST_CREDENTIAL_MS";
@@ -111,13 +109,13 @@ impl Containers {
         start: &StartRun,
         env: &mut BTreeMap<String, String>,
     ) -> Result<Vec<Bind>, Failure> {
-        if start.container.identity.is_none() {
+        if start.spec.container.identity.is_none() {
             return Ok(Vec::new());
         }
         env.insert(SOCKET_VARIABLE.into(), format!("{MOUNT_POINT}/socket"));
         env.insert(CREDENTIAL_VARIABLE.into(), format!("{MOUNT_POINT}/credential"));
         // At the end, so that a `covey` of the image wins.
-        let path = format!("{}:{BINARIES}", env.get("PATH").map_or(DEFAULT_PATH, String::as_str));
+        let path = format!("{}:{BINARIES}", env.get("PATH").map_or(oci::spec::DEFAULT_PATH, String::as_str));
         env.insert("PATH".into(), path);
         let source = self.files.directory(start.run).map_err(cannot_create)?.join("identity");
         Ok(vec![
@@ -132,9 +130,8 @@ impl Containers {
 
     /// Creates the socket and the credential of a run that is about to start, if it has an identity. Blocking.
     pub(super) fn create_identity(&self, start: &StartRun) -> Result<(), Failure> {
-        let Some(rights) = &start.container.identity else { return Ok(()) };
-        let job = JobKey { owner: start.owner.clone(), name: start.job_name.clone() };
-        let principal = Principal::of_task(&job, start.run.key, rights);
+        let Some(rights) = &start.spec.container.identity else { return Ok(()) };
+        let principal = Principal::of_task(&start.spec.job, start.run.key, rights);
         let create = || {
             let directory = self.files.ensure_directory(start)?;
             fs::write(directory.join("principal"), &principal.0)?;

@@ -66,8 +66,8 @@ impl Watched {
             return Ok(());
         }
         self.containers.close_ports(&start).await?;
-        let limited = !start.container.io.is_unlimited();
-        let init_processes = prepare::has_init_processes(&start.container);
+        let limited = !start.spec.container.io.is_unlimited();
+        let init_processes = prepare::has_init_processes(&start.spec.container);
         let (bundle, channel, wired) = prepare::spawn(&self.containers, start, files).await?;
         let said = announcement(channel.into()).await;
         if wired.namespace.is_some() {
@@ -237,7 +237,7 @@ pub(super) fn ended(bundle: &Bundle) -> ContainerExit {
 
 /// A restart of the machine leaves the bundles of containers, but not their cgroups.
 fn has_no_cgroup(bundle: &Bundle) -> bool {
-    bundle.config().is_ok_and(|config| config.cgroup.dirs().iter().all(|dir| !dir.exists()))
+    bundle.config().is_ok_and(|config| !config.cgroup.exists())
 }
 
 /// The cause of an OOM kill of this run.
