@@ -79,6 +79,7 @@ use tokio::{
     sync::{Notify, watch::Receiver},
     time::timeout,
 };
+use web::Caller;
 use wire::{Call, Reply, access::Action};
 
 pub(crate) use self::{
@@ -276,7 +277,7 @@ async fn answer(
     if peer.uid() != 0 {
         return refuse(peer.uid(), &mut read, &mut out).await;
     }
-    client(&mut read, out, Client { principal: Principal(ROOT.into()), key: None }, services).await
+    client(&mut read, out, Caller { user: Principal(ROOT.into()), login: None }, services).await
 }
 
 /// Serves one request from the network. `principal` is the subject of the client's certificate, `key` the hash of its key.
@@ -286,24 +287,17 @@ pub(crate) async fn remote(
     services: &Services,
 ) -> Result<(), FrameError> {
     let Stream { outgoing, mut incoming } = stream;
-    client(&mut incoming, Out::new(outgoing), Client { principal, key: Some(key) }, services).await
-}
-
-/// The client, as authenticated by the kernel or by a certificate.
-struct Client {
-    principal: Principal,
-    /// The hash of the key in its certificate. None: root on this machine. Of a task: its run.
-    key: Option<String>,
+    client(&mut incoming, Out::new(outgoing), Caller { user: principal, login: Some(key) }, services).await
 }
 
 async fn client(
     mut read: Incoming<'_>,
     mut out: Out,
-    client: Client,
+    client: Caller,
     services: &Services,
 ) -> Result<(), FrameError> {
-    let (request, _held) = match services.intake.read(&mut read, &client.principal).await {
-        Ok(Some((request, held))) => (task_socket::sent_by(request, &client.principal), held),
+    let (request, _held) = match services.intake.read(&mut read, &client.user).await {
+        Ok(Some((request, held))) => (task_socket::sent_by(request, &client.user), held),
         Ok(None) => return Ok(()),
         Err(Stopped::Frame(error)) => return Err(error),
         Err(refused) => return finish(&mut out, Err(refused)).await,
@@ -315,7 +309,7 @@ async fn client(
         Ok(stamp) => stamp,
         Err(refusal) => return finish(&mut out, Err(refusal.into())).await,
     };
-    let action = Action::of(&request.call, client.principal.owner());
+    let action = Action::of(&request.call, client.user.owner());
     let is_stream = matches!(request.call, Call::Attach(_));
     let access = access::Access::new(services, &client, &request.call, &action);
     let checked = access.check().await;
@@ -331,7 +325,7 @@ async fn client(
     };
     entry.end(&result);
     if let (Err(Stopped::Refused(refusal)), Some(job)) = (&mut result, &job) {
-        misspelt::add_hint(refusal, &services.cell.state(), job, client.principal.owner());
+        misspelt::add_hint(refusal, &services.cell.state(), job, client.user.owner());
     }
     match result {
         _ if out.is_writing => Ok(()),
@@ -345,7 +339,7 @@ async fn client(
 }
 
 /// Answers a request that the client may make.
-async fn execute(cx: Context<'_>, client: &Client, read: Incoming<'_>, out: &mut Out) -> Answered {
+async fn execute(cx: Context<'_>, client: &Caller, read: Incoming<'_>, out: &mut Out) -> Answered {
     match &cx.forwarded.request.call {
         Call::Attach(call) => {
             let call = call.clone();

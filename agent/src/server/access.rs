@@ -19,7 +19,7 @@ use wire::{
     documents::job::JobDetails,
 };
 
-use super::{Client, Services, no_quorum};
+use super::{Caller, Services, no_quorum};
 
 /// How far a node's ledger may be behind.
 const MAX_LEDGER_DELAY: Duration = Duration::from_secs(1);
@@ -30,7 +30,7 @@ const LOGIN_HINT: &str = "log in again with a new token: `covey token --role use
 /// A request at the node that the client has asked.
 pub(super) struct Access<'a> {
     services: &'a Services,
-    client: &'a Client,
+    client: &'a Caller,
     action: &'a Action,
     /// The placer checks the rights, with the ledger that the entry is applied to.
     is_change: bool,
@@ -39,7 +39,7 @@ pub(super) struct Access<'a> {
 }
 
 impl<'a> Access<'a> {
-    pub(super) fn new(services: &'a Services, client: &'a Client, call: &Call, action: &'a Action) -> Self {
+    pub(super) fn new(services: &'a Services, client: &'a Caller, call: &Call, action: &'a Action) -> Self {
         let job = match call {
             Call::Attach(call) => Some(call.task().0),
             Call::VolumeRm { job, .. } | Call::Backup(BackupCall::Volumes { job, .. }) => Some(job),
@@ -56,7 +56,7 @@ impl<'a> Access<'a> {
     /// # Errors
     /// `denied`, with who may.
     pub(super) async fn check(&self) -> Result<(), Refusal> {
-        let (cell, Client { principal, key }) = (&self.services.cell, self.client);
+        let (cell, Caller { user: principal, login: key }) = (&self.services.cell, self.client);
         let is_known = || {
             let ledger = cell.state();
             if principal.is_task() {
@@ -72,19 +72,19 @@ impl<'a> Access<'a> {
     }
 
     fn check_entry(&self) -> Result<(), Refusal> {
-        let check = |job| self.services.cell.state().authorize_entry(&self.client.principal, job);
+        let check = |job| self.services.cell.state().authorize_entry(&self.client.user, job);
         self.entered.as_ref().map_or(Ok(()), check)
     }
 
     fn check_now(&self) -> Result<(), Refusal> {
         let ledger = self.services.cell.state();
         check_client(&ledger, self.client, self.action)?;
-        if self.is_change { Ok(()) } else { check_rights(&ledger, &self.client.principal, self.action) }
+        if self.is_change { Ok(()) } else { check_rights(&ledger, &self.client.user, self.action) }
     }
 
     /// Returns when the client has lost the login or the right. Never for a change: it is short, and may itself end the login.
     pub(super) async fn ended(&self) -> Refusal {
-        let (cell, Client { principal, key }) = (&self.services.cell, self.client);
+        let (cell, Caller { user: principal, login: key }) = (&self.services.cell, self.client);
         if self.is_change || key.is_none() {
             return pending().await;
         }
@@ -122,16 +122,16 @@ impl<'a> Access<'a> {
 
 /// Checks what only the node that was asked knows: the client's key, and where the client is. A certificate is valid for 90 days, but
 /// its login may have been ended, or the name may be another person's by now.
-fn check_client(ledger: &Ledger, Client { principal, key }: &Client, action: &Action) -> Result<(), Refusal> {
-    let (who, Some(key)) = (&principal.0, key) else { return Ok(()) };
+fn check_client(ledger: &Ledger, client: &Caller, action: &Action) -> Result<(), Refusal> {
+    let Caller { user: principal, login: Some(key) } = client else { return Ok(()) };
     if ledger.cell.is_none() {
         Err(no_quorum("this node has no copy of the ledger yet, so it knows no users".into()))
     } else if principal.is_task() {
         check_task(ledger, principal, action)
     } else if !ledger.principals.contains_key(principal) {
-        Err(Refusal::denied(format!("this cell knows no user `{who}`"), LOGIN_HINT))
+        Err(ledger.unknown_principal(principal))
     } else if !ledger.has_login(principal, key) {
-        Err(Refusal::denied(format!("this login of `{who}` was ended"), LOGIN_HINT))
+        Err(Refusal::denied(format!("this login of `{}` was ended", principal.0), LOGIN_HINT))
     } else if action.verb == Verb::StopHere {
         let message = "only a command on the node itself may stop its copy of a task";
         Err(Refusal::denied(message, "run the command there as root, or leave out --here"))
@@ -242,7 +242,7 @@ mod tests {
     #[test]
     fn a_certificate_is_worth_nothing_without_a_record_of_its_user() {
         let client =
-            |name: &str| Client { principal: Principal(name.into()), key: Some(format!("{:064x}", 100)) };
+            |name: &str| Caller { user: Principal(name.into()), login: Some(format!("{:064x}", 100)) };
         let check = |ledger, name| check_client(&ledger, &client(name), &Action::of(&Call::Top, name));
         check(ledger(), "ann").unwrap();
         assert_eq!(check(ledger(), "root").unwrap_err().code, "denied");

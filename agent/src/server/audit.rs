@@ -15,7 +15,7 @@ use wire::{
     peer_request::{PeerRequest, PeerResponse},
 };
 
-use super::{Answered, Client, Out, Services, Stopped, quota::short};
+use super::{Answered, Caller, Out, Services, Stopped, quota::short};
 use crate::{
     api,
     audit::{Audit, Report, keepers, newest},
@@ -32,13 +32,13 @@ pub(super) struct PendingEntry<'a> {
 }
 
 impl<'a> PendingEntry<'a> {
-    pub(super) fn new(audit: &'a Audit, client: &Client, action: &Action) -> Self {
+    pub(super) fn new(audit: &'a Audit, client: &Caller, action: &Action) -> Self {
         let report = Report {
-            user: client.principal.name().into(),
+            user: client.user.name().into(),
             login: client
-                .key
+                .login
                 .as_deref()
-                .map(|key| if client.principal.is_task() { key.into() } else { short(key) }),
+                .map(|key| if client.user.is_task() { key.into() } else { short(key) }),
             verb: action.verb.name(),
             arguments: action.arguments.clone(),
             outcome: Outcome::Unknown,

@@ -22,7 +22,7 @@ use wire::{
     http::{KeysEnded, Link, NewKey},
 };
 
-use super::{Client, MAX_REFUSED_BYTES, Out, Services, client, invalid};
+use super::{MAX_REFUSED_BYTES, Out, Services, client, invalid};
 use crate::https::Port;
 
 /// Between the agent and the HTTP server, for each request.
@@ -37,7 +37,7 @@ impl Backend for Agent {
             Err(why) => return stream::iter([Reply::Error(invalid(why))]).boxed(),
         };
         let (services, (replies, ours)) = (self.0.clone(), duplex(BUFFER_BYTES));
-        let from = Client { principal: caller.user.clone(), key: caller.login.clone() };
+        let from = caller.clone();
         let (read, write) = split(ours);
         tokio::spawn(async move { client(&mut request.chain(read), Out::new(write), from, &services).await });
         stream::unfold(replies, |mut replies| async {
@@ -84,7 +84,7 @@ pub(super) async fn refuse_with(mut stream: UnixStream, status: &str, error: Ref
 }
 
 /// Makes a key with the rights of the client's login.
-pub(super) fn new_key(services: &Services, client: &Client, options: NewKey) -> Result<Value, Refusal> {
+pub(super) fn new_key(services: &Services, client: &Caller, options: NewKey) -> Result<Value, Refusal> {
     let Some(site) = &services.https else {
         let message = format!("the node {} does not serve HTTPS", services.name());
         let hint =
@@ -92,15 +92,15 @@ pub(super) fn new_key(services: &Services, client: &Client, options: NewKey) -> 
         return Err(Refusal::conflict(message, hint));
     };
     check_lifetime(services, client, options.ttl_ms)?;
-    let caller = Caller { user: client.principal.clone(), login: client.key.clone() };
-    Ok(json!(Link::new(&format!("https://{}", site.address), options, site.keys.create(caller, options)?)))
+    let secret = site.keys.create(client.clone(), options)?;
+    Ok(json!(Link::new(&format!("https://{}", site.address), options, secret)))
 }
 
 /// A user must not extend his login by a key.
-fn check_lifetime(services: &Services, client: &Client, ttl_ms: u64) -> Result<(), Refusal> {
+fn check_lifetime(services: &Services, client: &Caller, ttl_ms: u64) -> Result<(), Refusal> {
     let ledger = services.cell.state();
-    let mut logins = ledger.principals.get(&client.principal).into_iter().flat_map(|user| &user.logins);
-    let Some(login) = logins.find(|login| Some(&login.key) == client.key.as_ref()) else { return Ok(()) };
+    let mut logins = ledger.principals.get(&client.user).into_iter().flat_map(|user| &user.logins);
+    let Some(login) = logins.find(|login| Some(&login.key) == client.login.as_ref()) else { return Ok(()) };
     let end_ms = login.at_ms.saturating_add(PRINCIPAL_CERTIFICATE_LIFETIME.as_millis() as u64);
     if clock::now().wall_ms.saturating_add(ttl_ms) < end_ms {
         return Ok(());
@@ -109,7 +109,7 @@ fn check_lifetime(services: &Services, client: &Client, ttl_ms: u64) -> Result<(
     Err(Refusal::new("invalid", message, Some("give a shorter --ttl, or log in again")))
 }
 
-pub(super) fn end_keys(services: &Services, client: &Client) -> Result<Value, Refusal> {
-    let keys = services.https.as_ref().map_or(Ok(0), |site| site.keys.end_all(&client.principal))?;
+pub(super) fn end_keys(services: &Services, client: &Caller) -> Result<Value, Refusal> {
+    let keys = services.https.as_ref().map_or(Ok(0), |site| site.keys.end_all(&client.user))?;
     Ok(json!(KeysEnded { keys }))
 }

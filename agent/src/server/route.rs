@@ -16,7 +16,7 @@ use super::{
 use crate::removed;
 
 /// Answers a request from a client of this node.
-pub(super) async fn route(mut cx: Context<'_>, client: &super::Client, out: &mut Out) -> Answered {
+pub(super) async fn route(mut cx: Context<'_>, client: &super::Caller, out: &mut Out) -> Answered {
     let call = &cx.forwarded.request.call;
     registries::check(cx.services, &cx.stamp.principal, call).await?;
     cx.forwarded.images = change::images(&cx).await?;
@@ -28,7 +28,7 @@ pub(super) async fn route(mut cx: Context<'_>, client: &super::Client, out: &mut
 }
 
 /// The placer answers the first three calls. This node answers the others, and asks other nodes if it lacks data.
-async fn answer(cx: &Context<'_>, client: &super::Client, out: &mut Out) -> Answered {
+async fn answer(cx: &Context<'_>, client: &super::Caller, out: &mut Out) -> Answered {
     let (services, images) = (cx.services, &cx.services.storage.images);
     let key = |job| cx.key(&job);
     let named = |job: Option<JobName>| existing(cx, job.map(key));

@@ -25,7 +25,7 @@ use tokio::{
 use web::{Caller, TaskClient, TaskMemory};
 use wire::Request;
 
-use super::{Client, Out, REFUSED_REQUEST_TIMEOUT, Services, client, finish, http};
+use super::{Out, REFUSED_REQUEST_TIMEOUT, Services, client, finish, http};
 use crate::runner::{Credential, TaskSocket};
 
 /// Open connections of one task, of all tasks of an owner on this node, and of all tasks on this node.
@@ -181,7 +181,7 @@ impl Task {
             return refuse_frames(stream, refusal).await;
         }
         let (mut read, write) = stream.into_split();
-        let from = Client { principal: self.caller.user.clone(), key: self.caller.login.clone() };
+        let from = self.caller.clone();
         if let Err(error) = client(&mut read, Out::new(write), from, &self.shared.services).await {
             tracing::debug!("a request of {}: {error}", self.caller.user.name());
         }

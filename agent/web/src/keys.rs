@@ -26,6 +26,7 @@ const MAX_KEYS_PER_USER: usize = 256;
 pub struct Caller {
     pub user: Principal,
     /// The hash of the key in the user's certificate. None: root on the node, or the backend has its own credentials.
+    /// Of a task: its run.
     pub login: Option<String>,
 }
 

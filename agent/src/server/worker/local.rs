@@ -18,7 +18,7 @@ use crate::{
     cell::Cell,
     peers::AskError,
     server::{
-        Client, Services, gather, no_quorum,
+        Caller, Services, gather, no_quorum,
         read::{Read, Seen},
     },
 };
@@ -63,7 +63,7 @@ pub(crate) async fn send_on<T: Serialize>(services: &Services, stream: Stream, f
 ///
 /// # Errors
 /// `worker`, with where to go.
-pub(in crate::server) fn admits(services: &Services, client: &Client, call: &Call) -> Result<(), Refusal> {
+pub(in crate::server) fn admits(services: &Services, client: &Caller, call: &Call) -> Result<(), Refusal> {
     let is_about_itself = matches!(
         call,
         Call::Read(ReadCall::Nodes | ReadCall::Tasks { job: None })
@@ -74,7 +74,7 @@ pub(in crate::server) fn admits(services: &Services, client: &Client, call: &Cal
             | Call::NodePrune { node: None }
             | Call::Leave { .. }
     );
-    match !services.cell.peers.is_worker_here() || is_about_itself && client.key.is_none() {
+    match !services.cell.peers.is_worker_here() || is_about_itself && client.login.is_none() {
         true => Ok(()),
         false => Err(refusal(services)),
     }
