@@ -15,7 +15,7 @@ use agent_core::{
 use host::clock;
 use placement::{
     ids::JobKey,
-    ledger::{Certificate, Command, DomainStep, Expect, OrderFailure, ROOT, Refusal},
+    ledger::{Certificate, Command, DomainStep, Expect, OrderFailure, ROOT, Refusal, SecretKey},
 };
 use rcgen::KeyPair;
 use tokio::{
@@ -44,7 +44,7 @@ const PROXY_WARNING: &str = "cannot keep the proxy of domains";
 const ORDER_WARNING: &str = "cannot order a certificate";
 
 /// Whether covey sets this secret itself, also after it was lost.
-pub(crate) fn is_own_secret(key: &placement::ledger::SecretKey) -> bool {
+pub(crate) fn is_own_secret(key: &SecretKey) -> bool {
     key.owner == ROOT && [ACCOUNT, proxy::CONFIGURATION].contains(&key.name.as_str())
 }
 
@@ -124,15 +124,14 @@ impl Keeper {
             Some(key) => key,
             None => {
                 let key = KeyPair::generate().map_err(failed)?;
-                secrets::store(&self.cell, &self.identity, ROOT, ACCOUNT, key.serialize_pem().as_bytes())
-                    .await?;
+                self.store(ACCOUNT, key.serialize_pem().as_bytes()).await?;
                 key
             }
         };
         let zone = format!("{}.{SUFFIX}", self.identity.identity().cell_name);
         let open = |key: &_| String::from_utf8(secrets::open(&self.identity, key)?).map_err(failed);
         let text = proxy::configuration(domains, (&zone, &acme::thumbprint(&account)), open)?.to_string();
-        secrets::store(&self.cell, &self.identity, ROOT, proxy::CONFIGURATION, text.as_bytes()).await?;
+        self.store(proxy::CONFIGURATION, text.as_bytes()).await?;
 
         let job = proxy::key();
         let (kind, text) = match change {
@@ -166,7 +165,7 @@ impl Keeper {
 
     /// The key of the ACME account. None: there is none, or it was lost with the cell's authority.
     fn account(&self) -> Result<Option<KeyPair>, Refusal> {
-        let pem = secrets::read(&self.cell, &self.identity, ROOT, ACCOUNT)?;
+        let pem = self.read(ACCOUNT)?;
         let parse = |pem: Vec<u8>| KeyPair::from_pem(&String::from_utf8(pem).ok()?).ok();
         Ok(pem.and_then(parse).filter(|key| key.is_compatible(&rcgen::PKCS_ECDSA_P256_SHA256)))
     }
@@ -205,6 +204,24 @@ impl Keeper {
         self.propose(Command::Domain(name.into(), step)).await?;
         self.journal.add(of_job(kind, &job, text));
         Ok(())
+    }
+
+    /// The value of one of covey's own secrets. None: there is no such secret, or it is lost.
+    fn read(&self, name: &str) -> Result<Option<Vec<u8>>, Refusal> {
+        let (ledger, who) = (self.cell.state(), &self.identity);
+        let key = SecretKey { owner: ROOT.into(), name: name.into() };
+        let sealed = ledger.secrets.get(&key).map(|record| &record.sealed);
+        sealed.filter(|it| !secrets::is_value_lost(who, it)).map(|it| secrets::open(who, it)).transpose()
+    }
+
+    /// Sets one of covey's own secrets, unless it has this value.
+    async fn store(&self, name: &str, value: &[u8]) -> Result<(), Refusal> {
+        if self.read(name).is_ok_and(|old| old.as_deref() == Some(value)) {
+            return Ok(());
+        }
+        let key = SecretKey { owner: ROOT.into(), name: name.into() };
+        let command = secrets::change(&self.cell, &self.identity, key, value)?;
+        self.cell.commit(command, |why| Refusal::new("no_quorum", why, None)).await.map(drop)
     }
 
     async fn propose(&self, command: Command) -> Result<(), Refusal> {

@@ -75,33 +75,6 @@ pub fn open(who: &IdentityHandle, sealed: &Sealed) -> Result<Vec<u8>, Refusal> {
     decrypt(&cell_key(who, &sealed.authority)?, &sealed.text)
 }
 
-/// The value of a secret in this node's ledger. None: there is no such secret, or it is lost.
-///
-/// # Errors
-/// This node does not have the authority.
-pub fn read(cell: &Cell, who: &IdentityHandle, owner: &str, name: &str) -> Result<Option<Vec<u8>>, Refusal> {
-    let record = cell.state().secrets.get(&SecretKey { owner: owner.into(), name: name.into() }).cloned();
-    record.filter(|record| !is_lost(who, record)).map(|record| open(who, &record.sealed)).transpose()
-}
-
-/// Sets a secret in covey's own name. Returns whether its value has changed.
-///
-/// # Errors
-/// This node is not the placer, or the ledger refuses the secret.
-pub async fn store(
-    cell: &Cell,
-    who: &IdentityHandle,
-    owner: &str,
-    name: &str,
-    value: &[u8],
-) -> Result<bool, Refusal> {
-    if read(cell, who, owner, name).is_ok_and(|old| old.as_deref() == Some(value)) {
-        return Ok(false);
-    }
-    let command = change(cell, who, SecretKey { owner: owner.into(), name: name.into() }, value)?;
-    cell.commit(command, |why| Refusal::new("no_quorum", why, None)).await
-}
-
 /// The command that gives a secret this value. The same value keeps its ciphertext, so that the ledger sees no change.
 pub(crate) fn change(
     cell: &Cell,
@@ -136,12 +109,7 @@ pub(crate) fn as_variable(name: &str, value: &[u8]) -> Result<Vec<u8>, &'static 
     Ok(pair)
 }
 
-/// Whether the secret was sealed for an authority that the cell has replaced.
-pub(crate) fn is_lost(who: &IdentityHandle, record: &SecretRecord) -> bool {
-    is_value_lost(who, &record.sealed)
-}
-
-/// The same for any sealed value.
+/// Whether the value was sealed for an authority that the cell has replaced.
 pub(crate) fn is_value_lost(who: &IdentityHandle, sealed: &Sealed) -> bool {
     !who.identity().accepts(&sealed.authority) && who.authority_of(&sealed.authority).is_none()
 }
@@ -149,7 +117,7 @@ pub(crate) fn is_value_lost(who: &IdentityHandle, sealed: &Sealed) -> bool {
 /// The record of a secret that can be opened.
 fn find(cell: &Cell, who: &IdentityHandle, key: &SecretKey) -> Result<Arc<SecretRecord>, Refusal> {
     let record = cell.state().secrets.get(key).cloned().ok_or_else(|| Refusal::no_secret(key))?;
-    if is_lost(who, &record) {
+    if is_value_lost(who, &record.sealed) {
         let message = format!("the secret {key} was lost with the cell's earlier authority");
         return Err(Refusal::not_found(message, &format!("set it again: covey secret set {key} < FILE")));
     }

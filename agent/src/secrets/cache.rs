@@ -14,7 +14,7 @@ use placement::{
 use tokio::time::{sleep, timeout};
 use wire::peer_request::{PeerRequest, PeerResponse};
 
-use super::{NOT_YET, decrypt, failed, find, is_lost, open};
+use super::{NOT_YET, decrypt, failed, find, is_value_lost, open};
 use crate::{cell::Cell, identity::IdentityHandle, peers::AskError, sync::locked};
 
 /// How long a node asks the placer before it uses what it has.
@@ -104,7 +104,7 @@ impl SecretCache {
             true if self.cell.peers.is_worker_here() && ledger.secrets.get(key).is_none() => true,
             true => record.is_some() || cached.index > ledger.applied,
             // No node can give it again.
-            false => record.is_some_and(|record| is_lost(&self.who, record)),
+            false => record.is_some_and(|record| is_value_lost(&self.who, &record.sealed)),
         };
         is_current.then(|| {
             cached.tasks.insert(task);

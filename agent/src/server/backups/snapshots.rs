@@ -21,7 +21,7 @@ use super::{
 use crate::{
     domains::is_own_secret,
     journal::of_cell,
-    secrets::{is_lost, saved},
+    secrets::{is_value_lost, saved},
     server::{Services, snapshot},
 };
 
@@ -47,7 +47,7 @@ pub(super) async fn seal(
     let (ledger, who) = (services.cell.state(), services.identity.clone());
     blocking(move || {
         let rest = ledger.secrets.iter().filter(|(key, _)| after.as_ref().is_none_or(|after| key > after));
-        let wanted = rest.filter(|(key, record)| !is_own_secret(key) && !is_lost(&who, record));
+        let wanted = rest.filter(|(key, record)| !is_own_secret(key) && !is_value_lost(&who, &record.sealed));
         let receivers = ledger.settings.alerts.receivers.iter().filter(|_| after.is_none());
         Ok(saved::seal_part(&who, &recipient, wanted.map(|(key, record)| (key, &**record)), receivers))
     })
