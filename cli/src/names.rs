@@ -54,17 +54,14 @@ impl FromStr for Target {
             }
             _ => (text, None),
         };
-        let (owner, name) = match job.split_once('/') {
-            Some((owner, name)) => (Some(owner.to_owned()), name),
-            None => (None, job),
-        };
-        if owner.as_deref() == Some("") || !is_label(base_name(name)) {
+        let JobName { owner, name } = job.into();
+        if owner.as_deref() == Some("") || !is_label(base_name(&name)) {
             return Err(format!(
                 "`{name}` is not a valid name (a lower-case letter, then lower-case letters, digits and -, at most 63 \
                  characters); a job has the form NAME or OWNER/NAME, a task NAME/INDEX or OWNER/NAME/INDEX"
             ));
         }
-        Ok(Target { job: JobName { owner, name: name.to_owned() }, index })
+        Ok(Target { job: JobName { owner, name }, index })
     }
 }
 

@@ -67,10 +67,7 @@ pub(crate) struct JobText(String);
 
 impl From<JobText> for JobName {
     fn from(JobText(text): JobText) -> JobName {
-        match text.split_once('/') {
-            Some((owner, name)) => JobName { owner: Some(owner.into()), name: name.into() },
-            None => JobName { owner: None, name: text },
-        }
+        text.as_str().into()
     }
 }
 

@@ -28,9 +28,9 @@ pub(crate) enum Secret {
 }
 
 fn parse_name(text: &str) -> Result<JobName, String> {
-    let (owner, name) = text.split_once('/').map_or((None, text), |(owner, name)| (Some(owner), name));
-    match is_secret_name(name) && owner != Some("") {
-        true => Ok(JobName { owner: owner.map(String::from), name: name.into() }),
+    let secret = JobName::from(text);
+    match is_secret_name(&secret.name) && secret.owner.as_deref() != Some("") {
+        true => Ok(secret),
         false => Err(format!("the name of a secret is {SECRET_NAME_RULE}")),
     }
 }

@@ -3,7 +3,7 @@
 use std::io::{IsTerminal, stderr};
 
 use gossip::token::Token;
-use placement::{ids::CellId, ledger::Role};
+use placement::ledger::Role;
 use serde_json::json;
 use wire::{
     ChangeCall,
@@ -44,12 +44,9 @@ pub(super) async fn create(
     call: impl FnOnce(String) -> ChangeCall,
     session: &Session,
 ) -> Result<(String, documents::cell::Token), Failure> {
-    let secret = session::random_bits()?;
-    // The hash does not depend on the cell's id, which is only known from the answer.
-    let hash = Token::hash(Token::new(CellId(String::new()), secret).secret());
-    let made: documents::cell::Token = session.read(call(hash)).await?;
-    let cell = made.cell.clone().unwrap_or_else(|| CellId(String::new()));
-    Ok((Token::new(cell, secret).to_string(), made))
+    let secret = wire::hex(&session::random_bits()?);
+    let made: documents::cell::Token = session.read(call(Token::hash(&secret))).await?;
+    Ok((wire::join::token_text(made.cell.as_ref().map_or("", |cell| &cell.0), &secret), made))
 }
 
 /// The command that uses the token.

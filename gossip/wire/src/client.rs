@@ -283,6 +283,13 @@ pub struct JobName {
     pub name: String,
 }
 
+impl From<&str> for JobName {
+    fn from(text: &str) -> JobName {
+        let (owner, name) = text.split_once('/').map_or((None, text), |(owner, name)| (Some(owner), name));
+        JobName { owner: owner.map(Into::into), name: name.into() }
+    }
+}
+
 impl std::fmt::Display for JobName {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         self.owner.iter().try_for_each(|owner| write!(f, "{owner}/"))?;

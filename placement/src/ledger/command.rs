@@ -133,9 +133,9 @@ pub enum Command {
         lost_after_ms: Option<u64>,
         #[serde(default, skip_serializing_if = "Option::is_none")]
         host_network: Option<HostNetwork>,
-        #[serde(default, skip_serializing_if = "NodeLossSettings::is_empty")]
+        #[serde(default, skip_serializing_if = "crate::is_default")]
         node_loss: NodeLossSettings,
-        #[serde(default, skip_serializing_if = "DomainSettings::is_empty")]
+        #[serde(default, skip_serializing_if = "crate::is_default")]
         domains: DomainSettings,
     },
     /// Freezes the cell, for so long after the entry's `at_ms` or until `Thaw`.

@@ -41,10 +41,6 @@ pub struct DomainSettings {
 }
 
 impl DomainSettings {
-    pub fn is_empty(&self) -> bool {
-        *self == DomainSettings::default()
-    }
-
     /// The ACME server that counts.
     pub fn acme(&self) -> &str {
         self.acme.as_deref().unwrap_or(DEFAULT_ACME)

@@ -117,7 +117,7 @@ impl Command {
             Command::Upgrade(_) => UPGRADE_LEVEL,
             Command::Rotation(_) => ROTATION_LEVEL,
             Command::Domain(..) | Command::SetSecret { .. } | Command::RemoveSecret { .. } => 6,
-            Command::Set { domains, .. } if !domains.is_empty() => 6,
+            Command::Set { domains, .. } if !crate::is_default(domains) => 6,
             Command::Recovery(RecoveryStep::Hold(held)) if matches!(held.item, Item::Secret(..)) => 6,
             Command::Recovery(_) => RECOVERY_LEVEL,
             Command::Set { node_loss, .. } if node_loss.recover_after_ms.is_some() => RECOVERY_LEVEL,
@@ -127,7 +127,7 @@ impl Command {
             Command::StepTimed { .. } | Command::Trigger { .. } | Command::SetBounds { .. } => 3,
             Command::DrainWithin { .. } | Command::Rebalancing(_) => 3,
             Command::Set { host_network, node_loss, .. }
-                if host_network.is_some() || !node_loss.is_empty() =>
+                if host_network.is_some() || !crate::is_default(node_loss) =>
             {
                 3
             }

@@ -24,9 +24,9 @@ pub struct Settings {
     /// Who may submit jobs that use the network of their nodes.
     #[serde(skip_serializing_if = "crate::is_default")]
     pub host_network: HostNetwork,
-    #[serde(default, skip_serializing_if = "NodeLossSettings::is_empty")]
+    #[serde(default, skip_serializing_if = "crate::is_default")]
     pub node_loss: NodeLossSettings,
-    #[serde(skip_serializing_if = "DomainSettings::is_empty")]
+    #[serde(skip_serializing_if = "crate::is_default")]
     pub domains: DomainSettings,
     #[serde(skip_serializing_if = "crate::is_default")]
     pub backups: BackupSettings,
@@ -53,10 +53,6 @@ pub struct NodeLossSettings {
 }
 
 impl NodeLossSettings {
-    pub fn is_empty(&self) -> bool {
-        *self == NodeLossSettings::default()
-    }
-
     /// The same with a value in each field that has a default.
     pub fn with_defaults(&self) -> NodeLossSettings {
         NodeLossSettings {

@@ -112,9 +112,9 @@ pub enum ChangeCall {
         lost_after_ms: Option<u64>,
         #[serde(default, skip_serializing_if = "Option::is_none")]
         host_network: Option<placement::ledger::HostNetwork>,
-        #[serde(default, skip_serializing_if = "placement::ledger::NodeLossSettings::is_empty")]
+        #[serde(default, skip_serializing_if = "placement::is_default")]
         node_loss: placement::ledger::NodeLossSettings,
-        #[serde(default, skip_serializing_if = "placement::ledger::DomainSettings::is_empty")]
+        #[serde(default, skip_serializing_if = "placement::is_default")]
         domains: placement::ledger::DomainSettings,
     },
     /// Freezes the cell, for so long or until `Thaw`. Both are answered by a `documents::freeze::FreezeChanged`.
