@@ -33,12 +33,9 @@ impl Ledger {
     /// `denied`, with who may do it.
     pub fn authorize(&self, principal: &Principal, command: &Command) -> Result<(), Refusal> {
         let role = self.role(principal).ok_or_else(|| self.unknown_principal(principal))?;
-        let may_change = |job: &JobKey| self.may_change(principal, &job.owner);
-        may(principal, role, command, may_change)?;
+        self.may(principal, role, command)?;
         for (key, document) in command.documents().into_iter().filter(|_| role != Role::Admin) {
-            if !may_change(key) {
-                return Err(not_owner(principal.name(), key));
-            }
+            self.check_may_change(principal, key)?;
             // An unreadable document is refused later, with a better message.
             let Ok(job) = Job::from_document(document) else { continue };
             self.authorize_job(principal, &key.owner, &job)?;
@@ -119,88 +116,45 @@ impl Ledger {
         };
         target().map_or(Ok(()), |job| self.authorize_job(principal, &key.owner, &job))
     }
-}
 
-fn not_owner(who: &str, job: &JobKey) -> Refusal {
-    let message = format_args!("`{who}` may not change the jobs of `{}`, such as {job}", job.owner);
-    let hint = format!("an admin can grant it: covey grant {who} {}{}", grants::JOBS, job.owner);
-    Refusal::denied(message, &hint)
-}
+    fn check_may_change(&self, principal: &Principal, job: &JobKey) -> Result<(), Refusal> {
+        let (who, owner) = (principal.name(), &job.owner);
+        if self.may_change(principal, owner) {
+            return Ok(());
+        }
+        let message = format_args!("`{who}` may not change the jobs of `{owner}`, such as {job}");
+        let hint = format!("an admin can grant it: covey grant {who} {}{owner}", grants::JOBS);
+        Err(Refusal::denied(message, &hint))
+    }
 
-/// A user may change jobs that [`Ledger::may_change`] allows. An admin may change everything. A node may change nothing: agents
-/// propose their own entries without a principal.
-fn may(
-    principal: &Principal,
-    role: Role,
-    command: &Command,
-    may_change: impl Fn(&JobKey) -> bool,
-) -> Result<(), Refusal> {
-    let job = match command {
-        Command::Submit { job, .. }
-        | Command::ControlUpdate { job, .. }
-        | Command::Stop { job, .. }
-        | Command::Delete { job }
-        | Command::Trigger { job, .. }
-        | Command::Restart { job, .. }
-        | Command::SetSecret { secret: job, .. }
-        | Command::RemoveSecret { secret: job }
-        | Command::Scale { job, .. } => Some(job),
-        Command::CreateCell { .. }
-        | Command::Admit { .. }
-        | Command::Remove { .. }
-        | Command::Drain { .. }
-        | Command::DrainWithin { .. }
-        | Command::Label { .. }
-        | Command::Address { .. }
-        | Command::Worker(..)
-        | Command::Token { .. }
-        | Command::Join { .. }
-        | Command::Login { .. }
-        | Command::Grant { .. }
-        | Command::Set { .. }
-        | Command::SetQuota { .. }
-        | Command::RemoveQuota { .. }
-        | Command::SetBounds { .. }
-        | Command::RemoveUser { .. }
-        | Command::RemoveToken { .. }
-        | Command::RaiseLevel { .. }
-        | Command::Upgrade(_)
-        | Command::Rotation(_)
-        | Command::Activate { .. }
-        | Command::StepUpdate { .. }
-        | Command::Rebalancing(_)
-        | Command::Freeze { .. }
-        | Command::Thaw { .. }
-        | Command::Recovery(_)
-        | Command::Backup(_)
-        | Command::Leases(_)
-        | Command::Domain(..)
-        | Command::Monitoring(_)
-        | Command::StepTimed { .. }
-        | Command::SubmitAll { .. }
-        | Command::Complete { .. } => None,
-    };
-    let who = principal.name();
-    match (role, job) {
-        (Role::Admin, _) => Ok(()),
-        (Role::User, Some(job)) if may_change(job) => Ok(()),
-        (Role::User, Some(job)) => Err(not_owner(who, job)),
-        (Role::User, None)
-            if let Command::Monitoring(change) = command
-                && let Some(owner) = change.owner() =>
-        {
-            let all = JobKey { owner: owner.clone(), name: "*".into() };
-            if may_change(&all) { Ok(()) } else { Err(not_owner(who, &all)) }
-        }
-        // Each job is checked by the caller.
-        (Role::User, None) if matches!(command, Command::SubmitAll { .. }) => Ok(()),
-        (Role::User, None) => {
-            let message = format_args!("`{who}` is a user: only admins may change the cell");
-            Err(Refusal::denied(message, "ask an admin, or root on any node"))
-        }
-        (Role::Node | Role::Worker, _) => {
-            let message = format_args!("`{who}` is a node: nodes may not make user requests");
-            Err(Refusal::denied(message, "log in as a user: covey login"))
+    /// A user may change jobs that [`Ledger::may_change`] allows. An admin may change everything. A node may change nothing: agents
+    /// propose their own entries without a principal.
+    fn may(&self, principal: &Principal, role: Role, command: &Command) -> Result<(), Refusal> {
+        let who = principal.name();
+        match command {
+            _ if role == Role::Admin => Ok(()),
+            _ if role.is_for_nodes() => {
+                let message = format_args!("`{who}` is a node: nodes may not make user requests");
+                Err(Refusal::denied(message, "log in as a user: covey login"))
+            }
+            Command::Submit { job, .. }
+            | Command::ControlUpdate { job, .. }
+            | Command::Stop { job, .. }
+            | Command::Delete { job }
+            | Command::Trigger { job, .. }
+            | Command::Restart { job, .. }
+            | Command::SetSecret { secret: job, .. }
+            | Command::RemoveSecret { secret: job }
+            | Command::Scale { job, .. } => self.check_may_change(principal, job),
+            Command::Monitoring(change) if let Some(owner) = change.owner() => {
+                self.check_may_change(principal, &JobKey { owner: owner.clone(), name: "*".into() })
+            }
+            // Each job is checked by the caller.
+            Command::SubmitAll { .. } => Ok(()),
+            _ => {
+                let message = format_args!("`{who}` is a user: only admins may change the cell");
+                Err(Refusal::denied(message, "ask an admin, or root on any node"))
+            }
         }
     }
 }
