@@ -54,7 +54,7 @@ impl FromStr for Target {
             }
             _ => (text, None),
         };
-        let JobName { owner, name } = job.into();
+        let JobName { owner, name } = JobName::split(job);
         if owner.as_deref() == Some("") || !is_label(base_name(&name)) {
             return Err(format!(
                 "`{name}` is not a valid name (a lower-case letter, then lower-case letters, digits and -, at most 63 \

@@ -67,7 +67,7 @@ pub(crate) struct JobText(String);
 
 impl From<JobText> for JobName {
     fn from(JobText(text): JobText) -> JobName {
-        text.as_str().into()
+        JobName::split(&text)
     }
 }
 

@@ -28,7 +28,7 @@ pub(crate) enum Secret {
 }
 
 fn parse_name(text: &str) -> Result<JobName, String> {
-    let secret = JobName::from(text);
+    let secret = JobName::split(text);
     match is_secret_name(&secret.name) && secret.owner.as_deref() != Some("") {
         true => Ok(secret),
         false => Err(format!("the name of a secret is {SECRET_NAME_RULE}")),

@@ -283,8 +283,9 @@ pub struct JobName {
     pub name: String,
 }
 
-impl From<&str> for JobName {
-    fn from(text: &str) -> JobName {
+impl JobName {
+    /// Splits the text, without checking its parts.
+    pub fn split(text: &str) -> JobName {
         let (owner, name) = text.split_once('/').map_or((None, text), |(owner, name)| (Some(owner), name));
         JobName { owner: owner.map(Into::into), name: name.into() }
     }
