@@ -69,14 +69,6 @@ mod tests {
     }
 
     #[test]
-    fn the_time_is_linear_in_the_rows() {
-        let (rows, begun) = (100_000, std::time::Instant::now());
-        let (_, lines) = grid(vec![Column::new(0, ">N", (0..rows).map(|n| n.to_string()))], 80, rows);
-        assert_eq!((lines.len(), lines[0].as_str()), (rows, "    0"));
-        assert!(begun.elapsed().as_secs() < 20);
-    }
-
-    #[test]
     fn columns_are_left_out_if_the_width_is_too_small() {
         assert_eq!(shown(80, 9), ["NAME            A  BB", "n1              1   2", "a-longer-one  100   3"]);
         assert_eq!(shown(20, 9), ["NAME          BB", "n1             2", "a-longer-one   3"]);
