@@ -13,6 +13,7 @@ mod health;
 pub mod keys;
 pub mod monitoring;
 pub mod name;
+pub(crate) mod node_level;
 pub mod quantity;
 pub mod selector;
 pub mod signal;

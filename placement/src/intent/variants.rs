@@ -5,7 +5,7 @@ use alloc::{collections::BTreeMap, string::String};
 use super::DesiredJob;
 use crate::{
     image::{ARCH, Pinned},
-    job::{Job, Template},
+    job::{Job, Template, node_level::needed_level},
     obstacle::Infeasible,
     view::NodeView,
 };
@@ -24,9 +24,12 @@ impl DesiredJob {
         self.settled(index).map_or(&self.record.images, |settled| &settled.images)
     }
 
-    /// The obstacle on a node for whose architecture the image of an index has no variant.
-    pub(crate) fn missing_variant(&self, index: u32, node: &NodeView) -> Option<Infeasible> {
-        missing_variant(self.template(index)?, self.images_of(index), node)
+    /// The obstacle on a node that cannot run an index: its architecture, or its version of covey.
+    pub(crate) fn unsupported_on(&self, index: u32, node: &NodeView) -> Option<Infeasible> {
+        missing_variant(self.template(index)?, self.images_of(index), node).or_else(|| {
+            let (level, feature) = needed_level(self.job_of(index).ok()?)?;
+            (node.info.as_ref()?.ledger_level < level).then_some(Infeasible::OldVersion { feature })
+        })
     }
 
     /// The version to which the open update can go back.

@@ -155,7 +155,7 @@ fn ready_alloc<'a>(now: &JobProgress<'a>, job: &Job, index: u32) -> Result<Copy<
         Some(alloc) if alloc.node.label(ROLE) == Some(WORKER) && !job.allows_workers() => {
             Err(because(format!("it needs a full node, and its alloc {} is on a worker", name())))
         }
-        Some(alloc) if alloc.is_connected() => match now.wanted.missing_variant(index, alloc.node) {
+        Some(alloc) if alloc.is_connected() => match now.wanted.unsupported_on(index, alloc.node) {
             Some(reason) => Err(Obstacle::on(reason, &alloc.node.name)),
             None => Ok(alloc),
         },

@@ -62,7 +62,7 @@ pub(super) fn start(wanted: &DesiredJob, copy: &Copy<'_>, table: &mut Table, now
     let demand = table.demand(job.band, &task.limit, task.ports.len());
     let is_open = table.rows[row].unavailable[demand.side].is_none()
         && job.allows(|label| copy.node.label(label))
-        && wanted.missing_variant(key.index, copy.node).is_none();
+        && wanted.unsupported_on(key.index, copy.node).is_none();
     let shortage = table.shortage(row, &demand);
     if is_open && shortage.is_none() {
         table.allocate(row, &demand);

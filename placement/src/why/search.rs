@@ -131,7 +131,7 @@ impl<'a> Search<'a> {
             node.status == NodeStatus::Live
                 && pinned.as_ref().is_none_or(|pinned| pinned.contains(*id))
                 && only.as_ref().is_none_or(|only| only.contains(&node.name))
-                && wanted.missing_variant(index, node).is_none()
+                && wanted.unsupported_on(index, node).is_none()
                 // Any new version is tried there again, but that does not make it work.
                 && (failing.is_empty() || current_failure(node, wanted).is_none())
                 && node.refusal(wanted.task(index), version, restart_at, cell.view.now_ms).is_none_or(|refusal| refusal.for_capacity)

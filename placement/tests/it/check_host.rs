@@ -6,7 +6,7 @@ use placement::{
 };
 use serde_json::{Value, json};
 
-use crate::world::{job, pending, three};
+use crate::world::{World, job, pending, three};
 
 fn document(key: &str, check: Value) -> Value {
     json!({"name": "web", "count": 1, "task": {"image": "hello:1", "ports": ["http"], key: check}})
@@ -35,5 +35,33 @@ fn older_voters_and_nodes_get_no_check_with_a_host() {
         assert_eq!(pending(&world.plan(), world.key("me", "web", 0)), [text]);
         let (job, images, expect) = (job("me", "web"), Default::default(), Expect::Any);
         assert_eq!(Command::Submit { job, document, images, expect, again: false, force: false }.level(), 9);
+    }
+}
+
+#[test]
+fn an_older_node_gets_it_neither_beside_an_old_task_nor_in_an_alloc() {
+    for alloc in [None, Some("slots")] {
+        let mut world = three().at_newest_level();
+        world.view.nodes.values_mut().flat_map(|node| &mut node.info).for_each(|info| info.ledger_level = 8);
+        world.submit("me", "slots", json!({"kind": "alloc", "task": {"cpu": 1, "memory": "1GiB"}}));
+        let mut new = document("health", http("a.example"));
+        match alloc {
+            Some(name) => new["alloc"] = name.into(),
+            None => _ = world.submit("me", "web", json!({"task.ports": ["http"]})),
+        }
+        world.rest();
+        let generations = |world: &World| -> Vec<_> {
+            world
+                .view
+                .nodes
+                .values()
+                .flat_map(|node| node.tasks.values().map(|copy| copy.generation))
+                .collect()
+        };
+        let before = generations(&world);
+        world.submit("me", "web", new);
+        assert!(world.plan().offers.is_empty(), "{alloc:?}");
+        world.rest();
+        assert!(generations(&world).iter().all(|copy| before.contains(copy)), "{alloc:?}");
     }
 }
