@@ -361,7 +361,7 @@ fn commit<'a>(
                 DiskChange::Meta(note, record) => drop(meta.insert(<&str>::from(note), record.as_slice())?),
                 DiskChange::Clear => {
                     log.retain(|_, _| false)?;
-                    meta.retain(|key, _| key == HEAD)?;
+                    meta.retain(|key, _| [HEAD, COMMITS].contains(&key))?;
                     write.open_table(SNAPSHOT)?.remove(CURRENT)?;
                 }
                 DiskChange::Snapshot(snapshot) => {

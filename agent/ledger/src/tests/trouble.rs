@@ -16,7 +16,10 @@ use serde_json::json;
 use tempfile::TempDir;
 
 use super::{NODE, first, submit};
-use crate::{DiskError, LedgerHandle, ProposeError, Role, commit_count::CommitCount, no_transport};
+use crate::{
+    Disk, DiskChange, DiskError, LedgerFile, LedgerHandle, ProposeError, Role, commit_count::CommitCount,
+    no_transport,
+};
 
 fn place() -> (TempDir, PathBuf) {
     let dir = tempfile::tempdir().unwrap();
@@ -338,4 +341,15 @@ async fn a_ledger_that_long_request_ids_have_filled_shrinks_at_its_next_starts()
     assert!(matches!(answer, Answer::Done { job: Some((uid, _)), .. } if uid.index == 6), "{answer:?}");
     assert_eq!((ledger.state().jobs.len(), ledger.state().applied), (12, applied + 1));
     ledger.shutdown().await;
+}
+
+/// Otherwise the loss of the next commit would not be noticed.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cleared_file_keeps_its_number_of_commits() {
+    let (_dir, path) = place();
+    let file = LedgerFile::open(&path, NODE).unwrap();
+    for change in [DiskChange::Clear, DiskChange::PurgeUpTo(0)] {
+        file.write(vec![change]).await.unwrap();
+    }
+    assert_eq!(fs::read_to_string(CommitCount::path(&path)).unwrap().parse(), Ok(2));
 }
