@@ -5,6 +5,7 @@
 //! flags a filter cannot read. The lists follow Docker's profile for a container without extra capabilities.
 
 mod filter;
+mod ranges;
 
 use std::collections::BTreeSet;
 

@@ -75,6 +75,10 @@ impl Filter {
 
 /// The compiled BPF program.
 fn code(profile: &LinuxSeccomp) -> Result<Vec<u8>, Error> {
+    by_libseccomp(profile).map(|code| super::ranges::shorten(&code).unwrap_or(code))
+}
+
+pub(super) fn by_libseccomp(profile: &LinuxSeccomp) -> Result<Vec<u8>, Error> {
     if profile.flags().as_ref().is_some_and(|flags| !flags.is_empty()) || profile.listener_path().is_some() {
         return Err(Error::Unknown("flags or a listener".into()));
     }
