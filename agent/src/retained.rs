@@ -41,11 +41,12 @@ impl RetainedFiles {
         RetainedFiles { root, deleting: Arc::default() }
     }
 
-    /// Retains the files that a run has written, if any, and deletes those beyond the limits.
+    /// Retains the files of a run that has started, and deletes those beyond the limits.
     pub fn retain(&self, run: RunId, bundle: &Bundle) -> Result<(), DirError> {
         let upper = bundle.upper();
-        // The run never started, or wrote nothing.
-        if !fs::read_dir(&upper).is_ok_and(|mut entries| entries.next().is_some()) {
+        // Also of a run that wrote nothing, `covey cp` reads the files of the image.
+        let has_started = || bundle.state().is_ok_and(|state| state.is_some());
+        if !fs::read_dir(&upper).is_ok_and(|mut entries| entries.next().is_some() || has_started()) {
             return Ok(());
         }
         let dir = self.root.join(run.to_string());

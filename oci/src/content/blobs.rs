@@ -35,7 +35,7 @@ impl Store {
 
     /// Read a small blob and verify it.
     pub(crate) fn read_blob(&self, what: &'static str, digest: &Digest) -> Result<Vec<u8>, Error> {
-        let mut bytes = Vec::new();
+        let mut bytes = Vec::with_capacity(4096);
         let read = self.open_blob(what, digest)?.take(MAX_DOCUMENT_BYTES + 1).read_to_end(&mut bytes);
         read.map_err(Error::io("read the blob", self.blob_path(digest)))?;
         if bytes.len() as u64 > MAX_DOCUMENT_BYTES {

@@ -3,6 +3,7 @@
 //! ```text
 //! DIR/blobs/sha256/HEX    manifests, configs and layers in their distributed form
 //! DIR/layers/HEX/         an unpacked layer in overlayfs's format; HEX is its *chain id* (see `unpacked`)
+//! DIR/layers/mount-points the lowest layer of each container (see `mount_points`)
 //! DIR/names/HEX.json      an image name with the digest of its manifest and the time it was set; HEX is the name's hash
 //! DIR/partial/HEX         the beginning of a large blob whose transfer was interrupted (see `incoming`)
 //! DIR/tmp/                incomplete files; emptied when the store is opened
@@ -16,6 +17,7 @@ pub(crate) mod documents;
 pub(crate) mod error;
 mod image;
 mod incoming;
+mod mount_points;
 mod names;
 mod unpacked;
 

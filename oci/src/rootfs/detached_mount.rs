@@ -5,7 +5,7 @@ use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::Path;
 
-use libc::{MOUNT_ATTR_NODEV, MOUNT_ATTR_NOSUID, MOUNT_ATTR_RDONLY};
+use libc::{MOUNT_ATTR_NODEV, MOUNT_ATTR_NOEXEC, MOUNT_ATTR_NOSUID, MOUNT_ATTR_RDONLY};
 
 use super::{Error, namespace_for, syscalls, user_namespace};
 use crate::bundle::IdMap;
@@ -37,6 +37,13 @@ impl DetachedMount {
         Ok(DetachedMount(part))
     }
 
+    /// Clone a file that the agent has written, so that it can only be read.
+    pub(crate) fn data_file(path: &Path) -> io::Result<DetachedMount> {
+        let part = syscalls::clone_mount(path)?;
+        let attributes = MOUNT_ATTR_RDONLY | MOUNT_ATTR_NOSUID | MOUNT_ATTR_NODEV | MOUNT_ATTR_NOEXEC;
+        syscalls::restrict(part.as_fd(), attributes).map(|()| DetachedMount(part))
+    }
+
     /// Forbid changes through this mount.
     pub(crate) fn make_read_only(&self) -> io::Result<()> {
         syscalls::restrict(self.0.as_fd(), MOUNT_ATTR_RDONLY)
@@ -62,5 +69,10 @@ impl DetachedMount {
     /// Attach it to a file or directory in the present mount namespace.
     pub(crate) fn attach(&self, target: &Path) -> io::Result<()> {
         syscalls::attach(self.0.as_fd(), target)
+    }
+
+    /// The same for a target that is open.
+    pub(crate) fn attach_to(&self, target: &OwnedFd) -> io::Result<()> {
+        syscalls::attach_at(self.0.as_fd(), target.as_fd(), Path::new(""))
     }
 }

@@ -124,10 +124,15 @@ fn set_attributes(mount: BorrowedFd<'_>, set: u64, clear: u64, userns_fd: u64, m
 
 /// Attach a detached mount to `target`.
 pub(super) fn attach(mount: BorrowedFd<'_>, target: &Path) -> io::Result<()> {
-    let (fd, target) = (mount.as_raw_fd(), c_path(target)?);
-    let (empty, flags) = (c"".as_ptr(), libc::MOVE_MOUNT_F_EMPTY_PATH);
+    attach_at(mount, CWD, target)
+}
+
+/// The same with a path from `dir`. An empty one is `dir` itself.
+pub(super) fn attach_at(mount: BorrowedFd<'_>, dir: BorrowedFd<'_>, target: &Path) -> io::Result<()> {
+    let (fd, dir, target) = (mount.as_raw_fd(), dir.as_raw_fd(), c_path(target)?);
+    let (empty, flags) = (c"".as_ptr(), libc::MOVE_MOUNT_F_EMPTY_PATH | libc::MOVE_MOUNT_T_EMPTY_PATH);
     // SAFETY: NUL-terminated strings.
-    done(unsafe { libc::syscall(libc::SYS_move_mount, fd, empty, libc::AT_FDCWD, target.as_ptr(), flags) })
+    done(unsafe { libc::syscall(libc::SYS_move_mount, fd, empty, dir, target.as_ptr(), flags) })
 }
 
 fn c_path(path: &Path) -> io::Result<CString> {

@@ -17,6 +17,7 @@ use libcontainer::syscall::syscall::SyscallType;
 use nix::fcntl::OFlag;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::signal::Signal;
+use nix::sys::statvfs::{FsFlags, statvfs};
 use oci_spec::runtime::{PosixRlimit, PosixRlimitBuilder, PosixRlimitType, Spec};
 use waiter::StartMessage;
 
@@ -35,6 +36,7 @@ use crate::{pidfd, rootfs};
 
 /// The container's name for libcontainer. There is one container per builder.
 const CONTAINER_ID: &str = "c";
+const DISK_HINT: &str = "free some space on the data directory's disk";
 
 /// What the builder starts, and where it was created.
 pub(super) struct Start<'a> {
@@ -66,8 +68,7 @@ pub(super) fn main(start: &Start<'_>, shared: Shared, channel: OwnedFd) -> c_int
 
 fn run(start: &Start<'_>, shared: Shared) -> Result<State, Failure> {
     let Start { bundle, config, prewarmed, .. } = *start;
-    let disk_hint = "free some space on the data directory's disk";
-    bundle.reserve_exit_record().map_err(|e| failed("reserve space for the exit record", e, disk_hint))?;
+    bundle.reserve_exit_record().map_err(|e| failed("reserve space for the exit record", e, DISK_HINT))?;
     let spec = bundle.spec_with_secrets().step(format_args!("read the bundle {}", bundle.dir().display()))?;
     let oom_score_adj = spec.process().as_ref().and_then(|process| process.oom_score_adj());
     // Never freed: the process ends soon, and freeing would copy each page that it touches.
@@ -119,7 +120,7 @@ fn run(start: &Start<'_>, shared: Shared) -> Result<State, Failure> {
     if let Some(failure) = report::read(built.report) {
         return Err(failure);
     }
-    bundle.write_state(&built.lock, &state).map_err(|e| failed("record the start", e, disk_hint))?;
+    bundle.write_state(&built.lock, &state).map_err(|e| failed("record the start", e, DISK_HINT))?;
     Ok(state)
 }
 
@@ -153,13 +154,14 @@ fn prepare(start: &Start<'_>, spec: &mut Spec, shared: &Shared, binds: &Binds) -
     let v1_cgroups = Arc::new(config.cgroup.v1_tasks().step("join the run's cgroups")?);
     prewarmed.mounts.enter()?;
     network::join(spec)?;
-    network::show_files(bundle, spec)?;
     mount_rootfs(bundle, config)?;
     let container_root = ContainerRoot::open(Path::new(mounts::ROOTFS)).step("open the root file system")?;
     default_mounts::make(spec, &container_root, config.idmap.map_or(0, |map| map.host))?;
     let owner = adapt(start, spec, &container_root)?;
     let late_namespace = CgroupNamespace::take(spec);
     binds.attach(&container_root, owner)?;
+    // After new volumes were filled: they get the files of the image.
+    default_mounts::make_files(spec, &bundle.etc(), &container_root, owner.base())?;
 
     for (_, end) in &shared.output {
         // So that the container can open `/dev/stdout`.
@@ -226,7 +228,12 @@ fn mount_rootfs(bundle: &Bundle, config: &BundleConfig) -> Result<(), Failure> {
             capability::without(capability::SYS_RESOURCE, mount).step("enforce the container's disk limit")?
         }
     };
-    mounted.step("mount the image")
+    mounted.step("mount the image")?;
+    // Overlayfs falls back to that in silence if it cannot create its work directory.
+    match statvfs(target).step("mount the image")?.flags().contains(FsFlags::ST_RDONLY) {
+        true => Err(failed("mount the image", "its writable layer is read-only", DISK_HINT)),
+        false => Ok(()),
+    }
 }
 
 /// After a failed start: kill, write the record, then remove the cgroups. The shim reaps the processes.

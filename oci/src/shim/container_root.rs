@@ -22,6 +22,7 @@ impl ContainerRoot {
     pub(super) fn open_at(&self, path: &Path, flags: OFlag) -> io::Result<OwnedFd> {
         let how = OpenHow::new()
             .flags(flags | OFlag::O_CLOEXEC)
+            .mode(Mode::from_bits_truncate(if flags.contains(OFlag::O_CREAT) { 0o644 } else { 0 }))
             .resolve(ResolveFlag::RESOLVE_IN_ROOT | ResolveFlag::RESOLVE_NO_MAGICLINKS);
         // The kernel returns EAGAIN for paths with `..` if any mount or rename happened meanwhile.
         let mut tries = 0;
@@ -59,6 +60,17 @@ impl ContainerRoot {
         }
         let parent = self.open_at(parent, OFlag::O_PATH | OFlag::O_DIRECTORY)?;
         Ok(unlinkat(Some(parent.as_raw_fd()), name, UnlinkatFlags::NoRemoveDir)?)
+    }
+
+    /// Open a file to mount on. It is created if it is missing, and so are its parents.
+    pub(super) fn make_file(&self, path: &Path, owner: u32) -> io::Result<OwnedFd> {
+        // O_PATH, since it may be a FIFO.
+        if let Some(found) = if_found(self.open_at(path, OFlag::O_PATH))? {
+            return Ok(found);
+        }
+        self.make_dirs(path.parent().unwrap_or(path), owner)?;
+        let file = self.open_at(path, OFlag::O_CREAT | OFlag::O_EXCL)?;
+        set_owner(file.as_fd(), owner).map(|()| file)
     }
 
     /// Create the directory `path` and its missing parents.

@@ -13,6 +13,7 @@ use super::container_root::ContainerRoot;
 use super::mounts::SYSFS;
 use super::start::Step as _;
 use crate::bundle::Failure;
+use crate::rootfs::DetachedMount;
 
 /// Only the container's first process can mount it. Its directory is created here, since libcontainer would need
 /// another fifty system calls for that.
@@ -51,5 +52,23 @@ pub(super) fn make(spec: &mut Spec, container_root: &ContainerRoot, base: u32) -
             .step(format_args!("make the directory {MQUEUE_DIR}"))?;
     }
     spec.set_mounts(Some(left));
+    Ok(())
+}
+
+/// The same for the files in `dir`, which become the container's `/etc/hosts` and so on. The container's root may have no access
+/// to that directory.
+pub(super) fn make_files(
+    spec: &mut Spec,
+    dir: &Path,
+    container_root: &ContainerRoot,
+    base: u32,
+) -> Result<(), Failure> {
+    let is_file = |mount: &mut Mount| mount.source().as_ref().is_some_and(|source| source.starts_with(dir));
+    for file in spec.mounts_mut().iter_mut().flat_map(|mounts| mounts.extract_if(.., is_file)) {
+        let (Some(source), target) = (file.source(), file.destination()) else { continue };
+        let point = container_root.make_file(target, base);
+        let made = point.and_then(|point| DetachedMount::data_file(source)?.attach_to(&point));
+        made.step(format_args!("mount {}", target.display()))?;
+    }
     Ok(())
 }

@@ -9,7 +9,6 @@
 //!                  the parents of the bundle
 //! /sys/host        a new sysfs, shown read-only to the container
 //! /sys/state       libcontainer's files, in a tmpfs of each copy
-//! /sys/etc         the bundle's `etc`, of which the container gets single files
 //! /sys/binds/N     volumes, files and devices of the host (`binds`)
 //! /sys/fs/cgroup   the unified hierarchy, read-only, with /dev/null mounted over `cgroup.procs`, so that libcontainer
 //!                  cannot move processes. Without a unified hierarchy it is empty: libcontainer then assumes a v1 host
@@ -32,7 +31,6 @@ use crate::rootfs::DetachedMount;
 pub(super) const ROOTFS: &str = "/sys/rootfs";
 pub(super) const SYSFS: &str = "/sys/host";
 pub(super) const STATE: &str = "/sys/state";
-pub(super) const ETC: &str = "/sys/etc";
 pub(super) const BINDS: &str = "/sys/binds";
 pub(super) const CGROUPS: &str = "/sys/fs/cgroup";
 
@@ -125,7 +123,7 @@ fn assemble() -> Result<bool, Failure> {
     }
     mount(Some("covey"), "/sys", Some("tmpfs"), SAFE_FLAGS, Some("mode=0755"))
         .map_err(step("mount a tmpfs on /sys"))?;
-    for dir in [ROOTFS, SYSFS, STATE, ETC, BINDS, CGROUPS] {
+    for dir in [ROOTFS, SYSFS, STATE, BINDS, CGROUPS] {
         fs::create_dir_all(dir).map_err(step("make directories in a tmpfs on /sys"))?;
     }
     let flags = SAFE_FLAGS | MsFlags::MS_RDONLY;

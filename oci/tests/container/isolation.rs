@@ -204,3 +204,20 @@ fn a_v1_host_shows_a_container_its_own_limits() {
     assert!(said.contains("cpu\ncpuacct\ncpuset\nmemory\n"), "{said}");
     assert_eq!(before, shown());
 }
+
+/// As on a full disk.
+#[test]
+fn a_container_does_not_start_if_overlayfs_falls_back_to_read_only() {
+    let world = World::new();
+    let mut run = world.run("read-only", "true");
+    let bundle = run.bundle();
+    let work = bundle.work();
+    std::fs::create_dir(&work).unwrap();
+    let chattr =
+        |flag| assert!(std::process::Command::new("chattr").arg(flag).arg(&work).status().unwrap().success());
+    chattr("+i");
+    let running = run.spawn_in(bundle);
+    chattr("-i");
+    assert!(format!("{:?}", running.said).contains("its writable layer is read-only"), "{:?}", running.said);
+    container::remove(&running.bundle).unwrap();
+}

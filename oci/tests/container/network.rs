@@ -125,6 +125,32 @@ fn a_container_has_its_own_names() {
     container::remove(&running.bundle).unwrap();
 }
 
+/// The shim mounts them as root of the host.
+#[test]
+fn links_and_fifos_of_an_image_do_not_lead_its_names_elsewhere() {
+    let world = World::new();
+    let outside = world.dir.path().join("outside");
+    std::fs::write(world.layer.join("inside"), "").unwrap();
+    for name in ["hostname", "hosts", "resolv.conf"] {
+        let _ = std::fs::remove_file(world.layer.join("etc").join(name));
+    }
+    std::os::unix::fs::symlink("../../../../inside", world.layer.join("etc/hostname")).unwrap();
+    std::os::unix::fs::symlink(&outside, world.layer.join("etc/hosts")).unwrap();
+    nix::unistd::mkfifo(&world.layer.join("etc/resolv.conf"), nix::sys::stat::Mode::S_IRWXU).unwrap();
+    let etc =
+        EtcFiles::new(world.dir.path().join("links/etc"), "box", NetworkMode::None, Some("dns\n".into()));
+    let script = "cat /inside /etc/resolv.conf; grep -c ' /etc/hosts ro,nosuid,nodev,noexec' /proc/self/mountinfo; echo end";
+    let mut run = world.run("links", script);
+    run.input.etc = etc.mounts.clone();
+    let bundle = run.bundle();
+    etc.write().unwrap();
+    let running = run.start_in(bundle);
+    running.wait_for("end");
+    assert_eq!(running.output(), "box\ndns\n1\nend\n");
+    assert!(!outside.exists());
+    container::remove(&running.bundle).unwrap();
+}
+
 #[test]
 fn a_missing_network_namespace_fails_the_start() {
     let world = World::new();
