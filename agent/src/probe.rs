@@ -68,6 +68,10 @@ pub(crate) async fn watch(
         }
         _ => None,
     };
+    if !good && command.is_none() {
+        // Few programs listen at the moment of their start.
+        sleep(FIRST_RETRY_INTERVAL).await;
+    }
     // Until the first success, checks are more frequent, so that a task that is ready soon is also reported
     // as ready soon. The failures of these additional checks do not count.
     let (first, mut was_healthy) = (Instant::now(), good);

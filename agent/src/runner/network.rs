@@ -8,7 +8,6 @@ use oci::{
     network::{Attachment, Error, Namespace, Published, files::NetworkMode},
 };
 use placement::job::container::Network;
-use tokio::task::spawn_blocking;
 
 use super::{
     Containers,
@@ -45,19 +44,6 @@ impl Wired {
 }
 
 impl Containers {
-    /// Closes the ports of a run, unless its job is public. A run whose ports cannot be closed must not start (PROTOCOL 221).
-    pub(super) async fn close_ports(self: &Arc<Self>, start: &StartRun) -> Result<(), Failure> {
-        let ports: Vec<u16> = start.ports.values().copied().collect();
-        if ports.is_empty() {
-            return Ok(());
-        }
-        let failed = |why| transient(format!("its ports cannot be closed: {why}"));
-        self.firewall.await_decision(&ports).await.map_err(failed)?;
-        let containers = self.clone();
-        let closed = spawn_blocking(move || containers.firewall.close(&containers.networks, &ports)).await;
-        closed.map_err(|error| failed(error.to_string()))?.map_err(|error| failed(error.to_string()))
-    }
-
     /// Creates the run's network. `Containers::remove` removes it.
     pub(super) fn wire(&self, start: &StartRun) -> Result<Wired, Failure> {
         if start.spec.container.network.is_host() {

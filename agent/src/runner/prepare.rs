@@ -11,6 +11,7 @@ use agent_core::event::{Fault, StartRun};
 use oci::{
     bundle::{Bind, BindKind, Bundle, BundleConfig, IdMap},
     cgroup::{Disk, IoLimits, Limits},
+    digest::Digest,
     network::{Attachment, Namespace, files::EtcFiles},
     quota::Quotas,
     spec::{self, SpecInput},
@@ -60,13 +61,15 @@ pub(super) fn busy_port(ports: impl Iterator<Item = u16>) -> Option<u16> {
     })
 }
 
-/// Creates the run's bundle and spawns its shim. The shim reports the result of the start on the returned
+/// Closes the run's ports, creates its bundle and spawns its shim. The shim reports the result of the start on the returned
 /// pipe.
 pub(super) async fn spawn(
     containers: &Arc<Containers>,
     start: StartRun,
     files: super::files::Rendered,
 ) -> Result<(Bundle, PipeReader, Wired), Failure> {
+    let ports: Vec<u16> = start.ports.values().copied().collect();
+    containers.firewall.await_decision(&ports).await.map_err(not_closed)?;
     let idmap = match (start.spec.container.privileges.host_users, &containers.idmaps) {
         (true, _) => None,
         (false, Ok(())) => Some(idmap(containers, &start.spec.job.owner).await?),
@@ -82,6 +85,9 @@ pub(super) async fn spawn(
         false => containers.dns.server(&start.spec.job.owner, start.spec.container.stack.as_deref()).await,
     };
     let made = spawn_blocking(move || {
+        if !ports.is_empty() {
+            containers.firewall.close(&containers.networks, &ports).map_err(not_closed)?;
+        }
         let dir = containers.bundles.join(start.run.to_string());
         let wired = containers.wire(&start)?;
         let resolv_conf = dns.map(|server| {
@@ -122,6 +128,11 @@ pub(super) async fn spawn(
     made.await.unwrap_or_else(|_| Err(transient("the start was interrupted")))
 }
 
+/// A run whose ports cannot be closed must not start (PROTOCOL 221).
+fn not_closed(why: impl std::fmt::Display) -> Failure {
+    transient(format!("its ports cannot be closed: {why}"))
+}
+
 async fn idmap(containers: &Containers, owner: &str) -> Result<IdMap, Failure> {
     let number = containers.store.owner_id_range(owner.to_string()).await.map_err(transient)?;
     // Agents that share a machine begin at different ranges, most likely: the kernel counts some resources by user id.
@@ -138,7 +149,7 @@ fn bundle(
 ) -> Result<(BundleConfig, oci_spec::runtime::Spec), Failure> {
     let digest = crate::images::own_manifest(&start.spec.image, start.spec.pinned()).map_err(lasting)?;
     let image = containers.storage.images.store().image(&digest).map_err(lasting)?;
-    let layers = containers.storage.images.store().ensure_unpacked(&digest).map_err(lasting)?;
+    let layers = layers(containers, &digest, &start.spec.container, &image.volumes)?;
     let mut env = environment(&image.env, &start.env)?;
     let identity = containers.identity_binds(start, &mut env)?;
     let args = arguments::command_line(start, &image, &env)?;
@@ -201,6 +212,24 @@ fn bundle(
         init_processes: has_init_processes(container),
     };
     Ok((config, spec))
+}
+
+/// The layers of a run's root file system. `declared`: the volumes of its image.
+fn layers(
+    containers: &Containers,
+    image: &Digest,
+    container: &Container,
+    declared: &[String],
+) -> Result<Vec<PathBuf>, Failure> {
+    let store = containers.storage.images.store();
+    let layers = store.ensure_unpacked(image).map_err(lasting)?;
+    // A new volume is filled with the image's files, and not with mount points.
+    let mut targets = container.volumes.iter().map(|volume| &volume.path).chain(declared);
+    Ok(if targets.any(|target| target.trim_matches('/') == "etc") {
+        layers
+    } else {
+        store.with_mount_points(layers)
+    })
 }
 
 pub(super) fn has_init_processes(container: &Container) -> bool {

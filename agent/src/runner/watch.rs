@@ -65,7 +65,7 @@ impl Watched {
             self.tell(RunEvent::PortBusy { port });
             return Ok(());
         }
-        self.containers.close_ports(&start).await?;
+        let has_volumes = !start.spec.container.volumes.is_empty();
         let limited = !start.spec.container.io.is_unlimited();
         let init_processes = prepare::has_init_processes(&start.spec.container);
         let (bundle, channel, wired) = prepare::spawn(&self.containers, start, files).await?;
@@ -87,6 +87,9 @@ impl Watched {
         // Opened before the start is reported, so that the shim's end is not missed. A shim that has
         // already ended needs no pidfd.
         let shim = state.shim.open_pidfd();
+        if has_volumes {
+            self.containers.storage.volumes.request_report();
+        }
         self.started(state.init, init_processes);
         if limited {
             self.containers.limited_starts.notify_one();
@@ -108,7 +111,6 @@ impl Watched {
     fn started(&self, init: Process, init_processes: bool) {
         locked(&self.inits).insert(self.run, init);
         self.containers.follow_files(self.run, init);
-        self.containers.storage.volumes.request_report();
         let pid = init.pid.unsigned_abs();
         if !init_processes {
             return self.tell(RunEvent::Started { pid });
@@ -156,6 +158,7 @@ impl Watched {
         let mut end = std::pin::pin!(gone(shim));
         loop {
             if let Ok(Some(state)) = bundle.state() {
+                self.containers.storage.volumes.request_report();
                 self.started(state.init, bundle.config().is_ok_and(|config| config.init_processes));
                 end.await;
                 return self.exited(&bundle);
