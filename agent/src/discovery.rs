@@ -157,6 +157,9 @@ impl Discovery {
 
     /// `handled`: the ports of tasks at the last update. Returns when to try again.
     async fn follow_closed_ports(&mut self, handled: BTreeMap<u16, bool>) -> Option<Instant> {
+        if self.containers.firewall.is_current(&handled) {
+            return None;
+        }
         let containers = self.containers.clone();
         let written = spawn_blocking(move || containers.firewall.follow(&containers.networks, &handled));
         let problem = written.await.ok()?.err();
@@ -170,7 +173,8 @@ impl Discovery {
         let waits = self.routes.next_ms().map(instant_at);
         // While names do not work, nothing is tried before `retry`.
         let ports = self.published.retry.filter(|_| self.retry.is_none());
-        [waits, self.retry, ports, self.dns.next_write()].into_iter().flatten().min().unwrap_or(now + IDLE)
+        let zone = self.dns.next_write().filter(|_| self.retry.is_none() && self.range.is_some());
+        [waits, self.retry, ports, zone].into_iter().flatten().min().unwrap_or(now + IDLE)
     }
 
     async fn update(&mut self, services: LocalServices) {
@@ -212,6 +216,9 @@ impl Discovery {
         }
         let nodes = self.nodes(&services);
         let changes = self.routes.update(services, nodes, clock::now().mono_ms);
+        if !changes.redirects.is_empty() {
+            self.containers.firewall.invalidate();
+        }
         let public = self.published.hold(self.routes.published(), |text| self.journal.warn(text));
         let before = self.public.take();
         let new_ports = (before.as_ref() != Some(&public)).then(|| public.clone());

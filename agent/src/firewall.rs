@@ -4,6 +4,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::{IpAddr, SocketAddr},
+    sync::Mutex,
     time::Duration,
 };
 
@@ -11,7 +12,7 @@ use agent_core::services::LocalServices;
 use oci::network::{ClosedPorts, Error, Networks};
 use tokio::{sync::watch, time::timeout};
 
-use crate::cell::Cell;
+use crate::{cell::Cell, sync::locked};
 
 /// How long a start waits for the node's loop to publish its ports. That has nearly always happened before.
 const DECISION_TIMEOUT: Duration = Duration::from_secs(10);
@@ -20,11 +21,22 @@ const DECISION_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) struct Firewall {
     cell: Cell,
     services: watch::Receiver<LocalServices>,
+    /// None: the rules or the redirects have changed since the last `follow`, or that has failed.
+    followed: Mutex<Option<Inputs>>,
+}
+
+/// On what the result of `follow` depends, besides the rules and the redirects.
+#[derive(PartialEq)]
+struct Inputs {
+    /// Only their ports.
+    services: LocalServices,
+    handled: BTreeMap<u16, bool>,
+    nodes: BTreeSet<IpAddr>,
 }
 
 impl Firewall {
     pub(crate) fn new(cell: Cell, services: watch::Receiver<LocalServices>) -> Firewall {
-        Firewall { cell, services }
+        Firewall { cell, services, followed: Mutex::default() }
     }
 
     /// Waits until it is known whether these ports are to be closed.
@@ -38,6 +50,7 @@ impl Firewall {
     /// Closes the ports of a run that starts, unless its job is public. Blocks.
     pub(crate) fn close(&self, networks: &Networks, starting: &[u16]) -> Result<(), Error> {
         networks.close_ports(|mut ports, _| {
+            self.invalidate();
             let is_public = |port: &u16| self.services.borrow().ports.get(port) == Some(&false);
             ports.extend(starting.iter().filter(|port| !is_public(port)));
             ClosedPorts { ports, nodes: self.nodes() }
@@ -47,11 +60,34 @@ impl Firewall {
     /// Brings the closed ports and the nodes up to date. `handled`: the ports of tasks when redirects were last set; those that have
     /// been given back since may still get one. Blocks.
     pub(crate) fn follow(&self, networks: &Networks, handled: &BTreeMap<u16, bool>) -> Result<(), Error> {
-        networks.close_ports(|closed, redirects| {
+        let written = networks.close_ports(|closed, redirects| {
             let is_in_use = |port| handled.contains_key(&port) || redirects.contains_key(&port);
-            let ports = self.services.borrow().closed_ports(&closed, is_in_use);
-            ClosedPorts { ports, nodes: self.nodes() }
-        })
+            let inputs = self.inputs(handled);
+            let (ports, nodes) = (inputs.services.closed_ports(&closed, is_in_use), inputs.nodes.clone());
+            *locked(&self.followed) = Some(inputs);
+            ClosedPorts { ports, nodes }
+        });
+        written.inspect_err(|_| self.invalidate())
+    }
+
+    /// Whether `follow` would change nothing. Does not block.
+    pub(crate) fn is_current(&self, handled: &BTreeMap<u16, bool>) -> bool {
+        Some(self.inputs(handled)) == *locked(&self.followed)
+    }
+
+    /// Must be called when redirects change.
+    pub(crate) fn invalidate(&self) {
+        *locked(&self.followed) = None;
+    }
+
+    fn inputs(&self, handled: &BTreeMap<u16, bool>) -> Inputs {
+        let (nodes, now) = (self.nodes(), self.services.borrow());
+        let services = LocalServices {
+            ports: now.ports.clone(),
+            assigned: now.assigned.clone(),
+            ..LocalServices::default()
+        };
+        Inputs { services, handled: handled.clone(), nodes }
     }
 
     /// The addresses of all members, dead or alive (PROTOCOL 222). The membership may know of a new one before the ledger's copy does.

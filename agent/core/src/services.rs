@@ -72,6 +72,13 @@ impl ServiceList {
         (before == **old).then_some(before)
     }
 
+    /// Whether `newer` is this list, but for further endpoints of services that have many.
+    pub fn only_grows_to(&self, newer: &ServiceList) -> bool {
+        let grows =
+            |(old, new): (&Arc<Service>, &Arc<Service>)| old == new || self.before_growth(new).is_some();
+        self.0.keys().eq(newer.0.keys()) && self.iter().zip(newer.iter()).all(grows)
+    }
+
     /// A digest of each part.
     pub fn digests(&self) -> Vec<u32> {
         let mut digests = vec![0u32; PARTS as usize];

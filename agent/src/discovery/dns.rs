@@ -35,6 +35,8 @@ const WRITE_INTERVAL_PER_ENTRY: Duration = Duration::from_micros(100);
 /// Changes that add no name are gathered for at least this time.
 const MIN_WRITE_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_WRITE_INTERVAL: Duration = Duration::from_secs(5);
+/// How long the stored list may lack new endpoints of a large service.
+const STORE_DELAY: Duration = Duration::from_secs(1);
 
 pub(super) enum DnsChange {
     /// The responder has ended.
@@ -61,6 +63,8 @@ pub(super) struct Dns {
     last_write: Instant,
     /// None: nothing has changed.
     next_write: Option<Instant>,
+    /// When the stored list has to catch up with `written`. None: it is not behind.
+    next_store: Option<Instant>,
     /// Notified when the responder has ended.
     ended: Arc<Notify>,
 }
@@ -86,6 +90,7 @@ impl Dns {
             failure: None,
             last_write: Instant::now(),
             next_write: None,
+            next_store: None,
             ended: Arc::default(),
         }
     }
@@ -138,10 +143,16 @@ impl Dns {
     /// responder answers from the last zone.
     pub(super) fn follow(&mut self, services: &LocalServices, cell: &Cell, range: Subnet) {
         let shortest = if self.failure.is_some() { MIN_WRITE_INTERVAL } else { Duration::ZERO };
-        self.next_write =
-            write_interval(&self.written, services).map(|it| self.last_write + it.max(shortest));
+        let due = write_interval(&self.written, services).map(|it| self.last_write + it.max(shortest));
+        self.next_write = due.or(self.next_store);
         if self.next_write().is_some_and(|at| at <= Instant::now()) {
-            let (zone, places) = (self.zone(services, cell, range), (self.data.clone(), self.dir.clone()));
+            if self.written.list != services.list {
+                self.next_store.get_or_insert(Instant::now() + STORE_DELAY);
+            }
+            let is_due = self.next_store.is_some_and(|at| at <= Instant::now());
+            let data = (is_due || must_store(&self.written, services)).then(|| self.data.clone());
+            self.next_store.take_if(|_| data.is_some());
+            let (zone, places) = (self.zone(services, cell, range), (data, self.dir.clone()));
             let stacks = self.stacks(services, cell);
             let task = tokio::spawn(write(zone, stacks, services.clone(), self.tasks.clone(), places));
             (self.writing, self.last_write, self.next_write) = (Some(task), Instant::now(), None);
@@ -154,6 +165,9 @@ impl Dns {
             let result = writing.await.unwrap_or_else(|error| Err(error.to_string()));
             self.writing = None;
             self.failure = result.map(|written| self.written = written).err();
+            if self.failure.is_some() {
+                self.next_store = Some(Instant::now() + STORE_DELAY);
+            }
         }
         self.failure.clone()
     }
@@ -209,7 +223,7 @@ fn write_interval(written: &LocalServices, services: &LocalServices) -> Option<D
     if services.clients != written.clients {
         return Some(Duration::ZERO);
     }
-    if services.list == written.list && services.own == written.own {
+    if services.list == written.list {
         return None;
     }
     let has_new_name = services.list.iter().any(|new| {
@@ -223,16 +237,21 @@ fn write_interval(written: &LocalServices, services: &LocalServices) -> Option<D
     )
 }
 
+/// Whether the stored list has to follow at once. An agent that starts with it must not lead connections to tasks that have left.
+fn must_store(written: &LocalServices, services: &LocalServices) -> bool {
+    written.list.iter().next().is_none() || !written.list.only_grows_to(&services.list)
+}
+
 /// By owner and name.
 type Stacks = BTreeMap<(String, String), Stack>;
 
-/// Adds the clients and their stacks to the zone, and writes it and the list of services. Returns what is written.
+/// Adds the clients and their stacks to the zone, and writes it; with `data` also the list of services. Returns what is written.
 async fn write(
     mut zone: Zone,
     mut stacks: Stacks,
     services: LocalServices,
     tasks: TaskDns,
-    (data, dir): (PathBuf, PathBuf),
+    (data, dir): (Option<PathBuf>, PathBuf),
 ) -> Result<LocalServices, String> {
     for (owner, stack, address) in &services.clients {
         let address = match address {
@@ -246,7 +265,8 @@ async fn write(
     }
     zone.stacks = stacks.into_values().collect();
     let written = spawn_blocking(move || {
-        let written = stored::write(&data, &services.list).and_then(|()| zone.write(&dir));
+        let written =
+            data.map_or(Ok(()), |data| stored::write(&data, &services.list)).and_then(|()| zone.write(&dir));
         written.map(|()| services).map_err(|e| format!("cannot write {}: {e}", dir.display()))
     });
     written.await.map_err(|e| e.to_string())?
@@ -264,6 +284,20 @@ mod tests {
         let job = |n| json!({"job": {"owner": "ann", "name": format!("web{n}")}, "address": n, "ports": {}, "endpoints": {}});
         let list = (0..count).map(|n| from_value::<Service>(job(n)).unwrap()).collect();
         LocalServices { list: Arc::new(list), ..LocalServices::default() }
+    }
+
+    #[test]
+    fn the_stored_list_may_only_lack_new_endpoints_of_a_large_service() {
+        let with = |indexes: std::ops::Range<u32>| {
+            let (node, generation, version, ports, since_ms) = Default::default();
+            let endpoint = wire::service::Endpoint { node, generation, version, ports, since_ms };
+            let mut service = (**jobs(1).list.iter().next().unwrap()).clone();
+            service.endpoints = indexes.map(|index| (index, endpoint.clone())).collect();
+            LocalServices { list: Arc::new([service].into_iter().collect()), ..LocalServices::default() }
+        };
+        assert!(!must_store(&with(0..10), &with(0..12)) && !must_store(&with(0..1), &with(0..1)));
+        assert!(must_store(&with(0..10), &with(1..12)) && must_store(&with(0..1), &with(0..2)));
+        assert!(must_store(&jobs(2), &jobs(1)) && must_store(&jobs(0), &jobs(0)));
     }
 
     #[test]

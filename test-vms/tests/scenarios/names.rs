@@ -120,6 +120,19 @@ fn names_need_neither_agent_nor_placer() {
 }
 
 #[test]
+fn the_stored_list_catches_up_with_a_large_service_that_has_grown() {
+    let cell = Cell::new("names-stored", 1);
+    let read = format!("cat {} || true", cell.dir("h1").join("data/services.json").display());
+    for count in [9, 14] {
+        cell.run("h1", &cell.web_job("web", count));
+        cell.wait("all endpoints are stored", || {
+            let stored = cell.run_script("h1", &read);
+            if stored.matches("\"node\"").count() == count as usize { Ok(()) } else { Err(stored) }
+        });
+    }
+}
+
+#[test]
 fn connections_of_a_lost_node_end_with_its_machine_and_not_with_its_agent() {
     let cell = Cell::new("names-agent", 3);
     cell.run("h1", &cell.web_job("web", 3));

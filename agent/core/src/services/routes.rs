@@ -187,7 +187,9 @@ impl Routes {
         for node in &changes.lost_clients {
             changes.lost.extend(self.departed.iter().filter(|endpoint| endpoint.ip() == node));
         }
-        self.redirect(&before, now_ms, &mut changes);
+        self.note_moved_ports(&before, now_ms, &mut changes);
+        let is_any = members_changed || !Arc::ptr_eq(&before.list, &list);
+        self.redirect(|job| is_any || own.contains(job), &mut changes);
         changes
     }
 
@@ -295,8 +297,8 @@ impl Routes {
         }
     }
 
-    /// Leads late connections to tasks that have left this node to another task of their job.
-    fn redirect(&mut self, before: &LocalServices, now_ms: u64, changes: &mut RouteChanges) {
+    /// Notes the ports of tasks that have left this node, and forgets those that are old or have a new task.
+    fn note_moved_ports(&mut self, before: &LocalServices, now_ms: u64, changes: &mut RouteChanges) {
         for ((job, index), endpoint) in &before.own {
             let stays =
                 self.local.own.get(&(job.clone(), *index)).is_some_and(|now| now.ports == endpoint.ports);
@@ -311,7 +313,11 @@ impl Routes {
             self.local.own.values().flat_map(|endpoint| endpoint.ports.values().copied()).collect();
         let taken = |number: &u16| self.local.assigned.contains(number) || in_use.contains(number);
         let mut by_age: Vec<_> = self.moved.iter().collect();
-        by_age.sort_by_key(|(_, moved)| Reverse(moved.since_ms));
+        if by_age.len() > MAX_REDIRECTS {
+            by_age.select_nth_unstable_by_key(MAX_REDIRECTS, |(number, moved)| {
+                (Reverse(moved.since_ms), **number)
+            });
+        }
         let over = by_age.into_iter().enumerate().filter(|(newer, (number, moved))| {
             let unwanted = *newer >= MAX_REDIRECTS || moved.service.is_none();
             taken(number) || unwanted && moved.since_ms + MIN_REDIRECT_MS <= now_ms
@@ -322,17 +328,24 @@ impl Routes {
                 changes.redirects.insert(number, None);
             }
         }
+    }
+
+    /// Leads late connections to these ports to another task of their job.
+    fn redirect(&mut self, has_changed: impl Fn(&JobKey) -> bool, changes: &mut RouteChanges) {
         let list = self.local.list.clone();
         let mut moved = std::mem::take(&mut self.moved);
-        let mut of_jobs = BTreeMap::new();
+        let mut targets = BTreeMap::new();
         for (number, moved) in &mut moved {
-            let Some((job, port)) = &moved.service else { continue };
-            let endpoints = of_jobs
-                .entry(job)
-                .or_insert_with(|| list.get(job).map(|service| self.endpoints(service)).unwrap_or_default());
-            let mut names = list.get(job).map(|service| new_names(service, port)).unwrap_or_default();
-            names.push(port);
-            let to = addresses(endpoints, names).next();
+            let Some((job, port)) = moved.service.as_ref().filter(|(job, _)| has_changed(job)) else {
+                continue;
+            };
+            let to = list.get(job).and_then(|service| {
+                *targets.entry((job, port)).or_insert_with(|| {
+                    let mut names = new_names(service, port);
+                    names.push(port);
+                    addresses(&self.endpoints(service), names).next()
+                })
+            });
             if to != moved.to {
                 moved.to = to;
                 changes.redirects.insert(*number, to);
