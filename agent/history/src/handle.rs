@@ -30,6 +30,8 @@ use crate::{
 /// How long an event and a slot wait for others to share their transaction.
 const EVENT_DELAY: Duration = Duration::from_millis(200);
 const SLOT_DELAY: Duration = Duration::from_secs(21);
+/// While further events keep coming, as at the start of a large job, the first one waits this long.
+const MAX_EVENT_DELAY: Duration = Duration::from_secs(1);
 /// The most events and slots that wait for the disk. Users can cause events faster than a slow disk writes them.
 const MAX_PENDING: usize = 12_000;
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(3_600);
@@ -247,12 +249,15 @@ struct Writer {
 
 impl Writer {
     fn run(mut self, inbox: &mpsc::Receiver<Job>) {
+        let mut quiet_at = Instant::now();
         loop {
-            let wait = self.due.map_or(EXPIRY_INTERVAL, |due| due.saturating_duration_since(Instant::now()));
+            let due = self.due.map(|due| if self.events.is_empty() { due } else { due.min(quiet_at) });
+            let wait = due.map_or(EXPIRY_INTERVAL, |due| due.saturating_duration_since(Instant::now()));
             match inbox.recv_timeout(wait) {
                 Ok(Job::Event(event)) => {
                     self.events.push(*event);
-                    self.write_within(EVENT_DELAY);
+                    self.write_within(MAX_EVENT_DELAY);
+                    quiet_at = Instant::now() + EVENT_DELAY;
                 }
                 Ok(Job::Slot(slot)) => {
                     self.slots.push(slot);
