@@ -22,7 +22,7 @@ use super::{
 };
 
 /// The pause after a document, for each task in it. A document for each change would cost the square of a job's size.
-const PAUSE_PER_TASK: Duration = Duration::from_millis(4);
+const PAUSE_PER_TASK: Duration = Duration::from_millis(10);
 const MAX_PAUSE: Duration = Duration::from_secs(1);
 
 /// The current source of the documents.
