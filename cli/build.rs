@@ -1,14 +1,17 @@
 //! Sets the entry point of the program to the one in the crate `waiter`, which explains it, and puts the functions of an idle
-//! agent next to each other (docs/performance.md, Idle code).
+//! agent, and those that start a container, next to each other (docs/performance.md, Idle code).
 
 use std::{env::var, process::Command};
+
+/// A function that is in both goes to the first.
+const SCRIPTS: [&str; 2] = ["start-code.ld", "idle-code.ld"];
 
 fn main() {
     let link = |argument: &str| println!("cargo::rustc-link-arg-bins={argument}");
     if var("CARGO_CFG_TARGET_ARCH").is_ok_and(|arch| arch == "x86_64") {
         link("-Wl,-e,covey_entry");
         if let (Ok("release"), Ok(dir)) = (var("PROFILE").as_deref(), var("CARGO_MANIFEST_DIR")) {
-            link(&format!("-T{dir}/idle-code.ld"));
+            SCRIPTS.iter().for_each(|script| link(&format!("-T{dir}/{script}")));
         }
     }
     // Relocations in the short format: 2 MB less to read at each start. Only glibc 2.36 and later applies them.
@@ -18,7 +21,7 @@ fn main() {
     if let Ok(path) = var("COVEY_LINK_MAP") {
         link(&format!("-Wl,-Map={path}"));
     }
-    println!("cargo::rerun-if-changed=idle-code.ld");
+    SCRIPTS.iter().for_each(|script| println!("cargo::rerun-if-changed={script}"));
     println!("cargo::rerun-if-env-changed=COVEY_LINK_MAP");
 }
 
