@@ -46,7 +46,7 @@ help:
 	  '                                KEEP=1 keeps the build results for the next run' \
 	  'make long                       run the tests that are too slow for make test: sim, test-previous, test-vm, test-deb, week, fresh (hours)'
 
-BENCHES := start submit agent-kills cycles start-cycle starts shim-memory memory many estimate idle page scrape logs upgrades beside antagonists hog jump valley cell-up cell-submit cell-crash cell-placer cell-upgrade rotate false-deaths recover secrets compose closed pull system submissions placer-kills reclaimed strict alerts allocs schedule pipeline controller whatif snapshot backup replay replay-sim history sql names domain updates soak render death-50 page-render agents swim placement install package
+BENCHES := start submit agent-kills cycles start-cycle starts shim-memory memory many estimate idle page scrape logs upgrades beside antagonists hog jump valley cell-up cell-submit previous cell-crash cell-placer cell-upgrade rotate false-deaths recover secrets compose closed pull system submissions placer-kills reclaimed strict alerts allocs schedule pipeline controller whatif snapshot backup replay replay-sim history sql names domain updates soak render death-50 page-render agents swim placement install package
 
 build:
 	$(needs) build
@@ -138,7 +138,8 @@ bench: build $(if $(filter install package,$(or $(NAME),package)),deb)
 	$(needs) bench
 	@cargo build --release --locked --quiet --workspace \
 	  --bin covey-bench --example planner --example large_cell --example many_agents --example figures --example cycles --example services --example history_week
-	@$(AS_ROOT) env COVEY=$(or $(abspath $(BINARY)),$(COVEY)) $(BUILT)/covey-bench $(NAME) $(if $(COUNT),--count $(COUNT))
+	@previous=$(if $(filter previous,$(or $(NAME),previous)),$$(test-vms/scripts/previous)); \
+	  $(AS_ROOT) env COVEY_PREVIOUS="$$previous" COVEY=$(or $(abspath $(BINARY)),$(COVEY)) $(BUILT)/covey-bench $(NAME) $(if $(COUNT),--count $(COUNT))
 
 # The seeded simulations of `make test` with more seeds: a whole cell in virtual time, the ledger's voters, the node's core, and
 # node cores under changing placers. A failure prints its seed; SEED=N runs only that seed.

@@ -12,6 +12,7 @@ pub(crate) mod false_deaths;
 pub(crate) mod install;
 pub(crate) mod kills;
 pub(crate) mod placer;
+pub(crate) mod previous;
 pub(crate) mod pull;
 pub(crate) mod reclaimed;
 pub(crate) mod recover;
@@ -157,6 +158,12 @@ impl Cell {
         let mut covey = self.exec(through, "covey")?;
         covey.arg("run").arg(self.job(name, tasks)?).args(["--wait", "--timeout", "60s"]);
         timed(&mut covey)
+    }
+
+    /// Puts the image on each host, by running a task there.
+    fn spread_image(&self) -> Result<()> {
+        self.run("h1", "first", self.hosts.len())?;
+        self.stop("h1", "first")
     }
 
     /// The tasks of a job, as a host lists them.

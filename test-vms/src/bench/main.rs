@@ -175,6 +175,7 @@ const BENCHES: &[Bench] = &[
     ("logs", "a task that logs N GiB, far more than its log limit", [4, 1], logs::run),
     ("cell-up", "create five hosts and form a cell", [5, 3], cell::up::run),
     ("cell-submit", "submit to all tasks healthy, five hosts, image present", [10, 10], cell::submit::run),
+    ("previous", "cell-submit beside the previous release, N pairs of cells", [6, 2], cell::previous::run),
     ("system", "N nodes join, to the task of a system job running on each", [10, 10], cell::system::run),
     ("install", "five hosts with the package at hand, to a running service", [3, 1], cell::install::run),
     (

@@ -16,9 +16,7 @@ const SIZES: [(usize, Duration, Duration); 2] = [
 pub(crate) fn run(count: usize) -> Result<bool> {
     let (cell, _) = Cell::up()?;
     let swarm = swarm();
-    // Running a task on each host puts the image on each host.
-    cell.run("h1", "first", HOSTS as usize)?;
-    cell.stop("h1", "first")?;
+    cell.spread_image()?;
     let mut takes = SIZES.map(|(tasks, _, known)| {
         [Series::new(format!("covey run --wait, {tasks}")), swarm_series(swarm.as_ref(), known)]
     });
