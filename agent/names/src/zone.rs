@@ -9,6 +9,7 @@ use std::{
     path::Path,
 };
 
+use nix::fcntl::{RenameFlags, renameat2};
 use serde::{Deserialize, Serialize};
 
 /// The name of the file in the responder's directory. Its first line is a [`Header`], each other line a [`JobEntry`].
@@ -90,7 +91,11 @@ impl Zone {
     /// The whole file is written, and read by the responder: collect frequent changes. Nothing is flushed to disk: write
     /// it anew when the agent starts.
     pub fn write(&self, dir: &Path) -> io::Result<()> {
-        let new = dir.join(NEW_ZONE_FILE);
+        let (new, path) = (dir.join(NEW_ZONE_FILE), dir.join(ZONE_FILE));
+        // After an interrupted write this may be a zone that the responder has open.
+        if new.is_file() {
+            fs::remove_file(&new)?;
+        }
         let file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&new)?;
         let mut file = BufWriter::new(file);
         let header = Header {
@@ -103,7 +108,12 @@ impl Zone {
         write_line(&mut file, &header)?;
         self.jobs.iter().try_for_each(|job| write_line(&mut file, job))?;
         file.into_inner().map_err(io::IntoInnerError::into_error)?;
-        fs::rename(new, dir.join(ZONE_FILE))
+        // ext4 writes a file to disk at once when it is renamed over another (`auto_da_alloc`), and a task's start would wait for that.
+        match renameat2(None, &new, None, &path, RenameFlags::RENAME_EXCHANGE) {
+            Ok(()) => fs::remove_file(new),
+            // It is the first zone, or the file system cannot exchange files.
+            Err(_) => fs::rename(new, path),
+        }
     }
 }
 

@@ -189,4 +189,16 @@ mod tests {
         assert_eq!(found.job_at(Ipv4Addr::new(240, 9, 0, 2)).unwrap().as_ref(), Some(&zone.jobs[0]));
         assert_eq!(found.job_at(Ipv4Addr::new(240, 9, 0, 3)).unwrap(), None);
     }
+
+    #[test]
+    fn a_write_after_an_interrupted_one_does_not_change_the_open_zone() {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, left) = (dir.path().join(ZONE_FILE), dir.path().join("zone.new"));
+        fs::write(&left, ZONE).unwrap();
+        fs::write(&path, ZONE).unwrap();
+        let open = OpenZone::open(&left).unwrap();
+        Zone { cell: "lab".into(), suffix: "covey".into(), ..Zone::default() }.write(dir.path()).unwrap();
+        assert!(open.job("bob", "db").unwrap().is_some() && !left.exists());
+        assert_eq!(OpenZone::open(&path).unwrap().job("bob", "db").unwrap(), None);
+    }
 }
