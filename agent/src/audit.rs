@@ -59,6 +59,8 @@ struct Shared {
     recorded: Notify,
     /// Changes when entries of this node were written.
     written: watch::Sender<()>,
+    /// Notified when one of them has to be copied at once.
+    urgent: Notify,
 }
 
 impl Audit {
@@ -70,6 +72,7 @@ impl Audit {
             sink: sink.map(sink::start),
             recorded: Notify::new(),
             written: watch::Sender::new(()),
+            urgent: Notify::new(),
         }))
     }
 
@@ -114,6 +117,9 @@ impl Audit {
             file.append(&mut entries)?;
             locked(&shared.recorder).unwritten.drain(..entries.len());
             shared.written.send_replace(());
+            if !entries.iter().all(replicate::can_wait) {
+                shared.urgent.notify_one();
+            }
             if let Some(sink) = &shared.sink
                 && entries.into_iter().any(|entry| sink.try_send(entry).is_err())
             {

@@ -5,8 +5,15 @@ use std::time::Duration;
 
 use host::{clock, ticks::tick};
 use placement::ids::NodeId;
-use tokio::{task::JoinSet, time::sleep};
-use wire::peer_request::{PeerRequest, PeerResponse};
+use tokio::{
+    task::JoinSet,
+    time::{sleep, timeout},
+};
+use wire::{
+    access::Verb,
+    audit::{AuditEntry, Outcome},
+    peer_request::{PeerRequest, PeerResponse},
+};
 
 use super::{Audit, RETENTION_MINUTES};
 use crate::cell::Cell;
@@ -27,13 +34,22 @@ pub(crate) fn keepers(cell: &Cell) -> Vec<NodeId> {
     alive.into_iter().take(KEEPERS).map(|(node, _)| *node).collect()
 }
 
+/// Whether the copy can wait for [`COPY_INTERVAL`]. The ledger already says who has submitted a job, and its tasks need the keepers'
+/// disks now. Other requests may be the last thing that this node does.
+pub(super) fn can_wait(entry: &AuditEntry) -> bool {
+    entry.verb == Verb::Run.name() && entry.outcome.is(Outcome::Done)
+}
+
 /// Runs as long as the agent.
 pub(crate) async fn replicate(audit: Audit, cell: Cell) {
     let mut written = audit.0.written.subscribe();
     let (mut known, mut complete) = (Vec::new(), Vec::new());
     loop {
         tokio::select! {
-            _ = written.changed() => complete.clear(),
+            _ = written.changed() => {
+                let _ = timeout(COPY_INTERVAL, audit.0.urgent.notified()).await;
+                complete.clear();
+            }
             () = tick(CHECK_INTERVAL) => {}
         }
         let keepers = keepers(&cell);

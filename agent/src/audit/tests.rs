@@ -53,6 +53,19 @@ async fn denials_are_counted_and_push_nothing_out() {
     assert_eq!(open().read(all(), Positions::new()).await.unwrap().0, found);
 }
 
+#[tokio::test]
+async fn only_the_copy_of_an_accepted_submission_waits() {
+    let temp = tempfile::tempdir().unwrap();
+    let audit = Audit::new(temp.path().join("audit.redb"), NodeId(1), "n1", None);
+    for (verb, outcome, waits) in
+        [("node rm", Outcome::Done, false), ("run", Outcome::Done, true), ("run", Outcome::Denied, false)]
+    {
+        audit.record(Report { verb, ..stop("ann", "web", outcome) });
+        audit.flush().await.unwrap();
+        assert_eq!(timeout(Duration::ZERO, audit.0.urgent.notified()).await.is_err(), waits, "{verb}");
+    }
+}
+
 #[test]
 fn who_has_used_up_his_share_makes_no_more_changes_that_day() {
     let mut recorder = Recorder::new(NodeId(1), "n1");
