@@ -23,6 +23,8 @@ use super::{
 
 /// The pause after a document, for each task in it. A document for each change would cost the square of a job's size.
 const PAUSE_PER_TASK: Duration = Duration::from_millis(10);
+/// Also before the first document. Nobody reads progress faster, and a job that settles in this time costs only one.
+const MIN_PAUSE: Duration = Duration::from_millis(100);
 const MAX_PAUSE: Duration = Duration::from_secs(1);
 
 /// The current source of the documents.
@@ -43,7 +45,7 @@ impl Watching {
     pub(super) fn new(services: &Services, job: &JobKey) -> Watching {
         let mut changed = services.placer.changed();
         changed.mark_changed();
-        Watching { job: job.clone(), changed, last: Value::Null, pause_end: Instant::now() }
+        Watching { job: job.clone(), changed, last: Value::Null, pause_end: Instant::now() + MIN_PAUSE }
     }
 
     /// Returns the next document that differs from the last one.
@@ -56,7 +58,8 @@ impl Watching {
             }
             let document = as_placer(services, &Read::Job(self.job.clone())).await?;
             let tasks = document["tasks"].as_array().map_or(0, Vec::len) as u32;
-            self.pause_end = Instant::now() + PAUSE_PER_TASK.saturating_mul(tasks).min(MAX_PAUSE);
+            self.pause_end =
+                Instant::now() + PAUSE_PER_TASK.saturating_mul(tasks).clamp(MIN_PAUSE, MAX_PAUSE);
             if document != self.last {
                 self.last.clone_from(&document);
                 return Ok(document);
