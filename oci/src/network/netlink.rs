@@ -180,6 +180,8 @@ impl NetlinkDeserializable for Raw {
 pub(super) fn messages(mut bytes: &[u8]) -> impl Iterator<Item = (NetlinkHeader, &[u8])> {
     const HEADER: usize = 16;
     std::iter::from_fn(move || {
+        // At the end the crate would format an error.
+        bytes.first()?;
         let header = NetlinkHeader::parse(&NetlinkBuffer::new_checked(bytes).ok()?).ok()?;
         let length = header.length as usize;
         let said = bytes.get(HEADER..length)?;
