@@ -125,6 +125,23 @@ fn a_container_has_its_own_names() {
     container::remove(&running.bundle).unwrap();
 }
 
+#[test]
+fn sys_admin_can_mount_over_the_names_but_not_unmount_them() {
+    let world = World::new();
+    let etc = EtcFiles::new(world.dir.path().join("admin/etc"), "box", NetworkMode::None, None);
+    let script = "busybox umount /etc/hostname 2>/dev/null; cat /etc/hostname; echo other > /other; \
+                  mount --bind /other /etc/hostname; cat /etc/hostname; busybox umount /etc/hostname; cat /etc/hostname; echo end";
+    let mut run = world.run("admin", script);
+    run.input.etc = etc.mounts.clone();
+    run.input.capabilities = vec![oci::spec::capability("SYS_ADMIN").unwrap()];
+    let bundle = run.bundle();
+    etc.write().unwrap();
+    let running = run.start_in(bundle);
+    running.wait_for("end");
+    assert_eq!(running.output(), "box\nother\nbox\nend\n");
+    container::remove(&running.bundle).unwrap();
+}
+
 /// The shim mounts them as root of the host.
 #[test]
 fn links_and_fifos_of_an_image_do_not_lead_its_names_elsewhere() {
