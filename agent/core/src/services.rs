@@ -72,13 +72,11 @@ impl ServiceList {
         (before == **old).then_some(before)
     }
 
-    /// Whether `newer` is this list, but for further endpoints of services that have many, and new services that still start.
+    /// Whether `newer` is this list, but for further endpoints of services that have many.
     pub fn only_grows_to(&self, newer: &ServiceList) -> bool {
-        let grows = |new: &Arc<Service>| match self.get(&new.job) {
-            Some(old) => old == new || self.before_growth(new).is_some(),
-            None => new.starting,
-        };
-        self.0.keys().all(|job| newer.0.contains_key(job)) && newer.iter().all(grows)
+        let grows =
+            |(old, new): (&Arc<Service>, &Arc<Service>)| old == new || self.before_growth(new).is_some();
+        self.0.keys().eq(newer.0.keys()) && self.iter().zip(newer.iter()).all(grows)
     }
 
     /// A digest of each part.

@@ -35,7 +35,7 @@ const WRITE_INTERVAL_PER_ENTRY: Duration = Duration::from_micros(100);
 /// Changes that add no name are gathered for at least this time.
 const MIN_WRITE_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_WRITE_INTERVAL: Duration = Duration::from_secs(5);
-/// How long the stored list may lack new endpoints of a large service, or a service that has none yet.
+/// How long the stored list may lack new endpoints of a large service.
 const STORE_DELAY: Duration = Duration::from_secs(1);
 
 pub(super) enum DnsChange {
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn the_stored_list_may_lack_new_endpoints_of_a_large_service() {
+    fn the_stored_list_may_only_lack_new_endpoints_of_a_large_service() {
         let with = |indexes: std::ops::Range<u32>| {
             let (node, generation, version, ports, since_ms) = Default::default();
             let endpoint = wire::service::Endpoint { node, generation, version, ports, since_ms };
@@ -298,16 +298,6 @@ mod tests {
         assert!(!must_store(&with(0..10), &with(0..12)) && !must_store(&with(0..1), &with(0..1)));
         assert!(must_store(&with(0..10), &with(1..12)) && must_store(&with(0..1), &with(0..2)));
         assert!(must_store(&jobs(2), &jobs(1)) && must_store(&jobs(0), &jobs(0)));
-    }
-
-    #[test]
-    fn the_stored_list_may_lack_a_service_until_it_has_started() {
-        let second =
-            |(n, service): (usize, &Arc<Service>)| Service { starting: n == 1, ..(**service).clone() };
-        let list = Arc::new(jobs(2).list.iter().enumerate().map(second).collect());
-        let starting = LocalServices { list, ..LocalServices::default() };
-        assert!(!must_store(&jobs(1), &starting));
-        assert!(must_store(&starting, &jobs(2)) && must_store(&jobs(1), &jobs(2)));
     }
 
     #[test]
