@@ -92,7 +92,7 @@ impl Zone {
     /// it anew when the agent starts.
     pub fn write(&self, dir: &Path) -> io::Result<()> {
         let (new, path) = (dir.join(NEW_ZONE_FILE), dir.join(ZONE_FILE));
-        // After an interrupted write this may be a zone that the responder has open.
+        // After an interrupted write this may be a zone that the responder has open. A pipe stays: a test blocks the write with one.
         if new.is_file() {
             fs::remove_file(&new)?;
         }
