@@ -59,7 +59,7 @@ struct Shared {
     recorded: Notify,
     /// Changes when entries of this node were written.
     written: watch::Sender<()>,
-    /// Notified when one of them has to be copied at once.
+    /// Notified when one of them must not wait before its round of copies.
     urgent: Notify,
 }
 

@@ -21,7 +21,7 @@ use crate::cell::Cell;
 const KEEPERS: usize = 3;
 /// Entries in one message.
 const MAX_BATCH: usize = 500;
-/// Pause after a round, so that many entries share the next one.
+/// Pause before or after a round, so that many entries share one.
 const COPY_INTERVAL: Duration = Duration::from_millis(200);
 /// How often the keepers are determined, and failed copies repeated.
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
@@ -34,7 +34,7 @@ pub(crate) fn keepers(cell: &Cell) -> Vec<NodeId> {
     alive.into_iter().take(KEEPERS).map(|(node, _)| *node).collect()
 }
 
-/// Whether the copy can wait for [`COPY_INTERVAL`]. The ledger already says who has submitted a job, and its tasks need the keepers'
+/// Whether the copy can wait for [`COPY_INTERVAL`]. The ledger already says who has submitted a version, and its tasks need the keepers'
 /// disks now. Other requests may be the last thing that this node does.
 pub(super) fn can_wait(entry: &AuditEntry) -> bool {
     entry.verb == Verb::Run.name() && entry.outcome.is(Outcome::Done)
@@ -45,9 +45,11 @@ pub(crate) async fn replicate(audit: Audit, cell: Cell) {
     let mut written = audit.0.written.subscribe();
     let (mut known, mut complete) = (Vec::new(), Vec::new());
     loop {
+        let mut has_waited = false;
         tokio::select! {
             _ = written.changed() => {
-                let _ = timeout(COPY_INTERVAL, audit.0.urgent.notified()).await;
+                has_waited = timeout(COPY_INTERVAL, audit.0.urgent.notified()).await.is_err();
+                written.mark_unchanged();
                 complete.clear();
             }
             () = tick(CHECK_INTERVAL) => {}
@@ -63,7 +65,9 @@ pub(crate) async fn replicate(audit: Audit, cell: Cell) {
             copies.spawn(copy(audit.clone(), cell.clone(), *node));
         }
         complete.extend(copies.join_all().await.into_iter().flatten());
-        sleep(COPY_INTERVAL).await;
+        if !has_waited {
+            sleep(COPY_INTERVAL).await;
+        }
     }
 }
 

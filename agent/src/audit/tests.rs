@@ -60,6 +60,7 @@ async fn only_the_copy_of_an_accepted_submission_waits() {
     for (verb, outcome, waits) in
         [("node rm", Outcome::Done, false), ("run", Outcome::Done, true), ("run", Outcome::Denied, false)]
     {
+        audit.record(Report { verb: "run", ..stop("ann", "db", Outcome::Done) });
         audit.record(Report { verb, ..stop("ann", "web", outcome) });
         audit.flush().await.unwrap();
         assert_eq!(timeout(Duration::ZERO, audit.0.urgent.notified()).await.is_err(), waits, "{verb}");
