@@ -1,6 +1,7 @@
 //! Transfer of one blob: from one node after another until it is complete. If no node has it, from a node that pulls it, or else
 //! from the image's registry.
 
+mod blob_lock;
 mod download;
 mod pace;
 mod registry;
@@ -16,10 +17,11 @@ use oci::{
     reference::Reference,
 };
 use placement::ids::NodeId;
-use tokio::{sync::watch, task::spawn_blocking, time::sleep};
+use tokio::{sync::watch, time::sleep};
 
 pub(super) use self::download::update_progress;
 use self::{
+    blob_lock::BlobLock,
     download::{CHUNK_BYTES, MinRate},
     registry::RegistryPull,
     sources::ActiveSource,
@@ -86,6 +88,7 @@ struct Transfer<'a> {
     /// The image's name.
     image: &'a str,
     blob: ImageBlob,
+    lock: &'a BlobLock,
     /// Where the image's name leads, if to a registry.
     registry: Option<Reference>,
     /// Nodes that have the blob.
@@ -112,8 +115,7 @@ impl Images {
         nodes: Vec<NodeId>,
         phase: &watch::Sender<FetchPhase>,
     ) -> Result<Lease, FetchError> {
-        let lock = self.blob_lock(blob.digest);
-        let _lock = lock.lock().await;
+        let lock = self.lock_blob(blob.digest).await;
         let _turn = if nodes.is_empty() { Some(self.0.from_registries.acquire().await) } else { None };
         let _slot = self.0.incoming.acquire().await;
         let mut lease = self.0.store.lease();
@@ -125,13 +127,14 @@ impl Images {
             already_here(blob.size.unwrap_or_default());
             return Ok(lease);
         }
-        let incoming = self.resume(image, &blob).await?;
+        let incoming = self.resume(image, &blob, &lock).await?;
         let present = incoming.as_ref().map_or(0, IncomingBlob::received);
         already_here(present);
         let transfer = Transfer {
             images: self,
             image,
             blob,
+            lock: &lock,
             registry: self.0.registries.reference(image),
             nodes,
             incoming,
@@ -227,7 +230,7 @@ impl Transfer<'_> {
             }
             Origin::Registry => {
                 if self.incoming.is_none() {
-                    self.incoming = self.images.resume(self.image, &self.blob).await?;
+                    self.incoming = self.images.resume(self.image, &self.blob, self.lock).await?;
                 }
                 if let Some(blob) = &self.incoming {
                     claim.begin(blob).map_err(|error| store_failed(self.image, error))?;
@@ -253,7 +256,7 @@ impl Transfer<'_> {
     async fn store(&mut self, mut lease: Lease, source: Source) -> Result<(Lease, bool), FetchError> {
         let Some(blob) = self.incoming.take() else { return Ok((lease, false)) };
         let (size, store) = (blob.size(), self.images.0.store.clone());
-        let done = spawn_blocking(move || (store.store_blob(blob, &mut lease), lease)).await;
+        let done = self.lock.blocking(move || (store.store_blob(blob, &mut lease), lease)).await;
         let (stored, lease) = done.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
         match stored {
             Ok(()) => return Ok((lease, true)),

@@ -82,7 +82,7 @@ async fn an_interrupted_download_is_resumed() {
         assert_eq!(asked.len(), 3, "{asked:?}");
         assert!(asked[2].starts_with("bytes="), "{asked:?}");
     }
-    // Interrupted until the pull fails. The next pull resumes it.
+    // Cancelled, usually during a write. The next pull resumes it.
     let (fake, name, image, nodes) = one_image(&["h1"]).await;
     fake.answers(Answers::Cut(2_000_000, 1, true));
     let (phase, _) = nodes[0]
@@ -92,9 +92,7 @@ async fn an_interrupted_download_is_resumed() {
             |phase| matches!(phase, FetchPhase::Fetching(progress) if progress.bytes_done > 1_500_000),
         )
         .await;
-    fake.answers(Answers::Status(500, "no more"));
     drop(phase);
-    fake.answers(Answers::Well);
     pull(&nodes[0], &name).await.unwrap();
     assert!(nodes[0].whole(&image));
     let asked = fake.layers();

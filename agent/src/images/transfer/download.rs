@@ -10,7 +10,6 @@ use oci::{
 use placement::ids::NodeId;
 use tokio::{
     sync::watch,
-    task::spawn_blocking,
     time::{Instant, timeout, timeout_at},
 };
 use wire::{
@@ -24,7 +23,7 @@ use super::{
         serve::BUSY,
         shared_fetch::{FetchPhase, FetchProgress},
     },
-    Source, Transfer, TransferEnd,
+    BlobLock, Source, Transfer, TransferEnd,
     pace::Pace,
     store_failed,
 };
@@ -58,9 +57,10 @@ impl Images {
         &self,
         image: &str,
         blob: &ImageBlob,
+        lock: &BlobLock,
     ) -> Result<Option<IncomingBlob>, FetchError> {
         let (Some(size), store, blob) = (blob.size, self.0.store.clone(), *blob) else { return Ok(None) };
-        match spawn_blocking(move || store.receive_blob(&blob, size)).await {
+        match lock.blocking(move || store.receive_blob(&blob, size)).await {
             Ok(incoming) => incoming.map(Some).map_err(|error| store_failed(image, error)),
             Err(_) => Err(FetchError::Aborted { image: image.to_string() }),
         }
@@ -107,7 +107,7 @@ impl Transfer<'_> {
             let left = usize::try_from(size - blob.received()).unwrap_or(CHUNK_BYTES).min(CHUNK_BYTES);
             let (filled, stop) = read_chunk(&mut stream, &mut chunk[..left], chunk_timeout, min_bytes).await;
             if filled > 0 {
-                (blob, chunk) = write_chunk(blob, chunk, filled).await?;
+                (blob, chunk) = write_chunk(self.lock, blob, chunk, filled).await?;
                 self.add_progress(Source::Node(node), filled);
             }
             if let Some(why) = stop {
@@ -156,11 +156,12 @@ impl Transfer<'_> {
 
 /// Writes the first `filled` bytes of `chunk` to the blob. Returns both for the next chunk.
 pub(super) async fn write_chunk(
+    lock: &BlobLock,
     mut blob: IncomingBlob,
     chunk: Vec<u8>,
     filled: usize,
 ) -> Result<(IncomingBlob, Vec<u8>), content::Error> {
-    let written = spawn_blocking(move || blob.write(&chunk[..filled]).map(|()| (blob, chunk)));
+    let written = lock.blocking(move || blob.write(&chunk[..filled]).map(|()| (blob, chunk)));
     written.await.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))
 }
 

@@ -95,7 +95,7 @@ impl Transfer<'_> {
             let is_due = chunk.len() >= CHUNK_BYTES.min(left) || written_at.elapsed() >= write_interval;
             if !chunk.is_empty() && (over || is_due) {
                 let filled = chunk.len();
-                (blob, chunk) = write_chunk(blob, chunk, filled).await?;
+                (blob, chunk) = write_chunk(self.lock, blob, chunk, filled).await?;
                 chunk.clear();
                 written_at = Instant::now();
                 claim.advance(&blob);

@@ -1,10 +1,7 @@
 //! Which node a blob is downloaded from, so that the load is spread over all that have it.
 
-use std::sync::{Arc, Weak};
-
 use oci::digest::Digest;
 use placement::ids::NodeId;
-use tokio::sync::Mutex;
 
 use super::super::{Images, locked};
 
@@ -41,17 +38,5 @@ impl Images {
         let node = *nodes.iter().min_by_key(|node| (failures(**node), load(node), order(node)))?;
         *active.entry(node).or_default() += 1;
         Some(ActiveSource { images: self.clone(), node })
-    }
-
-    /// Held during a transfer: two images may need the same blob at the same time.
-    pub(super) fn blob_lock(&self, blob: Digest) -> Arc<Mutex<()>> {
-        let mut locks = locked(&self.0.blob_locks);
-        locks.retain(|_, lock| lock.strong_count() > 0);
-        if let Some(lock) = locks.get(&blob).and_then(Weak::upgrade) {
-            return lock;
-        }
-        let lock = Arc::default();
-        locks.insert(blob, Arc::downgrade(&lock));
-        lock
     }
 }
