@@ -9,6 +9,7 @@ use std::time::Instant;
 use test_vms::Result;
 use test_vms::node::Node;
 
+use crate::cell::wait;
 use crate::many::server_job;
 use crate::report::{show_at_most, show_check};
 use crate::usage::{anon_rss_mib, rss_mib};
@@ -28,6 +29,11 @@ pub(crate) fn run(count: usize) -> Result<bool> {
     for _ in 0..WARM_UP {
         cycle(&node)?;
     }
+    // The history opens its database at the first write, which it delays.
+    wait("the history has opened its database", || {
+        let is_open = |path: &String| path.contains("/history/") && path.ends_with(".db-shm");
+        NodeResources::of(&node).files.iter().any(is_open).then_some(()).ok_or_else(|| "no file".to_owned())
+    })?;
     let before = NodeResources::of(&node);
     node.run("cycle", &server_job("cycle", None))?;
     let running = NodeResources::of(&node);
