@@ -24,8 +24,9 @@ use tokio::{
 
 use super::{
     Batch, CopyError, DiskError, Halted, LedgerCopy, LedgerFile, LedgerUpdate, LedgerView, RaftCallError,
-    SendRpc, TokioTypeConfig, VoterChangeError, VoterUnreachable, change_voters, generation, handle_rpc,
-    no_transport,
+    SendRpc, TokioTypeConfig, VoterChangeError, VoterUnreachable, change_voters,
+    core_call::call_core,
+    generation, handle_rpc, no_transport,
     quorum_clock::QuorumClock,
     raft_config,
     responses::{ResponseTracker, track_responses},
@@ -325,7 +326,8 @@ impl LedgerHandle {
             // Should the ledger get lost from now on, the node has to be admitted again.
             self.admitted.store(false, Ordering::Release);
         }
-        handle_rpc(&core, self.admitted.load(Ordering::Acquire), call).await
+        let answer = call_core(&core, handle_rpc(&core, self.admitted.load(Ordering::Acquire), call)).await;
+        answer.map_err(|fatal| RaftCallError::Core { why: fatal.to_string() })?
     }
 
     /// Whether this node may call elections when there is no leader. A voter that cannot reach a majority could

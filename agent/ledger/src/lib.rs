@@ -15,6 +15,7 @@
 mod batch;
 mod commit_count;
 mod copy;
+mod core_call;
 mod disk;
 mod file;
 mod generation;

@@ -22,8 +22,12 @@ use tokio::{
 
 pub(super) use self::halt::Halt;
 use super::{
-    Batch, LedgerFile, LedgerView, ProposeError, Role, SendRpc, StateMachine, TokioTypeConfig, generation,
-    log_limit::limit_log, network::RaftTransport, quorum_clock::QuorumClock,
+    Batch, LedgerFile, LedgerView, ProposeError, Role, SendRpc, StateMachine, TokioTypeConfig,
+    core_call::{call_core, core_stopped},
+    generation,
+    log_limit::limit_log,
+    network::RaftTransport,
+    quorum_clock::QuorumClock,
 };
 
 /// Limits of a batch. It always holds at least one request.
@@ -120,14 +124,13 @@ impl RaftSupervisor {
     }
 
     async fn serve(&mut self, queue: &mut mpsc::Receiver<Request>, stop: &mut watch::Receiver<bool>) -> End {
-        let mut ended = self.raft.metrics();
         loop {
             let request = select! {
                 biased;
                 () = stopped(stop) => return End::Stopped,
-                () = core_ended(&mut ended) => {
+                fatal = core_stopped(&self.raft) => {
                     self.mark_broken().await;
-                    return End::Failed(self.reason(&Fatal::Stopped));
+                    return End::Failed(self.reason(&fatal));
                 }
                 request = queue.recv() => request,
             };
@@ -148,7 +151,9 @@ impl RaftSupervisor {
             let committed = select! {
                 biased;
                 () = stopped(stop) => return End::Stopped,
-                committed = self.commit(batch, initialize) => committed,
+                committed = call_core(&self.raft, self.commit(batch, initialize)) => {
+                    committed.unwrap_or_else(|fatal| Err(self.reason(&fatal)))
+                }
             };
             match committed {
                 Err(error @ (ProposeError::Disk(_) | ProposeError::Core { .. })) => {
@@ -329,7 +334,7 @@ async fn compact_log(raft: &Raft<TokioTypeConfig>) -> Result<(), Fatal<NodeId>> 
 /// If this node is the sole voter: waits until it leads and has applied its log. That depends on no other node.
 async fn caught_up(raft: &Raft<TokioTypeConfig>, node: NodeId) -> Result<(), Fatal<NodeId>> {
     // Answered by the core itself: so it runs, and the metrics are current.
-    raft.is_initialized().await?;
+    call_core(raft, raft.is_initialized()).await??;
     let mut metrics = raft.metrics();
     let ready = |metrics: &Metrics| {
         let alone = metrics.membership_config.membership().voter_ids().eq([node]);
@@ -348,10 +353,6 @@ fn reason(file: &LedgerFile, fatal: &Fatal<NodeId>) -> ProposeError {
 async fn stopped(stop: &mut watch::Receiver<bool>) {
     // An error means that all handles are gone: stop too.
     let _ = stop.wait_for(|stop| *stop).await;
-}
-
-async fn core_ended(metrics: &mut watch::Receiver<Metrics>) {
-    let _ = metrics.wait_for(|metrics| metrics.running_state.is_err()).await;
 }
 
 type Waiting = Vec<(usize, oneshot::Sender<Result<Vec<Answer>, ProposeError>>)>;

@@ -6,7 +6,7 @@ use std::{
 };
 
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
-use openraft::SnapshotPolicy;
+use openraft::{SnapshotPolicy, error::Fatal};
 use placement::{
     ids::{NodeId, Principal, RequestId},
     ledger::{Answer, Entry, RequestStamp},
@@ -18,7 +18,7 @@ use tempfile::TempDir;
 use super::{NODE, first, submit};
 use crate::{
     Disk, DiskChange, DiskError, LedgerFile, LedgerHandle, ProposeError, Role, commit_count::CommitCount,
-    no_transport,
+    core_call::call_core, no_transport,
 };
 
 fn place() -> (TempDir, PathBuf) {
@@ -128,6 +128,16 @@ async fn an_entry_of_a_newer_version_stops_the_ledger_by_name() {
     let error = refused(&path, NODE).await;
     assert!(matches!(&error, DiskError::Damaged { why, .. } if why.contains("levitate")), "{error}");
     assert!(error.to_string().contains("install the newest version"), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_call_that_a_stopping_core_never_answers_ends_with_an_error() {
+    let (_dir, path) = place();
+    let ledger = LedgerHandle::open(&path, NODE).await.unwrap();
+    let core = ledger.core.borrow().clone().unwrap();
+    let (lost, ()) = tokio::join!(call_core(&core, std::future::pending::<()>()), ledger.shutdown());
+    assert_eq!(lost, Err(Fatal::Stopped));
+    assert_eq!(call_core(&core, async { 1 }).await, Ok(1), "an answer that has arrived counts");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,0 +1,29 @@
+//! Calls of the Raft core that end when the core stops.
+//!
+//! openraft 0.9 sends a call through a tokio channel. A call that is sent while the core drops its receiver stays in that
+//! channel, so its caller gets neither an answer nor an error.
+
+use openraft::{Raft, error::Fatal};
+use placement::ids::NodeId;
+use tokio::select;
+
+use super::TokioTypeConfig;
+
+/// Waits until the core has stopped, and returns why.
+pub(super) async fn core_stopped(raft: &Raft<TokioTypeConfig>) -> Fatal<NodeId> {
+    // The core drops this sender when it ends. Unlike the other metrics, these do not change with each entry.
+    let _ = raft.server_metrics().wait_for(|_| false).await;
+    raft.metrics().borrow().running_state.clone().err().unwrap_or(Fatal::Panicked)
+}
+
+/// The result of `call`, or why the core has stopped without an answer.
+pub(super) async fn call_core<T>(
+    raft: &Raft<TokioTypeConfig>,
+    call: impl Future<Output = T>,
+) -> Result<T, Fatal<NodeId>> {
+    select! {
+        biased;
+        answer = call => Ok(answer),
+        fatal = core_stopped(raft) => Err(fatal),
+    }
+}
