@@ -15,7 +15,7 @@ use test_vms::threads::joined;
 use test_vms::{Error, Result};
 
 use crate::cell::Cell;
-use crate::report::{Series, millis, show_at_most};
+use crate::report::{Series, millis, show_at_most, show_check};
 
 const AGENTS: u32 = 50;
 /// For a machine that cannot carry all of them.
@@ -64,7 +64,9 @@ pub(super) fn run(count: usize) -> Result<bool> {
         hosts.len()
     );
     let p99 = series.quantile(0.99).as_secs_f64() * 1e3;
-    Ok(show_at_most("p99", p99, MAX_P99_MS, "ms")
+    let size = format!("{} of {AGENTS}", hosts.len());
+    Ok(show_check("the cell has all agents", hosts.len() == AGENTS as usize, &size)
+        & show_at_most("p99", p99, MAX_P99_MS, "ms")
         & show_at_most("worst", series.worst().as_secs_f64() * 1e3, MAX_WORST_MS, "ms"))
 }
 
