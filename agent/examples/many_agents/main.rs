@@ -25,6 +25,7 @@ use gossip::{
     peer::Peer,
     tls::{Authority, Credentials, Key},
 };
+use nix::time::ClockId;
 use placement::{
     ids::{JobKey, NodeId},
     ledger::{Command, Expect, NodeLossSettings, level::LEVEL},
@@ -93,13 +94,23 @@ async fn run(count: usize, dir: &std::path::Path) {
         let has_all = |voter: &Voter| voter.is_placer() || voter.cell.kept_reports.count() >= count;
         until("the voters have the standby reports", async || voters.iter().all(has_all)).await;
     }
-    steady(&voters).await;
-    fail_over(&mut voters, &known, count).await;
+    phase("steady", steady(&voters)).await;
+    phase("fail_over", fail_over(&mut voters, &known, count)).await;
     tenth.spawn(async { std::thread::sleep(Duration::MAX) });
-    lose(&voters, &alive, nodes.into_iter().skip(9).step_by(10).map(|node| node.id).collect(), tasks + 2)
-        .await;
+    let lost = nodes.into_iter().skip(9).step_by(10).map(|node| node.id).collect();
+    phase("loss", lose(&voters, &alive, lost, tasks + 2)).await;
     // Runtimes cannot be dropped within one.
     std::mem::forget(voters);
+}
+
+/// Runs `work`, and prints the cores that this process has used meanwhile, and the elections. Voters that wait for a core elect
+/// new placers; the times then describe the machine.
+async fn phase(name: &str, work: impl Future<Output = ()>) {
+    let cpu = || Duration::from(ClockId::CLOCK_PROCESS_CPUTIME_ID.now().unwrap());
+    let (begun, used, elections) = (Instant::now(), cpu(), COUNTS.elections.load(Relaxed));
+    work.await;
+    println!("{name}_cores {}", (cpu() - used).div_duration_f64(begun.elapsed()));
+    println!("{name}_elections {}", COUNTS.elections.load(Relaxed) - elections);
 }
 
 /// Creates the cell, and gives all three a vote.

@@ -42,13 +42,19 @@ const INTERVAL: Duration = Duration::from_secs(10);
 
 /// What all nodes together have done.
 pub(crate) struct Counts {
+    /// How often a voter has become the leader.
+    pub(crate) elections: AtomicUsize,
     pub(crate) sessions: AtomicUsize,
     pub(crate) offers: AtomicUsize,
     pub(crate) reports: AtomicUsize,
 }
 
-pub(crate) static COUNTS: Counts =
-    Counts { sessions: AtomicUsize::new(0), offers: AtomicUsize::new(0), reports: AtomicUsize::new(0) };
+pub(crate) static COUNTS: Counts = Counts {
+    elections: AtomicUsize::new(0),
+    sessions: AtomicUsize::new(0),
+    offers: AtomicUsize::new(0),
+    reports: AtomicUsize::new(0),
+};
 static PULLS: OnceLock<(u64, usize)> = OnceLock::new();
 
 /// From now on the nodes pull the entries after `applied`. The entries that have filled the cell would take this machine too long.

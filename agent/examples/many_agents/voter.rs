@@ -1,6 +1,8 @@
 //! A voter, made of the daemon's parts, on threads like the daemon's.
 
-use std::{collections::BTreeSet, fs, net::SocketAddr, path::Path, time::Duration};
+use std::{
+    collections::BTreeSet, fs, net::SocketAddr, path::Path, sync::atomic::Ordering::Relaxed, time::Duration,
+};
 
 use agent::{
     cell::Cell,
@@ -18,7 +20,7 @@ use gossip::{
     transport::{Event, Stream, StreamKind},
 };
 use history::History;
-use ledger::LedgerHandle;
+use ledger::{LedgerHandle, Role};
 use placement::{
     ids::NodeId,
     ledger::{Answer, Command, Entry},
@@ -31,7 +33,10 @@ use tokio::{
 };
 use wire::peer_request::PeerRequest;
 
-use crate::{Members, node::Node};
+use crate::{
+    Members,
+    node::{COUNTS, Node},
+};
 
 pub(crate) struct Voter {
     pub(crate) peer: Peer,
@@ -66,6 +71,7 @@ impl Voter {
         let (path, raft) = (dir.join(format!("{name}.redb")), raft_transport::ask(peers.clone()));
         let ledger = runtime.spawn(async move { LedgerHandle::open_with_peers(&path, id, raft).await });
         let cell = Cell::new(peers, ledger.await.unwrap().unwrap());
+        runtime.spawn(count_elections(cell.ledger.role()));
 
         let (history, _) = History::open(&dir.join(&name), id, &name, Box::new(|| i64::MAX)).unwrap();
         let (own, (to_node, mut inbox)) = (Node::new(id, 0), unbounded_channel());
@@ -119,6 +125,12 @@ fn threads(name: &str) -> BTreeSet<String> {
     let named =
         all.filter(|task| fs::read_to_string(task.path().join("comm")).is_ok_and(|comm| comm.trim() == name));
     named.map(|task| task.file_name().to_string_lossy().into_owned()).collect()
+}
+
+async fn count_elections(mut role: watch::Receiver<Role>) {
+    while role.changed().await.is_ok() {
+        COUNTS.elections.fetch_add(role.borrow_and_update().is_leader().into(), Relaxed);
+    }
 }
 
 async fn merge(

@@ -29,6 +29,10 @@ pub(crate) fn run(count: usize) -> Result<bool> {
         figure("replaced"),
         figure("replaced_s"),
     );
+    for (name, title) in [("steady", "steady state"), ("fail_over", "fail-over"), ("loss", "loss of nodes")] {
+        let (cores, elections) = (figure(&format!("{name}_cores")), figure(&format!("{name}_elections")));
+        println!("  {title}: voters and nodes use {cores:.2} cores; elections: {elections}");
+    }
     let check = |what: &str, name: &str, holds: &dyn Fn(f64) -> bool| {
         show_check(what, holds(figure(name)), &format!("{name}: {}", figure(name)))
     };
