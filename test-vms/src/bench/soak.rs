@@ -64,11 +64,11 @@ pub(crate) fn run(minutes: usize) -> Result<bool> {
             growth.sample(&cell)
         });
         work.stop();
+        if ended.is_err() || requests.lost > 0 {
+            save_state(&cell);
+        }
         ended
     });
-    if ended.is_err() || requests.lost > 0 {
-        save_state(&cell);
-    }
     let Requests { sent, interrupted, lost, slowest } = requests;
     let detail =
         format!("{lost} of {sent}, slowest {}; {interrupted} more on failing machines", millis(slowest));
