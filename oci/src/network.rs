@@ -75,6 +75,13 @@ pub struct Attachment {
 }
 
 impl Attachment {
+    /// Gives up the published ports. Returns where they led.
+    fn take_ports(&mut self) -> Vec<SocketAddrV4> {
+        let endpoints = self.forwards().map(|(_, to)| to).collect();
+        self.ports.clear();
+        endpoints
+    }
+
     fn subnet(&self) -> Subnet {
         Subnet::of(self.address, self.prefix)
     }
@@ -158,14 +165,14 @@ impl Networks {
     /// Must be called once, before anything else. `runs`: name, attachment, and whether the run is still running.
     pub fn adopt(&self, runs: impl IntoIterator<Item = (String, Attachment, bool)>) -> Result<(), Error> {
         let state = &mut *self.state.lock();
-        let (mut needed, mut subnet) = (Vec::new(), None);
+        let (mut needed, mut ended, mut subnet) = (Vec::new(), Vec::new(), None);
         for (run, mut attachment, running) in runs {
             match running {
                 true => {
                     needed.push(self.link(&attachment));
                     subnet = Some(attachment.subnet());
                 }
-                false => attachment.ports.clear(),
+                false => ended.extend(attachment.take_ports()),
             }
             state.attached.insert(run, attachment);
         }
@@ -181,6 +188,7 @@ impl Networks {
             Err(error) if state.attached.is_empty() => tracing::debug!("{error}"),
             adopted => adopted?,
         }
+        connections::forget_removed(ended);
         Ok(())
     }
 
@@ -229,18 +237,19 @@ impl Networks {
     /// Detach a run. After the last one, everything on the host is removed, unless services need it. A run that is not
     /// attached is no error.
     pub fn detach(&self, run: &str) -> Result<(), Error> {
-        let link = {
+        let (link, endpoints) = {
             let state = &mut *self.state.lock();
             let Some(attachment) = state.attached.get_mut(run) else { return Ok(()) };
-            let had_ports = !std::mem::take(&mut attachment.ports).is_empty();
+            let endpoints = attachment.take_ports();
             let link = self.link(attachment);
-            if had_ports {
+            if !endpoints.is_empty() {
                 self.write(state, Change::default())?;
             }
-            link
+            (link, endpoints)
         };
         // This takes the kernel tens of milliseconds, during which the address must stay reserved.
         links::remove(&mut host_socket()?, &link)?;
+        connections::forget_removed(endpoints);
         let mut state = self.state.lock();
         state.attached.remove(run).map_or(Ok(()), |_| self.release(&mut state))
     }

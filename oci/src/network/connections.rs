@@ -72,8 +72,22 @@ impl Networks {
             let inside = services::inside(state.attached.values(), table, services.node, endpoints.iter())?;
             endpoints.iter().map(|endpoint| *inside.get(endpoint).unwrap_or(endpoint)).collect()
         };
-        conntrack::forget(&endpoints, established)
+        conntrack::forget(&endpoints, |connection| established || !connection.is_open)
             .map_err(Error::diagnosis("remove records of connections", "nf_conntrack_netlink"))
+    }
+}
+
+/// Removes the records of open TCP connections to containers that are gone, so that the node answers their next packet with a reset.
+///
+/// Otherwise the FIN of a client that closes late gets no answer. The records on both nodes then outlive its socket, and lead the
+/// next connection from the same port to the removed container.
+pub(super) fn forget_removed(endpoints: Vec<SocketAddrV4>) {
+    if !endpoints.is_empty()
+        && let Err(error) =
+            conntrack::forget(&endpoints.into_iter().collect(), |connection| connection.is_open)
+    {
+        // Private networks also work without nf_conntrack_netlink.
+        tracing::debug!("cannot remove the records of connections to a removed container: {error}");
     }
 }
 

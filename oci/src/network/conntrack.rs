@@ -37,17 +37,19 @@ pub(super) fn make_room() {
     }
 }
 
-/// Remove the records that lead to these endpoints, those of established TCP connections only with `established`. The next
-/// packet chooses again.
+/// Remove the records that lead to these endpoints, if `is_meant` accepts them. The next packet chooses again.
 /// Connections that have ended do not count: a new one from the same port gets a new record.
-pub(super) fn forget(endpoints: &BTreeSet<SocketAddrV4>, established: bool) -> io::Result<Vec<Connection>> {
+pub(super) fn forget(
+    endpoints: &BTreeSet<SocketAddrV4>,
+    is_meant: impl Fn(&Connection) -> bool,
+) -> io::Result<Vec<Connection>> {
     let hosts: BTreeSet<Ipv4Addr> = endpoints.iter().map(|endpoint| *endpoint.ip()).collect();
     // For each request the kernel walks its whole hash table, which takes 10 ms even if that is empty. A filter takes one host.
     let requests = match hosts.len() {
         0..=2 => hosts.into_iter().map(answered_by).collect(),
         _ => vec![message(GET)],
     };
-    delete(requests, |record| parse(record, endpoints, established))
+    delete(requests, |record| parse(record, endpoints).filter(|(_, it)| is_meant(it)))
 }
 
 /// Remove the records of UDP clients whose packets no rule has translated, if `is_meant` accepts the address to which they send.
@@ -109,7 +111,7 @@ fn answered_by(host: Ipv4Addr) -> Raw {
 }
 
 /// A record of a connection to one of the endpoints.
-fn parse(record: &[u8], endpoints: &BTreeSet<SocketAddrV4>, established: bool) -> Option<Record> {
+fn parse(record: &[u8], endpoints: &BTreeSet<SocketAddrV4>) -> Option<Record> {
     let asked = attribute(record, &[ASKED])?;
     let endpoint = end(attribute(record, &[ANSWERED])?, 1)?;
     let state = attribute(record, &[4, 1, 1]).and_then(|state| state.first());
@@ -117,7 +119,7 @@ fn parse(record: &[u8], endpoints: &BTreeSet<SocketAddrV4>, established: bool) -
     let has_ended = matches!(state, Some(7 | 8));
     // From ESTABLISHED to LAST_ACK. UDP has no state.
     let is_open = matches!(state, Some(3..=6));
-    if has_ended || !endpoints.contains(&endpoint) || is_open && !established {
+    if has_ended || !endpoints.contains(&endpoint) {
         return None;
     }
     Some((asked.to_vec(), Connection { client: end(asked, 1)?, server: end(asked, 2)?, is_open }))

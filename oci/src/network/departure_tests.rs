@@ -3,7 +3,7 @@
 
 use std::fs::{self, File};
 use std::io::{ErrorKind, Read as _, Write as _};
-use std::net::{TcpListener, TcpStream, UdpSocket};
+use std::net::{Shutdown, TcpListener, TcpStream, UdpSocket};
 use std::os::fd::{AsFd as _, AsRawFd as _};
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
@@ -14,7 +14,9 @@ use std::time::{Duration, Instant};
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sched::{CloneFlags, setns};
-use nix::sys::socket::{AddressFamily, SockFlag, SockType, SockaddrIn, bind, socket};
+use nix::sys::socket::{
+    AddressFamily, SockFlag, SockType, SockaddrIn, bind, connect, setsockopt, socket, sockopt,
+};
 
 use super::services_tests::{DB, Node, PORT, ask_within, command, nft, nodes, serve, service};
 use super::tests::within;
@@ -153,17 +155,62 @@ fn a_late_connection_may_be_led_back_to_its_own_node() {
     serve(&one.path, 20001, 'A');
     let client = one.container("client", 20009);
     // With this source port the packets have the same addresses and ports, in one direction as in the other.
-    let answer = within(&client.path(), || {
-        let socket = socket(AddressFamily::Inet, SockType::Stream, SockFlag::empty(), None).unwrap();
-        bind(socket.as_raw_fd(), &SockaddrIn::new(0, 0, 0, 0, 20001)).unwrap();
-        nix::sys::socket::connect(socket.as_raw_fd(), &SockaddrIn::from(SocketAddrV4::new(DB, PORT)))
-            .unwrap();
-        let mut stream = TcpStream::from(socket);
-        stream.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).map(|_| answer).map_err(|error| error.kind())
-    });
-    assert_eq!(answer, Ok(format!("A {}", two.address)));
+    assert_eq!(read(ask_from(&client.path(), 20001)), format!("A {}", two.address));
+}
+
+/// Connects to the service from this port, and waits until the server has closed its side.
+fn ask_from(path: &PathBuf, port: u16) -> TcpStream {
+    within(path, || {
+        let socket = socket(AddressFamily::Inet, SockType::Stream, SockFlag::SOCK_CLOEXEC, None).unwrap();
+        // A process that another test starts may hold the port's last socket until its exec.
+        setsockopt(&socket, sockopt::ReuseAddr, &true).unwrap();
+        bind(socket.as_raw_fd(), &SockaddrIn::new(0, 0, 0, 0, port)).unwrap();
+        connect(socket.as_raw_fd(), &SockaddrIn::from(SocketAddrV4::new(DB, PORT))).unwrap();
+        let closed = PollFd::new(socket.as_fd(), PollFlags::from_bits_retain(libc::POLLRDHUP));
+        assert_eq!(poll(&mut [closed], PollTimeout::from(20_000u16)), Ok(1));
+        TcpStream::from(socket)
+    })
+}
+
+fn read(stream: TcpStream) -> String {
+    std::io::read_to_string(stream).unwrap()
+}
+
+#[test]
+fn a_client_that_closes_after_the_container_has_ended_can_use_its_port_again() {
+    let [one, two]: [Node; 2] = nodes();
+    let lead_to = |node: &Node| {
+        for from in [&one, &two] {
+            from.set(&[service(DB, &[SocketAddrV4::new(node.address, 20001)])]);
+        }
+    };
+    one.enable();
+    two.enable();
+    serve(&two.path, 20001, 'B');
+    for (port, has_agent) in [(40000, true), (40001, false)] {
+        let container = one.container("old", 20001);
+        serve(&container.path(), 80, 'A');
+        lead_to(&one);
+        let clients = [&one, &two].map(|node| (node, ask_from(&node.path, port)));
+        lead_to(&two);
+        let ended = ("old".to_string(), one.networks.state.lock().attached["old"].clone(), false);
+        match has_agent {
+            true => one.agent(|networks| networks.detach("old")).unwrap(),
+            false => one.agent(|_| Networks::new(1, None).adopt([ended])).unwrap(),
+        }
+        for (node, client) in clients {
+            // It fails if a delayed ACK has got the reset already.
+            let _ = client.shutdown(Shutdown::Write);
+            // The socket has no peer any more when the FIN is answered.
+            let deadline = Instant::now() + Duration::from_secs(20);
+            while client.peer_addr().is_ok() {
+                assert!(Instant::now() < deadline, "{}:{port}: the FIN gets no answer", node.address);
+                thread::yield_now();
+            }
+            assert!(read(client).starts_with("A "), "the reset does not discard the answer");
+            assert_eq!(read(ask_from(&node.path, port)), format!("B {}", node.address));
+        }
+    }
 }
 
 #[test]
