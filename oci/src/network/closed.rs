@@ -170,7 +170,7 @@ impl Networks {
         let closed = closed.map(|([high, low, ..], _)| u16::from_be_bytes([*high, *low])).collect();
         let wanted = decide(closed, &state.redirects);
         // It stays when its last port is given back: creating it costs a start more than adding an element.
-        let exists = table.as_ref().is_ok_and(|table| table.exists());
+        let exists = table.as_ref().is_ok_and(|table| table.is_written());
         let services = state.services.as_ref().map(|services| services.range);
         if self.trusts_everybody() || wanted.ports.is_empty() && services.is_none() && !exists {
             // What an earlier agent has left. One without permission for packet rules has left nothing.

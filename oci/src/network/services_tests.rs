@@ -353,6 +353,28 @@ fn services_outlive_their_agent_until_the_next_one_decides() {
     });
 }
 
+/// With new base chains, a busy client had a connection refused in one of 200 restarts.
+#[test]
+fn the_next_agent_keeps_the_table_unless_a_chain_differs() {
+    let [node]: [Node; 1] = nodes();
+    node.enable();
+    node.set(&[service(DB, &[SocketAddrV4::new(node.address, 20001)])]);
+    within(&node.path, || {
+        // The first line has the table's handle.
+        let table = || nft("--handle list ruleset").lines().next().unwrap().to_string();
+        let (first, rules) = (table(), nft("list ruleset"));
+        Networks::new(1, None).adopt([]).unwrap();
+        assert_eq!(table(), first);
+
+        let chain = "chain ip covey-0000000000000001 guard";
+        nft(&format!("delete {chain}"));
+        nft(&format!("add {chain} {{ type filter hook prerouting priority 7 ; }}"));
+        Networks::new(1, None).adopt([]).unwrap();
+        assert_ne!(table(), first);
+        assert_eq!(nft("list ruleset"), rules);
+    });
+}
+
 #[test]
 fn a_range_in_use_is_refused() {
     let [node]: [Node; 1] = nodes();

@@ -52,18 +52,19 @@ impl<L: Schema> Table<L> {
     }
 
     /// Whether this agent has written it.
-    pub(super) fn exists(&self) -> bool {
-        self.handle.is_some()
+    pub(super) fn is_written(&self) -> bool {
+        !self.layout.is_empty()
     }
 
-    /// Read the elements that an earlier agent has left. The next update replaces its table.
+    /// Read the elements that an earlier agent has left. The next update replaces its rules, and keeps the chains if they are
+    /// the same as in this version.
     pub(super) fn adopt(&mut self) -> io::Result<&Elements> {
         let name = self.name.clone();
         let mut found = Elements::default();
         for spec in L::SETS {
             self.read(&name, spec, &mut found)?;
         }
-        self.elements = found;
+        (self.handle, self.elements) = (self.find()?, found);
         Ok(&self.elements)
     }
 
@@ -106,6 +107,10 @@ impl<L: Schema> Table<L> {
         }
         if self.handle.is_some() {
             let mut batch = Vec::new();
+            if !self.is_written() {
+                // An adopted table. The kernel refuses this if a set or chain has another definition.
+                self.add_sets_and_chains(&mut batch);
+            }
             if layout != self.layout {
                 let all = vec![RuleAttribute::Table(self.name.clone())];
                 batch.push((NLM_F_ACK, NfTablesMessage::DeleteRule(RuleMessage { attributes: all })));
@@ -124,7 +129,7 @@ impl<L: Schema> Table<L> {
         self.replace(layout, elements)
     }
 
-    /// Write the whole table. There is no moment without rules.
+    /// Write the whole table. A packet that passes during the commit can miss both the old base chains and the new ones.
     fn replace(&mut self, layout: L, elements: Elements) -> Result<(), Error> {
         let named = || TableMessage { attributes: vec![TableAttribute::Name(self.name.clone())] };
         let mut batch = vec![
@@ -132,8 +137,7 @@ impl<L: Schema> Table<L> {
             (NLM_F_ACK, NfTablesMessage::DeleteTable(named())),
             (NLM_F_CREATE, NfTablesMessage::NewTable(named())),
         ];
-        batch.extend((1..).zip(L::SETS).map(|(id, spec)| (NLM_F_CREATE, set(&self.name, id, spec))));
-        batch.extend(L::CHAINS.iter().map(|spec| (NLM_F_CREATE, chain(&self.name, *spec))));
+        self.add_sets_and_chains(&mut batch);
         self.add_rules(&mut batch, &layout);
         self.add_change(&mut batch, &Change { removed: Vec::new(), added: elements.all().collect() });
         let step = format!("write the table {} of packet rules", self.name);
@@ -146,7 +150,7 @@ impl<L: Schema> Table<L> {
     /// Write the table again if it was removed, or replaced by one of the same name. Returns whether it was.
     pub(super) fn restore(&mut self) -> Result<bool, Error> {
         let found = self.find().map_err(Error::step("list the tables of packet rules"))?;
-        if self.handle.is_none() || found == self.handle {
+        if !self.is_written() || found == self.handle {
             return Ok(false);
         }
         self.replace(self.layout.clone(), self.elements.clone()).map(|()| true)
@@ -183,6 +187,11 @@ impl<L: Schema> Table<L> {
 
     fn find(&mut self) -> io::Result<Option<u64>> {
         Ok(self.tables()?.into_iter().find(|(name, _)| *name == self.name).map(|(_, handle)| handle))
+    }
+
+    fn add_sets_and_chains(&self, batch: &mut Batch) {
+        batch.extend((1..).zip(L::SETS).map(|(id, spec)| (NLM_F_CREATE, set(&self.name, id, spec))));
+        batch.extend(L::CHAINS.iter().map(|spec| (NLM_F_CREATE, chain(&self.name, *spec))));
     }
 
     fn add_rules(&self, batch: &mut Batch, layout: &L) {
