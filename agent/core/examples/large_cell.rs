@@ -113,7 +113,8 @@ fn with_cell(nodes: u32, tasks: u32, measure: impl FnOnce(&mut Nodes, u32)) {
     }
     println!("running {}", cell.models.iter().map(|(model, _)| model.tasks.len()).sum::<usize>());
     measure(&mut cell, placer.id());
-    drop(cell);
+    // Only its input: the placer may still send orders.
+    drop(cell.to);
     assert!(placer.wait().unwrap().success());
 }
 
