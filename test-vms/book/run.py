@@ -20,8 +20,6 @@ import plan
 
 TIMEOUT_S = float(os.environ.get("TIMEOUT_S", 90))
 POLL_INTERVAL_S = 0.1
-# The script that gives a host its own /etc, /usr and /var.
-OWN_FILES = re.search(r'SCRIPT: &str = r#"(.*?)"#', (pages.ROOT / "test-vms/src/lab/bare.rs").read_text(), re.S)[1]
 used = set()
 
 
@@ -46,8 +44,6 @@ def lab_of(page):
     hosts, is_bare = plan.OWN_LAB[page.name]
     try:
         lab("up", "--hosts", str(hosts), *["--bare"] * is_bare)
-        for host in (f"h{number + 1}" for number in range(hosts) if is_bare):
-            lab("exec", host, "--", "sh", "-ec", OWN_FILES, "sh", f"/var/lib/covey-lab/{name}/{host}/data")
         yield name
     finally:
         lab("down")

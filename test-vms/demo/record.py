@@ -15,8 +15,6 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 LAB = [os.path.join(os.path.dirname(os.environ["COVEY"]), "covey-lab"), "--name", f"record-{os.getpid()}"]
-# The script that gives a host its own /etc, /usr and /var.
-OWN_FILES = re.search(r'SCRIPT: &str = r#"(.*?)"#', (ROOT / "test-vms/src/lab/bare.rs").read_text(), re.S)[1]
 JOB = re.search(r"```toml\n# web.toml\n(.*?)```", (ROOT / "docs/quick-start.md").read_text(), re.S)[1]
 
 COLUMNS, ROWS = 100, 24
@@ -106,8 +104,6 @@ def main(file):
         terminal = Terminal(directory)
         try:
             subprocess.run([*LAB, "up", "--hosts", "3", "--bare"], check=True, stdout=subprocess.DEVNULL)
-            for host in ("h1", "h2", "h3"):
-                subprocess.run([*LAB, "exec", host, "--", "sh", "-ec", OWN_FILES, "sh", f"/var/lib/covey-lab/{LAB[2]}/{host}/data"], check=True)
             first_minute(terminal)
         finally:
             subprocess.run([*LAB, "down"], stdout=subprocess.DEVNULL)

@@ -199,7 +199,7 @@ pub(crate) struct Up {
     /// --vm. Needs busybox-static. Downloads the emulator and the kernel from Debian once, into ~/.cache/covey.
     #[arg(long)]
     pub(crate) vm: bool,
-    /// Create only the hosts, without agents and cell
+    /// Create only the hosts, for `covey init` and `covey join`: each has its own /etc, /usr and /var until it is powered off
     #[arg(long)]
     pub(crate) bare: bool,
 }

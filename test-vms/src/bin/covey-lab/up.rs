@@ -22,7 +22,8 @@ pub(crate) fn up(name: &str, up: Up) -> Result<()> {
     let hosts = begun.elapsed();
     say!("{} hosts in {} ({})", up.hosts, seconds(hosts), lab.hosts()?.join(" "));
     if up.bare {
-        return Ok(());
+        // Otherwise `covey init` would install covey on this machine. Virtual machines have their own files anyway.
+        return lab.hosts()?.iter().filter(|_| !up.vm).try_for_each(|host| lab.give_own_files(host));
     }
     let times = lab.form_cell()?;
     say!("all alive everywhere, and a placer leads, after {}", seconds(hosts + times.alive));
