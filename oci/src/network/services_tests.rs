@@ -367,6 +367,14 @@ fn the_next_agent_keeps_the_table_unless_a_chain_differs() {
         assert_eq!(table(), first);
 
         let chain = "chain ip covey-0000000000000001 guard";
+        for change in
+            ["table ip covey-0000000000000001 { flags dormant ; }", &format!("{chain} {{ policy drop ; }}")]
+        {
+            nft(&format!("add {change}"));
+            Networks::new(1, None).adopt([]).unwrap();
+            assert_eq!(nft("list ruleset"), rules, "{change}");
+        }
+
         nft(&format!("delete {chain}"));
         nft(&format!("add {chain} {{ type filter hook prerouting priority 7 ; }}"));
         Networks::new(1, None).adopt([]).unwrap();

@@ -7,7 +7,7 @@ use netlink_packet_core::{NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE, NLM_F_DUMP};
 use netlink_packet_netfilter::nftables::{
     ChainAttribute, ChainMessage, DataAttribute, Hook, ListAttribute, NfTablesMessage, RuleAttribute,
     RuleMessage, SetAttribute, SetElementAttribute, SetElementList, SetElementMessage, SetFlags, SetMessage,
-    TableAttribute, TableMessage,
+    TableAttribute, TableFlags, TableMessage,
 };
 use netlink_packet_netfilter::none::ControlMessage;
 use netlink_packet_netfilter::{
@@ -108,7 +108,11 @@ impl<L: Schema> Table<L> {
         if self.handle.is_some() {
             let mut batch = Vec::new();
             if !self.is_written() {
-                // An adopted table. The kernel refuses this if a set or chain has another definition.
+                // An adopted table, which somebody may have made dormant. The kernel refuses this if a set or chain has another
+                // definition.
+                let name = TableAttribute::Name(self.name.clone());
+                let attributes = vec![name, TableAttribute::Flags(TableFlags::empty())];
+                batch.push((NLM_F_CREATE, NfTablesMessage::NewTable(TableMessage { attributes })));
                 self.add_sets_and_chains(&mut batch);
             }
             if layout != self.layout {
@@ -288,6 +292,8 @@ fn chain(table: &str, (name, base): Chain) -> NfTablesMessage {
     if let Some((kind, hook, priority)) = base {
         let hook = vec![Hook::Number(hook.into()), Hook::Priority(priority as u32)];
         attributes.extend([ChainAttribute::Hook(hook), ChainAttribute::Type(kind.into())]);
+        // An existing chain keeps its policy unless one is given.
+        attributes.push(ChainAttribute::Policy(libc::NF_ACCEPT as u32));
     }
     NfTablesMessage::NewChain(ChainMessage { attributes })
 }
