@@ -18,6 +18,7 @@ mod access;
 mod closed;
 mod connections;
 mod conntrack;
+mod detach;
 mod elements;
 mod error;
 mod expressions;
@@ -110,6 +111,8 @@ pub struct Networks {
 struct State {
     /// By run. Exited runs stay until they are detached, without ports.
     attached: BTreeMap<String, Attachment>,
+    /// Those of them whose closed sockets still send.
+    lingering: BTreeMap<String, detach::Lingering>,
     active: Option<ActiveNetwork>,
     services: Option<ServiceNetwork>,
     /// Ports whose endpoints have stopped, and the endpoints that get their late connections.
@@ -232,26 +235,6 @@ impl Networks {
             return Err(error);
         }
         Ok(attachment)
-    }
-
-    /// Detach a run. After the last one, everything on the host is removed, unless services need it. A run that is not
-    /// attached is no error.
-    pub fn detach(&self, run: &str) -> Result<(), Error> {
-        let (link, endpoints) = {
-            let state = &mut *self.state.lock();
-            let Some(attachment) = state.attached.get_mut(run) else { return Ok(()) };
-            let endpoints = attachment.take_ports();
-            let link = self.link(attachment);
-            if !endpoints.is_empty() {
-                self.write(state, Change::default())?;
-            }
-            (link, endpoints)
-        };
-        // This takes the kernel tens of milliseconds, during which the address must stay reserved.
-        links::remove(&mut host_socket()?, &link)?;
-        connections::forget_removed(endpoints);
-        let mut state = self.state.lock();
-        state.attached.remove(run).map_or(Ok(()), |_| self.release(&mut state))
     }
 
     /// The address of an attached run. The node's own programs reach all of its ports there.

@@ -228,6 +228,8 @@ fn a_killed_agents_successor_goes_on_and_cleans_up() {
     for run in ["a", "b", "c"] {
         later.detach(run).unwrap();
     }
+    assert_eq!(links().len(), 1, "the connection to a is still established");
+    later.detach_lingering(true).unwrap();
     assert_eq!((links(), tables()), (vec![], 0));
 
     // No run is left, so everything is removed.

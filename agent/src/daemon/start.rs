@@ -70,7 +70,7 @@ impl Agent {
         supervisor.spawn("history", history_file::run(node.clone(), store.clone(), journal.clone()));
         supervisor.spawn("measurements", measure::run(containers.clone(), node.clone(), journal.clone()));
         supervisor.spawn("devices", devices::watch(devices::Sources::of(config), node.clone()));
-        supervisor.spawn("fork server", containers.clone().keep_server());
+        supervisor.spawn("containers", containers.clone().maintain());
         supervisor.spawn("self-check", server::self_check::run(services.clone()));
         supervisor.spawn("own memory", memory::keep());
         if !config.dev {

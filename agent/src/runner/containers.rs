@@ -30,7 +30,7 @@ use crate::{
     volumes::{Volumes, anonymous::AnonymousVolumes},
 };
 
-/// Interval at which the fork server is checked.
+/// Interval at which the fork server and the links of ended runs are checked.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The state that the containers of a node share.
@@ -174,6 +174,9 @@ impl Containers {
                 tracing::warn!("cannot remove {}: {error}", bundle.dir().display());
             }
         }
+        if let Err(error) = self.networks.detach_lingering(true) {
+            tracing::warn!("{error}");
+        }
         self.files.remove_others(|_| false);
         if let Err(error) = self.clear() {
             tracing::warn!("cannot remove the node's cgroups: {error}");
@@ -186,12 +189,17 @@ impl Containers {
         self.tree.clear()
     }
 
-    /// Restarts the fork server when it has ended, so that the next start does not wait for it.
-    pub async fn keep_server(self: Arc<Self>) {
+    /// Restarts the fork server when it has ended, so that the next start does not wait for it. Removes the links that ended runs
+    /// no longer need.
+    pub async fn maintain(self: Arc<Self>) {
         loop {
             tick(CHECK_INTERVAL).await;
             let containers = self.clone();
-            if let Ok(Err(error)) = spawn_blocking(move || containers.server.ensure_running()).await {
+            let check = move || {
+                let server = containers.server.ensure_running().map_err(|error| error.to_string());
+                server.and(containers.networks.detach_lingering(false).map_err(|error| error.to_string()))
+            };
+            if let Ok(Err(error)) = spawn_blocking(check).await {
                 tracing::warn!("{error}");
             }
         }

@@ -20,6 +20,8 @@ pub(super) struct Connection {
     pub(super) server: SocketAddrV4,
     /// A TCP connection that was established and has not ended.
     pub(super) is_open: bool,
+    /// Neither side has sent its FIN.
+    pub(super) is_established: bool,
 }
 
 /// Rules that translate addresses make the kernel record every connection of the machine, until two minutes after its
@@ -43,13 +45,24 @@ pub(super) fn forget(
     endpoints: &BTreeSet<SocketAddrV4>,
     is_meant: impl Fn(&Connection) -> bool,
 ) -> io::Result<Vec<Connection>> {
+    delete(requests_for(endpoints), |record| parse(record, endpoints).filter(|(_, it)| is_meant(it)))
+}
+
+/// The connections to these endpoints that have not ended.
+pub(super) fn list(endpoints: &BTreeSet<SocketAddrV4>) -> io::Result<Vec<Connection>> {
+    let found = find(&mut Socket::open(NETLINK_NETFILTER)?, requests_for(endpoints), |record| {
+        parse(record, endpoints)
+    })?;
+    Ok(found.into_iter().map(|(_, connection)| connection).collect())
+}
+
+fn requests_for(endpoints: &BTreeSet<SocketAddrV4>) -> Vec<Raw> {
     let hosts: BTreeSet<Ipv4Addr> = endpoints.iter().map(|endpoint| *endpoint.ip()).collect();
     // For each request the kernel walks its whole hash table, which takes 10 ms even if that is empty. A filter takes one host.
-    let requests = match hosts.len() {
+    match hosts.len() {
         0..=2 => hosts.into_iter().map(answered_by).collect(),
         _ => vec![message(GET)],
-    };
-    delete(requests, |record| parse(record, endpoints).filter(|(_, it)| is_meant(it)))
+    }
 }
 
 /// Remove the records of UDP clients whose packets no rule has translated, if `is_meant` accepts the address to which they send.
@@ -57,7 +70,8 @@ pub(super) fn forget_untranslated(is_meant: impl Fn(SocketAddrV4) -> bool) -> io
     let untranslated = |record: &[u8]| {
         let asked = attribute(record, &[ASKED])?;
         let is_udp = attribute(asked, &[2, 1])?.first() == Some(&(libc::IPPROTO_UDP as u8));
-        let connection = Connection { client: end(asked, 1)?, server: end(asked, 2)?, is_open: false };
+        let (client, server) = (end(asked, 1)?, end(asked, 2)?);
+        let connection = Connection { client, server, is_open: false, is_established: false };
         (is_udp && end(attribute(record, &[ANSWERED])?, 1)? == connection.server)
             .then(|| (asked.to_vec(), connection))
     };
@@ -67,15 +81,24 @@ pub(super) fn forget_untranslated(is_meant: impl Fn(SocketAddrV4) -> bool) -> io
 /// The part of a record that identifies it, and what the client sees.
 type Record = (Vec<u8>, Connection);
 
-/// Remove the records that `select` finds in the answers to `requests`. Returns those that were still there.
-fn delete(requests: Vec<Raw>, select: impl Fn(&[u8]) -> Option<Record>) -> io::Result<Vec<Connection>> {
-    let mut socket = Socket::open(NETLINK_NETFILTER)?;
+/// The records that `select` finds in the answers to `requests`.
+fn find(
+    socket: &mut Socket,
+    requests: Vec<Raw>,
+    select: impl Fn(&[u8]) -> Option<Record>,
+) -> io::Result<Vec<Record>> {
     let mut found = Vec::new();
     for request in requests {
         socket.ask(request, NLM_F_DUMP, |answer| found.extend(answer.content.get(4..).and_then(&select)))?;
     }
+    Ok(found)
+}
+
+/// Remove the records that `select` finds in the answers to `requests`. Returns those that were still there.
+fn delete(requests: Vec<Raw>, select: impl Fn(&[u8]) -> Option<Record>) -> io::Result<Vec<Connection>> {
+    let mut socket = Socket::open(NETLINK_NETFILTER)?;
     let mut gone = Vec::new();
-    for (asked, connection) in found {
+    for (asked, connection) in find(&mut socket, requests, select)? {
         let mut delete = message(DELETE);
         add_attribute(&mut delete.content, ASKED | NESTED, &asked);
         // It may have ended by itself.
@@ -122,7 +145,8 @@ fn parse(record: &[u8], endpoints: &BTreeSet<SocketAddrV4>) -> Option<Record> {
     if has_ended || !endpoints.contains(&endpoint) {
         return None;
     }
-    Some((asked.to_vec(), Connection { client: end(asked, 1)?, server: end(asked, 2)?, is_open }))
+    let (client, server, is_established) = (end(asked, 1)?, end(asked, 2)?, state == Some(&3));
+    Some((asked.to_vec(), Connection { client, server, is_open, is_established }))
 }
 
 /// The source (1) or destination (2) of packets.

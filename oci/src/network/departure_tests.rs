@@ -177,6 +177,28 @@ fn read(stream: TcpStream) -> String {
 }
 
 #[test]
+fn a_slow_client_gets_the_whole_response_of_a_container_that_has_ended() {
+    let [one, two]: [Node; 2] = nodes();
+    one.enable();
+    let container = one.container("old", 20001);
+    let listener = within(&container.path(), || TcpListener::bind(("0.0.0.0", 80)).unwrap());
+    let mut client = within(&two.path, || TcpStream::connect((one.address, 20001)).unwrap());
+    client.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
+    // The server fills the buffers of both sides, and exits.
+    let (mut server, _) = listener.accept().unwrap();
+    server.set_nonblocking(true).unwrap();
+    let written: usize = std::iter::from_fn(|| server.write(&[0; 4096]).ok()).sum();
+    drop((server, listener, container));
+
+    one.agent(|networks| networks.detach("old")).unwrap();
+    one.agent(|networks| networks.detach_lingering(false)).unwrap();
+    assert_eq!(ask_within(Duration::from_secs(5), (one.address, 20001)), Err(ErrorKind::ConnectionRefused));
+    assert_eq!(client.read_to_end(&mut Vec::new()).map_err(|error| error.kind()), Ok(written));
+    one.agent(|networks| networks.detach_lingering(false)).unwrap();
+    assert_eq!(one.networks.address("old"), None);
+}
+
+#[test]
 fn a_client_that_closes_after_the_container_has_ended_can_use_its_port_again() {
     let [one, two]: [Node; 2] = nodes();
     let lead_to = |node: &Node| {
