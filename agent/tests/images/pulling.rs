@@ -146,8 +146,8 @@ async fn every_error_says_what_failed_and_why() {
         assert!(refusal.message.contains(wanted), "{refusal}");
     }
     let gone = pull(&nodes[0], "127.0.0.1:1/web:1").await.map(|_| ()).unwrap_err();
-    let begin = "registry 127.0.0.1:1 cannot be reached (plain HTTP): ";
-    assert!(gone.message.starts_with(begin) && gone.message.contains("Connection refused"), "{gone}");
+    let begin = "registry 127.0.0.1:1 cannot be reached (plain HTTP): Connection refused";
+    assert!(gone.message.starts_with(begin), "{gone}");
     let nowhere = pull(&nodes[0], "web:1").await.map(|_| ()).unwrap_err();
     assert_eq!(nowhere.message, "web:1 has no registry");
 

@@ -132,14 +132,14 @@ impl RequestFailure {
             }
             RequestFailure::Http(error) => {
                 let error = error.without_url();
-                let why = causes(&error);
+                let why = root_cause(&error);
                 match error.is_connect() || error.is_timeout() || error.is_request() {
                     true => RegistryError::Unreachable { registry, plain_http, why },
                     false => RegistryError::Failed { registry, why },
                 }
             }
             RequestFailure::Interrupted(error) => {
-                let why = format!("the connection failed: {}", causes(&error.without_url()));
+                let why = format!("the connection failed: {}", root_cause(&error.without_url()));
                 RegistryError::Failed { registry, why }
             }
             RequestFailure::Denied => RegistryError::Denied { registry, image, user },
@@ -178,23 +178,10 @@ fn is_not_tls(error: &(dyn Error + 'static)) -> bool {
     }
 }
 
-/// The causes of an error. The last ones say most; the first one only that a request failed.
-fn causes(error: &dyn Error) -> String {
-    let mut texts = vec![error.to_string()];
-    let mut next = error.source();
-    while let Some(cause) = next {
-        let text = cause.to_string();
-        // Many errors repeat their cause.
-        if let Some(last) = texts.last_mut()
-            && last.contains(&text)
-        {
-            *last = last.replace(&text, "").trim_end_matches([':', ' ']).to_string();
-        }
-        texts.push(text);
-        next = cause.source();
-    }
-    texts.retain(|text| !text.is_empty());
-    short(texts.join(": "))
+/// The deepest cause of an error. The others only name the layers of the HTTP library.
+fn root_cause(error: &dyn Error) -> String {
+    let deepest = std::iter::successors(Some(error), |&why| why.source()).last();
+    short(deepest.unwrap_or(error).to_string())
 }
 
 fn short(text: String) -> String {
