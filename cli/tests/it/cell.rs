@@ -207,6 +207,17 @@ fn the_ledger_has_the_level_that_all_voters_know_while_a_cell_is_upgraded() {
         refused.contains("needs ledger level 2") && refused.contains("covey upgrade --finish"),
         "{refused}"
     );
+    let file = dir.join("job.toml");
+    for (key, is_refused) in [("", false), ("retries = 1\n", true)] {
+        fs::write(&file, format!("name = 'once'\nkind = 'batch'\n{key}task.image = 'hello:1'")).unwrap();
+        let dry_run = nodes[0].covey(&["run", file.to_str().unwrap(), "--dry-run"]);
+        let said = text(&dry_run);
+        assert_eq!(
+            (!dry_run.status.success(), said.contains("needs ledger level 2")),
+            (is_refused, is_refused),
+            "{said}"
+        );
+    }
 
     // A day later the leader raises it by itself.
     for name in names {

@@ -14,7 +14,7 @@ use serde_json::Value;
 
 use super::{
     Answer, BackupStep, Command, Entry, Expect, Item, LEASE_LEVEL, Ledger, ROTATION_LEVEL, RecoveryStep,
-    Refusal, RequestStamp, Role, UPGRADE_LEVEL, UpdateStep,
+    Refusal, RequestStamp, Role, Submission, UPGRADE_LEVEL, UpdateStep,
     apply::{CHANGED, UNCHANGED},
     recovery::RECOVERY_LEVEL,
 };
@@ -103,12 +103,9 @@ impl Command {
                 let has_revision = matches!(expect, Expect::Version { revision: 1.., .. });
                 job_level(document, images).max(if *again || *force || has_revision { 2 } else { 1 })
             }
-            Command::SubmitAll { jobs, .. } => {
-                jobs.iter().map(|new| job_level(&new.document, &new.images)).fold(2, u32::max)
-            }
+            Command::SubmitAll { jobs, .. } => jobs.iter().map(Submission::level).fold(2, u32::max),
             Command::Backup(BackupStep::Restore(part)) => {
-                let jobs = part.jobs.iter().map(|job| &job.submission);
-                jobs.map(|new| job_level(&new.document, &new.images)).fold(8, u32::max)
+                part.jobs.iter().map(|job| job.submission.level()).fold(8, u32::max)
             }
             Command::Backup(_) | Command::Monitoring(_) | Command::Freeze { .. } | Command::Thaw { .. } => 8,
             Command::Worker(..) | Command::Token { role: Role::Worker, .. } => 8,
@@ -156,7 +153,13 @@ impl Command {
     }
 }
 
-/// The level of a job's newest key or value.
+impl Submission {
+    /// The level of its job's newest key or value.
+    pub fn level(&self) -> u32 {
+        job_level(&self.document, &self.images)
+    }
+}
+
 fn job_level(document: &Value, images: &BTreeMap<String, String>) -> u32 {
     let tasks = || task_tables(document);
     let volumes = tasks().flat_map(|task| items(task, "volumes")).map(|volume| (volume, VOLUME_KEYS));

@@ -33,9 +33,10 @@ pub fn preview_jobs(
 ) -> Result<impl Iterator<Item = Result<JobDiff, Refusal>>, Refusal> {
     let names: Vec<JobKey> = jobs.iter().map(|new| new.job.clone()).collect();
     let mut ledger = cell.ledger.clone();
+    // Not the level of `SubmitAll`: `covey run` submits a single job with an older command.
+    let level = jobs.iter().map(Submission::level).fold(1, u32::max);
     let command = Command::SubmitAll { jobs, again: false, force: false };
-    // At the level of the ledger, whatever the command needs: nothing is proposed.
-    let entry = Entry { level: 1, ..Entry::new(None, cell.view.wall_ms, command) };
+    let entry = Entry { level, ..Entry::new(None, cell.view.wall_ms, command) };
     if let Answer::Refused(refusal) = ledger.apply(ledger.applied + 1, &entry) {
         return Err(refusal);
     }
