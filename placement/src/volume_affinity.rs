@@ -84,6 +84,21 @@ impl VolumeAffinity {
         })
     }
 
+    /// For a task whose data is on `home`, and which may have run elsewhere since: the remark if a node that is gone has never told
+    /// this placer its volumes.
+    pub(crate) fn possible_loss<'n>(
+        &self,
+        mut gone: impl Iterator<Item = &'n NodeView>,
+        home: &str,
+        task: &Template,
+    ) -> Option<String> {
+        let stays = task.container.volumes.iter().any(|volume| volume.stay);
+        let (volume, other) = (&self.volume, &gone.find(|node| !stays && node.info.is_none())?.name);
+        Some(format!(
+            "its volume {volume} has the data of {home}; newer data may be on {other}, which is gone"
+        ))
+    }
+
     /// Whether no node is known to have the data.
     pub(crate) fn is_unknown(&self) -> bool {
         self.node.is_none() && self.data_loss.is_none()

@@ -113,9 +113,19 @@ impl<'a> Request<'a> {
                 self.scope = Some(RowSet::of(table, None));
                 return self.obstacles.push(Obstacle::everywhere(Infeasible::After { job: holder.name }));
             }
-            if volumes.is_unknown() && cell.view.older_jobs.contains(&wanted.key.base()) {
+            if volumes.data_loss.is_none() && cell.view.older_jobs.contains(&wanted.key.base()) {
                 let gone = cell.directory.gone.iter().copied().filter_map(located);
-                volumes = VolumeAffinity::among_unknown(gone, self.job.kind, task).unwrap_or_default();
+                match volumes.node {
+                    None => {
+                        volumes = VolumeAffinity::among_unknown(gone, self.job.kind, task).unwrap_or_default()
+                    }
+                    // This placer has seen its last copy run.
+                    Some(_) if cell.view.moving.contains_key(&wanted.task(index)) => {}
+                    Some(row) => {
+                        volumes.data_loss =
+                            volumes.possible_loss(gone.map(|(_, node)| node), &table.rows[row].name, task);
+                    }
+                }
             }
             if let Some(row) = volumes.node {
                 self.scope = Some(RowSet::of(table, [row]));

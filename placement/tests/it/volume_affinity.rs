@@ -115,6 +115,21 @@ fn a_new_placer_says_that_a_node_which_never_reported_may_have_the_data() {
 }
 
 #[test]
+fn a_new_placer_says_that_a_node_which_never_reported_may_have_newer_data() {
+    let mut world = three();
+    with_volume(&mut world, &[(3, 4)]);
+    (world.node(2).status, world.node(2).info) = (NodeStatus::Gone, None);
+    assert_eq!(world.plan().offers[0].remark, None, "the job is newer than the placer");
+    world.view.older_jobs.insert(job("me", "db"));
+    let plan = world.plan();
+    let lost = "its volume data has the data of n3; newer data may be on n2, which is gone";
+    assert_eq!((plan.offers[0].node.0, plan.offers[0].remark.as_deref()), (3, Some(lost)));
+    let key = world.key("me", "db", 0);
+    world.view.moving.insert(key, NodeId(3));
+    assert_eq!(world.plan().offers[0].remark, None, "it has just run there");
+}
+
+#[test]
 fn a_task_waits_for_a_drained_node_that_is_off() {
     for is_known in [true, false] {
         let mut world = three();
