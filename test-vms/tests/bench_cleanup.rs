@@ -38,7 +38,9 @@ fn traces(name: &str) -> Vec<String> {
     let mut found: Vec<String> = cgroups.map(|path| path.display().to_string()).collect();
     for process in fs::read_dir("/proc").unwrap().flatten() {
         let read = |file: &str| fs::read_to_string(process.path().join(file)).unwrap_or_default();
-        if read("cgroup").contains(name) && !read("status").contains("State:\tZ") {
+        // A zombie may be reaped between two reads.
+        let is_alive = |status: String| !status.is_empty() && !status.contains("State:\tZ");
+        if read("cgroup").contains(name) && is_alive(read("status")) {
             found.push(read("comm"));
         }
     }
