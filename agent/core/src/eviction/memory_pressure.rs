@@ -124,7 +124,9 @@ impl MemoryPressurePolicy {
         let waits = self.waiting_since.is_some_and(|since| at_ms >= since + MAX_LIMIT_WAIT_MS);
         let low = memory.available < headroom / 4 * 3;
         let shortage = (memory.preemptible >= EMPTY_CGROUP_BYTES && (low || waits || stalls)).then(|| {
-            let wanted = if stalls { 2 * headroom } else { headroom / 4 * 5 };
+            // A margin keeps the next check from evicting again. Production's limits need none: it cannot grow beyond them.
+            let most = node.prod_limits.saturating_sub(memory.prod).saturating_add(min_headroom(node.capacity) / 4 * 5);
+            let wanted = if stalls { 2 * headroom } else { most.min(headroom / 4 * 5) };
             let exhausted_ms = memory.available.saturating_mul(1000).checked_div(shrinks).unwrap_or(u64::MAX);
             Shortage {
                 resource: MEMORY,

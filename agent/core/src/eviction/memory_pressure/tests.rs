@@ -69,6 +69,18 @@ fn more_is_kept_while_production_grows() {
     assert_eq!(policy.headroom(&memory(950, 600, 800), &NODE), base);
 }
 
+/// Otherwise it depends on the moment of the check whether a second task of 97 MiB is evicted.
+#[test]
+fn no_more_is_released_than_production_can_use() {
+    let node = NodeMemory { capacity: 480 * MIB, prod_limits: 256 * MIB, has_trigger: false };
+    for prod in [139, 170, 220] {
+        let mut policy = MemoryPressurePolicy::default();
+        policy.decide(0, &memory(240, 2, 194), &node);
+        let shortage = policy.decide(100, &memory(242 - prod, prod, 194), &node).shortage.unwrap();
+        assert_eq!(shortage.needed_bytes, 74 * MIB, "{prod}");
+    }
+}
+
 #[test]
 fn a_slow_shortage_leaves_time_for_a_grace_and_a_fast_one_does_not() {
     let mut policy = MemoryPressurePolicy::default();
