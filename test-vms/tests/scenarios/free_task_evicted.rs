@@ -9,7 +9,7 @@ fn a_free_task_is_evicted_and_runs_elsewhere() {
     cell.covey("h1", &["drain", "h2"]).unwrap();
     // The limits add up to the whole host, but nothing uses its memory yet. Production is submitted last, and is
     // admitted regardless of the other bands.
-    for (name, band, memory) in [("sums", "batch", 110), ("rest", "free", 110), ("web", "production", 256)] {
+    for (name, band, memory) in [("sums", "batch", 75), ("rest", "free", 145), ("web", "production", 256)] {
         let keys = format!("cpu = \"50m\"\nmemory = \"{memory}MiB\"");
         cell.run("h1", &cell.band_job(name, band, &keys));
     }
@@ -17,8 +17,9 @@ fn a_free_task_is_evicted_and_runs_elsewhere() {
     let before = ["web", "sums", "rest"].map(|name| cell.wait_running("h1", name, 1, &here)[&0].clone());
     cell.covey("h1", &["undrain", "h2"]).unwrap();
     let [web, sums, rest] = &before;
-    cell.http_get(sums, "/alloc?mib=95");
-    cell.http_get(rest, "/alloc?mib=95");
+    // The free task alone must be enough, also if production stalls on a busy machine and gets twice the headroom.
+    cell.http_get(sums, "/alloc?mib=60");
+    cell.http_get(rest, "/alloc?mib=130");
     // Within its limit, so this memory is guaranteed.
     let kept = cell.http_get(web, "/alloc?mib=240");
     assert!(kept.contains("240 MiB kept"), "{kept}");

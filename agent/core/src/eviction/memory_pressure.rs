@@ -119,14 +119,18 @@ impl MemoryPressurePolicy {
         let batch = memory.preemptible.saturating_sub(memory.free_band);
         let limits = (both, both.saturating_sub(batch + between).max(memory.free_band));
 
+        // So many quarters of the headroom. Production's limits need no margin: it cannot grow beyond them.
+        let with_margin = |quarters: u64| {
+            let more = node.prod_limits.saturating_sub(memory.prod);
+            (headroom / 4 * quarters).min(more.saturating_add(min_headroom(node.capacity) / 4 * quarters))
+        };
         // A production task at its own limit stalls too, but an eviction would not help it.
-        let stalls = self.stalls && memory.available < 2 * headroom;
+        let stalls = self.stalls && memory.available < with_margin(8);
         let waits = self.waiting_since.is_some_and(|since| at_ms >= since + MAX_LIMIT_WAIT_MS);
         let low = memory.available < headroom / 4 * 3;
         let shortage = (memory.preemptible >= EMPTY_CGROUP_BYTES && (low || waits || stalls)).then(|| {
-            // A margin keeps the next check from evicting again. Production's limits need none: it cannot grow beyond them.
-            let most = node.prod_limits.saturating_sub(memory.prod).saturating_add(min_headroom(node.capacity) / 4 * 5);
-            let wanted = if stalls { 2 * headroom } else { most.min(headroom / 4 * 5) };
+            // The margin keeps the next check from evicting again.
+            let wanted = with_margin(if stalls { 8 } else { 5 });
             let exhausted_ms = memory.available.saturating_mul(1000).checked_div(shrinks).unwrap_or(u64::MAX);
             Shortage {
                 resource: MEMORY,

@@ -78,6 +78,11 @@ fn no_more_is_released_than_production_can_use() {
         policy.decide(0, &memory(240, 2, 194), &node);
         let shortage = policy.decide(100, &memory(242 - prod, prod, 194), &node).shortage.unwrap();
         assert_eq!(shortage.needed_bytes, 74 * MIB, "{prod}");
+        // While production stalls, twice the minimal headroom has to stay free at its limits, and no more.
+        policy.stalls = true;
+        let mut needed = |spare| policy.decide(101, &memory(436 - prod - spare, prod, spare), &node).shortage;
+        assert_eq!(needed(194).map(|shortage| shortage.needed_bytes), Some(110 * MIB), "{prod}");
+        assert_eq!(needed(62), None, "{prod}");
     }
 }
 
