@@ -160,6 +160,7 @@ impl Submission {
     }
 }
 
+/// The level of a job's newest key or value.
 fn job_level(document: &Value, images: &BTreeMap<String, String>) -> u32 {
     let tasks = || task_tables(document);
     let volumes = tasks().flat_map(|task| items(task, "volumes")).map(|volume| (volume, VOLUME_KEYS));
