@@ -40,6 +40,7 @@ mod probe;
 mod recording;
 mod removed;
 pub mod retained;
+mod root_cause;
 mod rotation;
 pub mod runner;
 mod scrape;

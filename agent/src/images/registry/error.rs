@@ -5,6 +5,7 @@ use std::{error::Error, io, path::PathBuf, time::Duration};
 use serde::Deserialize;
 
 use super::credentials::CredentialsError;
+use crate::root_cause::root_cause;
 
 /// Errors of the registry settings.
 #[derive(Debug, thiserror::Error)]
@@ -132,14 +133,14 @@ impl RequestFailure {
             }
             RequestFailure::Http(error) => {
                 let error = error.without_url();
-                let why = root_cause(&error);
+                let why = short(root_cause(&error));
                 match error.is_connect() || error.is_timeout() || error.is_request() {
                     true => RegistryError::Unreachable { registry, plain_http, why },
                     false => RegistryError::Failed { registry, why },
                 }
             }
             RequestFailure::Interrupted(error) => {
-                let why = format!("the connection failed: {}", root_cause(&error.without_url()));
+                let why = format!("the connection failed: {}", short(root_cause(&error.without_url())));
                 RegistryError::Failed { registry, why }
             }
             RequestFailure::Denied => RegistryError::Denied { registry, image, user },
@@ -176,12 +177,6 @@ fn is_not_tls(error: &(dyn Error + 'static)) -> bool {
         Some(wrapped) => is_not_tls(wrapped),
         None => error.source().is_some_and(is_not_tls),
     }
-}
-
-/// The deepest cause of an error. The others only name the layers of the HTTP library.
-fn root_cause(error: &dyn Error) -> String {
-    let deepest = std::iter::successors(Some(error), |&why| why.source()).last();
-    short(deepest.unwrap_or(error).to_string())
 }
 
 fn short(text: String) -> String {

@@ -1,6 +1,6 @@
 //! Sends alerts to their receivers. There is no queue: each attempt takes what the receiver does not know from the present alerts.
 
-use std::{collections::BTreeMap, error::Error, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 
 use agent_core::alerts::{Tracker, messages};
 use host::clock;
@@ -15,7 +15,7 @@ use tokio::{
     time::Instant,
 };
 
-use crate::{identity::IdentityHandle, secrets};
+use crate::{identity::IdentityHandle, root_cause::root_cause, secrets};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause after a failure grows by this with each further one, up to the maximum.
@@ -154,7 +154,5 @@ fn describe(error: reqwest::Error) -> String {
     if error.is_timeout() {
         return format!("no answer within {} s", REQUEST_TIMEOUT.as_secs());
     }
-    let error = error.without_url();
-    let deepest = std::iter::successors(Some(&error as &dyn Error), |&why| why.source()).last();
-    deepest.map(ToString::to_string).unwrap_or_default().replace(char::is_control, " ")
+    root_cause(&error.without_url()).replace(char::is_control, " ")
 }
