@@ -369,6 +369,8 @@ impl Wide {
 ///
 /// Of a job with several tasks, each line begins with the task's name, and --tail counts for each task. Of a job with a schedule, the
 /// newest run is shown; others by their name, such as backup.17.
+///
+/// With --json the `items` are pieces of the log, each with its `stream` and `text`; with -f each is printed on a line of its own.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  covey logs web\n  covey logs web/0\n  covey logs -f --tail 20 web/0\n  covey logs --since 10m web/0\n  covey logs \

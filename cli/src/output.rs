@@ -43,12 +43,13 @@ use std::{
     fmt::Display,
     io::{self, Write},
     sync::OnceLock,
+    time::SystemTime,
 };
 
 pub(crate) use placement::text::counted;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use wire::documents::Coverage;
+use wire::documents::{Coverage, List};
 
 pub(crate) use self::{
     advice::{advice, applied, nothing_to_apply},
@@ -158,6 +159,12 @@ impl Output {
         to.write_all(text.as_bytes())?;
         Ok(write_now(&mut *to, if text.ends_with('\n') { b"" } else { b"\n" })?)
     }
+}
+
+/// A list that this command has put together, and not the placer.
+pub(crate) fn list_of<T>(items: Vec<T>) -> List<T> {
+    let as_of = humantime::format_rfc3339_millis(SystemTime::now()).to_string();
+    List { as_of, coverage: Coverage::default(), items }
 }
 
 /// Writes bytes unchanged, and flushes them.

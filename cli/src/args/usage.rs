@@ -39,12 +39,10 @@ fn parse_by(text: &str) -> Result<UsageBy, &'static str> {
 /// Show live usage of nodes, bands and tasks
 ///
 /// The bars show parts of a node's capacity: # used, + reserved beyond that, - limits beyond that. Keys: c, m and n sort tasks by
-/// CPU, memory or name; q quits. Without a terminal the command prints one page after another, with --json one document per
-/// line.
+/// CPU, memory or name; q quits. Without a terminal the command prints one page after another. With --json it prints one
+/// document, or with -n one per line.
 #[derive(Debug, Args)]
-#[command(
-    after_help = "Examples:\n  covey top\n  covey top --sort memory --interval 1s\n  covey top -n 1 --json"
-)]
+#[command(after_help = "Examples:\n  covey top\n  covey top --sort memory --interval 1s\n  covey top --json")]
 pub(crate) struct Top {
     /// Time between two updates, from 200ms to 1h
     #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = parse_interval)]

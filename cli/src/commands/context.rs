@@ -14,7 +14,7 @@ use tokio::{
 };
 use wire::{
     documents::{
-        Coverage, List,
+        List,
         node::{Node, NodeState},
     },
     join::{JoinCredentials, JoinResponse, NewPrincipal},
@@ -168,8 +168,7 @@ pub(super) fn list(out: &Output) -> Result<(), Failure> {
         };
         items.push(ContextItem { current: current.as_ref() == Some(&name), name, credentials, error });
     }
-    let as_of = humantime::format_rfc3339_millis(std::time::SystemTime::now()).to_string();
-    out.print(&json!(List { as_of, coverage: Coverage::default(), items }), output::contexts)
+    out.print(&json!(output::list_of(items)), output::contexts)
 }
 
 fn credentials(name: &str, context: Context) -> ContextCredentials {

@@ -1,18 +1,24 @@
 //! `covey logs`.
 
+mod collected;
 mod follower;
 mod terminal_filter;
 
 use futures_util::{StreamExt as _, stream};
 use placement::{job::Kind, ledger::Refusal, task::State};
+use serde_json::json;
 use wire::{JobName, ReadCall, documents::job::JobDetails};
 
-pub(super) use self::follower::{LogOptions, print_log};
+pub(super) use self::{
+    collected::Collected,
+    follower::{LogOptions, print_log},
+};
 use super::freeze;
 use crate::{
     args,
     failure::Failure,
     names::{Target, TaskName},
+    output::list_of,
     session::Session,
 };
 
@@ -20,9 +26,19 @@ use crate::{
 const MAX_FOLLOWED: u32 = 100;
 
 pub(super) async fn logs(args: args::Logs, session: &Session) -> Result<(), Failure> {
-    let since_ms = args.since.map(|since| since.0);
-    let options = LogOptions { follow: args.follow, previous: args.previous, tail: args.tail, since_ms };
-    let Target { job, index } = args.target;
+    let args::Logs { target, follow, tail, since, previous } = args;
+    let collected = (session.out.is_json() && !follow).then(Collected::default);
+    let since_ms = since.map(|since| since.0);
+    let options = LogOptions { follow, previous, tail, since_ms, collected: collected.as_ref() };
+    print_logs(target, options, session).await?;
+    let Some(collected) = collected else { return Ok(()) };
+    let mut document = json!(list_of(Vec::<()>::new()));
+    collected.add_to(&mut document, "items");
+    session.out.print_json(&document)
+}
+
+async fn print_logs(target: Target, options: LogOptions<'_>, session: &Session) -> Result<(), Failure> {
+    let Target { job, index } = target;
     if let Some(index) = index {
         if !session.out.is_json() {
             // Only for the note: the log may be there although this is refused.
@@ -36,13 +52,13 @@ pub(super) async fn logs(args: args::Logs, session: &Session) -> Result<(), Fail
     let (job, indexes) = with_tasks(job, session).await?;
     freeze::note(session);
     let count = indexes.len() as u32;
-    if args.follow && count > MAX_FOLLOWED {
+    if options.follow && count > MAX_FOLLOWED {
         let hint = "name one of them: `covey logs -f JOB/INDEX`";
         let message = format!("it has {count} tasks, and at most {MAX_FOLLOWED} can be followed at once");
         return Err(Refusal::new("invalid", message, Some(hint)).into());
     }
     let log = |index| print_log(TaskName { job: job.clone(), index }, options, count > 1, session);
-    let at_once = if args.follow { MAX_FOLLOWED as usize } else { 1 };
+    let at_once = if options.follow { MAX_FOLLOWED as usize } else { 1 };
     first_failure(stream::iter(indexes).map(log).buffer_unordered(at_once).collect().await, &job)
 }
 

@@ -17,7 +17,7 @@ use wire::{
     },
 };
 
-use super::logs::{LogOptions, print_log};
+use super::logs::{Collected, LogOptions, print_log};
 use crate::{
     args, document,
     failure::Failure,
@@ -69,8 +69,15 @@ pub(super) async fn once(args: args::Run, session: &Session) -> Result<(), Failu
         force,
     };
     session.ask(call).await?;
-    let ended = match attend(&task, &mut signals, session).await {
-        Ok(()) => result(&task, session).await,
+    let log = Collected::default();
+    let ended = match attend(&task, &log, &mut signals, session).await {
+        Ok(()) => result(&task, log, session).await,
+        // After a signal the task may not have ended. The document has its output so far.
+        Err(signal @ Failure::CommandExited(_)) if session.out.is_json() => {
+            let mut document = json!({"job": task.job.name, "index": task.index});
+            log.add_to(&mut document, "log");
+            session.out.print_json(&document).and(Err(signal))
+        }
         Err(why) => Err(why),
     };
     if let Err(why) = remove(&task, session).await {
@@ -99,9 +106,16 @@ fn one_task(name: &str, image: &str, command: &[String]) -> Value {
     document
 }
 
-/// Prints the output until the task has ended. The first signal stops the task, the second one ends the command at once.
-async fn attend(task: &TaskName, signals: &mut Signals, session: &Session) -> Result<(), Failure> {
-    let options = LogOptions { follow: true, previous: false, tail: None, since_ms: None };
+/// Prints the output until the task has ended; with `--json`, collects it in `log`. The first signal stops the task, the second one
+/// ends the command at once.
+async fn attend(
+    task: &TaskName,
+    log: &Collected,
+    signals: &mut Signals,
+    session: &Session,
+) -> Result<(), Failure> {
+    let options =
+        LogOptions { follow: true, previous: false, tail: None, since_ms: None, collected: Some(log) };
     let mut output = pin!(print_log(task.clone(), options, false, session));
     let mut start = pin!(async {
         until_started(task, session).await?;
@@ -132,18 +146,20 @@ async fn attend(task: &TaskName, signals: &mut Signals, session: &Session) -> Re
     }
 }
 
-/// Exits as the task did.
-async fn result(task: &TaskName, session: &Session) -> Result<(), Failure> {
+/// Exits as the task did. With `--json`, prints the task with its log.
+async fn result(task: &TaskName, log: Collected, session: &Session) -> Result<(), Failure> {
     let call = ReadCall::Task { job: task.job.clone(), index: task.index };
-    let document = session.ask(call).await?;
+    let mut document = session.ask(call).await?;
+    let code = exit_code(&document::read::<Single<Task>>(&document)?.document, &session.out)?;
     if session.out.is_json() {
+        log.add_to(&mut document, "log");
         session.out.print_json(&document)?;
     }
-    exit(&document::read::<Single<Task>>(&document)?.document, &session.out)
+    if code == 0 { Ok(()) } else { Err(Failure::CommandExited(code)) }
 }
 
 /// The task's exit code, by the convention of shells.
-fn exit(task: &Task, out: &Output) -> Result<(), Failure> {
+fn exit_code(task: &Task, out: &Output) -> Result<u8, Failure> {
     let exit = task.exit.as_ref();
     let code = exit.and_then(|exit| exit.code.or(exit.signal.map(|signal| 128 + signal)));
     let Some(code) = code else {
@@ -156,10 +172,7 @@ fn exit(task: &Task, out: &Output) -> Result<(), Failure> {
     {
         say!("covey: the task was {how}");
     }
-    match u8::try_from(code).unwrap_or(255) {
-        0 => Ok(()),
-        code => Err(Failure::CommandExited(code)),
-    }
+    Ok(u8::try_from(code).unwrap_or(255))
 }
 
 /// Waits until the task runs, and says what it waits for.

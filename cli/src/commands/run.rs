@@ -79,11 +79,9 @@ pub(super) async fn run(args: args::Run, session: &Session) -> Result<(), Failur
     if !session.out.is_json() {
         session.out.print_text(&text)?;
     }
-    for ((job, name), done) in targets.into_iter().zip(&submitted) {
-        let target = wait::Target::of(&job, name, done.version);
-        wait::until_settled(target, args.timeout, session).await?;
-    }
-    Ok(())
+    let targets = targets.into_iter().zip(&submitted);
+    let targets = targets.map(|((job, name), done)| wait::Target::of(&job, name, done.version));
+    wait::until_settled(targets, args.timeout, session).await
 }
 
 /// The current version of the job. `None` if it does not exist or is stopped: then it is created.

@@ -51,7 +51,7 @@ pub(super) async fn set(args: args::update::Set, session: &Session) -> Result<()
     }
     if args.wait {
         let target = wait::Target::of(&job, args.job, document::read::<Submitted>(&done)?.version);
-        wait::until_settled(target, args.timeout, session).await?;
+        wait::until_settled([target], args.timeout, session).await?;
     }
     Ok(())
 }

@@ -31,7 +31,7 @@ pub(super) async fn top(args: &Top, session: &Session) -> Result<(), Failure> {
 /// Without a terminal: prints one document per line, or one page after another.
 async fn print_pages(args: &Top, first: Value, session: &Session) -> Result<(), Failure> {
     let mut document = first;
-    let mut left = args.count;
+    let mut left = args.count.or(session.out.is_json().then_some(1));
     let mut next = Instant::now();
     loop {
         session.out.print(&document, |document| page(&output::top(document, args.sort, NO_TERMINAL)))?;

@@ -14,7 +14,7 @@ pub(super) async fn trigger(args: Trigger, session: &Session) -> Result<(), Fail
     }
     if args.wait {
         let target = wait::Target::batch(run, done.version.unwrap_or_default());
-        wait::until_settled(target, args.timeout, session).await?;
+        wait::until_settled([target], args.timeout, session).await?;
     }
     Ok(())
 }

@@ -7,7 +7,7 @@ use std::{io::IsTerminal, ops::ControlFlow, time::Duration};
 
 use indicatif::ProgressBar;
 use placement::job::document::hide_env;
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio::{
     sync::watch,
     time::{Instant, sleep, timeout},
@@ -25,13 +25,26 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const MIN_STATE_DURATION: Duration = Duration::from_secs(1);
 const MAX_SILENCE: Duration = Duration::from_secs(10);
 
-/// Follows the job until it is settled. Fails if it cannot settle, after `timeout`, or at Ctrl-C. The job itself continues in
-/// each case.
+/// Follows each job until it is settled. Fails if one cannot settle, after `timeout`, or at Ctrl-C. The jobs continue in
+/// each case. Prints the result: with `--json` one document, which has several jobs under `jobs`.
 pub(super) async fn until_settled(
-    target: Target,
+    targets: impl IntoIterator<Item = Target>,
     timeout: Option<DurationArg>,
     session: &Session,
 ) -> Result<(), Failure> {
+    let mut jobs = Vec::new();
+    for target in targets {
+        jobs.push(settle(target, timeout, session).await?);
+    }
+    match jobs.as_slice() {
+        _ if !session.out.is_json() => Ok(()),
+        [job] => session.out.print_json(job),
+        _ => session.out.print_json(&json!({"jobs": jobs})),
+    }
+}
+
+/// Returns the document of the settled job.
+async fn settle(target: Target, timeout: Option<DurationArg>, session: &Session) -> Result<Value, Failure> {
     let (name, display, mut last) = (&target.job, Display::new(), None);
     let hint = format!(
         "`covey job {name}` shows how it stands; `covey abort {name}` undoes an update, `covey stop {name}` ends the job"
@@ -41,7 +54,10 @@ pub(super) async fn until_settled(
     match last {
         Some((mut document, Progress { verdict: Verdict::Settled(how), .. })) => {
             hide_env(&mut document);
-            session.out.print(&document, |_: &Value| format!("{name} is settled: {how}"))
+            if !session.out.is_json() {
+                session.out.print(&document, |_: &Value| format!("{name} is settled: {how}"))?;
+            }
+            Ok(document)
         }
         last => Err(unsettled(&target, last.map(|(_, progress)| progress), late, session).await),
     }

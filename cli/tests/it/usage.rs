@@ -107,7 +107,7 @@ fn usage_by_band_matches_the_cgroups() {
     for by in ["owner", "job", "node", "task"] {
         assert_eq!(usage(&node, by)["total"]["limit"], seen["total"]["limit"], "{by}");
     }
-    let top = node.json(&["top", "-n", "1", "--json"]);
+    let top = node.json(&["top", "--json"]);
     let rows = |name: &str| top[name].as_array().unwrap().len();
     assert_eq!((rows("nodes"), rows("bands"), rows("tasks")), (1, 4, 3));
 

@@ -10,7 +10,7 @@ fn log(run: &str, stream: LogStream, offset: u64, text: &str) -> Step {
     Step::Say(Reply::Log { run, stream, offset, text, bytes: vec![], lost: 0, time_ms: None })
 }
 
-fn out(run: &str, offset: u64, text: &str) -> Step {
+pub(super) fn out(run: &str, offset: u64, text: &str) -> Step {
     log(run, LogStream::Stdout, offset, text)
 }
 
@@ -83,12 +83,14 @@ fn log_documents_have_their_position() {
         vec![out("r0", 5, "a\n"), Step::Say(lossy), end()]
     });
     let done = fake.covey(&["logs", "--json", "web/0"]);
-    let lines: Vec<Value> = done.out.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+    let followed = fake.covey(&["logs", "-f", "--json", "web/0"]);
+    let lines: Vec<Value> = followed.out.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     let wanted = [
         json!({"run": "r0", "stream": "stdout", "offset": 5, "text": "a\n", "lost": 0}),
         json!({"run": "r0", "stream": "stderr", "offset": 90, "text": "b\n", "lost": 90}),
     ];
     assert_eq!(lines, wanted);
+    assert_eq!(done.json()["items"], json!(wanted));
     assert_eq!(done.err, "");
 }
 
@@ -96,7 +98,7 @@ fn log_documents_have_their_position() {
 fn an_empty_log_is_a_document_too() {
     let fake = FakeAgent::new(|_, _| vec![end()]);
     let document = fake.covey(&["logs", "--json", "web/0"]).json();
-    assert_eq!((&document["text"], &document["run"]), (&json!(""), &Value::Null));
+    assert_eq!((&document["items"], &document["omitted"]), (&json!([]), &json!(0)));
 }
 
 #[test]

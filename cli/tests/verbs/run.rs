@@ -4,7 +4,10 @@ use placement::ids::{Uid, Version};
 use serde_json::json;
 use wire::{Call, ChangeCall, JobName, PROTOCOL, ReadCall, ReadVersion};
 
-use super::fake_agent::{FakeAgent, Finished, Step, end, item, refuse};
+use super::{
+    fake_agent::{FakeAgent, Finished, Step, end, item, refuse},
+    follow::out,
+};
 
 pub(crate) const WEB: &str = "name = \"web\"\ncount = 2\n[task]\nimage = \"hello:1\"\n";
 
@@ -215,4 +218,45 @@ fn an_image_file_is_sent_as_an_absolute_path() {
     );
     assert_eq!(done.out, "REFERENCE  DIGEST           SIZE  NODES\napp:2      abababababab  1.0 MiB  -\n");
     assert_eq!(fake.calls(), [Call::ImageLoad { path: "/tmp/app.tar".into(), name: Some("app:2".into()) }]);
+}
+
+#[test]
+fn an_image_that_runs_once_prints_one_document() {
+    for (exit, code, key) in [(json!({"code": 3, "cause": "exited"}), 3, "log"), (json!(null), 125, "error")]
+    {
+        let fake = FakeAgent::new(move |_, call| match call {
+            Call::Logs { .. } => vec![out("r0", 0, "one\n"), out("r0", 4, "two\n"), end()],
+            Call::Read(ReadCall::Task { .. }) => vec![item(json!({"state": "failed", "exit": exit})), end()],
+            _ => vec![item(json!({"changed": true})), end()],
+        });
+        let done = fake.covey(&["run", "hello:1", "--json"]);
+        assert_eq!(done.code, Some(code), "{done:?}");
+        let document = done.json();
+        assert!(document.get(key).is_some(), "{document}");
+        assert!(key == "error" || document["log"][1]["text"] == "two\n", "{document}");
+    }
+}
+
+#[test]
+fn an_image_that_is_interrupted_prints_one_document() {
+    let (asked, is_asked) = std::sync::mpsc::channel();
+    let mut is_stopped = false;
+    let fake = FakeAgent::new(move |_, call| match call {
+        Call::Logs { .. } if is_stopped => vec![out("r0", 4, "two\n"), end()],
+        // Without an end the command asks again.
+        Call::Logs { .. } => {
+            let _ = asked.send(());
+            vec![out("r0", 0, "one\n")]
+        }
+        _ => {
+            is_stopped |= matches!(call, Call::Change(ChangeCall::Stop { .. }));
+            vec![item(json!({"changed": true})), end()]
+        }
+    });
+    let child = fake.spawn(&["run", "hello:1", "--json"]);
+    is_asked.recv().unwrap();
+    let pid = nix::unistd::Pid::from_raw(i32::try_from(child.id()).unwrap());
+    nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGINT).unwrap();
+    let done = Finished::of(child.wait_with_output().unwrap());
+    assert_eq!((done.code, &done.json()["log"][1]["text"]), (Some(130), &json!("two\n")), "{done:?}");
 }

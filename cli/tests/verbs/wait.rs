@@ -227,3 +227,18 @@ fn ctrl_c_does_not_stop_the_job() {
     assert!(rest.contains("interrupted: the job web continues") && rest.contains("covey stop web"), "{rest}");
     assert!(!fake.calls().iter().any(|call| matches!(call, Call::Change(ChangeCall::Stop { .. }))));
 }
+
+#[test]
+fn several_settled_jobs_are_one_document() {
+    let fake = FakeAgent::new(|_, call| match call {
+        Call::Change(ChangeCall::RunAll { .. }) => {
+            let created = json!({"version": 1, "was": null, "changed": true});
+            vec![item(json!({"jobs": [created, created]})), end()]
+        }
+        Call::Watch { .. } => vec![job("yes", &[task(0, "running", None, None)]), end()],
+        _ => vec![refuse("not_found", "no such job", None)],
+    });
+    let files = [fake.file("web.toml", WEB), fake.file("api.toml", &WEB.replace("\"web\"", "\"api\""))];
+    let done = fake.covey(&["run", "--wait", "--json", &files[0], &files[1]]);
+    assert_eq!(done.json()["jobs"].as_array().map(Vec::len), Some(2), "{done:?}");
+}

@@ -8,7 +8,7 @@ use std::{
 use serde_json::json;
 use wire::{Call, LogPosition, LogStream, Reply};
 
-use super::terminal_filter::TerminalFilter;
+use super::{Collected, terminal_filter::TerminalFilter};
 use crate::{
     failure::Failure,
     names::TaskName,
@@ -19,13 +19,15 @@ use crate::{
 /// An unfinished line is printed at this size, so that a program that writes no newlines cannot fill the memory. In bytes.
 const MAX_LINE: usize = 64 << 10;
 
-/// Selects a part of a log.
-#[derive(Debug, Clone, Copy)]
-pub(in crate::commands) struct LogOptions {
+/// Selects a part of a log, and where it goes.
+#[derive(Clone, Copy)]
+pub(in crate::commands) struct LogOptions<'a> {
     pub(in crate::commands) follow: bool,
     pub(in crate::commands) previous: bool,
     pub(in crate::commands) tail: Option<u64>,
     pub(in crate::commands) since_ms: Option<u64>,
+    /// With `--json`: takes the pieces of the log. Without it each is printed as a document.
+    pub(in crate::commands) collected: Option<&'a Collected>,
 }
 
 struct Follower<'a> {
@@ -36,21 +38,23 @@ struct Follower<'a> {
     lines: Option<[Vec<u8>; 2]>,
     /// For stdout and stderr, if they are terminals.
     filters: [Option<TerminalFilter>; 2],
+    collected: Option<&'a Collected>,
     out: &'a Output,
 }
 
 /// Prints the log of a task. With `labelled` each line begins with the task's name.
 pub(in crate::commands) async fn print_log(
     task: TaskName,
-    options: LogOptions,
+    options: LogOptions<'_>,
     labelled: bool,
     session: &Session,
 ) -> Result<(), Failure> {
-    let (TaskName { job, index }, LogOptions { follow, previous, tail, since_ms }) = (task.clone(), options);
+    let TaskName { job, index } = task.clone();
+    let LogOptions { follow, previous, tail, since_ms, collected } = options;
     let filters =
         [io::stdout().is_terminal(), io::stderr().is_terminal()].map(|is| is.then(Default::default));
-    let mut log =
-        Follower { task, place: None, lines: labelled.then(Default::default), filters, out: &session.out };
+    let lines = labelled.then(Default::default);
+    let mut log = Follower { task, place: None, lines, filters, collected, out: &session.out };
     let read = |part, again: &mut Call| {
         log.read(part)?;
         if let Call::Logs { from, .. } = again {
@@ -58,12 +62,7 @@ pub(in crate::commands) async fn print_log(
         }
         Ok(ControlFlow::Continue(()))
     };
-    session.follow(Call::Logs { job, index, follow, previous, tail, from: None, since_ms }, read).await?;
-    // An empty log that is not followed is a document, too.
-    if log.place.is_none() && !follow && session.out.is_json() {
-        log.print_json(json!({"stream": "stdout", "offset": 0, "text": "", "run": null, "lost": 0}))?;
-    }
-    Ok(())
+    session.follow(Call::Logs { job, index, follow, previous, tail, from: None, since_ms }, read).await
 }
 
 impl Follower<'_> {
@@ -104,7 +103,9 @@ impl Follower<'_> {
         if self.lines.is_some() {
             document["index"] = json!(self.task.index);
         }
-        self.out.print_json(&document)
+        let Some(collected) = self.collected else { return self.out.print_json(&document) };
+        collected.add(document);
+        Ok(())
     }
 
     fn write(&mut self, stream: LogStream, bytes: &[u8]) -> Result<(), Failure> {

@@ -1,0 +1,74 @@
+//! Collects pieces of logs for one JSON document.
+
+use std::{cell::RefCell, collections::VecDeque};
+
+use serde_json::Value;
+
+/// The size of all pieces of a document. In bytes.
+const MAX_BYTES: usize = 256 << 20;
+/// The memory of a piece without its text, so that many small pieces reach the limit too. In bytes.
+const PIECE_BYTES: usize = 1 << 10;
+
+/// The newest pieces of one or more logs.
+#[derive(Default)]
+pub(in crate::commands) struct Collected(RefCell<Pieces>);
+
+#[derive(Default)]
+struct Pieces {
+    newest: VecDeque<Value>,
+    /// The memory of `newest`. In bytes.
+    size: usize,
+    /// The text that was dropped. In bytes.
+    omitted: usize,
+}
+
+impl Collected {
+    pub(super) fn add(&self, piece: Value) {
+        self.0.borrow_mut().add(piece, MAX_BYTES);
+    }
+
+    /// Puts the pieces into `document` under `key`, and as `omitted` the number of bytes that did not fit.
+    pub(in crate::commands) fn add_to(self, document: &mut Value, key: &str) {
+        let Pieces { newest, omitted, .. } = self.0.into_inner();
+        if omitted > 0 {
+            say!(
+                "covey: the first {omitted} bytes do not fit into one document; `covey logs -f --json` has no limit"
+            );
+        }
+        if let Some(fields) = document.as_object_mut() {
+            fields.insert(key.to_owned(), Value::Array(newest.into()));
+            fields.insert("omitted".to_owned(), omitted.into());
+        }
+    }
+}
+
+impl Pieces {
+    fn add(&mut self, piece: Value, max_bytes: usize) {
+        let text_bytes = |piece: &Value| piece["text"].as_str().map_or(0, str::len);
+        self.size += PIECE_BYTES + text_bytes(&piece);
+        self.newest.push_back(piece);
+        while self.size > max_bytes
+            && let Some(oldest) = self.newest.pop_front()
+        {
+            self.size -= PIECE_BYTES + text_bytes(&oldest);
+            self.omitted += text_bytes(&oldest);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_oldest_pieces_are_dropped_and_counted() {
+        let mut pieces = Pieces::default();
+        for text in ["first", "ab", "cd"] {
+            pieces.add(json!({"text": text}), 2 * PIECE_BYTES + 10);
+        }
+        assert_eq!(pieces.newest, [json!({"text": "ab"}), json!({"text": "cd"})]);
+        assert_eq!(pieces.omitted, 5);
+    }
+}
