@@ -114,7 +114,7 @@ pub enum PlacerAction {
 pub struct PlacerConfig {
     /// A dead member is gone this long after it was declared dead, and after its last message (W of PROTOCOL 13).
     pub lost_after_ms: u64,
-    /// A member that is alive but has not reported for this long is gone for placement (PROTOCOL 12).
+    /// A member that is alive but has not reported for this long, and for `lost_after_ms`, is gone for placement (PROTOCOL 12).
     pub silent_after_ms: u64,
     /// A new placer waits at most this long for the first reports of live members before it places new tasks. Otherwise the
     /// first node to report would get all of them.

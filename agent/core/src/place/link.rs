@@ -45,6 +45,8 @@ impl Link {
     /// has last opened a first session, if nodes have to wait for their turn.
     pub(super) fn deadline(&self, node: &NodeView, config: &PlacerConfig, turn_ms: u64) -> Option<u64> {
         let silent = |since: u64| since.saturating_add(config.silent_after_ms);
+        // Silence alone must not end a longer `lost-after` early (PROTOCOL 12).
+        let gone = |since: u64| silent(since).max(since.saturating_add(config.lost_after_ms));
         match (self.session, node.status) {
             (None, NodeStatus::Gone) => None,
             (None, _) if self.upgrading && !self.machine_silent => {
@@ -52,7 +54,7 @@ impl Link {
             }
             // PROTOCOL 137.
             (None, NodeStatus::NotReported) if self.dead_ms.is_none() => {
-                Some(silent(self.heard_ms.max(turn_ms)))
+                Some(gone(self.heard_ms.max(turn_ms)))
             }
             // A live session has precedence over membership (PROTOCOL 13).
             (None, _) => {
@@ -62,14 +64,14 @@ impl Link {
                     false => dead_ms.max(self.heard_ms),
                 };
                 let verdict = self.dead_ms.map(|at| since(at).saturating_add(config.lost_after_ms));
-                Some(silent(self.heard_ms).min(verdict.unwrap_or(u64::MAX)))
+                Some(gone(self.heard_ms).min(verdict.unwrap_or(u64::MAX)))
             }
             (Some(_), NodeStatus::Live) => {
                 // The session to a dead node that came back and died again may never end by itself.
                 let quiet = self.dead_ms.map(|at| silent(at.max(self.heard_ms)));
                 self.offered_ms.map(silent).into_iter().chain(quiet).min()
             }
-            (Some(_), _) => Some(silent(self.heard_ms)),
+            (Some(_), _) => Some(gone(self.heard_ms)),
         }
     }
 }

@@ -23,7 +23,7 @@ use wire::{AgentReport, Delta, FromAgent, OfferRefusal, SessionId};
 use crate::models::NodeModel;
 
 /// Number of scripts, so that none can vanish unnoticed.
-const SCRIPTS: usize = 40;
+const SCRIPTS: usize = 41;
 
 #[test]
 fn scripts() {
@@ -143,6 +143,12 @@ impl Script {
             }
             "level" => self.entry(Command::RaiseLevel { level: name.parse().unwrap() }),
             "set" => self.set(words[1]),
+            "lost-after" => self.entry(Command::Set {
+                domains: Default::default(),
+                lost_after_ms: Some(words[1].parse().unwrap()),
+                host_network: None,
+                node_loss: Default::default(),
+            }),
             "commit" => {
                 while let Some(command) = self.proposed.pop_front() {
                     self.entry(command);
