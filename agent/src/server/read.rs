@@ -108,9 +108,13 @@ impl Read {
             }),
             Read::Quotas => {
                 let capacity = core.view().map(|(_, view)| view.capacity()).unwrap_or_default();
-                Box::new(move |Seen { ledger, .. }, coverage| {
+                Box::new(move |Seen { ledger, now, .. }, coverage| {
                     let (items, promised) = (quota::list(ledger), ledger.promised());
-                    Ok(one(coverage, Quotas { items, capacity, promised, bounds: quota::all_bounds(ledger) }))
+                    let bounds = quota::all_bounds(ledger);
+                    let mut document = one(coverage, Quotas { items, capacity, promised, bounds });
+                    // It is a list too.
+                    document["as_of"] = json!(host::clock::rfc3339(now.wall_ms));
+                    Ok(document)
                 })
             }
             Read::Nodes => {

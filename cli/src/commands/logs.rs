@@ -7,7 +7,10 @@ mod terminal_filter;
 use futures_util::{StreamExt as _, stream};
 use placement::{job::Kind, ledger::Refusal, task::State};
 use serde_json::json;
-use wire::{JobName, ReadCall, documents::job::JobDetails};
+use wire::{
+    JobName, ReadCall,
+    documents::{Coverage, List, job::JobDetails},
+};
 
 pub(super) use self::{
     collected::Collected,
@@ -18,7 +21,7 @@ use crate::{
     args,
     failure::Failure,
     names::{Target, TaskName},
-    output::list_of,
+    output::{list_of, printable},
     session::Session,
 };
 
@@ -30,14 +33,15 @@ pub(super) async fn logs(args: args::Logs, session: &Session) -> Result<(), Fail
     let collected = (session.out.is_json() && !follow).then(Collected::default);
     let since_ms = since.map(|since| since.0);
     let options = LogOptions { follow, previous, tail, since_ms, collected: collected.as_ref() };
-    print_logs(target, options, session).await?;
+    let coverage = print_logs(target, options, session).await?;
     let Some(collected) = collected else { return Ok(()) };
-    let mut document = json!(list_of(Vec::<()>::new()));
+    let mut document = json!(List { coverage, ..list_of(Vec::<()>::new()) });
     collected.add_to(&mut document, "items");
     session.out.print_json(&document)
 }
 
-async fn print_logs(target: Target, options: LogOptions<'_>, session: &Session) -> Result<(), Failure> {
+/// Returns how much of the cell the list of the job's tasks covers.
+async fn print_logs(target: Target, options: LogOptions<'_>, session: &Session) -> Result<Coverage, Failure> {
     let Target { job, index } = target;
     if let Some(index) = index {
         if !session.out.is_json() {
@@ -47,9 +51,11 @@ async fn print_logs(target: Target, options: LogOptions<'_>, session: &Session) 
                 Err(why) => return Err(why),
             }
         }
-        return print_log(TaskName { job, index }, options, false, session).await;
+        return print_log(TaskName { job, index }, options, false, session)
+            .await
+            .map(|()| Coverage::default());
     }
-    let (job, indexes) = with_tasks(job, session).await?;
+    let (job, indexes, coverage) = with_tasks(job, session).await?;
     freeze::note(session);
     let count = indexes.len() as u32;
     if options.follow && count > MAX_FOLLOWED {
@@ -59,11 +65,12 @@ async fn print_logs(target: Target, options: LogOptions<'_>, session: &Session) 
     }
     let log = |index| print_log(TaskName { job: job.clone(), index }, options, count > 1, session);
     let at_once = if options.follow { MAX_FOLLOWED as usize } else { 1 };
-    first_failure(stream::iter(indexes).map(log).buffer_unordered(at_once).collect().await, &job)
+    first_failure(stream::iter(indexes).map(log).buffer_unordered(at_once).collect().await, &job)?;
+    Ok(coverage)
 }
 
-/// The job, or the newest run of its schedule; and the indexes of its tasks.
-async fn with_tasks(mut job: JobName, session: &Session) -> Result<(JobName, Vec<u32>), Failure> {
+/// The job, or the newest run of its schedule; the indexes of its tasks; and the coverage of that answer.
+async fn with_tasks(mut job: JobName, session: &Session) -> Result<(JobName, Vec<u32>, Coverage), Failure> {
     let mut details: JobDetails = session.read(ReadCall::Job { job: job.clone() }).await?;
     if let Some(mut schedule) = details.schedule {
         let none = || Refusal::new("not_found", "it has no runs", Some("`covey trigger JOB` starts one now"));
@@ -76,15 +83,20 @@ async fn with_tasks(mut job: JobName, session: &Session) -> Result<(JobName, Vec
     }
     if details.job.kind.is(Kind::System) && !details.tasks.is_empty() {
         let reachable = details.tasks.iter().filter(|task| !task.state.is(State::Lost));
-        return Ok((job, reachable.map(|task| task.index).collect()));
+        return Ok((job, reachable.map(|task| task.index).collect(), details.coverage));
     }
-    Ok((job, (0..details.job.count).collect()))
+    Ok((job, (0..details.job.count).collect(), details.coverage))
 }
 
-/// Tasks without a log are no failure if another one has a log.
+/// Tasks without a log are only worth a note if another one has a log.
 fn first_failure(ended: Vec<Result<(), Failure>>, job: &JobName) -> Result<(), Failure> {
     let has_log = ended.is_empty() || ended.iter().any(Result::is_ok);
     let missing = |why: &Failure| matches!(why, Failure::Refused(refusal) if refusal.code == "not_found");
+    let without: Vec<_> =
+        ended.iter().filter_map(|ended| ended.as_ref().err()).filter(|why| missing(why)).collect();
+    if let Some(Failure::Refused(first)) = without.first().filter(|_| has_log) {
+        say!("note: {} of {} tasks left out: {}", without.len(), ended.len(), printable(&first.message));
+    }
     match ended.into_iter().filter_map(Result::err).find(|why| !(has_log && missing(why))) {
         Some(Failure::Refused(refusal)) if !has_log && refusal.code == "not_found" => {
             let message = format!("no task of {} has a log: {}", job.name, refusal.message);

@@ -362,6 +362,7 @@ fn a_snapshot_is_restored_into_another_cell_and_a_bad_one_is_refused() {
     assert_eq!(document(&new, "job other")["state"], "stopped");
     assert_eq!(document(&new, "cell")["settings"]["lost_after_ms"], 7000);
     assert_eq!(document(&new, "quota ls")["items"][0]["owner"], "ann");
+    assert!(document(&new, "quota ls")["as_of"].is_string());
     new.until("all/0", |task| task["state"] == "running");
     let (before, after) = (document(&old, "alert ls"), document(&new, "alert ls"));
     assert_eq!(

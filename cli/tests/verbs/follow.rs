@@ -102,6 +102,18 @@ fn an_empty_log_is_a_document_too() {
 }
 
 #[test]
+fn the_logs_of_a_job_say_what_is_missing() {
+    let fake = FakeAgent::new(|_, call| match call {
+        Call::Logs { index: 0, .. } => vec![out("r0", 0, "a\n"), end()],
+        Call::Logs { .. } => vec![refuse("not_found", "web/1 has not run", None)],
+        _ => vec![item(json!({"name": "web", "count": 2, "missing": ["n3"]})), end()],
+    });
+    let done = fake.covey(&["logs", "--json", "web"]);
+    assert_eq!((&done.json()["missing"], &done.json()["items"][0]["index"]), (&json!(["n3"]), &json!(0)));
+    assert_eq!(done.err, "note: 1 of 2 tasks left out: web/1 has not run\n");
+}
+
+#[test]
 fn an_unknown_task_is_an_error() {
     let fake = FakeAgent::new(|_, _| vec![refuse("not_found", "web has no task 7", Some("it has 0 to 2"))]);
     let done = fake.covey(&["logs", "web/7"]);
