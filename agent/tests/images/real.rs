@@ -3,18 +3,14 @@
 
 use std::{
     fs,
+    path::Path,
     process::{Child, Command, Stdio},
     time::Duration,
 };
 
 use agent::images::registry::Settings;
 use oci::{content::Store, digest::Digest};
-use oci_client::{
-    Client, Reference, RegistryOperation,
-    client::{Certificate, CertificateEncoding, ClientConfig, ClientProtocol},
-    secrets::RegistryAuth,
-};
-use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
+use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use serde_json::Value;
 use tempfile::TempDir;
 use tokio::{net::TcpStream, sync::mpsc, time::sleep};
@@ -32,7 +28,8 @@ struct Registry {
     host: String,
     dir: TempDir,
     process: Child,
-    ca: Option<Vec<u8>>,
+    /// Whether the registry requires TLS and credentials.
+    is_guarded: bool,
 }
 
 impl Drop for Registry {
@@ -53,13 +50,13 @@ impl Registry {
             "version: 0.1\nlog: {{ level: error }}\nstorage: {{ filesystem: {{ rootdirectory: {} }} }}\nhttp:\n  addr: 127.0.0.1:{port}\n",
             path("content")
         );
-        let mut ca = None;
         let mut host = format!("127.0.0.1:{port}");
         if guarded {
             // This address is on this machine, but not a loopback address, for which TLS would be disabled.
             host = format!("0.0.0.0:{port}");
             let (authority_key, key) = (KeyPair::generate().unwrap(), KeyPair::generate().unwrap());
             let mut params = CertificateParams::default();
+            params.distinguished_name.push(DnType::CommonName, "the authority of the test");
             params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
             let authority = params.self_signed(&authority_key).unwrap();
             let issuer = Issuer::new(params, authority_key);
@@ -69,7 +66,6 @@ impl Registry {
             fs::write(path("cert.pem"), own.pem()).unwrap();
             fs::write(path("key.pem"), key.serialize_pem()).unwrap();
             fs::write(path("htpasswd"), ANN).unwrap();
-            ca = Some(authority.der().to_vec());
             config += &format!(
                 "  tls: {{ certificate: {}, key: {} }}\nauth: {{ htpasswd: {{ realm: test, path: {} }} }}\n",
                 path("cert.pem"),
@@ -90,38 +86,47 @@ impl Registry {
             }
         };
         tokio::time::timeout(TIMEOUT, up).await.expect("the registry did not start");
-        Registry { host, dir, process, ca }
+        Registry { host, dir, process, is_guarded: guarded }
     }
 
-    /// Pushes an image of a store, like any client. Returns its reference.
-    async fn push(&self, store: &Store, image: &Digest) -> String {
-        let auth = match self.ca {
-            Some(_) => RegistryAuth::Basic("ann".into(), "secret".into()),
-            None => RegistryAuth::Anonymous,
-        };
-        let root = |der: &Vec<u8>| Certificate { encoding: CertificateEncoding::Der, data: der.clone() };
-        let config = ClientConfig {
-            protocol: if self.ca.is_some() { ClientProtocol::Https } else { ClientProtocol::Http },
-            accept_invalid_certificates: self.ca.is_none(),
-            extra_root_certificates: self.ca.iter().map(root).collect(),
-            ..ClientConfig::default()
-        };
-        let client = Client::try_from(config).unwrap();
-        let to = Reference::with_tag(self.host.clone(), "team/web".into(), "1".into());
-        client.auth(&to, &auth, RegistryOperation::Push).await.unwrap();
-        let read = |digest: &str| {
-            fs::read(store.root().join("blobs/sha256").join(digest.strip_prefix("sha256:").unwrap())).unwrap()
-        };
-        let manifest = read(&image.to_string());
-        let document: Value = serde_json::from_slice(&manifest).unwrap();
+    /// Pushes an image of a store as `team/web:1`, with the requests of the OCI distribution specification.
+    /// Returns its reference.
+    fn push(&self, store: &Store, image: &Digest) -> String {
+        let scheme = if self.is_guarded { "https" } else { "http" };
+        let repository = format!("{scheme}://{}/v2/team/web", self.host);
+        let file = |digest: &str| store.root().join("blobs").join(digest.replace(':', "/"));
+        let manifest = file(&image.to_string());
+        let document: Value = serde_json::from_slice(&fs::read(&manifest).unwrap()).unwrap();
         let layers = document["layers"].as_array().unwrap();
         for blob in layers.iter().chain([&document["config"]]) {
             let digest = blob["digest"].as_str().unwrap();
-            client.push_blob(&to, read(digest), digest).await.unwrap();
+            let uploads = format!("{repository}/blobs/uploads/");
+            let location = self.curl(&["--request", "POST", "--write-out", "%header{location}", &uploads]);
+            self.put(&format!("{location}&digest={digest}"), "application/octet-stream", &file(digest));
         }
-        let kind = "application/vnd.oci.image.manifest.v1+json".parse().unwrap();
-        client.push_manifest_raw(&to, manifest, kind).await.unwrap();
-        to.whole()
+        self.put(
+            &format!("{repository}/manifests/1"),
+            "application/vnd.oci.image.manifest.v1+json",
+            &manifest,
+        );
+        format!("{}/team/web:1", self.host)
+    }
+
+    fn put(&self, url: &str, media_type: &str, file: &Path) {
+        let header = format!("Content-Type: {media_type}");
+        self.curl(&["--header", &header, "--upload-file", file.to_str().unwrap(), url]);
+    }
+
+    /// Sends one request as the user ann, and returns what curl prints.
+    fn curl(&self, args: &[&str]) -> String {
+        let mut curl = Command::new("curl");
+        curl.args(["--silent", "--show-error", "--fail", "--noproxy", "*"]);
+        if self.is_guarded {
+            curl.args(["--user", "ann:secret", "--cacert"]).arg(self.dir.path().join("ca.pem"));
+        }
+        let output = curl.args(args).output().expect("curl is missing: apt-get install curl");
+        assert!(output.status.success(), "{args:?}: {output:?}");
+        String::from_utf8(output.stdout).unwrap()
     }
 }
 
@@ -130,7 +135,7 @@ async fn an_image_of_a_registry_without_tls() {
     let nodes = cell(&["elsewhere"]).await;
     let image = load(&nodes[0], "web:1", 1, &[2_000_000, 100_000]);
     let registry = Registry::start(false).await;
-    let name = registry.push(nodes[0].images.store(), &image).await;
+    let name = registry.push(nodes[0].images.store(), &image);
     let here = cell(&["h1"]).await;
     let (tell, _told) = mpsc::channel(1);
     let pulled = here[0].images.pull_image(&name, None, tell).await.unwrap();
@@ -149,7 +154,7 @@ async fn a_registry_with_tls_and_credentials() {
     let elsewhere = cell(&["elsewhere"]).await;
     let registry = Registry::start(true).await;
     let image = load(&elsewhere[0], "web:1", 1, &[2_000_000, 100_000]);
-    let name = registry.push(elsewhere[0].images.store(), &image).await;
+    let name = registry.push(elsewhere[0].images.store(), &image);
     let strange = elsewhere[0].images.resolve(&name).await.unwrap_err();
     assert!(strange.message.contains("certificate") && strange.code == "not_found", "{strange}");
     let ca = registry.dir.path().join("ca.pem");
