@@ -19,7 +19,7 @@ use std::time::Instant;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use oci::bundle::{Announcement, Bundle, BundleConfig, State, VERSION};
 use oci::cgroup::{Band, Limits, Tree};
-use oci::container::{self, BundlePool, ForkServer};
+use oci::container::{self, ForkServer};
 use oci::network::{Namespace, NamespacePool};
 use oci::spec::{self, HostFeatures, SpecInput};
 use oci_spec::runtime::{LinuxNamespaceBuilder, LinuxNamespaceType, Spec};
@@ -72,7 +72,6 @@ struct Node {
     tree: Tree,
     server: ForkServer,
     spares: NamespacePool,
-    pool: BundlePool,
     host: HostFeatures,
 }
 
@@ -86,16 +85,7 @@ impl Node {
         fs::hard_link(layer.join("bin/true"), layer.join("bin/sleep"))?;
         let (tree, _) = Tree::open(&format!("cycles-{}", std::process::id()));
         let server = ForkServer::start(covey, &tree)?;
-        let pool = BundlePool::open(dir.join("stock"))?;
-        Ok(Node {
-            dir,
-            layer,
-            tree,
-            server,
-            pool,
-            spares: NamespacePool::default(),
-            host: HostFeatures::detect(),
-        })
+        Ok(Node { dir, layer, tree, server, spares: NamespacePool::default(), host: HostFeatures::detect() })
     }
 
     /// With its own network, but without user namespace and seccomp filter, like the bundle for the other runtimes.
@@ -144,7 +134,7 @@ impl Node {
             project: None,
             init_processes: false,
         };
-        let bundle = self.pool.create(self.dir.join(name), &config, &self.spec(args, Some(&network))?)?;
+        let bundle = Bundle::create(self.dir.join(name), &config, &self.spec(args, Some(&network))?)?;
         let mut said = Vec::new();
         let mut announcement = self.server.spawn(bundle.dir(), &config.cgroup)?;
         self.spares.refill()?;
@@ -164,7 +154,7 @@ impl Node {
         if record.code != Some(0) {
             return Err(format!("{record:?}").into());
         }
-        Ok(container::recycle(&bundle, &self.pool)?)
+        Ok(container::remove(&bundle)?)
     }
 
     fn starts(&self, count: usize) -> Result<String> {
@@ -187,7 +177,7 @@ impl Node {
             tables += kib(&format!("/proc/{}/status", state.shim.pid), "VmPTE:")?;
         }
         for (bundle, _) in &started {
-            container::recycle(bundle, &self.pool)?;
+            container::remove(bundle)?;
         }
         Ok(format!("{took} {pss} {tables}"))
     }

@@ -228,16 +228,11 @@ impl Bundle {
         let bundle = Bundle { dir: dir.into() };
         // Other users may pass (on the host, a container's root is one), but cannot list it.
         create_dir(&bundle.dir, 0o711)?;
-        bundle.write_documents(config, spec)?;
-        Ok(bundle)
-    }
-
-    /// Write the documents to a directory. Those of an earlier run are replaced; there must be no writable layer.
-    pub(crate) fn write_documents(&self, config: &BundleConfig, spec: &Spec) -> Result<(), Error> {
-        create_dir(&self.upper(), 0o755)?;
+        create_dir(&bundle.upper(), 0o755)?;
         // Not atomically: nothing reads them before all are written.
-        self.write("config.json", spec, overwrite)?;
-        self.write("bundle.json", config, overwrite)
+        bundle.write("config.json", spec, overwrite)?;
+        bundle.write("bundle.json", config, overwrite)?;
+        Ok(bundle)
     }
 
     /// The directory.

@@ -5,7 +5,6 @@
 //! when the container has started or failed, and [`remove`], which may wait for processes to end.
 
 mod accepts_signal;
-mod bundle_pool;
 mod fork_server;
 mod shim_process;
 
@@ -23,7 +22,6 @@ use crate::os::if_found;
 use crate::{cgroup, pidfd};
 
 pub use accepts_signal::accepts_signal;
-pub use bundle_pool::BundlePool;
 pub use fork_server::ForkServer;
 pub use shim_process::{BundleLocation, ShimProcess, identify_shim, under_root};
 
@@ -125,17 +123,8 @@ pub fn exit_record(bundle: &Bundle) -> Result<Option<ExitRecord>, Error> {
 /// Remove a run: kill what is left of its processes and remove its cgroups and directory. Can be repeated.
 pub fn remove(bundle: &Bundle) -> Result<(), Error> {
     stop(bundle)?;
-    delete_tree(bundle.dir()).map_err(|source| cannot_delete(bundle, source))
-}
-
-/// The same, but the pool may reuse the directory.
-pub fn recycle(bundle: &Bundle, pool: &BundlePool) -> Result<(), Error> {
-    stop(bundle)?;
-    pool.recycle(bundle).map_err(|source| cannot_delete(bundle, source))
-}
-
-fn cannot_delete(bundle: &Bundle, source: io::Error) -> Error {
-    Error::Io { step: format!("delete the bundle {}", bundle.dir().display()), source }
+    delete_tree(bundle.dir())
+        .map_err(|source| Error::Io { step: format!("delete the bundle {}", bundle.dir().display()), source })
 }
 
 /// Kill the run's processes and remove its cgroups.

@@ -10,7 +10,7 @@ use agent_core::{
 use host::{clock, private_files};
 use oci::{
     cgroup::Tree,
-    container::{BundlePool, ForkServer},
+    container::ForkServer,
     network::{NamespacePool, Networks, NodeAccess},
     quota::Quotas,
 };
@@ -188,11 +188,11 @@ fn containers(
     Opened { dir, identity, cell, tree, store, warnings, .. }: &mut Opened,
     (images, files, firewall): (Images, TaskFiles, Firewall),
 ) -> Result<Arc<Containers>, AgentError> {
-    let (bundles, logs, pool) = (dir.join("bundles"), dir.join("logs"), dir.join("stock"));
+    let bundles = dir.join("bundles");
+    let logs = dir.join("logs");
     for path in [&bundles, &logs] {
         private_files::create_directory(path).map_err(io_error("create", path))?;
     }
-    let pool = BundlePool::open(pool.clone()).map_err(io_error("empty", &pool))?;
     let idmaps = oci::rootfs::can_map_ids(images.store().root());
     if let Err(error) = &idmaps {
         let text = "containers have no user namespace here, so only tasks with `host_users` start";
@@ -212,7 +212,6 @@ fn containers(
         server,
         quotas: Quotas::detect(&bundles),
         bundles,
-        pool,
         tree: tree.clone(),
         host: oci::spec::HostFeatures::detect(),
         networks: Networks::new(identity.node.0, config.subnet)

@@ -14,7 +14,7 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use oci::{
     bundle::Bundle,
     cgroup::{self, Tree},
-    container::{self, BundlePool, ForkServer, LiveRun},
+    container::{self, ForkServer, LiveRun},
     network::{NamespacePool, Networks},
     quota::Quotas,
 };
@@ -42,7 +42,6 @@ pub struct Containers {
     /// Starts the shims.
     pub server: ForkServer,
     pub bundles: PathBuf,
-    pub pool: BundlePool,
     /// `None`: the file system has no project quotas, so writable layers have no limit of their own.
     pub quotas: Option<Quotas>,
     pub tree: Tree,
@@ -135,12 +134,9 @@ impl Containers {
             {
                 tracing::warn!("{run}: {error}");
             }
-            let Some(project) = config.and_then(|config| config.project) else {
-                return container::recycle(&bundle, &self.pool).map_err(|e| e.to_string());
-            };
-            // A bundle with a quota project cannot be reused for another run.
             container::remove(&bundle).map_err(|e| e.to_string())?;
-            if let Some(quotas) = &self.quotas
+            if let Some(project) = config.and_then(|config| config.project)
+                && let Some(quotas) = &self.quotas
                 && let Err(error) = quotas.set_limit(project, None)
             {
                 tracing::warn!("{run}: its quota cannot be taken away: {error}");

@@ -100,7 +100,7 @@ pub(super) async fn spawn(
         let (config, spec) = bundle(&containers, &start, idmap, &wired, etc.mounts.clone())?;
         // Left by an earlier, interrupted start of the same run.
         let _ = std::fs::remove_dir_all(&dir);
-        let bundle = containers.pool.create(dir, &config, &spec).map_err(transient)?;
+        let bundle = Bundle::create(dir, &config, &spec).map_err(transient)?;
         if let (Some(quotas), Some(project)) = (&containers.quotas, config.project)
             && let Some(bytes) = layer(&start.spec)
             && let Err(error) = quotas.limit_bundle(&bundle, project, bytes)

@@ -217,7 +217,7 @@ fn parent_and_name(path: &Path) -> Option<(&Path, &Path)> {
 }
 
 fn prepare(top: &Path, upper: &Path, work: &Path, target: &Path, idmap: Option<&IdMap>) -> Result<(), Error> {
-    // The directory itself may be reused (see `container::BundlePool`).
+    // An earlier volatile mount leaves a marker in the work directory, and overlayfs refuses to mount while it exists.
     if_found(delete_tree::empty(work)).map_err(Error::io("empty", work))?;
     for (dir, mode) in [(upper, 0o755), (work, 0o700), (target, 0o755)] {
         let made = fs::DirBuilder::new().recursive(true).mode(mode).create(dir);
