@@ -19,6 +19,7 @@ mod eviction;
 mod firewall;
 mod gates;
 mod history_file;
+mod http_get;
 mod https;
 pub mod identity;
 pub mod images;

@@ -16,13 +16,12 @@ use oci::{
 };
 use placement::job::{Check, Health, Probe, expand::expand};
 use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
     task::spawn_blocking,
     time::{Instant, sleep, sleep_until, timeout},
 };
 
-use crate::own_thread::in_own_thread;
+use crate::{http_get::Get, own_thread::in_own_thread};
 
 /// The target of a check.
 #[derive(Debug, Clone)]
@@ -44,8 +43,8 @@ const FIRST_COMMAND_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_CONNECT_INTERVAL: Duration = Duration::from_millis(500);
 /// A port that accepts no connection for this long is probably for UDP, or not used.
 const ALL_PORTS_TIMEOUT: Duration = Duration::from_secs(10);
-/// Size limit of a status line, and of the stored output of a command, in bytes.
-const MAX_ANSWER_BYTES: usize = 4096;
+/// Size limit of the stored output of a command, in bytes.
+const MAX_OUTPUT_BYTES: usize = 4096;
 /// Size limit of a command after its variables were expanded. It stays in memory.
 const MAX_COMMAND_BYTES: usize = 256 << 10;
 /// Length limit of an output line in a result, in characters.
@@ -163,7 +162,7 @@ impl Command {
     async fn once(&self, timeout_ms: u64) -> (bool, String) {
         let (exe, bundle, exec) = (self.exe.clone(), self.bundle.clone(), self.exec.clone());
         let most = Duration::from_millis(timeout_ms);
-        let ran = in_own_thread(move || exec::run(&exe, &bundle, &exec, most, MAX_ANSWER_BYTES as u64)).await;
+        let ran = in_own_thread(move || exec::run(&exe, &bundle, &exec, most, MAX_OUTPUT_BYTES as u64)).await;
         let shown = &self.shown;
         let output = match ran {
             Ok(Ok(output)) => output,
@@ -245,7 +244,9 @@ async fn once(health: &Health, to: SocketAddr) -> (bool, String) {
             Err(_) => (false, format!("no connection to {to} within {ms} ms")),
         };
     };
-    match timeout(most, get(to, host.as_deref(), http)).await {
+    let get = Get { to, host: host.as_deref(), path: http, user_agent: "covey-health" };
+    let status = async { get.status().await.map(|status| status.as_u16()) };
+    match timeout(most, status).await {
         Ok(Ok(status @ (400 | 403 | 421))) if host.is_none() => {
             (false, format!("GET http://{to}{http} answered {status} (does the check need a `host`?)"))
         }
@@ -253,39 +254,6 @@ async fn once(health: &Health, to: SocketAddr) -> (bool, String) {
         Ok(Err(why)) => (false, format!("GET http://{to}{http} failed: {why}")),
         Err(_) => (false, format!("GET http://{to}{http} did not answer within {ms} ms")),
     }
-}
-
-/// Sends a GET request, and returns the status of the response. It uses no HTTP client: with hundreds of
-/// checks a second, it must keep no state and allocate little.
-async fn get(to: SocketAddr, host: Option<&str>, path: &str) -> Result<u16, String> {
-    let host = host.map_or_else(|| to.to_string(), str::to_owned);
-    let mut stream = TcpStream::connect(to).await.map_err(|e| e.to_string())?;
-    let request = format!(
-        "GET {path} HTTP/1.1\r\nhost: {host}\r\nuser-agent: covey-health\r\naccept: */*\r\nconnection: close\r\n\r\n"
-    );
-    stream.write_all(request.as_bytes()).await.map_err(|e| e.to_string())?;
-    let (mut answer, mut len) = ([0; MAX_ANSWER_BYTES], 0);
-    loop {
-        let n = stream.read(&mut answer[len..]).await.map_err(|e| e.to_string())?;
-        len += n;
-        if let Some(end) = answer[..len].iter().position(|b| *b == b'\n') {
-            return status(&answer[..end]);
-        }
-        if n == 0 {
-            return Err(format!("the answer ended after {len} bytes without a status line"));
-        }
-    }
-}
-
-/// The status code in a line such as `HTTP/1.1 200 OK`.
-pub(crate) fn status(line: &[u8]) -> Result<u16, String> {
-    let text = String::from_utf8_lossy(line.trim_ascii());
-    let mut words = text.split_ascii_whitespace();
-    let version = words.next().filter(|word| word.starts_with("HTTP/1."));
-    let code = words.next().filter(|word| word.len() == 3).and_then(|word| word.parse().ok());
-    version
-        .and(code)
-        .ok_or_else(|| format!("it does not speak HTTP: {:?}", text.chars().take(40).collect::<String>()))
 }
 
 #[cfg(test)]
@@ -396,7 +364,7 @@ mod tests {
                 let mut request = Vec::with_capacity(512);
                 stream.read_buf(&mut request).await.unwrap();
                 let is_own = String::from_utf8(request).unwrap().contains("\r\nhost: shop.example\r\n");
-                stream.write_all(if is_own { OK.as_bytes() } else { b"HTTP/1.1 400\r\n" }).await.unwrap();
+                stream.write_all(if is_own { OK.as_bytes() } else { b"HTTP/1.1 400\r\n\r\n" }).await.unwrap();
             }
         });
         for (host, end) in [(None, "need a `host`?)"), (Some("shop.example"), "answered 200")] {

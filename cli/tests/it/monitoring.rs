@@ -71,7 +71,7 @@ fn pages_that_are_huge_or_never_end_are_named_and_the_others_are_read() {
     until(&node, &["metrics", "web/0"], "these are 32 of its 5007 series");
     until(&node, &["metrics", "web/0", "hello_sample7_total{path='/item/4999'}"], "path=\"/item/4999\"");
     until(&node, &["metrics", "hangs/0"], "no answer within");
-    until(&node, &["metrics", "huge/0"], "the answer has more than 4 MiB");
+    until(&node, &["metrics", "huge/0"], "response too large (limit 4 MiB)");
     until(&node, &["metrics", "web/0", "a{"], "the selector must have");
 
     node.run_job(&job("web", "/vars").replace("interval", "keep = ['hello_kept_bytes'], interval"));
