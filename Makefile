@@ -46,7 +46,7 @@ help:
 	  '                                KEEP=1 keeps the build results for the next run' \
 	  'make long                       run the tests that are too slow for make test: sim, test-previous, test-vm, test-deb, week, fresh (hours)'
 
-BENCHES := start submit agent-kills cycles start-cycle starts shim-memory memory many estimate idle page scrape logs upgrades beside antagonists hog jump valley cell-up cell-submit previous cell-crash cell-placer cell-upgrade rotate false-deaths recover secrets compose closed pull system submissions placer-kills reclaimed strict alerts allocs schedule pipeline controller whatif snapshot backup replay replay-sim history sql names domain updates soak render death-50 page-render agents swim placement install package
+BENCHES := start submit agent-kills cycles start-cycle starts shim-memory memory many estimate idle page scrape logs upgrades beside antagonists hog jump valley cell-up cell-submit previous cell-crash cell-placer cell-upgrade rotate false-deaths recover secrets compose closed pull system submissions placer-kills reclaimed strict alerts allocs schedule pipeline controller whatif snapshot backup history sql names domain updates soak render death-50 page-render agents swim placement install package
 
 build:
 	$(needs) build

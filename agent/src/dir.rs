@@ -148,8 +148,7 @@ impl DataDir {
     /// kept.
     pub(crate) fn forget_cell(&self) -> Result<(), DirError> {
         OF_THE_CELL.iter().try_for_each(|name| remove(&self.path.join(name)))?;
-        for path in ["history", "decisions", BINARIES, quarantine::DIRECTORY].map(|name| self.path.join(name))
-        {
+        for path in ["history", BINARIES, quarantine::DIRECTORY].map(|name| self.path.join(name)) {
             if path.exists() {
                 fs::remove_dir_all(&path).map_err(io_error("remove", &path))?;
             }

@@ -10,7 +10,6 @@ pub mod certificates;
 pub mod config;
 pub mod daemon;
 mod daily_sums;
-pub mod decisions;
 mod devices;
 pub mod dir;
 mod discovery;

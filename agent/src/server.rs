@@ -12,7 +12,6 @@ mod cell;
 mod change;
 mod compute;
 mod context;
-mod decisions;
 mod doctor;
 mod endpoints;
 mod events;
@@ -113,7 +112,6 @@ pub(crate) struct Services {
     pub(crate) identity: IdentityHandle,
     pub(crate) journal: Journal,
     pub(crate) audit: Audit,
-    pub(crate) recorder: crate::decisions::Recorder,
     /// Limits the memory that clients' requests use.
     pub(crate) intake: Intake,
     /// None: this node has no HTTPS port.

@@ -16,7 +16,6 @@ pub(crate) mod node_values;
 mod overview;
 pub(crate) mod recover;
 mod render;
-pub(crate) mod replay;
 mod run;
 pub(crate) mod secret;
 mod select;
@@ -291,7 +290,6 @@ pub(crate) enum Verb {
     /// The times of a schedule during the freeze count as missed: the key `missed` of its job says which get a run.
     #[command(after_help = "Example: covey thaw")]
     Thaw,
-    Replay(replay::Replay),
     Grant(cell::Grant),
     /// List users, or end the access of one
     #[command(subcommand, after_help = "Examples:\n  covey user ls\n  covey user rm ann")]

@@ -20,7 +20,6 @@ mod node;
 mod once;
 mod recover;
 mod render;
-mod replay;
 mod run;
 mod schema;
 pub(crate) mod secret;
@@ -72,7 +71,6 @@ pub(crate) fn run(cli: Cli, out: &Output) -> Result<(), Failure> {
         Verb::Login(args) => block_on(context::login(args, node, out))?,
         Verb::Simulate(args::simulate::Simulate::Overcommit(args)) => simulate::overcommit(&args, out),
         Verb::Simulate(args::simulate::Simulate::Placement(args)) => simulate::placement(&args, out),
-        Verb::Replay(args) if !args.save => replay::replay(args, out),
         Verb::Context(args::cell::Context::Ls) => context::list(out),
         Verb::Context(args::cell::Context::Use { name }) => context::select(&name, out),
         verb => {
@@ -195,7 +193,6 @@ async fn request(verb: Verb, session: &Session) -> Result<(), Failure> {
             session.show(call, output::freeze_changed).await
         }
         Verb::Thaw => session.show(ChangeCall::Thaw, output::freeze_changed).await,
-        Verb::Replay(args) => replay::save(args, session).await,
         Verb::Grant(args) => access::grant(args, session).await,
         Verb::Audit(args) => events::audit(args, session).await,
         Verb::User(verb) => access::user(verb, session).await,
@@ -261,7 +258,6 @@ pub(crate) fn describe(verb: &Verb) -> String {
         Verb::Cell(args) => cell::describe(args).into(),
         Verb::Freeze(_) => "freeze the cell".into(),
         Verb::Thaw => "end the freeze".into(),
-        Verb::Replay(args) => replay::describe(args),
         Verb::Ui(args) if args.end => "end the keys of the HTTP API".into(),
         Verb::Ui(_) => "open the page and the HTTP API".into(),
         Verb::Doctor => "check the cell".into(),

@@ -21,7 +21,6 @@ mod past_usage;
 mod problems;
 mod progress;
 mod recovery;
-mod replay;
 mod rotation;
 mod schedule;
 mod secret;
@@ -75,7 +74,6 @@ pub(crate) use self::{
     problems::problems,
     progress::bar,
     recovery::{recovered, resolved},
-    replay::replayed,
     rotation::rotation,
     secret::{secret_changed, secrets},
     sql::{sql_answer, sql_catalog},

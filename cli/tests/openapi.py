@@ -107,7 +107,6 @@ def kinds():
     assert [task["job"] for task in call("GET", "/tasks", query=shop)["items"]] == ["nightly.1"]
     call("GET", "/jobs", query={"selector": "=="}, status=400)
     assert json.loads("".join(part["text"] for _, part in events("/snapshot", "")))["reports"]
-    assert [part["base64"] for _, part in events("/nodes/{node}/decisions", "")]
 
 
 def reads():
@@ -248,7 +247,7 @@ def generated():
     command += ["--header", f"Authorization: Bearer {KEY}", "--checks", ",".join(CHECKS + ["not_a_server_error"])]
     command += ["--phases", "fuzzing", "--max-examples", os.environ.get("EXAMPLES", "3"), "--generation-deterministic"]
     command += ["--suppress-health-check", "all", "--request-timeout", "60", "--no-shrink", "--warnings", "off"]
-    subprocess.run(command + ["--exclude-path-regex", "/(stream|export|snapshot|decisions|freeze|rotation|store|watch|session|nodes/.*/prune)$"], check=True)
+    subprocess.run(command + ["--exclude-path-regex", "/(stream|export|snapshot|freeze|rotation|store|watch|session|nodes/.*/prune)$"], check=True)
 
 
 SCHEMA.validate()

@@ -1,4 +1,4 @@
-//! The placer's view of the nodes. Each placer rebuilds it from reports. It is stored only in the record of decisions.
+//! The placer's view of the nodes. Each placer rebuilds it from reports; it is not stored.
 //!
 //! Besides the reports it contains what the placer has sent and has no answer to yet, since that limits what may be
 //! sent next: an unanswered offer reserves its index (PROTOCOL 15), and a stop is never withdrawn (16).
@@ -8,7 +8,6 @@ use alloc::{
     string::String,
     vec::Vec,
 };
-use serde::{Deserialize, Serialize};
 
 use crate::{
     capacity::FreeCapacity,
@@ -22,15 +21,12 @@ use crate::{
 };
 
 /// All nodes of the roster, as one placer sees them at one time.
-#[serde_with::apply(BTreeSet => #[serde(skip_serializing_if = "BTreeSet::is_empty")])]
-#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Debug, Clone, PartialEq, Default)]
 pub struct View {
     /// Monotonic time in milliseconds. Refusals expire by it.
     pub now_ms: u64,
     /// Wall time in milliseconds since 1970, for the deadlines of updates.
     pub wall_ms: u64,
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub nodes: BTreeMap<NodeId, NodeView>,
     /// Names of jobs that are older than this placer. Their indexes may be running on a node that has not reported yet
     /// (PROTOCOL 11).
@@ -43,28 +39,24 @@ pub struct View {
     pub completing: BTreeSet<TaskKey>,
     /// Tasks that were stopped so that a successor can start, with the node that they left, until they run again. If no other
     /// node can take one any more, since several nodes are drained at once, it returns there.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub moving: BTreeMap<TaskKey, NodeId>,
     /// Those of them that were preempted. They do not return to a node that is being drained.
     pub preempted: BTreeSet<TaskKey>,
     /// For those that leave a drained node: where they had a place when they were stopped, until they are offered. If they chose
     /// anew, in the order in which they end, one might take the only place of another.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub destinations: BTreeMap<TaskKey, NodeId>,
     /// The last step of each job's update that was proposed to the ledger.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub sent_steps: BTreeMap<Uid, SentStep>,
     /// The jobs whose spread is to be restored, since a node has returned (PROTOCOL 106).
     pub rebalancing: BTreeSet<JobKey>,
     /// Set while many nodes were lost at once (PROTOCOL 107).
     pub brake: Option<Brake>,
     /// The copies of strict singletons whose lease may not have ended (PROTOCOL 27).
-    #[serde(skip_serializing_if = "BTreeMap::is_empty", with = "holders")]
     pub leases: BTreeMap<IndexName, Holder>,
 }
 
 /// Limits how fast lost tasks are replaced.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Brake {
     /// The number of nodes that were lost.
     pub nodes: u32,
@@ -77,7 +69,7 @@ pub struct Brake {
 }
 
 /// A proposed step of an update.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SentStep {
     pub update: u64,
     pub seq: u32,
@@ -99,8 +91,7 @@ impl View {
 }
 
 /// The state of a node for the placer.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum NodeStatus {
     /// Has not reported to this placer. Any task may be running there.
     #[default]
@@ -114,9 +105,7 @@ pub enum NodeStatus {
 }
 
 /// One node of the roster.
-#[serde_with::apply(BTreeMap => #[serde(skip_serializing_if = "BTreeMap::is_empty")])]
-#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Debug, Clone, PartialEq, Default)]
 pub struct NodeView {
     pub name: String,
     pub status: NodeStatus,
@@ -143,7 +132,6 @@ pub struct NodeView {
     /// Sent in the open session.
     pub sent_keeps: BTreeMap<TaskKey, Generation>,
     /// Sent in the open session.
-    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub sent_forgets: BTreeSet<TaskKey>,
     /// Successors that were cancelled in the open session.
     pub sent_cancels: BTreeMap<TaskKey, Generation>,
@@ -158,7 +146,7 @@ pub struct NodeView {
 }
 
 /// An offer that was sent.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OpenOffer {
     pub job: JobKey,
     pub generation: Generation,
@@ -176,7 +164,7 @@ pub struct OpenOffer {
 }
 
 /// An update in place that was sent.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OpenUpdate {
     pub generation: Generation,
     pub version: Version,
@@ -187,7 +175,7 @@ pub struct OpenUpdate {
 }
 
 /// A running copy that cannot be updated in place.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NeedsRestart {
     /// The version and restart that the node has refused.
     pub version: Version,
@@ -199,7 +187,7 @@ pub struct NeedsRestart {
 }
 
 /// A node refused a task or failed to run it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeRefusal {
     /// The reason, without the node's name.
     pub reason: String,
@@ -334,26 +322,5 @@ impl NodeView {
         [&self.stops, &self.sent_stops_if_down]
             .iter()
             .any(|stops| stops.get(&key).is_some_and(|stop| *stop >= generation))
-    }
-}
-
-/// Serializes `View::leases` as a list: its keys are not text.
-mod holders {
-    use alloc::{collections::BTreeMap, vec::Vec};
-    use serde::{Deserialize, Deserializer, Serializer};
-
-    use crate::ledger::{Holder, IndexName};
-
-    pub(super) fn serialize<S: Serializer>(
-        all: &BTreeMap<IndexName, Holder>,
-        s: S,
-    ) -> Result<S::Ok, S::Error> {
-        s.collect_seq(all.values())
-    }
-
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(
-        d: D,
-    ) -> Result<BTreeMap<IndexName, Holder>, D::Error> {
-        Ok(Vec::<Holder>::deserialize(d)?.into_iter().map(|holder| (holder.index(), holder)).collect())
     }
 }

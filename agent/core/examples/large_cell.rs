@@ -314,7 +314,7 @@ fn thread_cpu() -> Duration {
 fn placer() {
     let (inbox, mut out) =
         (messages(std::io::stdin(), MAX_MESSAGES_PER_PLAN), BufWriter::new(std::io::stdout()));
-    let mut core = PlacerCore::new(PlacerConfig { records: true, ..PlacerConfig::default() });
+    let mut core = PlacerCore::new(PlacerConfig::default());
     let (mut ledger, start) = (Ledger::default(), Instant::now());
     let (mut batch, mut wake) = (Vec::new(), Duration::MAX);
     let (mut reader, start_ms) = (Reader::default(), UNIX_EPOCH.elapsed().unwrap().as_millis() as u64);
@@ -373,8 +373,6 @@ fn placer() {
                 PlacerAction::ViewChanged => {}
             }
         }
-        // The agent hands them to another thread.
-        drop(core.take_decisions());
         (0..syncs).for_each(|_| send(&mut out, &None::<ToAgent>));
         out.flush().unwrap();
     }

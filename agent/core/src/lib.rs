@@ -7,13 +7,12 @@
 //!
 //! A module uses only modules further up in this list: `text`, `metrics`, `gate`, `scraped`, `exposition`,
 //! `record`, `event`, `eviction`, `history`, `usage_summary`, `refusal`,
-//! `services`, `standby`, `node`, `decision`, `place`, `api`, `alerts`, `recovery`, `domains`, `doctor`, `upgrade`, `problems`, `summary`, `replay`.
+//! `services`, `standby`, `node`, `place`, `api`, `alerts`, `recovery`, `domains`, `doctor`, `upgrade`, `problems`, `summary`.
 
 pub mod alerts;
 pub mod api;
 pub mod cell;
 pub mod copy_sources;
-pub mod decision;
 pub mod device;
 pub mod doctor;
 pub mod domains;
@@ -29,7 +28,6 @@ pub mod problems;
 pub mod record;
 pub mod recovery;
 mod refusal;
-pub mod replay;
 pub mod rotation;
 pub mod scraped;
 pub mod services;

@@ -2,7 +2,7 @@
 //! the ledger. The rules are in docs/protocol.md.
 //!
 //! - `session` applies the nodes' reports, `instruct` carries out a plan, `timeouts` handles what changes with time alone,
-//!   `strict` the leases of strict singletons; `recording` keeps the decisions for a replay
+//!   `strict` the leases of strict singletons
 //! - `rows`, `jobs`, `census` and `rollout_status` answer users; `leaderless` does so while no placer is active
 //! - `lease` (rules 5 and 6) decides when this node is the placer. The agent sends `Activated` and `Deposed` accordingly, and
 //!   no other event outside of that time. `node_liveness` combines the roster with membership
@@ -21,7 +21,6 @@ pub mod node_liveness;
 mod preview;
 mod profiles;
 mod rebalance;
-mod recording;
 mod rollout_status;
 mod rows;
 mod schedules;
@@ -121,8 +120,6 @@ pub struct PlacerConfig {
     pub gather_timeout_ms: u64,
     /// For tests: panics if a plan differs from the one made from scratch.
     pub checks_plans: bool,
-    /// Keeps each decision for `PlacerCore::take_decisions`.
-    pub records: bool,
 }
 
 impl Default for PlacerConfig {
@@ -132,7 +129,6 @@ impl Default for PlacerConfig {
             silent_after_ms: 10_000,
             gather_timeout_ms: 200,
             checks_plans: false,
-            records: false,
         }
     }
 }
@@ -180,7 +176,6 @@ struct Active {
     losses: brake::Losses,
     returns: rebalance::Returns,
     singletons: strict::Singletons,
-    recording: recording::Recording,
     workers: workers::Workers,
     /// The actions of the events that are being handled.
     out: Vec<PlacerAction>,

@@ -8,7 +8,7 @@ mod agent;
 mod checks;
 mod clients;
 mod convergence;
-mod decisions;
+mod freeze;
 mod history;
 mod machine;
 mod membership;

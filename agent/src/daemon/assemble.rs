@@ -75,9 +75,7 @@ pub(super) fn assemble(config: &Config, opened: &mut Opened) -> Result<Agent, Ag
     let (epoch, found) = (opened.state.epoch, runner.scan()?);
     let (core, first) = restore_core(config, opened, info.clone(), found);
     let Opened { dir, identity, store, node, addr, cell, journal, warnings, .. } = opened;
-    let recorder = crate::decisions::Recorder::start(dir.path(), &identity.name, journal.clone());
     let (placer, placer_handle) = PlacerLoop::new(cell.clone(), node.clone(), journal.clone());
-    let placer = placer.with_recorder(recorder.clone());
     publish.send_replace(core.local_services());
     let exe = (!config.dev).then(|| config.exe.clone());
     let upgrades = Arc::new(Upgrades::new(dir.path(), exe, cell.clone(), journal.clone(), epoch));
@@ -89,7 +87,6 @@ pub(super) fn assemble(config: &Config, opened: &mut Opened) -> Result<Agent, Ag
         cell: cell.clone(),
         addr: *addr,
         audit: Audit::new(dir.join("audit.redb"), identity.node, &identity.name, config.audit),
-        recorder,
         identity: who,
         journal: journal.clone(),
         https,

@@ -40,7 +40,6 @@ use wire::{SessionId, ToAgent};
 use crate::placer_handle::{PlacerHandle, PlacerMsg};
 use crate::{
     cell::{Acting, Cell},
-    decisions::Recorder,
     journal::Journal,
     node_handle::NodeHandle,
     session::PlacerEnd,
@@ -56,7 +55,6 @@ pub struct PlacerLoop {
     /// This node's agent. Its session uses a stream, like that of any other agent.
     own: NodeHandle,
     journal: Journal,
-    recorder: Option<Recorder>,
     inbox: UnboundedReceiver<PlacerMsg>,
     tell: UnboundedSender<PlacerMsg>,
     changed: watch::Sender<u64>,
@@ -115,7 +113,6 @@ impl PlacerLoop {
             cell,
             own,
             journal,
-            recorder: None,
             inbox,
             tell,
             changed,
@@ -130,12 +127,6 @@ impl PlacerLoop {
             patience: None,
         };
         (placer, handle)
-    }
-
-    /// The same, with a record of its decisions.
-    pub(crate) fn with_recorder(self, recorder: Recorder) -> PlacerLoop {
-        let core = PlacerCore::new(PlacerConfig { records: true, ..PlacerConfig::default() });
-        PlacerLoop { core, recorder: Some(recorder), ..self }
     }
 
     /// Runs until the ledger is shut down.
@@ -391,7 +382,6 @@ impl PlacerLoop {
         if self.lease.activation().is_some() {
             silent_machine::probe_dead(&events, &self.cell.peers, &self.tell);
         }
-        self.recorder.iter().for_each(|recorder| recorder.prepare(&mut self.core));
         for action in self.core.handle_all(clock::now(), events) {
             match action {
                 PlacerAction::Send { node, message: order } => {
@@ -413,7 +403,6 @@ impl PlacerLoop {
                 PlacerAction::SetTimer { mono_ms } => self.wake = Some(instant_at(mono_ms)),
             }
         }
-        self.recorder.iter().for_each(|recorder| recorder.collect(&mut self.core));
     }
 }
 

@@ -19,7 +19,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The ledger in any form. Neither role can go on with that of the other.
 const LEDGER: [&str; 5] = ["ledger.redb", "ledger.commits", "copy.redb", "copy.damaged", SURPLUS];
 /// What else a worker must not have. The history of a full node has copies, and events about all jobs.
-const OF_FULL_NODES: [&str; 9] = [
+const OF_FULL_NODES: [&str; 8] = [
     "authority.copy",
     "authority.json",
     ROTATION_KEYS,
@@ -27,7 +27,6 @@ const OF_FULL_NODES: [&str; 9] = [
     "registries.json",
     HTTP_KEYS,
     "history",
-    "decisions",
     quarantine::DIRECTORY,
 ];
 

@@ -88,9 +88,6 @@ async fn as_node(cx: &Context<'_>, out: &mut Out) -> Answered {
             let wanted = log::Wanted { follow, previous, tail, from, since_ms, run };
             log::here(cx.services, task, &wanted, &mut None, out).await
         }
-        Call::Decisions { since_ms, until_ms, .. } => {
-            super::decisions::here(cx.services, (since_ms, until_ms), out).await
-        }
         _ => Err(invalid("this is not asked of a node itself").into()),
     }
 }

@@ -89,9 +89,6 @@ async fn answer(cx: &Context<'_>, client: &super::Caller, out: &mut Out) -> Answ
             let status = json!(upgrade::status(&cx.ledger()));
             out.item(super::freeze::noted(status, out.frozen.as_deref())).await
         }
-        Call::Decisions { node, since_ms, until_ms } => {
-            super::decisions::of_node(cx, &node, (since_ms, until_ms), out).await
-        }
         Call::Backup(call) => Box::pin(backups::answer(cx, call, out)).await,
         Call::Doctor => out.item(doctor::doctor(services).await).await,
         // Handled where the request is read, because it needs the client's stream.

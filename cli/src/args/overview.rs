@@ -33,7 +33,7 @@ Nodes and the cell
   token, agent, upgrade      a join token; run an agent; a new version on all
   drain, undrain, leave      empty a node; use it again; take it away
   label, node, cell          labels; removal of gone nodes; settings
-  freeze, thaw, replay       stop automatic steps; go on; past decisions
+  freeze, thaw               stop automatic steps; go on
 Access from other machines
   login, context             log in to a cell; select one
   grant, user, quota, audit  rights; users; what they may ask for; who did what

@@ -70,7 +70,6 @@ const CALLS: &str = r#"
 {"change": {"rotate": {"start": {"grace_ms": 0}}}}
 {"change": {"rotate": "finish"}}
 {"rotation": {}}
-{"decisions": {"node": "n1"}}
 {"change": {"token": {"hash": "0", "role": "node", "uses": 1, "ttl_ms": 1}}}
 {"change": {"grant": {"principal": "none"}}}
 {"change": {"set_quota": {"owner": "none", "band": "batch", "limits": {}, "force": false}}}

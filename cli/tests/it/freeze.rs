@@ -1,11 +1,11 @@
-//! `freeze`, `thaw` and `replay`, with a real agent and real containers. Needs root.
+//! `freeze` and `thaw`, with a real agent and real containers. Needs root.
 
-use std::{fs, os::unix::fs::MetadataExt};
+use std::fs;
 
 use crate::{support::node::Node, whatif::assert_says};
 
 const WEB: &str = "name = 'web'\n[task]\nimage = 'file:///bin/busybox'\ncommand = ['/busybox', 'sleep', '999']\n\
-                   grace = '100ms'\nsettle = '100ms'\nenv = { PASSWORD = 's3cret' }\n";
+                   grace = '100ms'\nsettle = '100ms'\n";
 const TICK: &str = "name = 'tick'\nkind = 'batch'\nschedule = '@every 1s'\n[task]\nimage = 'file:///bin/busybox'\n\
                     command = ['/busybox', 'true']\n";
 
@@ -41,29 +41,4 @@ fn each_screen_says_that_the_cell_is_frozen_and_commands_work() {
     assert_says(&node, "events --kind thawed", "the freeze has ended at its time");
     assert_says(&node, "thaw", "the cell is not frozen");
     assert_eq!(node.json(&["jobs", "--json"]).get("frozen"), None);
-}
-
-#[test]
-fn decisions_are_saved_and_replayed() {
-    let node = Node::start("cpu=2,memory=1GiB");
-    node.run_job(WEB);
-    node.stop_job("web");
-    let file = node.dir.path().join("record.zst").display().to_string();
-    assert_says(&node, &format!("replay --save {file} --from none"), "none");
-    assert_says(&node, &format!("replay --save {file}"), "with the decisions of");
-    assert_eq!(fs::metadata(&file).unwrap().mode() & 0o777, 0o600);
-    let replayed = node.covey(&["replay", &file, "web/0"]);
-    let text = String::from_utf8_lossy(&replayed.stdout);
-    assert!(replayed.status.success(), "{replayed:?}");
-    for wanted in ["start web/0 on ", "its job was stopped", "no difference"] {
-        assert!(text.contains(wanted), "{text}");
-    }
-    assert_says(&node, &format!("replay {file} --until 1d"), "no decision to replay");
-
-    let bytes = fs::read(&file).unwrap();
-    fs::write(&file, &bytes[..bytes.len() - 1]).unwrap();
-    assert_says(&node, &format!("replay {file}"), "the rest of the file is not replayed: it is cut short");
-    assert_eq!(node.covey(&["replay", &file]).status.code(), Some(1));
-    fs::write(&file, "{}").unwrap();
-    assert_says(&node, &format!("replay {file}"), "it is not a record of decisions");
 }

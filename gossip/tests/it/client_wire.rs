@@ -198,7 +198,6 @@ fn about_the_cell() -> Vec<Call> {
         Call::Snapshot,
         Call::Change(ChangeCall::Freeze { for_ms: Some(7_200_000) }),
         Call::Change(ChangeCall::Thaw),
-        Call::Decisions { node: "n1".into(), since_ms: Some(1), until_ms: None },
         Call::Read(ReadCall::Cell),
         Call::Change(ChangeCall::CellSet {
             domains: Default::default(),

@@ -137,7 +137,6 @@ verbs! {
     CellRotate: "cell rotate", Admin, AtEnd;
     Freeze: "freeze", Admin, AtEnd;
     Thaw: "thaw", Admin, AtEnd;
-    ReplaySave: "replay --save", Admin, AtStart;
     ReceiverSet: "alert set (receivers)", Admin, AtEnd;
     ReceiverRm: "alert rm --receiver", Admin, AtEnd;
     Label: "label", Admin, AtEnd;

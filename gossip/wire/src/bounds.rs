@@ -123,7 +123,6 @@ impl Call {
             | Call::EndHttpKeys
             | Call::Snapshot
             | Call::Leave { deadline_ms: _ } => Ok(()),
-            Call::Decisions { node, since_ms: _, until_ms: _ } => text("node", node, MAX_NAME),
             Call::StopHere { job, index: _ } | Call::Watch { job } => job.check(),
             Call::Advise { job, risk: _, enough_ms: _ } | Call::Endpoints { job, follow: _ } => {
                 each(job, JobName::check)

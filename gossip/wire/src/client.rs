@@ -171,13 +171,6 @@ pub enum Call {
     Rotation {
         wait_for: Option<u64>,
     },
-    /// The decisions that a node has recorded as the placer: `Item`s with the `documents::replay::RecordPart`s of a file. It has at least
-    /// those between the two times (milliseconds since 1970).
-    Decisions {
-        node: String,
-        since_ms: Option<u64>,
-        until_ms: Option<u64>,
-    },
     /// Backups of volumes, and snapshots with secrets.
     Backup(crate::backup::BackupCall),
     /// Diagnoses the cell: a `documents::doctor::Doctor`.

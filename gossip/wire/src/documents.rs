@@ -16,7 +16,6 @@ pub mod image;
 pub mod job;
 pub mod node;
 pub mod recovery;
-pub mod replay;
 pub mod rotation;
 pub mod schedule;
 pub mod secret;

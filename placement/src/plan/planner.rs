@@ -62,11 +62,6 @@ impl Planner {
         self.changed_nodes.insert(id);
     }
 
-    /// The nodes of which the planner was told since the last plan.
-    pub fn changed_nodes(&self) -> &BTreeSet<NodeId> {
-        &self.changed_nodes
-    }
-
     /// The job was added to the intent, changed or removed.
     pub fn job_changed(&mut self, job: &JobKey) {
         self.open.entry(Arc::new(job.clone())).or_default().has_changed = true;

@@ -16,7 +16,6 @@ pub(crate) mod previous;
 pub(crate) mod pull;
 pub(crate) mod reclaimed;
 pub(crate) mod recover;
-pub(crate) mod replay;
 pub(crate) mod rotate;
 pub(crate) mod secrets;
 pub(crate) mod snapshot;

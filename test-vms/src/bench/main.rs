@@ -79,13 +79,6 @@ const BENCHES: &[Bench] = &[
     ),
     ("allocs", "an alloc with two tasks, moved N times by drains", [50, 10], cell::allocs::run),
     ("whatif", "N random actions in a cell, predicted and then done", [50, 50], cell::whatif::run),
-    (
-        "replay",
-        "decisions of N minutes with updates and faults, planned again",
-        [60, 2],
-        cell::replay::on_hosts,
-    ),
-    ("replay-sim", "the same for N hours in the simulation", [24, 1], cell::replay::in_simulation),
     ("agent-kills", "kills and restarts of the agent under 20 running tasks", [1000, 100], agent_kills::run),
     ("cycles", "start/stop cycles, and leftovers on the node", [1000, 200], cycles::run),
     (

@@ -1,9 +1,8 @@
 use crate::fixture::Cell;
 
-/// The placer's host loses power in a freeze. The next placer replaces nothing until the thaw, but obeys commands. Afterwards the
-/// decisions of both are replayed, and say why a task has moved.
+/// The placer's host loses power in a freeze. The next placer replaces nothing until the thaw, but obeys commands.
 #[test]
-fn a_freeze_outlasts_its_placer_and_the_record_says_why_tasks_moved() {
+fn a_freeze_outlasts_its_placer() {
     let cell = Cell::new("freeze", 3);
     let all = cell.hosts().unwrap();
     cell.run("h1", &cell.web_job("web", 3));
@@ -13,9 +12,6 @@ fn a_freeze_outlasts_its_placer_and_the_record_says_why_tasks_moved() {
         (cell.others(&[&placer]), before.values().find(|task| task.node == placer).unwrap().index);
     let covey = |args: &[&str]| cell.covey(&rest[0], args).unwrap();
     covey(&["freeze"]);
-    let file = cell.file("record.zst", "");
-    // It writes what the placer has decided.
-    covey(&["replay", "--save", &file, "--from", &placer]);
 
     cell.crash(&placer).unwrap();
     cell.wait("the lost task waits for the thaw", || {
@@ -34,10 +30,4 @@ fn a_freeze_outlasts_its_placer_and_the_record_says_why_tasks_moved() {
 
     cell.boot(&placer, None).unwrap();
     cell.wait_settled(&rest[0], &all);
-    let saved = cell.json(&rest[0], &["replay", "--save", &file]).unwrap();
-    assert!(saved["placers"].as_array().unwrap().len() >= 2, "{saved}");
-    let story = covey(&["replay", &file, &format!("web/{lost}")]);
-    println!("{problems}\n{story}");
-    assert!(story.contains(&format!("start web/{lost} on {placer}")) && story.contains("gone"), "{story}");
-    assert!(story.contains("no difference"), "{story}");
 }

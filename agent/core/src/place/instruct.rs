@@ -20,12 +20,10 @@ impl Active {
     pub(super) fn replan(&mut self, now: Now) {
         self.repeat_stops();
         for _ in 0..4 {
-            self.note_changed_nodes();
             self.plan = self.planner.plan(&self.intent, &self.view);
             if self.config.checks_plans {
                 assert_eq!(self.plan, plan(&self.intent, &self.view), "the planner has missed a change");
             }
-            self.record_plan();
             self.plan.balanced.iter().for_each(|job| _ = self.view.rebalancing.remove(job));
             if let Some(brake) = &mut self.view.brake {
                 brake.left = brake.left.saturating_sub(self.plan.braked_offers);
@@ -73,7 +71,6 @@ impl Active {
         for (node, key, generation) in plan.ended_gates {
             // Until the node says that it still reads them.
             self.update_view(node, |node| node.tasks.get_mut(&key)?.gate.take());
-            self.recording.note_task(node, key);
             self.send(node, PlacerCommand::EndGate { key, generation });
         }
         for PlannedRestart { node, key, generation, at, if_down } in plan.restarts {

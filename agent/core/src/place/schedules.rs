@@ -35,7 +35,6 @@ impl Active {
         let timed::Due { steps, wake_ms } = timed::due(&self.intent, &self.view);
         if !steps.is_empty() && (steps != self.timers.sent || self.timers.again_ms <= now.mono_ms) {
             self.timers.again_ms = now.mono_ms + PROPOSAL_RETRY_INTERVAL_MS;
-            self.record_timed(&steps);
             self.out.push(PlacerAction::Propose(Command::StepTimed { steps: steps.clone() }));
         }
         let next =

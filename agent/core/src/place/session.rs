@@ -104,7 +104,6 @@ impl Active {
         let (Some(link), Some(node)) = (self.links.get_mut(&id), self.view.nodes.get_mut(&id)) else {
             return Effect::Nothing;
         };
-        self.recording.note_report(id, node, &report);
         self.last.save_before(id, node, &report);
         let effect = match report {
             AgentReport::Full { node: info, allocations, usage, tasks, services } => {

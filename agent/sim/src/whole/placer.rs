@@ -69,11 +69,7 @@ impl Placer {
         heard: ResponseTracker,
     ) -> Placer {
         Placer {
-            core: PlacerCore::new(PlacerConfig {
-                checks_plans: true,
-                records: true,
-                ..PlacerConfig::default()
-            }),
+            core: PlacerCore::new(PlacerConfig { checks_plans: true, ..PlacerConfig::default() }),
             lease: PlacerLease::new(id),
             liveness: NodeLiveness::default(),
             metrics: raft.metrics(),
@@ -278,11 +274,8 @@ impl World {
         }
         self.mislead_placer(id, &mut event);
         let core = &mut self.agents.get_mut(&id).unwrap().placer.core;
-        core.pause_recording(self.decisions.is_none());
         let actions = core.handle(now, event);
-        if let Some(Err(text)) =
-            self.decisions.as_mut().map(|decisions| decisions.collect(id, core, &actions))
-        {
+        if let Some(Err(text)) = self.freeze.as_mut().map(|freeze| freeze.check(core, &actions)) {
             self.checks.fail("freeze", text);
         }
         for action in actions {

@@ -36,8 +36,8 @@ pub(super) struct World {
     pub(super) streams: Streams,
     pub(super) checks: Checks,
     pub(super) history: History,
-    /// None: the placers record no decisions.
-    pub(super) decisions: Option<super::decisions::Decisions>,
+    /// None: the orders during a freeze are not checked.
+    pub(super) freeze: Option<super::freeze::FreezeCheck>,
     pub(super) singletons: super::singletons::Singletons,
     /// The rule that is disabled, to prove that a check notices.
     pub(super) disabled_rule: Option<Rule>,
@@ -83,7 +83,7 @@ impl World {
                 streams: Streams::default(),
                 checks: Checks::default(),
                 history: History::default(),
-                decisions: None,
+                freeze: None,
                 singletons: Default::default(),
                 disabled_rule: without,
                 sent_stops: BTreeSet::new(),

@@ -48,11 +48,6 @@ pub(super) fn reads() -> Vec<Route> {
             |_| Call::Snapshot)
         .streams()
         .not_for_page(),
-        route!(GET "/v1/nodes/{node}/decisions", "Sends the decisions that a node has recorded as the placer, in parts",
-            (since_ms: Option<u64>, until_ms: Option<u64>) -> wire::documents::replay::RecordPart,
-            |c| Call::Decisions { node: c.path("node")?, since_ms, until_ms })
-        .streams()
-        .not_for_page(),
         route!(GET "/v1/top", "Shows usage by nodes, bands and tasks", () -> Top, |_| Call::Top),
         route!(GET "/v1/usage", "Shows limits, reservations and usage", (by: UsageBy = UsageBy::Band) -> Usage,
             |_| Call::Usage { by }),

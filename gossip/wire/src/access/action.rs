@@ -65,7 +65,6 @@ impl Action {
             Call::UpgradeUpload { digest, .. } => by.asks(Verb::Upgrade).with("upload").with(digest),
             Call::UpgradeStatus => by.asks(Verb::UpgradeStatus),
             Call::Rotation { .. } => by.asks(Verb::Cell),
-            Call::Decisions { node, .. } => by.asks(Verb::ReplaySave).with(node),
             Call::NodePrune { node } => by.asks(Verb::NodePrune).each("", node),
             Call::StopHere { job, index } => by.on(Verb::StopHere, job, *index),
             Call::Leave { .. } => by.asks(Verb::Leave),
