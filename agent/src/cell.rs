@@ -2,6 +2,7 @@
 
 use std::{
     collections::BTreeSet,
+    net::SocketAddr,
     sync::{
         Arc, Mutex,
         atomic::{AtomicU64, Ordering},
@@ -70,6 +71,8 @@ pub struct Cell {
     unsure_until: Arc<AtomicU64>,
     /// Notified when another node has refused this one as a worker. It may have been demoted.
     pub(crate) called_worker: Arc<Notify>,
+    /// The addresses of other nodes that this agent has written to its disk.
+    pub(crate) stored_addresses: Arc<Mutex<BTreeSet<SocketAddr>>>,
 }
 
 impl Cell {
@@ -89,6 +92,7 @@ impl Cell {
             new_until,
             unsure_until: Arc::default(),
             called_worker: Arc::default(),
+            stored_addresses: Arc::default(),
         }
     }
 

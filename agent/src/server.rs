@@ -47,6 +47,7 @@ mod sql;
 mod stop_here;
 mod survey;
 mod task_socket;
+mod tolerance;
 mod upgrade;
 mod volume;
 mod watch;

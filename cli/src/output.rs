@@ -27,6 +27,7 @@ mod secret;
 mod sql;
 mod table;
 mod task;
+mod tolerance;
 mod top;
 mod units;
 mod update;
@@ -78,6 +79,7 @@ pub(crate) use self::{
     secret::{secret_changed, secrets},
     sql::{sql_answer, sql_catalog},
     task::{task, tasks},
+    tolerance::tolerance,
     top::{Line, NO_TERMINAL, ScreenSize, Sort, top},
     units::describe_exit,
     update::{diff, history},

@@ -7,7 +7,7 @@
 //!
 //! A module uses only modules further up in this list: `text`, `metrics`, `gate`, `scraped`, `exposition`,
 //! `record`, `event`, `eviction`, `history`, `usage_summary`, `refusal`,
-//! `services`, `standby`, `node`, `place`, `api`, `alerts`, `recovery`, `domains`, `doctor`, `upgrade`, `problems`, `summary`.
+//! `services`, `standby`, `node`, `place`, `api`, `alerts`, `recovery`, `domains`, `doctor`, `tolerance`, `upgrade`, `problems`, `summary`.
 
 pub mod alerts;
 pub mod api;
@@ -35,6 +35,7 @@ pub mod slowness;
 pub mod standby;
 pub mod summary;
 mod text;
+pub mod tolerance;
 pub mod upgrade;
 pub mod usage_summary;
 pub mod workers;

@@ -249,6 +249,17 @@ impl LedgerHandle {
         self.view.members().voter_ids().collect()
     }
 
+    /// The voters, if this node has applied the last change of them in its log, and that change is complete.
+    pub fn committed_voters(&self) -> Option<BTreeSet<NodeId>> {
+        let newest = self.core.borrow().as_ref()?.metrics().borrow().membership_config.clone();
+        let is_applied = self.view.members().log_id() == newest.log_id();
+        let is_broken = *self.role.borrow() == Role::Broken;
+        match newest.membership().get_joint_config().as_slice() {
+            [voters] if is_applied && !is_broken => Some(voters.clone()),
+            _ => None,
+        }
+    }
+
     /// The learners, as applied here: they get the log, but have no vote. A learner does not hear that it was removed.
     pub fn learners(&self) -> BTreeSet<NodeId> {
         self.view.members().membership().learner_ids().collect()

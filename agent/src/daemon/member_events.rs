@@ -25,6 +25,7 @@ use crate::{
     journal::{Journal, of_node},
     node_handle::NodeHandle,
     removed,
+    sync::locked,
 };
 
 /// Pause after a change, so that many changes in a short time cause a single write.
@@ -156,7 +157,10 @@ pub(super) async fn keep(cell: Cell, path: PathBuf) {
         }
         let (path, addrs) = (path.clone(), next.clone());
         match spawn_blocking(move || dir::write_json(&path, &addrs)).await {
-            Ok(Ok(())) => written = next,
+            Ok(Ok(())) => {
+                locked(&cell.stored_addresses).clone_from(&next);
+                written = next;
+            }
             Ok(Err(error)) => tracing::warn!("{error}"),
             Err(_) => return,
         }

@@ -26,6 +26,7 @@ pub(super) fn cell(ledger: &Ledger, voters: &BTreeSet<NodeId>) -> Cell {
         placer: ledger.placer.map(name),
         voters,
         nodes: ledger.roster.len(),
+        tolerance: None,
         settings: settings(ledger),
         changed: None,
     }

@@ -25,7 +25,7 @@ use wire::{
     peer_request::{PeerRequest, PeerResponse},
 };
 
-use super::Services;
+use super::{Services, tolerance};
 use crate::{
     api, dir::read_json, discovery::health, identity::Identity, machine::has_io_weights, orphans,
     peers::Peers,
@@ -88,7 +88,8 @@ pub(super) async fn doctor(services: &Services) -> Value {
         facts.roster = [(cell.me(), services.identity.identity().name)].into();
         facts.voters.clear();
     }
-    facts.examined.insert(cell.me(), examine(services).await);
+    let (own, tolerance) = tokio::join!(examine(services), tolerance::of_cell(services));
+    facts.examined.insert(cell.me(), own);
     while let Some(answer) = asked.join_next().await {
         match answer {
             Ok((node, Ok(PeerResponse::Diagnosis(examined)))) => drop(facts.examined.insert(node, *examined)),
@@ -107,7 +108,7 @@ pub(super) async fn doctor(services: &Services) -> Value {
     facts.trust_command = cell.has_new_authority().then(|| super::recover::trust_command(services));
     facts.alive = cell.peers.alive();
     facts.now_ms = clock::now().wall_ms;
-    json!(document(&facts))
+    json!(Doctor { tolerance, ..document(&facts) })
 }
 
 /// Examines this node and its connections to other nodes.
@@ -248,6 +249,7 @@ fn document(facts: &CellFacts) -> Doctor {
     Doctor {
         ledger_level: facts.ledger_level,
         healthy: !findings.iter().any(|finding| finding.severity.is(document::Severity::Wrong)),
+        tolerance: None,
         nodes: nodes(facts),
         pairs: pairs.collect(),
         list: api::list(facts.now_ms, coverage, findings),

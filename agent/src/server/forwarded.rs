@@ -15,7 +15,7 @@ use super::{
     Answered, Context, Out, PeerAnswer, Services, admit, advise, attach, change, doctor, end_of_way, events,
     failed, finish, follow, gather, gone, invalid, log, orphans, past,
     read::{self, Read},
-    volume, watch,
+    tolerance, volume, watch,
 };
 
 /// Serves a client's request that was forwarded by the node `from`. That node has authenticated the client.
@@ -130,6 +130,9 @@ pub(crate) async fn answer_peer_request(request: &PeerRequest, services: &Servic
         }),
         PeerRequest::EndOrphans => orphans::here(services).await.map(PeerResponse::Orphans),
         PeerRequest::Diagnose => Ok(PeerResponse::Diagnosis(Box::new(doctor::examine(services).await))),
+        PeerRequest::Readiness(request) => {
+            Ok(PeerResponse::Readiness(tolerance::readiness(services, request).await))
+        }
         _ => return None,
     })
 }

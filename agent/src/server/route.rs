@@ -11,7 +11,7 @@ use wire::{
 use super::{
     Answered, Context, Out, Stopped, access, advise, audit, backups, change, doctor, endpoints, events,
     follow, gather, image, invalid, leave, locate::exists, log, orphans, past, reach, read::Read, recover,
-    registries, snapshot, stop_here, upgrade, volume, watch,
+    registries, snapshot, stop_here, tolerance, upgrade, volume, watch,
 };
 use crate::removed;
 
@@ -120,6 +120,11 @@ async fn read(cx: &Context<'_>, call: &ReadCall, out: &mut Out) -> Answered {
         false => gather::gather(cx, &read).await?,
     };
     match call {
+        ReadCall::Cell => {
+            if let Some(tolerance) = tolerance::of_cell(cx.services).await {
+                document["tolerance"] = json!(tolerance);
+            }
+        }
         ReadCall::Why { job, index: None } => {
             let job = cx.key(job);
             document = reach::add(cx.services, &job, cx.stamp.principal.owner(), document).await;

@@ -262,7 +262,7 @@ pub(crate) struct Leave {
     pub(crate) deadline: Option<DurationArg>,
 }
 
-/// Show the cell's name, id, placer, voters and settings, or change its settings
+/// Show the cell's placer, voters and settings and how many nodes it can lose, or change its settings
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  covey cell\n  covey cell set lost-after=5s\n  covey cell rotate")]
 pub(crate) struct Cell {

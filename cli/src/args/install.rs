@@ -28,8 +28,11 @@ pub(crate) struct Init {
 
 /// Make this machine a node of an existing cell
 ///
-/// Joins the cell, starts the agent as the service `covey`, and returns when the node accepts tasks. The token is not stored.
-/// `covey init` prints the whole command, `covey token` a new token. The command can be repeated.
+/// Joins the cell, starts the agent as the service `covey`, and waits until the node accepts tasks. Then it waits up to 30 s
+/// until the cell can lose as many nodes as its size allows, and prints that number. If the time runs out, it says what is
+/// missing; the node has joined all the same.
+///
+/// `covey init` prints the whole command, `covey token` a new token. The token is not stored. The command can be repeated.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  covey join n1 --token @token\n  covey join n1,n2 --token @token --name n3 --label rack=r2"

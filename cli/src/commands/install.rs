@@ -7,6 +7,7 @@ mod config_file;
 mod manuals;
 pub(crate) mod package;
 mod service;
+mod tolerance;
 
 use std::{
     env, fs,
@@ -45,7 +46,7 @@ use crate::{
     document,
     endpoint::Endpoint,
     failure::{ConfigError, Failure},
-    output::{Output, printable},
+    output::{self, Output, printable},
     session::Session,
     token::TOKEN_VARIABLE,
 };
@@ -97,9 +98,15 @@ pub(super) async fn join(args: Join, out: &Output) -> Result<(), Failure> {
     let given = args.token.or_else(crate::token::from_env).ok_or_else(|| Box::new(ConfigError::NoToken))?;
     let token = crate::token::read(&given, from)?;
     let options = args::Agent { join: args.hosts, token: Some(token.to_string()), ..options(&args.machine) };
-    let (identity, node, _) = set_up(options, &args.machine, Some(&token.cell)).await?;
-    let document = json!({"cell": identity.cell_name, "node": node.name, "addr": node.addr});
-    out.print_either(&document, &greeting(&identity, node.addr.as_deref().unwrap_or_default()))
+    let (identity, node, session) = set_up(options, &args.machine, Some(&token.cell)).await?;
+    let tolerance = tolerance::wait_until_settled(&session).await;
+    let mut text = greeting(&identity, node.addr.as_deref().unwrap_or_default());
+    if let Some(tolerance) = &tolerance {
+        text = format!("{text}\n{}", output::tolerance(tolerance).trim_end());
+    }
+    let document =
+        json!({"cell": identity.cell_name, "node": node.name, "addr": node.addr, "tolerance": tolerance});
+    out.print_either(&document, &text)
 }
 
 /// The options of the agent that matter for entering the cell.

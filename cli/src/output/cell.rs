@@ -3,7 +3,7 @@
 use serde_json::json;
 use wire::documents::cell::Cell;
 
-use super::{joined, optional, printable};
+use super::{joined, optional, printable, tolerance::figures};
 
 pub(crate) fn cell(cell: &Cell) -> String {
     let mut text = format!("cell {}", optional(cell.name.as_ref()));
@@ -19,6 +19,12 @@ pub(crate) fn cell(cell: &Cell) -> String {
     line("nodes", cell.nodes.to_string());
     line("placer", optional(cell.placer.as_ref()));
     line("voters", joined(&cell.voters, ", "));
+    if let Some(tolerance) = &cell.tolerance {
+        line("can lose", figures(tolerance));
+        for gap in &tolerance.missing {
+            line("not ready", printable(&gap.text).into_owned());
+        }
+    }
     // By name, so that settings of newer versions are shown too.
     for (key, value) in json!(cell.settings).as_object().into_iter().flatten() {
         let (key, value) = match (key.strip_suffix("_ms"), value.as_u64()) {

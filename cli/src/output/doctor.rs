@@ -6,7 +6,7 @@ use super::{
     node::role,
     optional,
     table::{RowStyle, Table},
-    text,
+    text, tolerance,
     units::{bytes, known},
 };
 
@@ -17,6 +17,7 @@ pub(crate) fn doctor(document: &Doctor) -> String {
     // An agent that cannot start knows no nodes.
     let mut lines = if document.nodes.is_empty() { String::new() } else { nodes(&document.nodes) + "\n" };
     lines.push_str(&connections(document));
+    lines.extend(document.tolerance.as_ref().map(tolerance));
     let (hints, others): (Vec<&Finding>, Vec<&Finding>) =
         document.list.items.iter().partition(|finding| finding.severity.is(Severity::Hint));
     let is_wrong = |finding: &Finding| finding.severity.is(Severity::Wrong);

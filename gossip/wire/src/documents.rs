@@ -20,6 +20,7 @@ pub mod rotation;
 pub mod schedule;
 pub mod secret;
 pub mod task;
+pub mod tolerance;
 pub mod upgrade;
 pub mod usage;
 pub mod volume;

@@ -21,6 +21,7 @@ pub mod monitoring;
 pub mod peer_request;
 pub mod problems;
 pub mod profile;
+pub mod readiness;
 pub mod recovery;
 mod reply;
 pub mod rotation;

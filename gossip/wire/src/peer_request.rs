@@ -22,6 +22,7 @@ use super::{
     image::{ImageRequest, ImageResponse},
     join::{CertificateRequest, JoinResponse},
     monitoring::{MonitoringRequest, MonitoringResponse},
+    readiness::{Readiness, ReadinessRequest},
     recovery::{RecoveryRequest, Standing},
     sql::{DailySum, Page, PageRequest},
     usage::EndedRuns,
@@ -83,6 +84,8 @@ pub enum PeerRequest {
     Ping,
     /// The node diagnoses itself and its connections to other nodes, for `covey doctor`. Answered by `Diagnosis`.
     Diagnose,
+    /// Whether the node could keep the cell going if others fail. Answered by `Readiness`.
+    Readiness(ReadinessRequest),
     /// A member forwards a join request after it has verified the proof of the key. Only the placer can answer: by
     /// `Joined`.
     Join(Box<CertificateRequest>),
@@ -209,6 +212,7 @@ pub enum PeerResponse {
         wall_ms: u64,
     },
     Diagnosis(Box<NodeDiagnosis>),
+    Readiness(Readiness),
     Joined(Box<JoinResponse>),
     /// PEM.
     Renewed {

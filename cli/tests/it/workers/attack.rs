@@ -29,6 +29,7 @@ const FORBIDDEN: &str = r#"
 "snapshot"
 "diagnose"
 "authorities"
+{"readiness": {"applied": 0, "peers": []}}
 {"renew_login": {"principal": "root", "public_key": KEY}}
 {"join": {"public_key": KEY, "credentials": "returning"}}
 {"store_authority": {"version": 1, "key": "", "certificate": ""}}

@@ -12,7 +12,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::OpenEnum;
+use super::{OpenEnum, tolerance::Tolerance};
 
 /// `covey cell`, and `covey cell set`.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
@@ -28,6 +28,9 @@ pub struct Cell {
     /// Names of the nodes that vote.
     pub voters: Vec<String>,
     pub nodes: usize,
+    /// How many nodes the cell can lose. Absent on a worker, and in the response to `cell set`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tolerance: Option<Tolerance>,
     pub settings: CellSettings,
     /// Of `cell set` only.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -4,7 +4,7 @@ use placement::ids::NodeId;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{List, OpenEnum};
+use super::{List, OpenEnum, tolerance::Tolerance};
 
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
@@ -16,6 +16,9 @@ pub struct Doctor {
     pub healthy: bool,
     /// The level of the ledger: entries and rules above it wait until every voter knows them.
     pub ledger_level: u32,
+    /// How many nodes the cell can lose. Absent on a worker, and on a node that is not part of a cell.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tolerance: Option<Tolerance>,
     pub nodes: Vec<ExaminedNode>,
     pub pairs: Vec<Connection>,
 }

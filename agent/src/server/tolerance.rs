@@ -1,0 +1,81 @@
+//! Finds out how many nodes the cell can lose. It asks the placer and then the voters, so its cost does not depend on the size
+//! of the cell. `agent_core::tolerance` draws the conclusion.
+
+use std::time::Duration;
+
+use agent_core::tolerance::Observations;
+use futures_util::future::join_all;
+use placement::ids::NodeId;
+use tokio::time::timeout;
+use wire::{
+    documents::tolerance::Tolerance,
+    peer_request::{PeerRequest, PeerResponse},
+    readiness::{Readiness, ReadinessRequest},
+};
+
+use super::Services;
+use crate::sync::locked;
+
+/// How long a node waits for ledger entries that the placer has already applied.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(500);
+/// A node that takes longer to respond does not count as ready.
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(1_500);
+
+/// How many nodes the cell can lose right now. `None` on a worker or a removed node, since the voters do not tell them.
+pub(super) async fn of_cell(services: &Services) -> Option<Tolerance> {
+    let cell = &services.cell;
+    if cell.peers.is_worker_here() || services.identity.identity().removed.is_some() {
+        return None;
+    }
+    let placer = match cell.placer() {
+        Some(node) => ask(services, node, &ReadinessRequest::default()).await,
+        None => None,
+    };
+    let applied = placer.as_ref().map_or(0, |report| report.applied);
+    // An outdated roster could lack nodes that have just joined.
+    catch_up(services, applied).await;
+    let mut observed = Observations::new(&cell.state(), &cell.peers.alive(), placer);
+    let request = &ReadinessRequest { applied, peers: observed.key_nodes() };
+    let reports =
+        request.peers.iter().map(|&node| async move { Some((node, ask(services, node, request).await?)) });
+    observed.reports = join_all(reports).await.into_iter().flatten().collect();
+    Some(observed.tolerance())
+}
+
+/// The report of this node.
+pub(super) async fn readiness(services: &Services, request: &ReadinessRequest) -> Readiness {
+    catch_up(services, request.applied).await;
+    let cell = &services.cell;
+    let ledger = cell.state();
+    let members = cell.peers.members();
+    let stored = locked(&cell.stored_addresses);
+    let others = || request.peers.iter().filter(|node| **node != cell.me());
+    Readiness {
+        is_placer: ledger.placer == Some(cell.me()) && cell.has_quorum(),
+        generation: ledger.cell_generation(),
+        applied: ledger.applied,
+        voters: cell.ledger.committed_voters(),
+        has_authority: services.identity.authority().is_some(),
+        sees_peers: others().all(|node| members.contains_key(node)),
+        has_stored_addresses: others()
+            .all(|node| members.get(node).is_some_and(|peer| stored.contains(&peer.addr))),
+    }
+}
+
+async fn catch_up(services: &Services, applied: u64) {
+    let cell = &services.cell;
+    // After a timeout the caller goes on with the entries that this node has.
+    let _ = timeout(CATCH_UP_TIMEOUT, cell.wait_until(|| cell.state().applied >= applied)).await;
+}
+
+async fn ask(services: &Services, node: NodeId, request: &ReadinessRequest) -> Option<Readiness> {
+    if node == services.cell.me() {
+        return Some(readiness(services, request).await);
+    }
+    let request = PeerRequest::Readiness(request.clone());
+    match services.cell.peers.ask_within(node, &request, RESPONSE_TIMEOUT).await {
+        Ok(PeerResponse::Readiness(report)) => Some(report),
+        // The result names this node as not responding, and `covey doctor` finds the reason.
+        Ok(_) | Err(_) => None,
+    }
+}

@@ -1,0 +1,49 @@
+//! How many nodes the cell can lose, for `covey cell`, `covey doctor` and `covey join`.
+
+use wire::documents::tolerance::Tolerance;
+
+use super::{counted, printable};
+
+/// Such as `1 node right now`, with the number that the cell's size allows if that is higher.
+pub(super) fn figures(tolerance: &Tolerance) -> String {
+    let now = match tolerance.now {
+        0 => "no node".to_owned(),
+        count => counted(count, "node"),
+    };
+    match tolerance.allowed {
+        0 => format!("{now} (it takes three full nodes to survive the loss of one)"),
+        allowed if allowed > tolerance.now => format!("{now} right now (its size allows {allowed})"),
+        _ => format!("{now} right now"),
+    }
+}
+
+/// One sentence, and a line for each thing that is missing.
+pub(crate) fn tolerance(tolerance: &Tolerance) -> String {
+    let mut text = format!("The cell can lose {}.\n", figures(tolerance));
+    for gap in &tolerance.missing {
+        text.push_str(&format!("  not ready: {}\n", printable(&gap.text)));
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use wire::documents::tolerance::{Gap, GapKind};
+
+    use super::*;
+
+    #[test]
+    fn a_lower_tolerance_is_shown_with_the_possible_one_and_the_reason() {
+        let of = |now, allowed, missing| tolerance(&Tolerance { now, allowed, settled: true, missing });
+        assert_eq!(of(2, 2, vec![]), "The cell can lose 2 nodes right now.\n");
+        assert_eq!(
+            of(0, 0, vec![]),
+            "The cell can lose no node (it takes three full nodes to survive the loss of one).\n"
+        );
+        let down = Gap { kind: GapKind::Down.into(), nodes: vec!["n3".into()], text: "n3 is down".into() };
+        assert_eq!(
+            of(0, 1, vec![down]),
+            "The cell can lose no node right now (its size allows 1).\n  not ready: n3 is down\n"
+        );
+    }
+}
