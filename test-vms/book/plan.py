@@ -137,7 +137,7 @@ BEFORE = {
     r"^recovery\.md: covey recover --new-authority": [("lab", "lab crash n3")],
     r"^replace-machine\.md: covey whatif": [("lab", "lab add n4")],
     r"^replace-machine\.md: covey nodes": [
-        ("", "test $(covey nodes --json | jq '[.items[] | select(.voter and .state == \"alive\")] | length') = 3"),
+        ("", "test $(covey cell --json | jq .tolerance.now) = 1"),
         ("lab", "lab crash n2"),
     ],
 }

@@ -85,8 +85,6 @@ def first_minute(terminal):
     terminal.run("h1", "cat web.toml")
     terminal.run("h1", "covey run web.toml --set count=3 --wait")
     terminal.run("h2", "covey tasks")
-    while sum(node["voter"] for node in json.loads(terminal.quietly("h1", "covey nodes --json"))["items"]) < 3:
-        time.sleep(0.2)
     terminal.show("# h1 loses power", "note")
     began = time.monotonic()
     subprocess.run([*LAB, "crash", "h1"], check=True, stdout=subprocess.DEVNULL)

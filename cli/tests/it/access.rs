@@ -18,7 +18,7 @@ use crate::{
     support::{self, node::TIMEOUT},
 };
 
-/// Starts a cell. Returns its nodes and their addresses.
+/// Starts a cell, and waits until it can lose as many nodes as its size allows. Returns its nodes and their addresses.
 pub(crate) fn cell<'a>(dir: &'a Path, names: &[&'static str]) -> (Vec<Node<'a>>, Vec<String>) {
     let start =
         |name, args: &[&str], token: &str| Node::start_version(dir, name, "127.0.0.1:0", args, token, LEVEL);
@@ -26,10 +26,13 @@ pub(crate) fn cell<'a>(dir: &'a Path, names: &[&'static str]) -> (Vec<Node<'a>>,
     let (first, token) = (nodes[0].together(&names[..1]), done(nodes[0].command(&["token"])));
     nodes.extend(names[1..].iter().map(|name| start(name, &["--join", &first], &token)));
     let addresses: Vec<String> = nodes.iter().map(|node| node.together(names)).collect();
-    for (name, own) in names.iter().zip(&addresses) {
-        addresses.iter().filter(|other| *other != own).for_each(|other| until_stored(dir, name, other));
-    }
+    until_settled(&nodes[0]);
     (nodes, addresses)
+}
+
+/// Waits until the node reports that its cell can lose as many nodes as the live ones allow.
+pub(crate) fn until_settled(node: &Node<'_>) {
+    until("the cell has settled", || node.json(&["cell", "--json"])["tolerance"]["settled"] == true);
 }
 
 /// Waits until a node has stored the address of another. An agent that starts again takes a new port, so only it can find the others.
@@ -121,7 +124,7 @@ fn the_placer_and_the_nodes_of_a_token_are_removed_and_their_audit_entries_stay(
     assert!(!ann.command(&["stop", "root/db"]).output().unwrap().status.success());
     let n4 = Node::start_version(temp.path(), "n4", "127.0.0.1:0", &["--join", &addresses[0]], &token, LEVEL);
     n4.together(&["n1", "n2", "n3", "n4"]);
-    until("three voters", || nodes[0].json(&["cell", "--json"])["voters"][2].is_string());
+    until_settled(&n4);
 
     let removed = done(nodes[0].command(&["token", "rm", &stolen, "--with-nodes"]));
     assert!(removed.ends_with("n2, n3"), "{removed}");

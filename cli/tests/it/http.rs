@@ -155,14 +155,6 @@ fn covey_ui_with_a_login_continues_a_stream_through_another_node() {
         lines.any(|line| line.contains(&format!("labelled n1: {label}")))
     };
     assert!(is_sent("step=before", &nodes[0]));
-    // Nodes get their votes one after the other, and two voters cannot lose one.
-    access::until("all nodes vote", || {
-        nodes[0].json(&["nodes", "--json"])["items"]
-            .as_array()
-            .unwrap()
-            .iter()
-            .all(|node| node["voter"] == true)
-    });
     nodes.remove(2).end(Signal::SIGKILL);
     assert!(is_sent("step=after", &nodes[0]));
 }

@@ -117,7 +117,7 @@ impl Cell {
     /// Waits until every host sees all others alive and a placer, and the cell has all its voters.
     pub(crate) fn wait_whole(&self) -> Result<()> {
         self.wait_all_alive(&self.hosts)?;
-        self.wait_voters_settled(&self.hosts)
+        self.hosts.first().map_or(Ok(()), |host| self.wait_tolerance(host).map(drop))
     }
 
     /// The name of the placer, as a host sees it.

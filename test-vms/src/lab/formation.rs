@@ -23,7 +23,7 @@ pub struct FormationTimes {
     pub hosts: Duration,
     /// Time from the start of the first agent until every node saw all others alive, and a placer.
     pub alive: Duration,
-    /// Time from the start of the first agent until the cell had all its voters.
+    /// Time from the start of the first agent until the cell could lose as many nodes as its size allows.
     pub settled: Duration,
 }
 
@@ -38,7 +38,7 @@ pub fn voters_of(nodes: usize) -> usize {
 
 impl Lab {
     /// Creates a lab with an agent on each host and forms one cell. Returns when every node sees all others alive, a
-    /// placer leads and the cell has all its voters.
+    /// placer leads and the cell can lose as many nodes as its size allows.
     ///
     /// # Errors
     /// When the lab cannot be created (then everything is removed), or its cell does not form (then the lab stays, for
@@ -67,11 +67,13 @@ impl Lab {
         }
         self.wait_all_alive(&hosts)?;
         let alive = begun.elapsed();
-        self.wait_voters_settled(&hosts)?;
+        if let Some(first) = hosts.first() {
+            self.wait_tolerance(first)?;
+        }
         Ok(FormationTimes { hosts: Duration::ZERO, alive, settled: begun.elapsed() })
     }
 
-    /// Adds a host of the lab's kind as a node of the cell; returns when the new node sees itself alive.
+    /// Adds a host of the lab's kind as a node of the cell; returns when the new node is alive and the cell has settled.
     ///
     /// # Errors
     /// When the host cannot be created or does not join.
@@ -94,7 +96,8 @@ impl Lab {
         self.start_and_join(host, &through, &token)?;
         self.wait_for_nodes(host, format!("host `{host}` joins"), |nodes| {
             nodes.iter().any(|node| node["name"] == host && node["state"] == "alive")
-        })
+        })?;
+        self.wait_tolerance(host).map(drop)
     }
 
     /// Starts the agent and waits until it accepts connections. If the host's disk has no cell, the agent forms a new
@@ -213,15 +216,20 @@ impl Lab {
         })
     }
 
-    /// Waits until the cell has as many voters as a cell of `hosts` should have.
+    /// Waits until `covey cell` on `host` reports that the cell has settled: it can lose as many nodes as the nodes that
+    /// `host` sees alive allow. Returns that number.
     ///
     /// # Errors
     /// As [`Lab::wait_all_alive`].
-    pub fn wait_voters_settled(&self, hosts: &[String]) -> Result<()> {
-        let Some(first) = hosts.first() else { return Ok(()) };
-        let wanted = voters_of(hosts.len());
-        self.wait_for_nodes(first, format!("`{first}` sees {wanted} voters"), |nodes| {
-            nodes.iter().filter(|node| node["voter"] == true).count() == wanted
+    pub fn wait_tolerance(&self, host: &str) -> Result<u64> {
+        let what = format!("`{host}` reports that the cell has settled");
+        wait::until(what, self.formation_timeout()?, POLL_INTERVAL, || {
+            let tolerance = match self.json(host, &["cell"]) {
+                Ok(mut cell) => cell["tolerance"].take(),
+                Err(why) => return self.retry_reason(host, why).map(Err),
+            };
+            let now = tolerance["now"].as_u64().filter(|_| tolerance["settled"] == true);
+            Ok(now.ok_or_else(|| tolerance.to_string()))
         })
     }
 

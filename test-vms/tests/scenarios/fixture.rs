@@ -119,7 +119,7 @@ impl Cell {
     }
 
     /// Waits until a host sees exactly the hosts in `alive` alive, one of them as placer, and the right number of
-    /// voters.
+    /// voters, and until the cell can lose as many nodes as these hosts allow.
     pub(crate) fn wait_settled(&self, seen_by: &str, alive: &[String]) {
         self.wait(&format!("{seen_by} sees {alive:?} alive and the right number of voters"), || {
             let nodes = self.nodes(seen_by).map_err(|why| why.to_string())?;
@@ -148,6 +148,7 @@ impl Cell {
                 Err(format!("alive {living:?}, voters {voters:?}, placer {placers:?}"))
             }
         });
+        self.wait_tolerance(seen_by).unwrap();
     }
 
     /// Waits until a host lists exactly these nodes, all alive.

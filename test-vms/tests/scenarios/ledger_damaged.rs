@@ -16,13 +16,6 @@ fn a_voter_with_a_damaged_ledger_gets_it_from_the_others() {
     cell.run_script("h1", &format!("truncate -s 8192 {ledger}"));
     cell.start_agent("h1").unwrap();
     cell.wait_settled("h1", &all);
-    // Doctor asks the node itself. The others take it for a voter also before they have noticed the loss.
-    cell.wait("h1 votes again", || {
-        let doctor = cell.run_script("h1", "covey doctor --json || true");
-        let found: serde_json::Value = serde_json::from_str(&doctor).unwrap_or_default();
-        let voters = found["nodes"].as_array().into_iter().flatten().filter(|node| node["voter"] == true);
-        if voters.count() == 3 { Ok(()) } else { Err(doctor) }
-    });
     let doctor = cell.run_script("h1", "covey doctor || true");
     assert!(doctor.contains("quarantine/ledger.redb"), "{doctor}");
     // Without its vote there would be no majority.

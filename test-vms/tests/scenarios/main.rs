@@ -47,6 +47,7 @@ mod sql;
 mod standby_reports;
 mod strict;
 mod system_job;
+mod tolerance;
 mod updates;
 mod upgrade;
 mod virtual_machines;

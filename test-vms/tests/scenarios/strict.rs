@@ -78,12 +78,6 @@ fn old_voters_give_way_to_nodes_that_joined_after_the_recovery() {
     });
     new.iter().for_each(|host| cell.add(host).unwrap());
     cell.wait_settled("h3", &names(&["h3", "h4", "h5"]));
-    // A node is listed as a voter while the change is under way, and until its end the two earlier voters are both needed.
-    cell.wait("both changes of voters are complete", || {
-        let events =
-            cell.json("h3", &["events", "--kind", "voter_added"]).map_err(|why| why.to_string())?.to_string();
-        new.iter().all(|host| events.contains(&format!("{host} votes now"))).then_some(()).ok_or(events)
-    });
     cell.crash("h3").unwrap();
     cell.wait_running("h4", "db", 1, &new);
     let refused = cell.refused("h4", &["recover", "--off", "h5"]);

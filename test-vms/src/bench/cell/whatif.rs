@@ -78,7 +78,7 @@ pub(crate) fn run(count: usize) -> Result<bool> {
             Action::Crash(host) => cell.boot(host, None)?,
             Action::Run(_) | Action::Add(_) => {}
         }
-        cell.wait_voters_settled(&cell.hosts()?)?;
+        cell.wait_tolerance(&cell.host_with_agent()?)?;
         before = if matches!(action, Action::Run(_)) { after } else { at_rest(&cell, &asked, "")? };
     }
     let Tally { actions, tasks, right_tasks, evictions } = tally;
