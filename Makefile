@@ -6,6 +6,8 @@ SHELL := /bin/bash
 
 TRIPLE     := $(shell uname -m)-unknown-linux-gnu
 TARGET_DIR := $(abspath $(or $(CARGO_TARGET_DIR),target))
+# The quick build of the demo and the tests, and the optimised build of `make build`.
+QUICK      := $(TARGET_DIR)/$(TRIPLE)/debug
 BUILT      := $(TARGET_DIR)/$(TRIPLE)/release
 COVEY      := $(CURDIR)/target/release/covey
 PROGRAMS   := covey covey-lab
@@ -19,7 +21,12 @@ needs      := @test-vms/scripts/needs
 ifneq ($(shell id -u),0)
 AS_ROOT := sudo --preserve-env
 export CARGO_TARGET_X86_64_UNKNOWN_LINUX_GNU_RUNNER := $(AS_ROOT)
+export COVEY_TESTS_RUN_AS_ROOT := 1
 endif
+
+# All targets select the whole workspace. With fewer packages cargo would choose other features, and compile dependencies again.
+NEXTEST := cargo nextest run --locked --workspace
+SKIPPED := cargo nextest list --locked --workspace --tests --cargo-quiet --message-format json | test-vms/scripts/skipped
 
 help:
 	@printf '%s\n' \
@@ -77,22 +84,34 @@ endif
 test-deb: deb
 	$(needs) test
 	$(needs) fresh
-	cargo nextest run --release --locked --workspace --test package --profile long --run-ignored only
+	$(NEXTEST) --test it --profile long --run-ignored only -E 'package(test-vms) & test(/^package::/)'
 	$(if $(AGAIN),packaging/reproduce $(ARCH))
 
-# Nothing follows the test runner's summary, which scripts read.
-test: build
+# The programs that tests run, and the tests themselves.
+test-programs:
 	$(needs) test
-# Tests run these two examples. The others are benchmarks, which take minutes to build; `make lint` checks them.
-	@cargo build --release --locked --workspace --example shim --example responder
-	@COVEY=$(COVEY) RUSTC_WRAPPER=$(CURDIR)/test-vms/scripts/rustc-wrapper cargo nextest run --release --locked --workspace --tests
+	$(needs) build
+	cargo build --locked --workspace --tests --example shim --example responder
+
+# Nothing follows the test runner's summary, which scripts read.
+test: test-programs
+	@$(SKIPPED)
+	@$(NEXTEST) --tests
+
+# The tests that are marked as slow, with the optimised binary. NAME selects some of them.
+test-slow: build test-programs
+	@filter=$$($(SKIPPED) --slow); \
+	  COVEY=$(COVEY) $(NEXTEST) --tests --profile long --run-ignored only -E "$$filter" $(NAME)
+
+# The container tests, in a virtual machine that has only cgroup v2.
+test-cgroup-v2: build test-programs
+	@COVEY=$(COVEY) test-vms/scripts/on-cgroup-v2 $(NAME)
 
 # The end-to-end tests of `make test`, with emulated virtual machines instead of namespaces as hosts. Each takes minutes.
 SCENARIO ?= agent_killed all_off_and_on linearizable node_crashed placer_crashed split
-test-vm: build
-	$(needs) test
-	@COVEY=$(COVEY) COVEY_LAB_VM=1 cargo nextest run --release --locked --workspace --test scenarios \
-	  --profile long --test-threads 1 --no-fail-fast $(SCENARIO) virtual_machines
+test-vm: build test-programs
+	@COVEY=$(COVEY) COVEY_LAB_VM=1 $(NEXTEST) --test it --profile long \
+	  --run-ignored all -E 'package(test-vms)' $(SCENARIO:%=scenarios::%::)
 
 test-previous: build
 	$(needs) test
@@ -114,9 +133,12 @@ test-arm:
 	$(MAKE) deb ARCH=arm64
 	test-vms/scripts/cross test-vms/arm/boot target/dist/covey-arm64
 
-demo: build
+# The checks come first, so that nobody waits for a build that they cannot run.
+demo:
 	$(needs) demo
-	@$(AS_ROOT) env COVEY=$(COVEY) test-vms/demo/three-nodes
+	$(needs) build
+	cargo build --locked --workspace $(PROGRAMS:%=--bin %)
+	@$(AS_ROOT) env COVEY=$(QUICK)/covey test-vms/demo/three-nodes
 
 book:
 	@command -v mdbook >/dev/null || (cd / && cargo install mdbook --locked --root $(CACHE)/tools)
@@ -184,4 +206,4 @@ fmt:
 lint: # the same checks as in .ci/run
 	$(needs) build
 	cargo fmt --all --check
-	cargo clippy --release --locked --workspace --all-targets --quiet -- -D warnings
+	cargo clippy --locked --workspace --all-targets --quiet -- -D warnings

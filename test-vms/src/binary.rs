@@ -6,18 +6,29 @@ use std::{env, fs};
 
 use crate::{Error, Result};
 
-/// The path of the binary: `$COVEY`, else `target/release/covey` of this checkout.
+/// The path of the binary: `$COVEY`, or else the one that cargo has built together with the running program.
 ///
 /// # Errors
 /// When the binary does not exist.
 pub fn covey() -> Result<PathBuf> {
     let path = match env::var_os("COVEY") {
         Some(path) => PathBuf::from(path),
-        None => Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/release/covey"),
+        None => build_directory()?.join("covey"),
     };
     path.canonicalize().map_err(|why| {
-        Error::Missing(format!("there is no covey binary at {}: {why}; run `make build`", path.display()))
+        let path = path.display();
+        Error::Missing(format!("there is no covey binary at {path}: {why}; run `cargo build`, or set COVEY"))
     })
+}
+
+/// The directory in which cargo puts the programs of this profile. Test programs are in its subdirectory `deps`.
+fn build_directory() -> Result<PathBuf> {
+    let mut path = env::current_exe().map_err(Error::file("find", "the running program"))?;
+    path.pop();
+    if path.ends_with("deps") {
+        path.pop();
+    }
+    Ok(path)
 }
 
 /// The version in the stamp of each binary of this checkout, as it stands in the file.

@@ -34,11 +34,16 @@ fn is_root() -> bool {
 }
 
 fn has_tools() -> bool {
-    Command::new("../scripts/needs").args(["--check", "test"]).output().is_ok_and(|check| check.status.success())
+    Command::new("../scripts/needs")
+        .args(["--check", "test"])
+        .output()
+        .is_ok_and(|check| check.status.success())
 }
 
 fn has_unified_io() -> bool {
-    read(Path::new(CGROUPS).join("cgroup.controllers")).split_whitespace().any(|controller| controller == "io")
+    read(Path::new(CGROUPS).join("cgroup.controllers"))
+        .split_whitespace()
+        .any(|controller| controller == "io")
 }
 
 /// Whether BFQ is loaded, or is a module that the kernel loads when a disk asks for it.

@@ -187,7 +187,7 @@ fn if_any_part_fails_the_agent_exits_with_the_reason_and_containers_continue() {
 /// Starts the agent with this umask.
 fn start_under(umask: &str, dir: &Path) -> Child {
     let mut sh = Command::new("sh");
-    sh.args(["-c", "umask \"$0\" && exec \"$@\"", umask, env!("CARGO_BIN_EXE_covey"), "agent"]);
+    sh.args(["-c", "umask \"$0\" && exec \"$@\"", umask, crate::support::binary(), "agent"]);
     sh.args(["--listen", "127.0.0.1:0", "--data"]).arg(dir.join("data"));
     support::agent(sh.env("COVEY_SOCKET", dir.join("agent.sock")))
 }

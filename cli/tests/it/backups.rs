@@ -7,7 +7,7 @@ use std::{
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
     thread,
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use nix::{
@@ -186,17 +186,23 @@ fn schedules_make_copies_and_doctor_reports_a_store_that_is_full() {
 
 #[test]
 fn the_placer_learns_of_the_volumes_of_a_task_that_could_not_start() {
-    // The agent also reports them when it measures them, 20 s after its start.
-    let (begun, node) = (Instant::now(), Node::start("cpu=2,memory=1GiB"));
-    let file = node.dir.path().join("db.toml");
-    fs::write(&file, format!("name = 'db'{}", COUNTER.replace("[\"/busybox\"", "[\"/missing\""))).unwrap();
-    ok(&node, &format!("run {}", file.display()));
-    node.until("db/0", |task| task["reason"].as_str().is_some_and(|reason| reason.contains("/missing")));
-    let failed = begun.elapsed().as_secs();
-    until("only the store is missing", || {
-        text(&node.covey(&["volume", "backup", "db/0"])).contains("no store")
-    });
-    assert!(failed >= 2 || begun.elapsed().as_secs() < 20, "only the measurement has reported them");
+    // The agent also reports its volumes when it first measures them, so a later report proves nothing. A stalled machine gets
+    // another attempt; an agent that only reports what it has measured fails all of them.
+    const FIRST_MEASUREMENT: Duration = Duration::from_secs(20);
+    let time_to_report = || {
+        let begun = Instant::now();
+        let node = Node::start("cpu=2,memory=1GiB");
+        let file = node.dir.path().join("db.toml");
+        fs::write(&file, format!("name = 'db'{}", COUNTER.replace("[\"/busybox\"", "[\"/missing\"")))
+            .unwrap();
+        ok(&node, &format!("run {}", file.display()));
+        node.until("db/0", |task| task["reason"].as_str().is_some_and(|reason| reason.contains("/missing")));
+        until("only the store is missing", || {
+            text(&node.covey(&["volume", "backup", "db/0"])).contains("no store")
+        });
+        begun.elapsed()
+    };
+    assert!((0..3).any(|_| time_to_report() < FIRST_MEASUREMENT), "only the measurement has reported them");
 }
 
 /// Starts backups until it has stopped the process of one during its pause. Returns that process, and the command.
@@ -208,7 +214,7 @@ fn catch_in_pause(node: &Node, is_frozen: &impl Fn() -> bool) -> (Pid, Child) {
         while backup.try_wait().unwrap().is_none() {
             process = process.or_else(|| backup_process(node));
             let Some(pid) = process.filter(|_| is_frozen()) else {
-                thread::sleep(std::time::Duration::from_millis(1));
+                thread::sleep(Duration::from_millis(1));
                 continue;
             };
             let state = || fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();

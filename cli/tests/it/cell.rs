@@ -110,7 +110,7 @@ fn two_nodes_form_a_cell_a_user_logs_in_and_one_node_leaves() {
     // Ann logs in at one node, and can then use any.
     let for_ann = token(&["token", "--role", "user", "--name", "ann"]);
     let ann = |args: &[&str]| {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_covey"));
+        let mut command = Command::new(crate::support::binary());
         command.args(args).stdin(Stdio::null()).env("XDG_CONFIG_HOME", dir.join("ann"));
         command.output().unwrap()
     };

@@ -50,8 +50,8 @@ impl Disk {
         (bytes(stat.blocks_available()), bytes(stat.blocks()))
     }
 
-    /// Selects a scheduler with weights. Returns false if the kernel has none.
-    fn weigh(&mut self) -> bool {
+    /// Selects the I/O scheduler of the loop device.
+    fn use_scheduler(&mut self, scheduler: &str) {
         let mounts = fs::read_to_string("/proc/mounts").unwrap();
         let mut mounted = mounts.lines().filter_map(|line| line.split_once(' '));
         let at = format!("{} ", self.at.display());
@@ -60,9 +60,8 @@ impl Disk {
         let file = PathBuf::from(format!("/sys/block/{name}/queue/scheduler"));
         let all = fs::read_to_string(&file).unwrap_or_default();
         let used = all.split(['[', ']']).nth(1).unwrap_or_default().to_owned();
-        let weighs = fs::write(&file, "bfq").is_ok();
-        self.scheduler = weighs.then_some((file, used));
-        weighs
+        fs::write(&file, scheduler).unwrap();
+        self.scheduler = Some((file, used));
     }
 
     /// Writes a file that does not belong to covey, until only `left` bytes are free. The agent sees that as one step.
@@ -171,19 +170,28 @@ fn disk_pressure_removes_unused_files_then_free_then_batch_tasks() {
     assert_eq!((reclaimed("prod"), reclaimed("non_prod")), (None, Some(3)), "{usage}");
 }
 
-/// The bands have different weights.
+fn doctor_has_a_hint_about_the_disk(node: &Node) -> bool {
+    String::from_utf8_lossy(&node.covey(&["doctor"]).stdout).contains("hint: the disk of ")
+}
+
+#[testing::needs(root, tools)]
 #[test]
-fn a_disk_is_shared_by_weight_if_the_kernel_supports_it() {
+fn doctor_names_a_disk_whose_scheduler_has_no_weights() {
     let dir = tempfile::tempdir().unwrap();
     let mut disk = Disk::mount(&dir.path().join("data"), 2 << 10);
-    let weighs = disk.weigh();
+    disk.use_scheduler("none");
     let node = Node::start_in(dir, "cpu=4,memory=1GiB");
-    let warned = node.covey(&["doctor"]);
-    let warned = String::from_utf8_lossy(&warned.stdout).contains("hint: the disk of ");
-    assert_eq!(warned, !weighs, "doctor says what a node cannot do");
-    if !weighs {
-        return;
-    }
+    assert!(doctor_has_a_hint_about_the_disk(&node));
+}
+
+#[testing::needs(root, tools, bfq)]
+#[test]
+fn bands_and_classes_get_different_disk_weights() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut disk = Disk::mount(&dir.path().join("data"), 2 << 10);
+    disk.use_scheduler("bfq");
+    let node = Node::start_in(dir, "cpu=4,memory=1GiB");
+    assert!(!doctor_has_a_hint_about_the_disk(&node));
     node.run_job(&job("web", "production"));
     node.run_job(&format!("{}class = \"batch\"\n", job("sum", "production")));
     node.run_job(&job("rest", "free"));

@@ -162,11 +162,9 @@ fn a_lack_of_memory_on_the_node_is_distinguished_from_the_tasks_own_limit() {
 }
 
 /// On cgroup v1 the kernel kills single processes, and the shell continues. On v2 the whole container ends.
+#[testing::needs(root, tools, cgroup_v1)]
 #[test]
-fn processes_that_are_killed_at_the_memory_limit_are_reported() {
-    if !Path::new("/sys/fs/cgroup/memory").exists() {
-        return;
-    }
+fn on_cgroup_v1_processes_that_are_killed_at_the_memory_limit_are_reported() {
     let node = Node::start("cpu=2,memory=1GiB");
     let child = "/busybox dd if=/dev/zero of=/dev/null bs=128M count=1";
     let shell = |memory: &str| {
@@ -193,12 +191,9 @@ fn processes_that_are_killed_at_the_memory_limit_are_reported() {
 }
 
 /// cgroup v1 does not throttle buffered writes, so covey does, and reports it.
+#[testing::needs(root, tools, cgroup_hybrid)]
 #[test]
-fn buffered_writes_are_limited_to_the_io_limit() {
-    if !Path::new("/sys/fs/cgroup/blkio").exists() || !Path::new("/sys/fs/cgroup/unified").exists() {
-        eprintln!("skipped: the kernel throttles buffered writes here, or covey cannot");
-        return;
-    }
+fn on_cgroup_v1_buffered_writes_are_limited_to_the_io_limit() {
     let node = Node::start("cpu=2,memory=1GiB");
     // Writes of short-lived processes must be counted. Data that is truncated before it reaches the disk is not.
     let writes = "while :; do /busybox dd if=/dev/zero bs=64k count=64 2>/dev/null >> /file; done";

@@ -4,9 +4,11 @@
 pub(crate) mod node;
 
 use std::{
+    env,
     io::{BufRead, BufReader, Read},
     path::Path,
     process::{Child, Command, Output, Stdio},
+    sync::LazyLock,
     thread,
 };
 
@@ -16,9 +18,16 @@ use nix::{
 };
 use serde_json::Value;
 
+/// The binary under test: `$COVEY`, or else the one that cargo has built.
+pub(crate) fn binary() -> &'static str {
+    static BINARY: LazyLock<String> =
+        LazyLock::new(|| env::var("COVEY").unwrap_or_else(|_| env!("CARGO_BIN_EXE_covey").to_owned()));
+    &BINARY
+}
+
 /// A command to the agent whose socket is `dir/agent.sock`, without any contexts.
 pub(crate) fn command(dir: &Path, args: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_covey"));
+    let mut command = Command::new(binary());
     command.args(args).env("COVEY_SOCKET", dir.join("agent.sock")).stdin(Stdio::null());
     command.env("XDG_CONFIG_HOME", dir.join("config"));
     command

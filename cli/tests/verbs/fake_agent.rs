@@ -76,7 +76,7 @@ impl FakeAgent {
     }
 
     pub(crate) fn command(&self, args: &[&str]) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_covey"));
+        let mut command = Command::new(crate::support::binary());
         command.args(args).env("COVEY_SOCKET", self.socket()).stdin(Stdio::null());
         // Ignores the contexts of the user who runs the test.
         command.env("XDG_CONFIG_HOME", self.config());

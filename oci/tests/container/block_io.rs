@@ -62,13 +62,11 @@ fn seconds(cgroup: &Placement, disk: &Path, operations: u32, size: &str) -> f64 
     began.elapsed().as_secs_f64()
 }
 
+#[testing::needs(root, tools, io_controller)]
 #[test]
 fn direct_writes_are_held_to_the_limit_and_to_a_new_one() {
     let (tree, _) = Tree::open(&format!("io-{}", std::process::id()));
-    if !tree.enforces("io") {
-        eprintln!("this machine has no controller of block IO");
-        return;
-    }
+    assert!(tree.enforces("io"));
     let disk = Loop::new();
     let io = |iops, bandwidth| Limits {
         io: IoLimits { iops, bandwidth, disk: Some(disk.number()) },

@@ -280,23 +280,30 @@ fn said(program: &str, args: &[&str]) -> Option<String> {
 
 /// A task's memory is not swapped out when memory above it is short: it stays visible, and another task must free
 /// some.
+#[testing::needs(root, tools, swap)]
 #[test]
 fn memory_is_not_swapped_out() {
     let world = World::new();
-    let Some(_swap) = Swap::on(world.dir.path()) else {
-        eprintln!("no swap can be had here");
-        return;
-    };
+    let _swap = Swap::on(world.dir.path()).expect("swap can be enabled on a loop device");
     let mut run = world.program("keeper", &["probe", "hold", "40"]);
     run.config.limits.memory_bytes = Some(64 << 20);
     let placement = run.config.cgroup.clone();
     let keeper = run.start();
     keeper.wait_for("held 40");
-    let above = placement.trees["memory"].join("batch/memory.limit_in_bytes");
-    if above.exists() {
-        let short = fs::write(&above, (20 << 20).to_string());
-        fs::write(&above, "-1").unwrap();
-        assert_eq!(short.unwrap_err().raw_os_error(), Some(libc::EBUSY));
+    match placement.trees.get("memory") {
+        // cgroup v1 refuses a limit that it cannot reach by reclaiming.
+        Some(tree) => {
+            let limit = tree.join("batch/memory.limit_in_bytes");
+            let lowered = fs::write(&limit, (20 << 20).to_string());
+            fs::write(&limit, "-1").unwrap();
+            assert_eq!(lowered.unwrap_err().raw_os_error(), Some(libc::EBUSY));
+        }
+        // cgroup v2 reports that it has reclaimed less than was asked for.
+        None => {
+            let run = placement.dirs().into_iter().next().unwrap();
+            let reclaimed = fs::write(run.with_file_name("memory.reclaim"), (20 << 20).to_string());
+            assert_eq!(reclaimed.unwrap_err().raw_os_error(), Some(libc::EAGAIN));
+        }
     }
     let held = placement.memory_working_set().unwrap();
     assert!(held >= 40 << 20, "{held} bytes");

@@ -47,6 +47,9 @@ pub fn needs(requirements: TokenStream, test: TokenStream) -> TokenStream {
 fn reason_to_skip(requirement: &str) -> Result<&'static str, String> {
     let found = REQUIREMENTS.iter().find(|(name, _)| *name == requirement);
     found.map(|(_, reason)| *reason).ok_or_else(|| {
-        format!("unknown requirement `{requirement}`; these are known: {}", REQUIREMENTS.map(|(name, _)| name).join(", "))
+        format!(
+            "unknown requirement `{requirement}`; these are known: {}",
+            REQUIREMENTS.map(|(name, _)| name).join(", ")
+        )
     })
 }

@@ -107,16 +107,12 @@ fn generated_traces() {
     }
 }
 
-/// A day of 400 measured machines. Not in the repository: `shared/data` beside it (or above) may have the file.
+/// One day of 400 PlanetLab machines. The trace is not in the repository.
+#[testing::needs(traces)]
 #[test]
-fn measured_machines() {
-    const FILE: &str = "shared/data/planetlab-20110303.csv";
-    let found = Path::new(env!("CARGO_MANIFEST_DIR"))
-        .ancestors()
-        .find_map(|dir| fs::read_to_string(dir.join(FILE)).ok());
-    let Some(text) = found else {
-        return println!("skipped: there is no {FILE} in any directory above");
-    };
+fn on_the_planetlab_trace_forecasts_are_rarely_too_low_and_save_most_cpu() {
+    let file = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../shared/data/planetlab-20110303.csv");
+    let text = fs::read_to_string(file).unwrap();
     let mut trace = Trace::default();
     for line in text.lines().skip(1) {
         let cells: Vec<&str> = line.split(',').collect();
