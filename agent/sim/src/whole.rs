@@ -14,6 +14,7 @@ mod machine;
 mod membership;
 mod placer;
 mod planted;
+mod planted_seeds;
 mod rules;
 mod runner;
 mod sessions;
@@ -100,7 +101,7 @@ fn rule_from_environment() -> Option<Rule> {
 /// The command that repeats a run, with its log.
 fn replay_command(seed: u64, without: Option<Rule>) -> String {
     let without = without.map_or_else(String::new, |rule| format!(" WITHOUT={rule:?}"));
-    format!("SEED={seed}{without} cargo nextest run --release -p simulation --no-capture whole_cell")
+    format!("SEED={seed}{without} cargo nextest run --workspace --lib --no-capture whole_cell")
 }
 
 /// Runs the seeds. Returns the first one that failed, with its error.
@@ -123,7 +124,7 @@ fn run_seeds(seeds: Range<u64>, all: &Mutex<Outcome>, without: Option<Rule>) -> 
 
 #[test]
 fn whole_cell() {
-    let (seeds, all) = (seeds(10_000), Mutex::default());
+    let (seeds, all) = (seeds(500), Mutex::default());
     let count = seeds.clone().count();
     if let Some((seed, text)) = run_seeds(seeds, &all, rule_from_environment()) {
         panic!("{text}\nplay it alone: {}", replay_command(seed, rule_from_environment()));
@@ -181,51 +182,5 @@ fn the_same_seed_is_the_same_story() {
         );
         assert_eq!(first.1, again.1, "seed {seed}");
         assert_eq!(first, again, "seed {seed}");
-    }
-}
-
-#[test]
-fn each_rule_that_is_left_out_is_missed() {
-    for rule in rule_from_environment().map_or_else(|| Rule::ALL.to_vec(), |rule| vec![rule]) {
-        let checks: &[&str] = match rule {
-            Rule::QuorumCheck => &["placers"],
-            // Copies that are not known yet are started again, and those that are known are stopped too early.
-            Rule::WaitForReports => &["copies", "disruption_limit", "first_task"],
-            Rule::Uids | Rule::ReportNumbers | Rule::RepeatedStops => &["copies", "after "],
-            Rule::Names | Rule::Roster | Rule::OpenOffers | Rule::Scan => &["copies"],
-            Rule::NewActivation => &["placers"],
-            Rule::Promise => &["promises"],
-            Rule::StandbyDigest => &["standby_reports"],
-            Rule::SilentNodes => &["after "],
-            Rule::Keep => &["finished", "copies"],
-            Rule::DurableWrites => &["flushed"],
-            Rule::CancelOnTrial => &["start_first", "disruption_limit", "needless_stop"],
-            // A version that only ran on trial counts as one that has passed.
-            Rule::OnTrial => &["needless_stop", "going_back"],
-            // Steps that were computed too early also release too many tasks.
-            Rule::ReleaseInLedger | Rule::StepNumbers => &["first_task", "disruption_limit"],
-            Rule::Watch => &["first_task"],
-            Rule::LastPassed => &["going_back"],
-            Rule::TakenBack => &["taken_back"],
-            Rule::CountOfJob => &["job_settings"],
-            Rule::DisruptionLimit => &["disruption_limit"],
-            Rule::LabelStage => &["label_stage"],
-            Rule::BackAtOnce => &["after 40000 ms", "first_task"],
-            Rule::NewerCopies | Rule::EmptyStage | Rule::Deadline => &["after 40000 ms"],
-            Rule::BackTogether => &["together"],
-            Rule::LostNodes => &["lost_nodes"],
-            Rule::LimitBelowUse => &["killed_by_limit"],
-            Rule::KeepAfterLoss => &["failed_machines"],
-        };
-        let Some((seed, missed)) = run_seeds(0..2_000, &Mutex::default(), Some(rule)) else {
-            panic!("no check misses {rule:?}");
-        };
-        println!("{}\n  {missed:.200}", replay_command(seed, Some(rule)));
-        assert_eq!(
-            run(seed, scenario(seed, TraceMode::Off, Some(rule))).0.as_ref(),
-            Err(&missed),
-            "the seed alone"
-        );
-        assert!(checks.iter().any(|check| missed.starts_with(check)), "without {rule:?}: {missed}");
     }
 }

@@ -21,7 +21,8 @@ pub const SUBCOMMAND: &str = "evaluate-configuration";
 /// The beginning of the file that is the child's standard error: its [`Position`]. Behind it is what it writes in its last moments.
 pub(crate) const PAGE_BYTES: u64 = 4096;
 pub(crate) const MAX_MEMORY_GIB: u64 = 1;
-pub(crate) const MAX_CPU_S: u64 = 2;
+/// The unoptimised interpreter of the quick build needs about 3 s for the steps that a file may take.
+pub(crate) const MAX_CPU_S: u64 = if cfg!(debug_assertions) { 8 } else { 2 };
 /// What the runtime says of a panic or a stack overflow fits in.
 const MAX_ERROR_BYTES: u64 = 64 << 10;
 

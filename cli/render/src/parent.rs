@@ -27,8 +27,9 @@ use crate::{
     sources::Sources,
 };
 
-/// The limit of CPU time is lower. This one is for a process that is stopped.
-const MAX_TIME: Duration = Duration::from_secs(10);
+/// Ends a process that is stopped, and therefore never reaches its limit of CPU time. It is long enough for a process that
+/// gets only a small share of a busy machine.
+const MAX_TIME: Duration = Duration::from_secs(15 * MAX_CPU_S);
 /// Of all messages of the child.
 const MAX_OUTPUT_BYTES: u64 = 64 << 20;
 

@@ -1,6 +1,6 @@
 #![allow(clippy::unwrap_used)]
 
-use std::{cell::RefCell, collections::BTreeMap};
+use std::{cell::RefCell, collections::BTreeMap, thread};
 
 use serde_json::{Value, json};
 
@@ -31,11 +31,16 @@ impl Host for Files {
 }
 
 fn run(files: &[(&'static str, &'static str)], arguments: &[(&str, &str)], test: bool) -> Rendered {
-    let host = Files(files.iter().copied().collect(), RefCell::default());
-    let position = Position::default();
-    let first = host.read(files[0].0, "").unwrap();
-    let arguments = arguments.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
-    evaluate(&Context::new(&host, &position), first, arguments.collect(), None, test)
+    let render = || {
+        let host = Files(files.iter().copied().collect(), RefCell::default());
+        let position = Position::default();
+        let first = host.read(files[0].0, "").unwrap();
+        let arguments = arguments.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
+        evaluate(&Context::new(&host, &position), first, arguments.collect(), None, test)
+    };
+    // covey evaluates files on the main thread of a process, which has a larger stack than the thread of a test.
+    let like_main_thread = thread::Builder::new().stack_size(8 << 20);
+    thread::scope(|scope| like_main_thread.spawn_scoped(scope, render).unwrap().join().unwrap())
 }
 
 /// The jobs of a file that has no problems.

@@ -60,7 +60,7 @@ fn no_file_can_harm_who_renders_it() {
         ),
         (
             "x = 1\ny = max(range(2000000000))\n",
-            "this, or the statement after it, takes more than 2 s of CPU time",
+            " s of CPU time",
         ),
         (
             "load('/etc/shadow', 'x')\n",

@@ -1,0 +1,89 @@
+//! Proves that the checks work: with each rule switched off, a run must fail for the expected reason.
+//!
+//! Searching for such a run takes minutes, so `planted_seeds.txt` stores one seed for each rule. A change to the simulation can
+//! make a stored seed harmless. `UPDATE=1` then searches for a new one.
+
+use std::{collections::BTreeMap, env, fs, sync::Mutex};
+
+use super::{machine::NEWER, replay_command, rules::Rule, run_seeds, scenario, world::TraceMode};
+use crate::runtime::run;
+
+const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/whole/planted_seeds.txt");
+/// A rule that no check misses in this many seeds is not checked well enough.
+const MAX_SEEDS: u64 = 2_000;
+
+/// How the failure of a run without this rule may begin: with the name of a check, or with a timeout.
+fn expected_failures(rule: Rule) -> &'static [&'static str] {
+    match rule {
+            Rule::QuorumCheck => &["placers"],
+            // Copies that are not known yet are started again, and those that are known are stopped too early.
+            Rule::WaitForReports => &["copies", "disruption_limit", "first_task"],
+            Rule::Uids | Rule::ReportNumbers | Rule::RepeatedStops => &["copies", "after "],
+            Rule::Names | Rule::Roster | Rule::OpenOffers | Rule::Scan => &["copies"],
+            Rule::NewActivation => &["placers"],
+            Rule::Promise => &["promises"],
+            Rule::StandbyDigest => &["standby_reports"],
+            Rule::SilentNodes => &["after "],
+            Rule::Keep => &["finished", "copies"],
+            Rule::DurableWrites => &["flushed"],
+            Rule::CancelOnTrial => &["start_first", "disruption_limit", "needless_stop"],
+            // A version that only ran on trial counts as one that has passed.
+            Rule::OnTrial => &["needless_stop", "going_back"],
+            // Steps that were computed too early also release too many tasks.
+            Rule::ReleaseInLedger | Rule::StepNumbers => &["first_task", "disruption_limit"],
+            Rule::Watch => &["first_task"],
+            Rule::LastPassed => &["going_back"],
+            Rule::TakenBack => &["taken_back"],
+            Rule::CountOfJob => &["job_settings"],
+            Rule::DisruptionLimit => &["disruption_limit"],
+            Rule::LabelStage => &["label_stage"],
+            Rule::BackAtOnce => &["after 40000 ms", "first_task"],
+            Rule::NewerCopies | Rule::EmptyStage | Rule::Deadline => &["after 40000 ms"],
+            Rule::BackTogether => &["together"],
+            Rule::LostNodes => &["lost_nodes"],
+            Rule::LimitBelowUse => &["killed_by_limit"],
+            Rule::KeepAfterLoss => &["failed_machines"],
+        }
+}
+
+fn is_expected(rule: Rule, failure: &str) -> bool {
+    expected_failures(rule).iter().any(|check| failure.starts_with(check))
+}
+
+/// The failure of one run without the rule. `None`: all checks have passed.
+fn failure_without(rule: Rule, seed: u64) -> Option<String> {
+    run(seed, scenario(seed, TraceMode::Off, Some(rule))).0.err()
+}
+
+/// Finds a seed that fails without the rule.
+fn search(rule: Rule) -> u64 {
+    let Some((seed, failure)) = run_seeds(0..MAX_SEEDS, &Mutex::default(), Some(rule)) else {
+        panic!("no check misses {rule:?}");
+    };
+    println!("{}\n  {failure:.200}", replay_command(seed, Some(rule)));
+    assert!(is_expected(rule, &failure), "without {rule:?}: {failure}");
+    assert_eq!(failure_without(rule, seed), Some(failure), "the seed must fail in the same way when it runs alone");
+    seed
+}
+
+#[test]
+fn without_any_one_rule_its_stored_seed_fails_a_check() {
+    ledger::assume_level(NEWER);
+    let stored = fs::read_to_string(FILE).unwrap();
+    let lines = stored.lines().map(|line| line.split_once(' ').unwrap());
+    let mut seeds: BTreeMap<String, u64> = lines.map(|(rule, seed)| (rule.to_owned(), seed.parse().unwrap())).collect();
+    for rule in Rule::ALL {
+        let name = format!("{rule:?}");
+        let failure = seeds.get(&name).and_then(|seed| failure_without(rule, *seed));
+        if failure.as_ref().is_some_and(|failure| is_expected(rule, failure)) {
+            continue;
+        }
+        assert!(
+            env::var_os("UPDATE").is_some(),
+            "without {name}, the stored seed gives {failure:?}; run this test with UPDATE=1 to search for a new seed"
+        );
+        seeds.insert(name, search(rule));
+        let text: String = seeds.iter().map(|(rule, seed)| format!("{rule} {seed}\n")).collect();
+        fs::write(FILE, text).unwrap();
+    }
+}
