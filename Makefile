@@ -2,7 +2,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help build deb test-deb test test-vm test-previous test-arm week demo book picture recording bench sim soak fuzz fresh long fmt lint
+.PHONY: help build deb test-deb test test-vm test-arm week demo book picture recording bench sim soak fuzz fresh long fmt lint
 
 TRIPLE     := $(shell uname -m)-unknown-linux-gnu
 TARGET_DIR := $(abspath $(or $(CARGO_TARGET_DIR),target))
@@ -35,7 +35,6 @@ help:
 	  'make test-deb [AGAIN=1]         install, upgrade and remove the package in virtual machines; AGAIN: compare it with a second build' \
 	  'make test                       install missing packages and run all tests' \
 	  'make test-vm [SCENARIO=NAME]    run end-to-end tests of a cell on virtual machines with a stock kernel' \
-	  'make test-previous              build the previous release from its commit, and run it in one cell with this version' \
 	  'make test-arm                   build the package for arm64, and run containers with its binary on an emulated machine' \
 	  'make week [HOSTS=namespaces]    live through the week of a team on five virtual machines with the package, and time each command' \
 	  'make demo                       run a cell of three hosts on this machine through failures and overcommit (about 1 minute)' \
@@ -51,7 +50,7 @@ help:
 	  'make soak [MINUTES=120]         run updates, drains and batch jobs on five hosts, with a random fault each minute' \
 	  'make fresh [RUN=COMMAND]        run make build, test and demo (or COMMAND) in a minimal Debian with only the Rust toolchain;' \
 	  '                                KEEP=1 keeps the build results for the next run' \
-	  'make long                       run the tests that are too slow for make test: sim, test-previous, test-vm, test-deb, week, fresh (hours)'
+	  'make long                       run the tests that are too slow for make test: sim, test-vm, test-deb, week, fresh (hours)'
 
 BENCHES := start submit agent-kills cycles start-cycle starts shim-memory memory many estimate idle page scrape logs upgrades beside antagonists hog jump valley cell-up cell-submit previous cell-crash cell-placer cell-upgrade rotate false-deaths recover secrets compose closed pull system submissions placer-kills reclaimed strict alerts allocs schedule pipeline controller whatif snapshot backup history sql names domain updates soak render death-50 page-render agents swim placement install package
 
@@ -113,18 +112,13 @@ test-vm: build test-programs
 	@COVEY=$(COVEY) COVEY_LAB_VM=1 $(NEXTEST) --test it --profile long \
 	  --run-ignored all -E 'package(test-vms)' $(SCENARIO:%=scenarios::%::)
 
-test-previous: build
-	$(needs) test
-	@previous=$$(test-vms/scripts/previous); COVEY=$(COVEY) COVEY_PREVIOUS=$$previous cargo nextest run --release --locked \
-	  --workspace --test scenarios --profile long --run-ignored only previous_release
-
 # See docs/testing.md. PART=readme or PART=week runs one of its parts.
 HOSTS ?= vms
 week: build $(if $(filter vms,$(HOSTS)),deb)
 	$(if $(filter vms namespaces,$(HOSTS)),,$(error HOSTS is vms or namespaces))
 	$(needs) test
 	$(if $(filter vms,$(HOSTS)),$(needs) fresh)
-	@previous=$$(test-vms/scripts/previous); COVEY=$(COVEY) COVEY_PREVIOUS=$$previous \
+	@COVEY=$(COVEY) \
 	  COVEY_PACKAGE=$(if $(filter vms,$(HOSTS)),$(CURDIR)/target/debian/covey_amd64.deb) \
 	  cargo test --release --locked --workspace --test week -- $(PART)
 
@@ -188,7 +182,6 @@ fresh:
 # One after another, because each needs all CPUs. 10 rounds of the scenario `linearizable` have 20 crashes.
 long:
 	$(MAKE) sim
-	$(MAKE) test-previous
 	ROUNDS=10 $(MAKE) test-vm
 	$(MAKE) test-deb AGAIN=1
 	$(MAKE) week

@@ -41,7 +41,7 @@ pub use self::{
 pub use crate::server::not_started::NOT_STARTED;
 use crate::{config::Config, memory};
 
-/// For tests of upgrades: the ledger level that this agent knows, instead of that of its version.
+/// For tests of upgrades: the ledger level that this agent knows, instead of the level in its build stamp.
 const TEST_LEVEL: &str = "COVEY_TEST_LEDGER_LEVEL";
 /// For tests of the rules for large cells: the number of members from which they apply.
 const TEST_LARGE_CELL: &str = "COVEY_TEST_LARGE_CELL";
@@ -82,9 +82,8 @@ async fn run_until_end(config: Config, ready: Box<dyn FnOnce(Ready) + '_>) -> Re
     // files have an explicit mode.
     umask(Mode::S_IWGRP | Mode::S_IWOTH);
     memory::prepare();
-    if let Some(level) = env::var(TEST_LEVEL).ok().and_then(|level| level.parse().ok()) {
-        ledger::assume_level(level);
-    }
+    let test_level = env::var(TEST_LEVEL).ok().and_then(|level| level.parse().ok());
+    ledger::assume_level(test_level.unwrap_or_else(crate::upgrade::stamped_level));
     if let Some(members) = env::var(TEST_LARGE_CELL).ok().and_then(|members| members.parse().ok()) {
         crate::standby::assume_large_from(members);
     }

@@ -23,8 +23,8 @@ use nix::{
 use serde::{Serialize, de::DeserializeOwned};
 
 /// The newest format that this build writes and reads. Changes are additive: version N−1 can read what
-/// version N wrote, until the ledger's level rises (see `format`).
-pub const FORMAT: u32 = 2;
+/// version N wrote, until the ledger's level rises (see `format`). covey 1.x reads up to format 2, so it refuses this one.
+pub const FORMAT: u32 = 3;
 
 /// How long an agent waits for the lock. If an agent is killed while it starts a process, that process holds
 /// the lock until it has executed its program.
@@ -50,6 +50,15 @@ pub enum DirError {
         env!("CARGO_PKG_VERSION")
     )]
     Newer { path: PathBuf, by: String, format: u32 },
+    #[error(
+        "{path} was written by covey {version}, and covey {} cannot use it. Nothing in it was changed. To move to this \
+         version, make backups with covey 1.0.0: `covey volume store set STORE --password-file FILE`, then `covey volume \
+         backup JOB/INDEX` for each task with volumes, and `covey snapshot save cell.json --password-file FILE`. Then start a \
+         new cell with new data directories, set the same store, and run `covey volume restore JOB/INDEX --on NODE` and \
+         `covey snapshot restore cell.json --password-file FILE`. See \"From 1.x\" in upgrades.md",
+        env!("CARGO_PKG_VERSION")
+    )]
+    EarlierMajor { path: PathBuf, version: String },
     #[error(
         "{path} belongs to a cell that has finished an upgrade: its ledger has level {level}, and this is covey {}, which knows \
          level {known}. A downgrade is not possible any more: install the newer version again",
@@ -217,7 +226,10 @@ pub(crate) fn lock(dir: &Path) -> Result<Flock<File>, DirError> {
 }
 
 /// Locks a directory, after the check that only root can have written to it.
+///
+/// A directory of an earlier major version is refused first, because the check changes modes and the lock file gets our pid.
 pub(crate) fn lock_private(dir: &Path) -> Result<Flock<File>, DirError> {
+    format::check_major(dir)?;
     restrict::restrict_all(dir)?;
     lock(dir)
 }
@@ -277,7 +289,7 @@ mod tests {
         let text = fs::read_to_string(dir.join("format")).unwrap();
         assert_eq!(
             text,
-            format!("{{\n  \"format\": 1,\n  \"written_by\": \"covey {}\"\n}}\n", env!("CARGO_PKG_VERSION"))
+            format!("{{\n  \"format\": 3,\n  \"written_by\": \"covey {}\"\n}}\n", env!("CARGO_PKG_VERSION"))
         );
         drop(DataDir::open(&dir).unwrap());
     }
@@ -301,10 +313,10 @@ mod tests {
         assert_eq!(fs::read_dir(temp.path()).unwrap().count(), 1);
 
         let newer = tempfile::tempdir().unwrap();
-        let text = r#"{"format":3,"written_by":"covey 9.1.0","more":true}"#;
+        let text = r#"{"format":4,"written_by":"covey 9.1.0","more":true}"#;
         fs::write(newer.path().join("format"), text).unwrap();
         let error = DataDir::open(newer.path()).unwrap_err().to_string();
-        assert!(error.contains("was written by covey 9.1.0 in format 3"), "{error}");
+        assert!(error.contains("was written by covey 9.1.0 in format 4"), "{error}");
         assert_eq!(fs::read_to_string(newer.path().join("format")).unwrap(), text);
 
         fs::write(newer.path().join("format"), "{").unwrap();

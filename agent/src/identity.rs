@@ -33,11 +33,6 @@ pub enum IdentityError {
          start with a new directory"
     )]
     Damaged { dir: String, file: &'static str, source: TlsError },
-    #[error(
-        "identity.json of {dir} holds no certificate, and without authority.json none can be made: restore both from a \
-         copy, or join the cell with a new directory (--join, --token)"
-    )]
-    NoCertificate { dir: String },
     #[error("{dir} belongs to the cell `{has}`, not `{wanted}`: leave out --cell, or use another directory")]
     OtherCell { dir: String, has: String, wanted: String },
     #[error(
@@ -64,10 +59,10 @@ pub struct Identity {
     /// The fingerprint of the authority that the node trusts. It is the cell's id, unless a recovery or a rotation has made a new authority.
     pub cell: CellId,
     pub cell_name: String,
-    /// The newest certificate of this node, PEM. Identities of the first release do not have one.
-    pub certificate: Option<String>,
+    /// The newest certificate of this node, PEM.
+    pub certificate: String,
     /// The certificate of the cell's certificate authority, PEM.
-    pub authority: Option<String>,
+    pub authority: String,
     /// During a rotation: the new authority until the node switches to it, then the old one.
     pub other: Option<OtherAuthority>,
     /// Only for a node that joined: the activation in force when the ledger admitted it (PROTOCOL 8).
@@ -121,10 +116,7 @@ impl Identity {
         let fits = |it: Credentials| {
             (it.subject.node, &it.subject.name, &it.cell) == (self.node, &self.name, &self.cell)
         };
-        match self.certificate {
-            Some(_) => self.credentials().is_ok_and(fits),
-            None => Key::from_pem(&self.key).is_ok_and(|key| key.node() == self.node),
-        }
+        self.credentials().is_ok_and(fits)
     }
 
     /// Reads the identity in `dir`, or creates a new node in a new cell. If the node has the authority's key,
@@ -142,7 +134,7 @@ impl Identity {
         let was = Identity::read(dir)?;
         let mut is = match &was {
             Some(found) => found.clone(),
-            None => Identity::make(dir, name, cell.unwrap_or("covey"))?,
+            None => Identity::make(dir, name, cell.unwrap_or("covey"), now)?,
         };
         if let Some(wanted) = cell
             && wanted != is.cell_name
@@ -156,18 +148,12 @@ impl Identity {
             let (dir, has) = (dir.path().display().to_string(), is.name);
             return Err(IdentityError::OtherName { dir, has, wanted: name.to_string() });
         }
-        if is.certificate.is_some() {
-            // First: a damaged identity must not cost the authority its file.
-            is.credentials().map_err(damaged(dir, IDENTITY))?;
-        }
-        match is.authority(dir)? {
-            Some(authority) if is.wants_renewal(now).map_err(damaged(dir, IDENTITY))? => {
-                is.issue(&authority, now)?
-            }
-            None if is.certificate.is_none() => {
-                return Err(IdentityError::NoCertificate { dir: dir.path().display().to_string() });
-            }
-            _ => {}
+        // First: a damaged identity must not cost the authority its file.
+        is.credentials().map_err(damaged(dir, IDENTITY))?;
+        if let Some(authority) = is.authority(dir)?
+            && is.wants_renewal(now).map_err(damaged(dir, IDENTITY))?
+        {
+            is.issue(&authority, now)?;
         }
         is.credentials().map_err(damaged(dir, IDENTITY))?;
         if was.as_ref() != Some(&is) {
@@ -176,7 +162,12 @@ impl Identity {
         Ok(is)
     }
 
-    fn make(dir: &DataDir, name: Option<&str>, cell_name: &str) -> Result<Identity, IdentityError> {
+    fn make(
+        dir: &DataDir,
+        name: Option<&str>,
+        cell_name: &str,
+        now: SystemTime,
+    ) -> Result<Identity, IdentityError> {
         // Names are checked first, so that a refused start writes nothing.
         let cell_name = valid_name(cell_name).map_err(|_| IdentityError::CellName(cell_name.to_string()))?;
         let name = name.map_or_else(|| Ok(host_name()), valid_name)?;
@@ -192,6 +183,7 @@ impl Identity {
             }
         };
         let authority = Authority::open(&held, &cell_name).map_err(damaged(dir, AUTHORITY))?;
+        let certificate = authority.issue(key.public(), &name, now)?;
         Ok(Identity {
             version: 1,
             node: key.node(),
@@ -199,8 +191,8 @@ impl Identity {
             key: key.pem(),
             cell: authority.cell().clone(),
             cell_name,
-            certificate: None,
-            authority: Some(authority.certificate().to_string()),
+            certificate,
+            authority: authority.certificate().to_string(),
             other: None,
             admitted: None,
             members: Vec::new(),
@@ -210,9 +202,7 @@ impl Identity {
 
     /// The credentials that the node presents to others.
     pub fn credentials(&self) -> Result<Credentials, TlsError> {
-        let (certificate, authority) = (self.certificate.as_deref(), self.authority.as_deref());
-        let present =
-            Credentials::new(&self.key, certificate.unwrap_or_default(), authority.unwrap_or_default())?;
+        let present = Credentials::new(&self.key, &self.certificate, &self.authority)?;
         Ok(match &self.other {
             Some(other) => {
                 present.with_other(Credentials::new(&self.key, &other.certificate, &other.authority)?)
@@ -268,8 +258,8 @@ impl Identity {
             key: key.pem(),
             cell: cell.clone(),
             cell_name: new.cell,
-            certificate: Some(new.certificate),
-            authority: Some(new.authority),
+            certificate: new.certificate,
+            authority: new.authority,
             other: None,
             admitted: Some(new.promise),
             members: new.members,
@@ -288,9 +278,6 @@ impl Identity {
     }
 
     fn wants_renewal(&self, now: SystemTime) -> Result<bool, TlsError> {
-        if self.certificate.is_none() {
-            return Ok(true);
-        }
         let credentials = self.credentials()?;
         let (from, _) = credentials.validity()?;
         // The certificate was issued while the clock was far ahead, so no node would accept it.
@@ -299,9 +286,8 @@ impl Identity {
 
     fn issue(&mut self, authority: &Authority, now: SystemTime) -> Result<(), IdentityError> {
         let key = Key::from_pem(&self.key)?;
-        let certificate = authority.issue(key.public(), &self.name, now)?;
-        self.certificate = Some(certificate);
-        self.authority = Some(authority.certificate().to_string());
+        self.certificate = authority.issue(key.public(), &self.name, now)?;
+        self.authority = authority.certificate().to_string();
         Ok(())
     }
 

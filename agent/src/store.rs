@@ -23,7 +23,6 @@ use host::compact::compact;
 use placement::{ids::Activation, node::FailureRecord};
 use redb::TableDefinition;
 use tokio::sync::oneshot;
-use wire::EventRecord;
 
 use self::owners::KnownOwners;
 pub use self::owners::MAX_OWNERS;
@@ -39,8 +38,6 @@ const TASKS: TableDefinition<&str, &[u8]> = TableDefinition::new("tasks");
 const META: TableDefinition<&str, &[u8]> = TableDefinition::new("meta");
 /// `OWNER/NAME` → the usage history of the job, in JSON.
 const HISTORY: TableDefinition<&str, &[u8]> = TableDefinition::new("history");
-/// Sequence number → `EventRecord`. Only earlier versions have written it.
-const EVENTS: TableDefinition<u64, &[u8]> = TableDefinition::new("events");
 /// Owner → the number of its range of user ids on this node.
 const OWNERS: TableDefinition<&str, u32> = TableDefinition::new("owners");
 /// Task key → a record that could not be decoded.
@@ -101,8 +98,6 @@ pub struct StoredState {
     pub restored: bool,
     /// It is the first start since the machine was switched on: the machine has no record of an earlier one.
     pub after_boot: bool,
-    /// Events of an earlier version, for the history. They are deleted here.
-    pub events: Vec<EventRecord>,
     /// Records that could not be decoded, by key, and why. They are kept in a table of their own.
     pub quarantined: Vec<(String, String)>,
     /// The estimator's state, as it was saved.

@@ -11,8 +11,8 @@ pub(crate) mod switch;
 pub(crate) mod transfer;
 
 pub use self::{
-    binary::{BinaryError, Inspected, inspect, version},
+    binary::{BinaryError, Inspected, inspect, level as stamped_level, version},
     launch::hand_over,
 };
 pub(crate) use self::{launch::execute, switch::Upgrades};
-pub use agent_core::upgrade::{by_package, choice::is_older};
+pub use agent_core::upgrade::choice::is_older;

@@ -6,6 +6,7 @@ use placement::{
     intent::Intent,
     ledger::{Refusal, level::LEVEL},
     simulate::{Node, Task},
+    version::is_earlier_major,
 };
 use serde::Deserialize;
 use wire::snapshot::{CellSnapshot, FORMAT, MAX_SNAPSHOT_BYTES, SnapshotHeader};
@@ -38,7 +39,12 @@ pub(crate) fn parse(bytes: &[u8], path: &Path) -> Result<CellSnapshot, Refusal> 
     let SnapshotHeader { format, version } =
         serde_json::from_slice::<Any>(bytes).map_err(unreadable)?.covey_snapshot;
     let known = (format <= FORMAT).then(|| serde_json::from_slice::<CellSnapshot>(bytes));
-    let known = known.transpose().map_err(unreadable)?.filter(|snapshot| snapshot.ledger.level <= LEVEL);
+    let mut known = known.transpose().map_err(unreadable)?;
+    if let Some(snapshot) = known.as_mut().filter(|_| is_earlier_major(&version)) {
+        // Levels start again with each major version, so the level in the file means nothing to this one.
+        snapshot.ledger.level = LEVEL;
+    }
+    let known = known.filter(|snapshot| snapshot.ledger.level <= ::agent::upgrade::stamped_level());
     let newer = format!("has the newer format of covey {}", version.escape_debug());
     known.ok_or_else(|| invalid(newer, Some("use that version")))
 }

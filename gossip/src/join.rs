@@ -113,7 +113,9 @@ fn check(value: Value, binding: &Binding) -> Result<CertificateRequest, Refusal>
             "this cell uses {PROTOCOL} (covey {VERSION}), the new member {} (covey {})",
             spoken.protocol, spoken.version
         );
-        let hint = format!("install covey {VERSION} on it, or upgrade the cell first");
+        let hint = format!(
+            "different major versions do not work together: install covey {VERSION} on the new member"
+        );
         return Err(Refusal::new("invalid", message, Some(&hint)));
     }
     let join = JoinRequest::deserialize(value).map_err(|e| malformed(&e.to_string()))?;

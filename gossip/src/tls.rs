@@ -35,7 +35,8 @@ pub use verify::{Servers, validity};
 
 /// ALPN protocol between members of the cell, which both have certificates.
 pub const ALPN: &[u8] = wire::PROTOCOL.as_bytes();
-/// ALPN protocol for clients with a token and no certificate. They may only join.
+/// ALPN protocol for clients with a token and no certificate. They may only join. It is the same in all major versions,
+/// so that a member can tell a client of another version why it is refused.
 pub(crate) const ALPN_JOIN: &[u8] = b"covey-join/1";
 
 /// A key or certificate cannot be used.

@@ -343,7 +343,10 @@ async fn connect(
     let connecting = connecting.map_err(|source| ConnectError::Dial { to: to.to_string(), source })?;
     let connected = tokio::time::timeout(CONNECT_TIMEOUT, connecting).await;
     let connected = connected.map_err(|_| ConnectError::Silent { to: to.to_string() })?;
-    connected.map_err(|source| ConnectError::Lost { to: to.to_string(), source })
+    connected.map_err(|source| match conflicts::is_other_version(&source) {
+        true => ConnectError::OtherVersion { to: to.to_string() },
+        false => ConnectError::Lost { to: to.to_string(), source },
+    })
 }
 
 fn binding(connection: &Connection) -> Option<Binding> {

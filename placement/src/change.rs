@@ -40,7 +40,6 @@ pub fn required_change(old: &TaskSpec, new: &TaskSpec) -> Change {
     bare.image.clone_from(&old.image);
     if new.pinned().includes(old.pinned()) {
         bare.digest.clone_from(&old.digest);
-        bare.variants.clone_from(&old.variants);
     }
     if bare == *old {
         return Change::Metadata;
@@ -96,7 +95,7 @@ pub fn describe(old: &TaskSpec, new: &TaskSpec) -> String {
     number("stop_after_ms", or_none(old.stop_after_ms), or_none(new.stop_after_ms));
     number("retries", old.retries.to_string(), new.retries.to_string());
     number("image", old.image.clone(), new.image.clone());
-    if old.variants != new.variants {
+    if old.digest != new.digest && new.pinned().includes(old.pinned()) {
         words.push("the index of its image".into());
     }
     if was.metrics != now.metrics {

@@ -9,9 +9,6 @@ use alloc::{
 /// The label with a node's architecture.
 pub const ARCH: &str = "arch";
 
-/// The ledger level from which jobs keep more of an image than one digest.
-pub const VARIANTS_LEVEL: u32 = 7;
-
 /// A processor architecture for which covey is built.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, strum::EnumString, strum::IntoStaticStr)]
 pub enum Architecture {
@@ -42,8 +39,7 @@ pub(crate) fn is_same_value(label: &str, a: &str, b: &str) -> bool {
 
 /// What the name of an image was resolved to, as the ledger stores it: `DIGEST amd64=MANIFEST arm64=MANIFEST` (PROTOCOL 200).
 ///
-/// `DIGEST` is that of the image's index; of an image without one, that of its manifest. A digest alone is a manifest for amd64:
-/// earlier versions stored nothing else, and ran on nothing else.
+/// `DIGEST` is that of the image's index; of an image without one, that of its manifest. A digest alone is short for a manifest for amd64.
 #[derive(Debug, Clone, Copy)]
 pub struct Pinned<'a>(pub &'a str);
 
@@ -64,7 +60,7 @@ impl<'a> Pinned<'a> {
         self.0.split_once(' ').map_or(self.0, |(digest, _)| digest)
     }
 
-    /// Whether it is a digest alone, which all versions of covey can read.
+    /// Whether it is a digest alone.
     pub fn is_plain(self) -> bool {
         !self.0.contains(' ')
     }
@@ -82,7 +78,7 @@ impl<'a> Pinned<'a> {
         Architecture::ALL.into_iter().filter_map(move |of| Some((of, self.manifest(of)?)))
     }
 
-    /// The manifest for amd64, or else another one. Earlier versions would have stored this.
+    /// The manifest for amd64, or else another one.
     pub fn first_manifest(self) -> &'a str {
         self.manifests().next().map_or(self.digest(), |(_, manifest)| manifest)
     }
@@ -117,11 +113,6 @@ impl<'a> Pinned<'a> {
 /// Whether `other` has each image of `images` under the same name (PROTOCOL 202).
 pub(crate) fn has_same_images(other: &BTreeMap<String, String>, images: &BTreeMap<String, String>) -> bool {
     images.iter().all(|(name, one)| other.get(name).is_some_and(|other| Pinned(one).is_same(Pinned(other))))
-}
-
-/// Whether voters below [`VARIANTS_LEVEL`] could not use these images.
-pub(crate) fn has_variants(images: &BTreeMap<String, String>) -> bool {
-    images.values().any(|image| !Pinned(image).is_plain())
 }
 
 #[cfg(test)]

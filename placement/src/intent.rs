@@ -20,7 +20,7 @@ use crate::{
     ids::{JobKey, NodeId, TaskKey, Uid, Version},
     image::is_same_value,
     job::{Job, Kind, Template, document::with_job_settings, update::Stage},
-    ledger::{Freeze, JobRecord, Ledger, Recoveries, Update, UpdateState, level},
+    ledger::{Freeze, JobRecord, Ledger, Recoveries, Update, UpdateState},
     task::{Report, TaskSpec},
 };
 
@@ -34,8 +34,6 @@ pub struct Intent {
     pub cell: u64,
     /// Index of the last entry applied.
     pub applied: u64,
-    /// The ledger's level: updates with stages need 2.
-    pub level: u32,
     pub jobs: BTreeMap<JobKey, Arc<DesiredJob>>,
     /// The nodes that a recovery has not heard, and that have neither returned nor been declared off.
     pub unheard: BTreeSet<NodeId>,
@@ -114,7 +112,7 @@ impl Intent {
     /// Reads all but the jobs.
     fn read_cell(&mut self, ledger: &Ledger) {
         self.cell = ledger.cell.as_ref().map_or(0, |c| c.generation);
-        (self.applied, self.level) = (ledger.applied, ledger.level);
+        self.applied = ledger.applied;
         (self.unheard, self.recoveries) = (ledger.unheard(), ledger.recoveries.clone());
         (self.freeze, self.thawed_ms) = (ledger.freeze.clone(), ledger.thawed_ms);
     }
@@ -142,7 +140,7 @@ impl Intent {
     pub fn from_jobs(cell: u64, applied: u64, jobs: BTreeMap<JobKey, Arc<DesiredJob>>) -> Intent {
         let by_uid = jobs.values().map(|w| (w.record.uid, w.key.clone())).collect();
         let timed = jobs.values().filter(|job| job.is_timed()).map(|job| job.key.clone()).collect();
-        Intent { cell, applied, level: level::LEVEL, jobs, by_uid, timed, ..Intent::default() }
+        Intent { cell, applied, jobs, by_uid, timed, ..Intent::default() }
     }
 
     /// The names of the jobs that were added, changed or removed since `before`, from which this one was read.

@@ -13,7 +13,6 @@ mod health;
 pub mod keys;
 pub mod monitoring;
 pub mod name;
-pub(crate) mod node_level;
 pub mod quantity;
 pub mod selector;
 pub mod signal;

@@ -74,14 +74,17 @@ pub use domains::{
 pub use freeze::{Asked, Freeze};
 pub use held::{Held, HeldChange, Item, Surplus};
 pub use index::JobIndex;
-pub use leases::{Holder, IndexName, LEASE_LEVEL, Lease, LeaseChanges, Leases};
+pub use leases::{Holder, IndexName, Lease, LeaseChanges, Leases};
 pub use origin::{MAX_ORIGIN_BYTES, Origin};
 pub use quota::{EarlierQuotas, NewQuota, Quota};
 pub use record::{Completion, JobRecord, VersionRecord};
 pub use recovery::{CellGeneration, Recoveries, RecoveryProof, RecoveryStep};
-pub use restore::{RestorePart, RestorePlan, RestoredCell, RestoredJob, RestoredUser};
+pub use restore::{
+    AppliedKeyChange, KEY_CHANGES, KeyChange, KeyChangeKind, RestorePart, RestorePlan, RestoredCell,
+    RestoredJob, RestoredUser,
+};
 pub use roster::Member;
-pub use rotation::{NewAuthority, ROTATION_LEVEL, Rotation, RotationStage, RotationStep};
+pub use rotation::{NewAuthority, Rotation, RotationStage, RotationStep};
 pub use schedule::{RunTime, ScheduleState, ScheduledRun, Skipped, TimedAction, TimedStep};
 pub use secrets::{MAX_SECRET_BYTES, Sealed, SecretKey, SecretRecord, Secrets};
 pub use settings::{HostNetwork, NodeLossSettings, Settings};
@@ -89,9 +92,8 @@ pub use several::Submission;
 pub use stored_document::StoredDocument;
 pub use summary::Summary;
 pub use system::{NodeUse, SystemNodes};
-pub(crate) use update::UPDATE_LEVEL;
 pub use update::{Update, UpdateState, UpdateStep, UpdateVerb};
-pub use upgrade::{Binary, Release, Turn, UPGRADE_LEVEL, Upgrade, UpgradeState, UpgradeStep};
+pub use upgrade::{Binary, Release, Turn, Upgrade, UpgradeState, UpgradeStep};
 pub use workers::{Entrusted, EntrustedTask, MAX_WORKER_RESOURCES, Worker, WorkerStep};
 
 use crate::{

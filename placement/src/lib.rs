@@ -31,6 +31,7 @@ pub mod task;
 pub mod text;
 pub mod time;
 pub mod timed;
+pub mod version;
 pub mod view;
 mod volume_affinity;
 pub mod voters;

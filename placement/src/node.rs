@@ -12,7 +12,6 @@ use crate::{
     capacity::FreeCapacity,
     ids::{Generation, NodeId, TaskKey, Version},
     job::Band,
-    ledger::level::{first, is_first},
     resources::{CPU, MEMORY, Resources},
 };
 
@@ -57,7 +56,6 @@ pub struct NodeInfo {
     /// The version of covey.
     pub version: String,
     /// The newest ledger level that it knows (`ledger::level`).
-    #[serde(default = "first", skip_serializing_if = "is_first")]
     pub ledger_level: u32,
     /// Detected by the agent: arch, kernel, cgroup, …
     pub labels: BTreeMap<String, String>,

@@ -116,10 +116,6 @@ pub enum Infeasible {
     Alloc(String),
     /// Its alloc, `SET/INDEX`, is being placed or moved.
     AllocNotReady(String),
-    /// The node's version of covey does not know what the job needs.
-    OldVersion {
-        feature: &'static str,
-    },
     /// It is a strict singleton, and the lease of its copy on that node may not have ended.
     Lease {
         lease_ms: u64,
@@ -233,9 +229,6 @@ impl fmt::Display for Obstacle {
         match &self.reason {
             Infeasible::Job(text) | Infeasible::Alloc(text) => f.write_str(text),
             Infeasible::AllocNotReady(alloc) => write!(f, "it waits for its alloc {alloc}"),
-            Infeasible::OldVersion { feature } => {
-                write!(f, "{nodes} {has} a version of covey without {feature}")
-            }
             Infeasible::Lease { lease_ms } => self.lease(f, *lease_ms),
             Infeasible::Unheard => self.unheard(f),
             Infeasible::NoVariant(of) => self.no_variant(f, *of),

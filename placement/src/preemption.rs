@@ -7,8 +7,6 @@ use crate::{
     job::Band,
 };
 
-/// Nodes of a lower ledger level ignore victims, so their offers name none.
-pub(crate) const MIN_NODE_LEVEL: u32 = 3;
 /// Victims of one offer.
 pub const MAX_VICTIMS: usize = 256;
 

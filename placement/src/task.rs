@@ -2,7 +2,6 @@
 
 mod from_job;
 mod in_alloc;
-mod later_fields;
 mod oom;
 
 use alloc::{boxed::Box, collections::BTreeMap, string::String, vec::Vec};
@@ -11,7 +10,7 @@ use core::fmt;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-pub use self::{in_alloc::InAlloc, later_fields::LaterFields, oom::OomKills};
+pub use self::{in_alloc::InAlloc, oom::OomKills};
 use crate::{
     ids::{Generation, JobKey, TaskKey, Version},
     image::Pinned,
@@ -139,7 +138,6 @@ impl fmt::Display for Exit {
 /// digests.
 #[serde_with::skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(remote = "Self")]
 pub struct TaskSpec {
     pub job: JobKey,
     pub kind: Kind,
@@ -147,10 +145,8 @@ pub struct TaskSpec {
     pub priority: u32,
     /// The image reference as the user wrote it, for display.
     pub image: String,
-    /// The digest of a manifest: `sha256:…`. Nodes that do not know `variants` run it; they are all amd64.
+    /// The image's digest, followed by those of its manifests if it has variants. [`TaskSpec::pinned`] reads it.
     pub digest: String,
-    /// The text of a [`Pinned`], if `digest` does not say all.
-    pub variants: Option<String>,
     /// None: the image's command.
     pub command: Option<Vec<String>>,
     #[serde(default)]
@@ -188,8 +184,6 @@ pub struct TaskSpec {
     pub lease_ms: Option<u64>,
     /// The node stops the task when no placer has answered for so long.
     pub stop_after_ms: Option<u64>,
-    #[serde(skip)]
-    pub later_fields: LaterFields,
 }
 
 fn usual() -> bool {
@@ -211,7 +205,7 @@ fn is_ms<const MS: u64>(ms: &u64) -> bool {
 impl TaskSpec {
     /// The image, from which the node takes the manifest for its architecture.
     pub fn pinned(&self) -> Pinned<'_> {
-        Pinned(self.variants.as_ref().unwrap_or(&self.digest))
+        Pinned(&self.digest)
     }
 
     pub fn check(&self, check: Check) -> Option<&Health> {

@@ -225,11 +225,6 @@ impl NodeView {
         self.tasks.remove(&key)
     }
 
-    /// Whether it has reported a version of covey that knows this ledger level.
-    pub(crate) fn knows_level(&self, level: u32) -> bool {
-        self.info.as_ref().is_some_and(|info| info.ledger_level >= level)
-    }
-
     /// Why the node has found itself slow. None: it is not.
     pub fn slowness(&self) -> Option<&NodeFinding> {
         self.info.as_ref()?.findings.iter().find(|finding| finding.kind == SLOW_NODE)

@@ -31,8 +31,10 @@ fn build_directory() -> Result<PathBuf> {
     Ok(path)
 }
 
-/// The version in the stamp of each binary of this checkout, as it stands in the file.
+/// The build stamp of this checkout's binaries, up to the ledger level. `agent/src/upgrade/binary.rs` defines its form.
 const STAMP: &str = concat!("covey build stamp: ", env!("CARGO_PKG_VERSION"), " ");
+/// The size of a stamp, including the zeros at its end.
+const STAMP_BYTES: usize = 64;
 
 /// How a copy of the binary differs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,23 +45,24 @@ pub enum Defect {
     Crashes,
     /// Its header names another processor.
     OtherProcessor,
-    /// It knows only the first ledger level.
-    FirstLevel,
+    /// It knows one ledger level more than the original, as the next version may. Only tests use that level.
+    NextLevel,
     /// The last two thirds are missing.
     CutShort,
 }
 
-/// Writes a copy of the binary under test whose agent has another version, of the same length as the real one.
+/// Writes a copy of the binary under test whose agent has another version.
 ///
 /// # Errors
 /// When a file cannot be read or written, or the binary is of another checkout.
 pub fn variant(path: &Path, version: &str, defect: Defect) -> Result<()> {
     let original = covey()?;
     let mut bytes = fs::read(&original).map_err(Error::file("read", &original))?;
-    let level = if defect == Defect::FirstLevel { "0001" } else { "" };
-    overwrite(&mut bytes, STAMP, &format!("covey build stamp: {version} {level}"))?;
+    let level = stamped_level(&bytes)? + u32::from(defect == Defect::NextLevel);
+    let stamp = format!("covey build stamp: {version} {level:04}");
+    overwrite(&mut bytes, STAMP, &format!("{stamp:\0<STAMP_BYTES$}"))?;
     match defect {
-        Defect::None | Defect::FirstLevel => {}
+        Defect::None | Defect::NextLevel => {}
         Defect::Crashes => overwrite(&mut bytes, "agent.redb", "agent/redb")?,
         Defect::OtherProcessor => bytes[18] = if bytes[18] == 62 { 183 } else { 62 },
         Defect::CutShort => {
@@ -72,22 +75,30 @@ pub fn variant(path: &Path, version: &str, defect: Defect) -> Result<()> {
         .map_err(Error::file("change the mode of", path))
 }
 
+/// The ledger level in the stamp of a binary.
+fn stamped_level(bytes: &[u8]) -> Result<u32> {
+    let digits = find(bytes, STAMP).and_then(|at| bytes[at + STAMP.len()..].get(..4));
+    let level = digits.and_then(|digits| str::from_utf8(digits).ok()?.parse().ok());
+    level.ok_or_else(|| Error::Missing(format!("the covey binary does not contain `{STAMP}` and a level")))
+}
+
 /// Writes `new` wherever `old` begins.
 fn overwrite(bytes: &mut [u8], old: &str, new: &str) -> Result<()> {
     let mut from = 0;
-    loop {
-        let rest = &bytes[from..];
-        // SAFETY: it only reads the two slices.
-        let found = unsafe { libc::memmem(rest.as_ptr().cast(), rest.len(), old.as_ptr().cast(), old.len()) };
-        match found.addr().checked_sub(bytes.as_ptr().addr()) {
-            Some(at) => {
-                bytes[at..at + new.len()].copy_from_slice(new.as_bytes());
-                from = at + 1;
-            }
-            None if from == 0 => {
-                return Err(Error::Missing(format!("the covey binary does not contain `{old}`")));
-            }
-            None => return Ok(()),
-        }
+    while let Some(offset) = find(&bytes[from..], old) {
+        let at = from + offset;
+        bytes[at..at + new.len()].copy_from_slice(new.as_bytes());
+        from = at + 1;
     }
+    if from == 0 {
+        return Err(Error::Missing(format!("the covey binary does not contain `{old}`")));
+    }
+    Ok(())
+}
+
+/// The position of the first occurrence of `text`.
+fn find(bytes: &[u8], text: &str) -> Option<usize> {
+    // SAFETY: it only reads the two slices.
+    let found = unsafe { libc::memmem(bytes.as_ptr().cast(), bytes.len(), text.as_ptr().cast(), text.len()) };
+    found.addr().checked_sub(bytes.as_ptr().addr())
 }

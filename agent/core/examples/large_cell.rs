@@ -33,7 +33,7 @@ use models::NodeModel;
 use placement::{
     ids::{CellId, JobKey, NodeId},
     job::{Band, Job},
-    ledger::{Answer, Command, Entry, Expect, Ledger, level::LEVEL},
+    ledger::{Answer, Command, Entry, Expect, Ledger},
     resources::{CPU, DISK, MEMORY, Resources},
     task::State,
     time::Now,
@@ -100,7 +100,6 @@ fn with_cell(nodes: u32, tasks: u32, measure: impl FnOnce(&mut Nodes, u32)) {
         (generated::nodes(nodes as usize, random), generated::jobs(tasks, tasks / 12 + 1, random));
     generated::fill(&mut jobs, &nodes, 0.6);
     cell.entry(Command::CreateCell { cell: CellId("large".into()), name: "large".into(), generation: 1 });
-    cell.entry(Command::RaiseLevel { level: LEVEL });
     for (id, node) in (0..).map(NodeId).zip(&nodes) {
         cell.entry(Command::Admit { node: id, name: node.name.clone() });
         cell.models.push((NodeModel { info: node.info(id), ..NodeModel::new(id, "", 0, 0) }, 0));

@@ -34,8 +34,7 @@ pub fn next_voter_change(
     let takes_part = |id: &NodeId| voters.voters.contains(id) || voters.learners.contains_key(id);
     candidates.retain(|id, _| match levels.get(id) {
         Some(level) => *level >= ledger.level,
-        // Every version knows the first level.
-        None => ledger.level <= 1 || takes_part(id),
+        None => takes_part(id),
     });
     let leaves = ledger.roster.get(&voters.leader).is_some_and(|member| member.leaving);
     let step = match leaves {

@@ -8,7 +8,6 @@ mod domains;
 mod memory;
 mod network;
 mod node;
-mod open_ports;
 mod own;
 mod quota;
 mod recovery;
@@ -112,7 +111,6 @@ pub fn ledger_findings(ledger: &Ledger, now_ms: u64) -> Vec<Finding> {
     let mut found = rotation_findings(ledger, now_ms);
     found.extend(alerts::alert_findings(ledger, now_ms));
     found.extend(backups::no_store(ledger));
-    found.extend(open_ports::of_old_jobs(ledger));
     found
 }
 

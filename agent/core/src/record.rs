@@ -63,7 +63,7 @@ pub struct TaskRecord {
     pub pending_update: Option<Box<PendingUpdate>>,
     /// Health check results of the newest run.
     pub check_results: Option<CheckResults>,
-    /// The first run that has not opened its ports yet. None: readiness does not depend on that, or an older agent wrote the record.
+    /// The first run that has not opened its ports yet. None: readiness does not depend on that.
     pub awaited_run: Option<u32>,
     /// One of its runs has passed its watch.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]

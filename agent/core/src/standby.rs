@@ -10,14 +10,12 @@ use wire::{
 
 /// A cell with so many members is large. In a smaller one, all full reports together take a fraction of a second.
 pub const MIN_LARGE_CELL_MEMBERS: usize = 256;
-/// The ledger level from which all nodes know standby reports.
-const MIN_LEVEL: u32 = 8;
 /// A longer report is not kept, in bytes of JSON. It has room for 500 tasks.
 const MAX_REPORT_BYTES: usize = 512 << 10;
 
 /// Whether the cell uses the rules for large cells. `min_members`: `MIN_LARGE_CELL_MEMBERS`, except in tests.
 pub fn is_large(ledger: &Ledger, min_members: usize) -> bool {
-    ledger.roster.len() >= min_members && ledger.level >= MIN_LEVEL
+    ledger.roster.len() >= min_members
 }
 
 /// A standby report with its digest. The node and each voter compute the digest from what they have.

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use placement::{
     ids::NodeId,
     image::{ARCH, Architecture},
-    ledger::{Ledger, Refusal, Release, Turn, UPGRADE_LEVEL, Upgrade, UpgradeStep},
+    ledger::{Ledger, Refusal, Release, Turn, Upgrade, UpgradeStep},
     view::{NodeStatus, NodeView, View},
 };
 use wire::upgrade::{KnownLevel, Switch};
@@ -62,7 +62,7 @@ impl Node {
     }
 
     fn can_get(&self, release: &Release) -> bool {
-        self.level >= Some(UPGRADE_LEVEL) && release.binary_for(&self.arch).is_some()
+        release.binary_for(&self.arch).is_some()
     }
 }
 
@@ -130,22 +130,14 @@ fn next_turn(nodes: &[Node], release: &Release, done: &BTreeSet<NodeId>) -> Resu
 /// # Errors
 /// The ledger or a node cannot take the release, or too many voters are away.
 pub fn plan(ledger: &Ledger, nodes: &[Node], release: &Release) -> Result<Vec<Turn>, Refusal> {
-    let refuse = |code, message: String, hint| Err(Refusal::new(code, message, Some(hint)));
-    let is_old = |node: &Node| node.is_live() && node.level < Some(UPGRADE_LEVEL);
-    if let Some(old) = names(nodes, is_old) {
-        return Err(by_package(&old));
-    }
-    if ledger.level < UPGRADE_LEVEL {
-        let message = format!("the cell has ledger level {}: its last upgrade is not finished", ledger.level);
-        return refuse("unsupported", message, "run `covey upgrade --finish` first");
-    }
     ledger.check_release(release)?;
     if let Some(lacking) = nodes.iter().find(|node| node.is_live() && !node.can_get(release)) {
         let given: Vec<&str> = release.binaries.iter().map(|binary| &*binary.arch).collect();
         let arch = Architecture::named(&lacking.arch).map_or(&*lacking.arch, |arch| arch.name());
         let alike = names(nodes, |node| node.arch == lacking.arch).unwrap_or_default();
         let message = format!("the binary is for {}, and the processor of {alike} is {arch}", list(&given));
-        return refuse("invalid", message, "name one binary for each kind of processor in the cell");
+        let hint = "name one binary for each kind of processor in the cell";
+        return Err(Refusal::new("invalid", message, Some(hint)));
     }
     let (mut turns, mut done) = (Vec::new(), BTreeSet::new());
     let hint = "start the missing nodes, or remove them: covey node rm";
@@ -169,13 +161,6 @@ pub fn short_leases(ledger: &Ledger) -> Option<String> {
     (!jobs.is_empty()).then(|| {
         format!("a lease below {seconds} s may end while an agent restarts; the task is then killed, and starts again: {names}")
     })
-}
-
-/// The refusal for nodes that run covey 0.1.0.
-pub fn by_package(nodes: &str) -> Refusal {
-    let message = format_args!("covey 0.1.0 has no `covey upgrade`, and runs on {nodes}");
-    let hint = "install the new package there, one node at a time; then run: covey upgrade --finish";
-    Refusal::new("unsupported", message, Some(hint))
 }
 
 /// What the placer proposes next, if anything. `answers`: of the nodes whose turn it is. `waited_ms`: since the last step.

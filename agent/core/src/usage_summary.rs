@@ -160,8 +160,6 @@ impl Seen {
         let item = |part: &NodeSnapshot| {
             let available = self.available(part);
             let predicted = part.allocations.predicted.as_ref();
-            // Version 0.1.0 does not say why.
-            let basis = predicted.filter(|predicted| !predicted.measured.is_empty());
             NodeUsage {
                 node: Some(part.node.name.clone()),
                 share: share(outside_allocs(part)),
@@ -174,10 +172,10 @@ impl Seen {
                     .map(|(band, pressure)| (band.to_string(), *pressure))
                     .collect(),
                 predicted: predicted.map(|predicted| predicted.peak.clone()),
-                measured: basis.map(|basis| basis.measured.clone()),
-                untested: basis.map(|basis| basis.untested.clone()),
-                observed_s: basis.map(|basis| basis.observed_s),
-                idle_cpu_milli: basis.map(|basis| basis.idle_cpu).filter(|idle| *idle > 0),
+                measured: predicted.map(|predicted| predicted.measured.clone()),
+                untested: predicted.map(|predicted| predicted.untested.clone()),
+                observed_s: predicted.map(|predicted| predicted.observed_s),
+                idle_cpu_milli: predicted.map(|predicted| predicted.idle_cpu).filter(|idle| *idle > 0),
             }
         };
         let mut parts: Vec<&NodeSnapshot> = self.parts.iter().collect();

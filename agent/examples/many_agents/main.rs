@@ -28,7 +28,7 @@ use gossip::{
 use nix::time::ClockId;
 use placement::{
     ids::{JobKey, NodeId},
-    ledger::{Command, Expect, NodeLossSettings, level::LEVEL},
+    ledger::{Command, Expect, NodeLossSettings},
     view::NodeStatus,
     voters::VoterStep,
 };
@@ -121,7 +121,7 @@ async fn form(voters: &[Voter], create: Command) {
         .iter()
         .enumerate()
         .map(|(at, voter)| Command::Admit { node: voter.peer.id, name: format!("voter{at}") });
-    let first = [create, Command::RaiseLevel { level: LEVEL }].into_iter().chain(admit);
+    let first = [create].into_iter().chain(admit);
     let leader = &voters[0].cell.ledger;
     leader.initialize(first.map(voter::entry).collect()).await.unwrap();
     voter::commit(

@@ -69,7 +69,7 @@ pub fn known_level() -> u32 {
     *KNOWN.get_or_init(|| LEVEL)
 }
 
-/// For tests of upgrades: this process is of a version that knows `level`. To be called before a ledger is opened.
+/// Sets the newest level that this process knows. It must be called before a ledger is opened.
 pub fn assume_level(level: u32) {
     let _ = KNOWN.set(level);
 }

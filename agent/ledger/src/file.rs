@@ -15,17 +15,10 @@ use std::{
     time::Duration,
 };
 
-use host::{
-    compact::{MIN_COMPACT_BYTES, compact, is_large},
-    private_files,
-    supervision::unsupervised,
-};
+use host::{compact::compact, private_files, supervision::unsupervised};
 use parking_lot::{Mutex, RwLock};
 use placement::ids::NodeId;
-use redb::{
-    Database, DatabaseError, ReadableDatabase, ReadableTable, ReadableTableMetadata, TableDefinition,
-    TableError,
-};
+use redb::{Database, DatabaseError, ReadableDatabase, ReadableTable, TableDefinition, TableError};
 use tokio::{
     sync::{oneshot, watch},
     time::timeout,
@@ -124,13 +117,6 @@ impl LedgerFile {
     /// Closes the file. Later calls fail with [`DiskError::Closed`]. Blocks on the disk.
     pub fn close(&self) {
         self.inner.close();
-    }
-
-    /// Whether the log is larger than any normal one. A ledger with much content has a large snapshot, but no
-    /// large log.
-    pub(crate) fn has_large_log(&self) -> bool {
-        let bytes = || self.inner.read_log(|log| Ok(log.stats()?.stored_bytes()));
-        is_large(&self.inner.path) && bytes().is_ok_and(|bytes| bytes > MIN_COMPACT_BYTES)
     }
 
     /// Watches whether the disk hangs.

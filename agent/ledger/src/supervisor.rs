@@ -17,7 +17,7 @@ use tokio::{
     select,
     sync::{mpsc, oneshot, watch},
     task::{JoinHandle, spawn_blocking},
-    time::{Instant, sleep, timeout},
+    time::{Instant, sleep},
 };
 
 pub(super) use self::halt::Halt;
@@ -33,8 +33,6 @@ use super::{
 /// Limits of a batch. It always holds at least one request.
 const MAX_BATCH_ENTRIES: usize = 1024;
 const MAX_BATCH_BYTES: usize = 1 << 20;
-/// How long a start waits for the compaction of a log that has grown too large.
-const COMPACT_LOG_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time between two attempts to restart the core.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -307,28 +305,12 @@ async fn start_core(setup: &Setup) -> Result<Raft<TokioTypeConfig>, ProposeError
     let raft = Raft::new(*node, config.clone(), transport, machine.log(), machine).await;
     let raft = raft.map_err(|e| reason(file, &e))?;
     caught_up(&raft, *node).await.map_err(|e| reason(file, &e))?;
-    if file.has_large_log() {
-        // After the timeout it continues in the background.
-        let _ = timeout(COMPACT_LOG_TIMEOUT, compact_log(&raft)).await;
-    }
     if raft.config().snapshot_policy != openraft::SnapshotPolicy::Never {
         tokio::spawn(limit_log(raft.clone(), view.log_bytes.clone()));
     }
     setup.generation.send_replace(generation);
     setup.core.send_replace(Some(raft.clone()));
     Ok(raft)
-}
-
-/// Writes a snapshot and purges the log before it. Earlier versions accepted request ids of any length, and
-/// each start would read them again.
-async fn compact_log(raft: &Raft<TokioTypeConfig>) -> Result<(), Fatal<NodeId>> {
-    let mut metrics = raft.metrics();
-    let applied = metrics.borrow_and_update().last_applied.index();
-    raft.trigger().snapshot().await?;
-    let written = metrics.wait_for(|metrics| metrics.snapshot.index() >= applied).await;
-    let written = written.map_err(|_| Fatal::Stopped)?.snapshot.index();
-    raft.trigger().purge_log(written.unwrap_or(0)).await?;
-    metrics.wait_for(|metrics| metrics.purged.index() >= written).await.map_err(|_| Fatal::Stopped).map(drop)
 }
 
 /// If this node is the sole voter: waits until it leads and has applied its log. That depends on no other node.

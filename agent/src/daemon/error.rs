@@ -96,12 +96,13 @@ impl AgentError {
             AgentError::Dir(error) | AgentError::Identity(IdentityError::Dir(error)) => match error {
                 DirError::Unreadable { .. } => Some(Lasting::Damage),
                 DirError::Io { source, .. } => damage(dir::is_damage(source)),
-                DirError::Newer { .. } | DirError::Downgrade { .. } | DirError::NotOurs { .. } => {
-                    Some(Lasting::Mistake)
-                }
+                DirError::Newer { .. }
+                | DirError::EarlierMajor { .. }
+                | DirError::Downgrade { .. }
+                | DirError::NotOurs { .. } => Some(Lasting::Mistake),
                 DirError::Locked { .. } | DirError::Foreign { .. } | DirError::OnTrial { .. } => None,
             },
-            AgentError::Identity(IdentityError::Damaged { .. } | IdentityError::NoCertificate { .. })
+            AgentError::Identity(IdentityError::Damaged { .. })
             | AgentError::Ledger(ProposeError::Disk(DiskError::OtherNode { .. }))
             | AgentError::LedgerGone(_) => Some(Lasting::Damage),
             AgentError::Ledger(ProposeError::Disk(DiskError::Newer { .. }))

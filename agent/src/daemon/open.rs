@@ -27,7 +27,6 @@ use tokio::{
     sync::mpsc::{UnboundedReceiver, unbounded_channel},
     task::spawn_blocking,
 };
-use wire::EventRecord;
 
 use super::{AgentError, duplicate_node, error::is_ledger_damage, member_events, own_ports, raft_transport};
 use crate::{
@@ -108,7 +107,7 @@ async fn open_in(config: &Config, dir: DataDir) -> Result<Opened, AgentError> {
 
     let (to_node, inbox) = unbounded_channel();
     let node = NodeHandle::new(to_node);
-    let (store, mut state) = open_store(config, &dir, &identity, node.clone(), &mut warnings)?;
+    let (store, state) = open_store(config, &dir, &identity, node.clone(), &mut warnings)?;
     warnings.extend(own_ports::take_back(config, &tree));
     let seeds = seeds(config, &dir, &identity);
     let (driver, addr) = driver(config, &identity, seeds.clone(), state.epoch)?;
@@ -124,7 +123,7 @@ async fn open_in(config: &Config, dir: DataDir) -> Result<Opened, AgentError> {
     }
     let copy = ledger.open_copy(&dir.join("copy.redb")).await?;
     let cell = Cell::new(peers, ledger);
-    let journal = open_journal(&dir, &identity, std::mem::take(&mut state.events), &mut warnings)?;
+    let journal = open_journal(&dir, &identity, &mut warnings)?;
     Ok(Opened {
         dir,
         identity,
@@ -201,11 +200,10 @@ fn open_store(
     Ok((store, state))
 }
 
-/// Opens the history. `earlier`: the events that an earlier version has stored elsewhere.
+/// Opens the history.
 fn open_journal(
     dir: &DataDir,
     identity: &Identity,
-    earlier: Vec<EventRecord>,
     warnings: &mut Vec<String>,
 ) -> Result<Journal, AgentError> {
     let path = dir.join("history");
@@ -213,7 +211,6 @@ fn open_journal(
         History::open(&path, identity.node, &identity.name, recording::spare_bytes(dir.path()))
             .map_err(|source| AgentError::Io { what: "start the thread for", path, source })?;
     warnings.extend(clock_warning(last.time_ms, clock::now().wall_ms));
-    earlier.into_iter().for_each(|event| history.add_event(event));
     Ok(Journal::new(&identity.name, last.seq, history))
 }
 

@@ -75,7 +75,7 @@ async fn renew(cell: &Cell, held: &IdentityHandle, was_worker: bool) -> Result<b
     let identity = held.identity();
     let key = gossip::tls::Key::from_pem(&identity.key)?;
     let certificate = certificates::from_others(cell, &key, &identity.cell).await?;
-    let new = Identity { certificate: Some(certificate.clone()), ..identity };
+    let new = Identity { certificate: certificate.clone(), ..identity };
     if new.credentials().map_err(IdentityError::Make)?.is_of_worker() == was_worker {
         return Ok(false);
     }

@@ -11,7 +11,7 @@ use gossip::tls::{Key, Verify};
 use host::{clock, ticks::tick};
 use placement::{
     ids::NodeId,
-    ledger::{Answer, Command, Ledger, level::KEY_LEVEL},
+    ledger::{Answer, Command, Ledger},
     voters::VoterStep,
 };
 use tokio::time::{Instant, sleep};
@@ -149,7 +149,7 @@ async fn note_members(cell: &Cell, own_key: Option<&PublicKey>) {
         |node| if node == cell.me() { own_key.cloned() } else { cell.peers.transport().key_of(node) };
     let moved = state.roster.iter().filter_map(|(node, member)| {
         let addr = cell.peers.address(*node).filter(|_| cell.peers.is_alive(*node))?.to_string();
-        let lacks_key = member.key_hash.is_none() && state.level >= KEY_LEVEL;
+        let lacks_key = member.key_hash.is_none();
         let key_hash = lacks_key.then(|| key_of(*node)).flatten().map(|key| key.hash());
         let is_new = member.addr.as_ref() != Some(&addr) || key_hash.is_some();
         is_new.then_some(Command::Address { node: *node, addr, key_hash })

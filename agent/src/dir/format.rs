@@ -2,18 +2,17 @@
 
 use std::path::Path;
 
+use placement::version::is_earlier_major;
 use serde::{Deserialize, Serialize};
 
 use super::{DirError, FORMAT, has_node, quarantine, read_json, write_json};
 
-/// The only format of covey 0.1.0, which does not look at `ledger_level`.
-const FIRST_FORMAT: u32 = 1;
 const WRITTEN_BY: &str = concat!("covey ", env!("CARGO_PKG_VERSION"));
 
 #[derive(Debug, Serialize, Deserialize)]
 struct Format {
     format: u32,
-    /// Older versions print it when they refuse the directory.
+    /// `covey VERSION`, possibly followed by a remark.
     written_by: String,
     /// An agent must know this level. None: the first.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -24,7 +23,18 @@ fn read(dir: &Path) -> Result<Option<Format>, DirError> {
     read_json(&dir.join("format"), "a format")
 }
 
-/// Refuses a newer format. A new directory gets the first one.
+/// Refuses a directory that an earlier major version has written. It only reads, and leaves an unreadable file to [`check`].
+pub(super) fn check_major(dir: &Path) -> Result<(), DirError> {
+    let Ok(Some(format)) = read(dir) else { return Ok(()) };
+    match format.written_by.split(' ').nth(1) {
+        Some(version) if is_earlier_major(version) => {
+            Err(DirError::EarlierMajor { path: dir.to_path_buf(), version: version.into() })
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Refuses a newer format. A new directory gets the present one.
 ///
 /// So does that of a node whose file is lost: the ledger has a format and levels of its own, and [`mark_level`] follows.
 pub(super) fn check(dir: &Path) -> Result<(), DirError> {
@@ -41,7 +51,7 @@ pub(super) fn check(dir: &Path) -> Result<(), DirError> {
 
 /// For a directory without a cell.
 pub(super) fn reset(dir: &Path) -> Result<(), DirError> {
-    let format = Format { format: FIRST_FORMAT, written_by: WRITTEN_BY.into(), ledger_level: None };
+    let format = Format { format: FORMAT, written_by: WRITTEN_BY.into(), ledger_level: None };
     write_json(&dir.join("format"), &format)
 }
 
@@ -58,7 +68,8 @@ pub(crate) fn mark_level(dir: &Path, level: u32) -> Result<(), DirError> {
     if level <= read(dir)?.and_then(|format| format.ledger_level).unwrap_or(1) {
         return Ok(());
     }
-    let written_by =
-        format!("{WRITTEN_BY} (its cell has ledger level {level}, so a downgrade is not possible)");
-    write_json(&dir.join("format"), &Format { format: FORMAT, written_by, ledger_level: Some(level) })
+    write_json(
+        &dir.join("format"),
+        &Format { format: FORMAT, written_by: WRITTEN_BY.into(), ledger_level: Some(level) },
+    )
 }

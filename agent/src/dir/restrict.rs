@@ -3,7 +3,7 @@
 //! to a volume belongs to the host's root on disk.
 //!
 //! - Modes are set explicitly, whatever the umask. At each start they are set again for the directory and its
-//!   direct entries, since another user or an older agent may have created them.
+//!   direct entries, since another user may have created them.
 //! - If the directory or a direct entry is a mount point, that mount becomes `nosuid,nodev`. Other
 //!   directories do not become mount points: a bind mount would remain after the agent's end, and the
 //!   directory could not be moved or deleted.

@@ -1,6 +1,6 @@
 //! Small files that nothing else can replace are stored twice: as `NAME.json`, and as `NAME.copy` (PROTOCOL 264).
 //!
-//! Earlier versions change only the first. So the copy counts only while the first is damaged, and follows it at each reading.
+//! The copy counts only while the first is damaged, and follows it at each reading.
 
 use std::path::{Path, PathBuf};
 

@@ -139,7 +139,7 @@ impl IdentityHandle {
         authority: String,
     ) -> Result<Credentials, IdentityError> {
         let mut state = self.state();
-        let (cell, certificate, authority) = (fingerprint.clone(), Some(certificate), Some(authority));
+        let cell = fingerprint.clone();
         let new = Identity { cell, certificate, authority, other: None, ..state.identity.clone() };
         if new.credentials()?.cell != new.cell {
             return Err(IdentityError::OtherAuthority);
@@ -171,7 +171,7 @@ impl IdentityHandle {
     /// Stores a new certificate of this node. One for another key or from another authority is refused.
     pub fn renewed(&self, certificate: String) -> Result<Credentials, IdentityError> {
         let mut state = self.state();
-        let new = Identity { certificate: Some(certificate), ..state.identity.clone() };
+        let new = Identity { certificate, ..state.identity.clone() };
         new.credentials()?.validity()?;
         self.replace(&mut state, new)
     }

@@ -117,10 +117,10 @@ impl IdentityHandle {
         state.authority = None;
         let other = OtherAuthority {
             fingerprint: old.cell.clone(),
-            certificate: old.certificate.clone().unwrap_or_default(),
-            authority: old.authority.clone().unwrap_or_default(),
+            certificate: old.certificate.clone(),
+            authority: old.authority.clone(),
         };
-        let (cell, certificate, authority) = (new.fingerprint, Some(new.certificate), Some(new.authority));
+        let OtherAuthority { fingerprint: cell, certificate, authority } = new;
         self.replace(&mut state, Identity { cell, certificate, authority, other: Some(other), ..old })
     }
 

@@ -6,8 +6,8 @@ use gossip::tls::NODE_CERTIFICATE_LIFETIME;
 use super::*;
 
 const KEY: &str = include_str!("../../tests/golden/key.pem");
-/// An identity as the first release wrote it, without a certificate.
-const OLD: &str = include_str!("../../tests/golden/identity.json");
+/// An identity without its optional fields.
+const GOLDEN: &str = include_str!("../../tests/golden/identity.json");
 
 fn temp() -> (tempfile::TempDir, DataDir) {
     let temp = tempfile::tempdir().unwrap();
@@ -82,22 +82,6 @@ fn a_node_keeps_its_name() {
 }
 
 #[test]
-fn an_identity_of_the_first_release_gives_itself_a_certificate() {
-    let (_temp, dir) = temp();
-    let made = Identity::open(&dir, Some("n1"), None).unwrap();
-    let old = Identity { certificate: None, authority: None, ..made.clone() };
-    assert!(!serde_json::to_string(&old).unwrap().contains("certificate"));
-    old.write(dir.path()).unwrap();
-    let opened = Identity::open(&dir, None, None).unwrap();
-    assert_eq!((opened.node, opened.credentials().unwrap().cell), (made.node, made.cell.clone()));
-    // Without the authority, the node could not connect to any other.
-    old.write(dir.path()).unwrap();
-    remove(&dir.join(AUTHORITY)).unwrap();
-    let error = Identity::open(&dir, None, None).unwrap_err().to_string();
-    assert!(error.contains("holds no certificate") && error.contains("--join"), "{error}");
-}
-
-#[test]
 fn the_authority_comes_and_goes_with_the_vote() {
     let (_temp, dir) = temp();
     let node = Identity::open(&dir, Some("n1"), None).unwrap();
@@ -132,10 +116,10 @@ fn a_renewed_certificate_is_kept_and_a_foreign_one_is_not() {
     let mine = Key::from_pem(&node.key).unwrap();
     let renewed = authority.issue(mine.public(), "n1", SystemTime::now()).unwrap();
     held.renewed(renewed.clone()).unwrap();
-    assert_eq!(held.identity().certificate.as_ref(), Some(&renewed));
+    assert_eq!(held.identity().certificate, renewed);
     let foreign = authority.issue(Key::generate().unwrap().public(), "n1", SystemTime::now()).unwrap();
     assert!(held.renewed(foreign).is_err() && held.renewed("nonsense".into()).is_err());
-    assert_eq!(held.identity().certificate.as_ref(), Some(&renewed));
+    assert_eq!(held.identity().certificate, renewed);
     assert_eq!(Identity::read(&dir).unwrap(), Some(held.identity()));
 }
 
@@ -169,11 +153,9 @@ fn a_join_that_is_begun_again_is_the_same_node() {
 /// Detects changes to the fields of the file.
 #[test]
 fn the_file_is_as_it_was() {
-    let old: Identity = serde_json::from_str(OLD).unwrap();
-    assert_eq!(serde_json::to_string_pretty(&old).unwrap() + "\n", OLD);
+    let old: Identity = serde_json::from_str(GOLDEN).unwrap();
+    assert_eq!(serde_json::to_string_pretty(&old).unwrap() + "\n", GOLDEN);
     let new = Identity {
-        certificate: Some("C".into()),
-        authority: Some("A".into()),
         admitted: Some(Activation { cell: 1, index: 9 }),
         members: vec!["10.0.0.1:7411".parse().unwrap()],
         removed: Some("30".into()),

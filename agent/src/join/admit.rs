@@ -126,8 +126,8 @@ pub async fn admit(
     }
 }
 
-/// The proof that a node was removed, for that node. Entries of earlier versions do not have one, so it is
-/// made here.
+/// The proof that a node was removed, for that node. If the placer had no authority when it removed the node, the
+/// ledger has no proof, and it is made here.
 pub(crate) fn removal(ledger: &Ledger, authority: Option<&Authority>, node: NodeId) -> Option<String> {
     let made = || authority?.prove_removal(node).ok();
     ledger.removed.contains(&node).then(|| ledger.removals.get(&node).cloned().or_else(made)).flatten()

@@ -12,7 +12,7 @@ use host::clock;
 use oci::{digest::Digest, layout::Upload, reference::Reference};
 use placement::{
     ids::NodeId,
-    image::{Architecture, Pinned, VARIANTS_LEVEL},
+    image::Pinned,
     job::Job,
     ledger::{Refusal, Role},
 };
@@ -187,10 +187,7 @@ pub(super) async fn pin(cx: &Context<'_>, job: &Job) -> Result<BTreeMap<String, 
             ..why
         };
         let image = cx.services.storage.images.resolve_for(name, namespace(cx)).await.map_err(named)?;
-        let ledger = cx.ledger();
-        let is_old = ledger.cell.is_some() && ledger.level < VARIANTS_LEVEL;
-        let kept = Pinned(&image).manifest(Architecture::Amd64).filter(|_| is_old).unwrap_or(&image);
-        images.insert(name.to_owned(), kept.to_owned());
+        images.insert(name.to_owned(), image);
     }
     Ok(images)
 }

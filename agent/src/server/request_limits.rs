@@ -203,7 +203,7 @@ impl<const ALL: usize, const EACH: usize> FairTurns<ALL, EACH> {
 /// `invalid`: the request has another protocol version, or one of its texts or lists is too long.
 pub(super) fn admit(request: &Request, node: NodeId) -> Result<RequestStamp, Refusal> {
     if request.protocol != PROTOCOL {
-        let hint = "use the covey that this agent was started from".to_string();
+        let hint = format!("use the command of covey {}, which this agent runs", crate::upgrade::version());
         let message = format!("this agent speaks {PROTOCOL}, the client `{}`", request.protocol);
         return Err(Refusal::new("invalid", message, Some(&hint)));
     }

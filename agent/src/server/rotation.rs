@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use agent_core::{recovery::names, rotation::next_move};
 use host::clock;
-use placement::ledger::{Command, Ledger, ROTATION_LEVEL, Refusal, RotationStage, RotationStep};
+use placement::ledger::{Command, Ledger, RotationStage, RotationStep};
 use serde_json::json;
 use tokio::time::{sleep, timeout};
 use wire::{Reply, documents::rotation::Rotation, rotation::RotateCall};
@@ -22,7 +22,6 @@ pub(super) async fn change(cx: &Context<'_>, call: RotateCall) -> Decided {
     let step = match call {
         RotateCall::Finish => RotationStep::Finish,
         RotateCall::Start { grace_ms } => {
-            check_levels(cx.services).await?;
             let (ledger, has) = (cx.ledger(), cx.services.identity.authorities());
             let last = ledger.rotation.as_ref().filter(|last| !last.is_running());
             if last.is_some_and(|last| next_move(last, &has).is_some()) {
@@ -37,19 +36,6 @@ pub(super) async fn change(cx: &Context<'_>, call: RotateCall) -> Decided {
         cx.record(of_cell("rotation_started", text));
     }
     Ok(json!(status(&cx.ledger())))
-}
-
-/// A node of an older version could not follow.
-async fn check_levels(services: &Services) -> Result<(), Refusal> {
-    let (nodes, cell) = (services.placer.nodes().await, &services.cell);
-    let old =
-        nodes.iter().filter(|(id, node)| node.ledger_level < ROTATION_LEVEL && cell.peers.is_alive(**id));
-    let old = names(&cell.state(), old.map(|(id, _)| *id));
-    if old.is_empty() {
-        return Ok(());
-    }
-    let message = format_args!("these nodes run a version that cannot follow a rotation: {}", old.join(", "));
-    Err(Refusal::new("unsupported", message, Some("upgrade them first: covey upgrade")))
 }
 
 /// Answers with the newest rotation. `wait_for`: not before this node is done with the rotation of that id.

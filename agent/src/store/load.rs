@@ -2,11 +2,10 @@
 
 use std::path::Path;
 
-use history::bounded;
 use host::private_files;
 use redb::{Database, ReadableTable};
 
-use super::{EVENTS, HISTORY, META, OWNERS, QUARANTINE, StoredState, TASKS};
+use super::{HISTORY, META, OWNERS, QUARANTINE, StoredState, TASKS};
 
 /// redb's default cache may grow to a gigabyte.
 const CACHE_BYTES: usize = 256 << 10;
@@ -51,10 +50,6 @@ pub(super) fn load(db: &Database, known: u64) -> Result<StoredState, redb::Error
             let (job, bytes) = row?;
             state.history.push((job.value().to_string(), bytes.value().to_vec()));
         }
-        for row in write.open_table(EVENTS)?.iter()? {
-            state.events.extend(serde_json::from_slice(row?.1.value()).ok().map(bounded));
-        }
-        write.delete_table(EVENTS)?;
         write.open_table(OWNERS)?;
     }
     write.commit()?;

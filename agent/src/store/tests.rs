@@ -3,7 +3,6 @@ use std::{fs, io::ErrorKind};
 
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use redb::Database;
-use serde_json::json;
 
 use super::*;
 
@@ -42,31 +41,6 @@ async fn what_was_stored_is_there_at_the_next_start() {
     assert_eq!((state.epoch, state.promise), (2, promise));
     assert_eq!(store.owner_id_range("bob".into()).await, Ok(1));
     reopen(&path, store, results);
-}
-
-/// Earlier versions stored events of any length.
-#[test]
-fn long_events_are_cut_when_they_are_read_back_and_the_file_shrinks() {
-    let temp = tempfile::tempdir().unwrap();
-    let path = temp.path().join("agent.redb");
-    let event = |seq: u64, text: String| {
-        json!({"time": "t", "node": "n1", "seq": seq, "kind": "denied", "text": text}).to_string()
-    };
-    let db = open(&path).unwrap();
-    for seq in 0..20 {
-        let write = db.begin_write().unwrap();
-        let text = event(seq, "a".repeat(5_000_000));
-        write.open_table(EVENTS).unwrap().insert(seq, text.as_bytes()).unwrap();
-        write.commit().unwrap();
-    }
-    drop(db);
-    assert!(fs::metadata(&path).unwrap().len() > 100_000_000);
-    let (store, state, results) = start(&path);
-    assert_eq!(state.events.len(), 20);
-    assert!(state.events.iter().all(|event| event.text.len() < 1_100));
-    assert!(fs::metadata(&path).unwrap().len() < 8_000_000);
-    let (_store, state, _told) = reopen(&path, store, results);
-    assert_eq!(state.events, [], "they are handed over once");
 }
 
 #[test]

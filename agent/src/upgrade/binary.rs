@@ -7,7 +7,10 @@ use std::{
     path::Path,
 };
 
-use placement::ledger::{Binary, level::LEVEL};
+use placement::{
+    ledger::{Binary, level::LEVEL},
+    version::{MAJOR, is_earlier_major},
+};
 use ring::digest::{Context, SHA256};
 use wire::upgrade::MAX_BINARY_BYTES;
 
@@ -38,7 +41,12 @@ pub fn version() -> &'static str {
     parse_stamp(black_box(&STAMP)).map_or(env!("CARGO_PKG_VERSION"), |(version, _)| version)
 }
 
-/// A file that is no binary of covey.
+/// The newest ledger level that the running binary knows, from its stamp. Tests of upgrades change the stamp in a copy of the binary.
+pub fn level() -> u32 {
+    parse_stamp(black_box(&STAMP)).map_or(LEVEL, |(_, level)| level)
+}
+
+/// A file to which a cell cannot be upgraded.
 #[derive(Debug, thiserror::Error)]
 pub enum BinaryError {
     #[error("cannot be read: {0}")]
@@ -49,8 +57,10 @@ pub enum BinaryError {
     NotElf,
     #[error("is for a processor on which covey does not run (ELF machine {0})")]
     Processor(u16),
-    #[error("is not covey 0.2.0 or later. Only a package installs covey 0.1.0, which has no `covey upgrade`")]
+    #[error("is not a binary of covey")]
     NoStamp,
+    #[error("is covey {0}, which cannot read the data of covey {MAJOR}.x. Name a binary of covey {MAJOR}.x")]
+    EarlierMajor(String),
     #[error("is larger than {} MiB", MAX_BINARY_BYTES >> 20)]
     TooLarge,
 }
@@ -79,7 +89,8 @@ pub fn inspect(path: &Path) -> Result<Inspected, BinaryError> {
         },
         _ => return Err(BinaryError::NotElf),
     };
-    let (mut hash, mut stamp) = (Context::new(&SHA256), None);
+    let mut hash = Context::new(&SHA256);
+    let mut stamp: Option<(String, u32)> = None;
     hash.update(&window);
     while bytes <= MAX_BINARY_BYTES {
         // A stamp may lie in two chunks.
@@ -87,6 +98,9 @@ pub fn inspect(path: &Path) -> Result<Inspected, BinaryError> {
         let read = (&mut file).take(CHUNK_BYTES).read_to_end(&mut window)?;
         if read == 0 {
             let (version, level) = stamp.ok_or(BinaryError::NoStamp)?;
+            if is_earlier_major(&version) {
+                return Err(BinaryError::EarlierMajor(version));
+            }
             let digest = format!("sha256:{}", wire::hex(hash.finish().as_ref()));
             return Ok(Inspected { version, level, binary: Binary { arch: arch.into(), digest, bytes } });
         }
@@ -140,6 +154,8 @@ mod tests {
             assert_eq!((&*found.binary.arch, found.binary.digest), ("arm64", digest));
         }
         assert!(matches!(inspected(62, 100, b""), Err(BinaryError::NoStamp)));
+        let of_1_x = format!("{STAMP_PREFIX}1.0.0 0009{}", "\0".repeat(STAMP_BYTES));
+        assert!(matches!(inspected(62, 100, of_1_x.as_bytes()), Err(BinaryError::EarlierMajor(_))));
         assert!(matches!(inspected(243, 100, &STAMP), Err(BinaryError::Processor(243))));
         assert!(matches!(inspect(Path::new("/dev/zero")), Err(BinaryError::NotElf)));
     }

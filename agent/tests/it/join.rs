@@ -18,7 +18,7 @@ use gossip::{
     transport::{Event, Transport},
 };
 use ledger::LedgerHandle;
-use placement::ledger::{Answer, Command, Entry, Role, level::KEY_LEVEL};
+use placement::ledger::{Answer, Command, Entry, Role};
 use tempfile::TempDir;
 use wire::{
     PublicKey,
@@ -259,7 +259,6 @@ async fn another_key_with_the_id_of_a_member_gets_no_certificate() {
     let founder = Founder::new().await;
     let [member, stranger] = [(); 2].map(|()| Key::generate().unwrap());
     let node = stranger.node();
-    founder.propose(Command::RaiseLevel { level: KEY_LEVEL }).await;
     founder.propose(Command::Admit { node, name: "n2".into() }).await;
     // The first key stays.
     for key in [&member, &stranger] {

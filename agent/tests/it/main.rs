@@ -6,4 +6,3 @@ mod certificates;
 #[path = "../images/mod.rs"]
 mod images;
 mod join;
-mod releases;

@@ -52,7 +52,7 @@ pub(crate) struct Save {
     #[arg(value_name = "FILE", required_unless_present = "stored")]
     pub(crate) file: Option<PathBuf>,
     /// Seal the secrets to the first line of this file
-    #[arg(long, alias = "passphrase-file", value_name = "FILE")]
+    #[arg(long, value_name = "FILE")]
     pub(crate) password_file: Option<PathBuf>,
     /// Seal the secrets to this public key of age
     #[arg(long, value_name = "KEY", conflicts_with = "password_file")]
@@ -77,7 +77,7 @@ pub(crate) struct Restore {
     #[command(flatten)]
     pub(crate) source: Source,
     /// Open the secrets with the first line of this file; for --stored, the store's password
-    #[arg(long, alias = "passphrase-file", value_name = "FILE")]
+    #[arg(long, value_name = "FILE")]
     pub(crate) password_file: Option<PathBuf>,
     /// Open the secrets with the private key in this file of age-keygen
     #[arg(long, value_name = "FILE", conflicts_with = "password_file")]

@@ -2,7 +2,7 @@
 
 use std::{path::PathBuf, time::Duration};
 
-use agent::upgrade::{by_package, inspect, is_older};
+use agent::upgrade::{inspect, is_older};
 use placement::ledger::{Refusal, Release};
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
@@ -28,26 +28,16 @@ use crate::{
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The agent that this command asks restarts too, and may need several starts.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(240);
-/// The first version that has `covey upgrade`.
-const FIRST_VERSION: &str = "0.2.0-0";
 
 pub(super) async fn upgrade(args: args::Upgrade, session: &Session) -> Result<(), Failure> {
-    let done = match args {
+    match args {
         args::Upgrade { status: true, .. } => session.show(Call::UpgradeStatus, output::upgrade).await,
         args::Upgrade { abort: true, .. } => session.show(change(UpgradeCall::Abort), output::aborted).await,
         args::Upgrade { finish: true, .. } => {
             session.show(change(UpgradeCall::Finish), output::finished).await
         }
         _ => roll(args, session).await,
-    };
-    // Such a node only says that it cannot read the request.
-    if matches!(&done, Err(Failure::Refused(refusal)) if refusal.code == "invalid") {
-        let old = nodes_with(session, |version| is_older(version, FIRST_VERSION)).await.unwrap_or_default();
-        if !old.is_empty() {
-            return Err(by_package(&old).into());
-        }
     }
-    done
 }
 
 fn change(call: UpgradeCall) -> Call {

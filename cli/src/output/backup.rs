@@ -5,7 +5,10 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use placement::{ids::JobKey, ledger::RestorePlan};
+use placement::{
+    ids::JobKey,
+    ledger::{KeyChangeKind, RestorePlan},
+};
 use wire::{
     documents::{
         List,
@@ -154,6 +157,16 @@ pub(crate) fn restore_plan(
     {
         let names: Vec<String> = names.into_iter().map(text).collect();
         lines.extend((!names.is_empty()).then(|| format!("{what}: {}", names.join(", "))));
+    }
+    for applied in &plan.key_changes {
+        let key = applied.change.key;
+        let jobs = named(&applied.jobs);
+        lines.push(match applied.change.kind {
+            KeyChangeKind::Removed => format!("removed key: `{key}` is dropped from {jobs}"),
+            KeyChangeKind::NewDefault { old, new } => {
+                format!("new default: `{key}` is now {new} instead of {old} for {jobs}")
+            }
+        });
     }
     if snapshot.ledger.freeze.is_some() {
         lines.push("note: that cell was frozen; the freeze is not restored".into());

@@ -187,7 +187,7 @@ fn if_any_part_fails_the_agent_exits_with_the_reason_and_containers_continue() {
 /// Starts the agent with this umask.
 fn start_under(umask: &str, dir: &Path) -> Child {
     let mut sh = Command::new("sh");
-    sh.args(["-c", "umask \"$0\" && exec \"$@\"", umask, crate::support::binary(), "agent"]);
+    sh.args(["-c", "umask \"$0\" && exec \"$@\"", umask, support::binary(), "agent"]);
     sh.args(["--listen", "127.0.0.1:0", "--data"]).arg(dir.join("data"));
     support::agent(sh.env("COVEY_SOCKET", dir.join("agent.sock")))
 }
@@ -248,7 +248,7 @@ fn other_users_cannot_read_a_data_directory_that_was_open_before() {
     assert_eq!(found_by_nobody(data), [data.display().to_string()]);
 
     end(agent, Signal::SIGKILL);
-    // The modes that older agents used.
+    // The next start repairs modes that somebody has opened up.
     open_to_all(
         &["ledger.redb", "agent.redb", "volumes", "bundles", "logs"]
             .map(|name| data.join(name))

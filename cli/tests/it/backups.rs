@@ -340,7 +340,7 @@ fn a_snapshot_is_restored_into_another_cell_and_a_bad_one_is_refused() {
     assert_has_nothing_private(&saved, &old);
     for (changed, why) in [
         (saved[..saved.len() / 2].to_owned(), "is not a complete snapshot"),
-        (saved.replace("\"format\":1", "\"format\":2"), "newer format"),
+        (saved.replace("\"format\":2", "\"format\":3"), "newer format"),
         (saved.replace("7000", "8000"), "was changed after it was saved"),
         (saved.clone(), "--yes"),
     ] {
@@ -361,8 +361,7 @@ fn a_snapshot_is_restored_into_another_cell_and_a_bad_one_is_refused() {
     assert_eq!(document(&new, "secret ls")["items"], json!([]));
 
     set_directory(&new, store.path(), &password);
-    // The option's name in 0.2.0.
-    ok(&new, &format!("snapshot restore --stored --yes --passphrase-file {password}"));
+    ok(&new, &format!("snapshot restore --stored --yes --password-file {password}"));
     let ((before, value), (after, restored)) = (environment(&old), environment(&new));
     assert!(after > before && restored == value, "{before} {after} {restored}");
     assert_eq!(document(&new, "job other")["state"], "stopped");

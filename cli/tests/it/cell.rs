@@ -110,7 +110,7 @@ fn two_nodes_form_a_cell_a_user_logs_in_and_one_node_leaves() {
     // Ann logs in at one node, and can then use any.
     let for_ann = token(&["token", "--role", "user", "--name", "ann"]);
     let ann = |args: &[&str]| {
-        let mut command = Command::new(crate::support::binary());
+        let mut command = Command::new(support::binary());
         command.args(args).stdin(Stdio::null()).env("XDG_CONFIG_HOME", dir.join("ann"));
         command.output().unwrap()
     };
@@ -164,6 +164,9 @@ fn two_nodes_form_a_cell_a_user_logs_in_and_one_node_leaves() {
     n1.end(Signal::SIGTERM);
 }
 
+/// Only a ledger of level 2 accepts this label.
+const TEST_LEVEL_LABEL: &str = "covey-test-level=yes";
+
 /// New kinds of ledger entries are used only when every node has known them for a day.
 #[test]
 fn the_ledger_has_the_level_that_all_voters_know_while_a_cell_is_upgraded() {
@@ -202,22 +205,11 @@ fn the_ledger_has_the_level_that_all_voters_know_while_a_cell_is_upgraded() {
         }
     }
     assert_eq!(level(&nodes[0], 3, 0), 1);
-    let refused = text(&nodes[0].covey(&["rm", "web"]));
+    let refused = text(&nodes[0].covey(&["label", "n1", TEST_LEVEL_LABEL]));
     assert!(
         refused.contains("needs ledger level 2") && refused.contains("covey upgrade --finish"),
         "{refused}"
     );
-    let file = dir.join("job.toml");
-    for (key, is_refused) in [("", false), ("retries = 1\n", true)] {
-        fs::write(&file, format!("name = 'once'\nkind = 'batch'\n{key}task.image = 'hello:1'")).unwrap();
-        let dry_run = nodes[0].covey(&["run", file.to_str().unwrap(), "--dry-run"]);
-        let said = text(&dry_run);
-        assert_eq!(
-            (!dry_run.status.success(), said.contains("needs ledger level 2")),
-            (is_refused, is_refused),
-            "{said}"
-        );
-    }
 
     // A day later the leader raises it by itself.
     for name in names {
@@ -234,6 +226,7 @@ fn the_ledger_has_the_level_that_all_voters_know_while_a_cell_is_upgraded() {
     while level(&nodes[0], 3, 0) != 2 {
         sleep(Duration::from_millis(100));
     }
+    assert!(nodes[0].covey(&["label", "n1", TEST_LEVEL_LABEL]).status.success());
     nodes.into_iter().for_each(|node| node.end(Signal::SIGTERM));
 }
 

@@ -64,7 +64,7 @@ fn every_answer_matches_the_openapi_file() {
         below("COVEY_CACHE", "").or(below("XDG_CACHE_HOME", "covey")).or(below("HOME", ".cache/covey"));
     let mut script = Command::new(cache.unwrap().join("tools/python/bin/python"));
     script.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/openapi.py"));
-    script.args([&ui.1.url, ui.1.key.as_ref().unwrap(), crate::support::binary()]);
+    script.args([&ui.1.url, ui.1.key.as_ref().unwrap(), support::binary()]);
     let status = script.current_dir(node.dir.path()).env("no_proxy", "*").status();
     assert!(status.expect("`test-vms/scripts/needs test` installs Python").success());
 }

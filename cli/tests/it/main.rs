@@ -17,6 +17,7 @@ mod disk;
 mod eviction;
 mod failed_updates;
 mod freeze;
+mod from_1_0_0;
 mod gate;
 mod http;
 mod identity;

@@ -58,10 +58,7 @@ fn no_file_can_harm_who_renders_it() {
             "x = 'a'\nfor i in range(60):\n    x = x + x\n",
             "3:5: this, or the statement after it, needs more than 1 GiB",
         ),
-        (
-            "x = 1\ny = max(range(2000000000))\n",
-            " s of CPU time",
-        ),
+        ("x = 1\ny = max(range(2000000000))\n", " s of CPU time"),
         (
             "load('/etc/shadow', 'x')\n",
             "1:6: cannot read `/etc/shadow`: it is outside of the folder of the first file",

@@ -140,7 +140,7 @@ impl Subject {
     }
 }
 
-/// A further name in the certificate of a worker (PROTOCOL 273). It ends with no cell's suffix, so earlier versions skip it.
+/// A further name in the certificate of a worker (PROTOCOL 273). It ends with no cell's suffix, so it cannot be taken for the name of a node or a user.
 pub(super) const WORKER_NAME: &str = "worker.role.covey";
 
 /// Whether this is the certificate of a worker.

@@ -93,9 +93,12 @@ async fn handshake(
     attempt: impl FnOnce() -> Result<(), Duration>,
 ) -> Result<(Connection, Option<(CellId, CertificateIdentity)>), Refused> {
     let timed_out = |_| Refused::Handshake(quinn::ConnectionError::TimedOut);
-    let connecting = incoming.accept().map_err(Refused::Handshake)?;
-    let connection =
-        timeout(HANDSHAKE_TIMEOUT, connecting).await.map_err(timed_out)?.map_err(Refused::Handshake)?;
+    let failed = |error| match super::conflicts::is_other_version(&error) {
+        true => Refused::OtherVersion,
+        false => Refused::Handshake(error),
+    };
+    let connecting = incoming.accept().map_err(failed)?;
+    let connection = timeout(HANDSHAKE_TIMEOUT, connecting).await.map_err(timed_out)?.map_err(failed)?;
     // Verified again: the authorities may have changed during the handshake.
     let verifier = transport.shared.trusted.borrow().verifier.clone();
     let who = certificate(&connection).and_then(|it| verifier.identify(&it, UnixTime::now()).ok());

@@ -14,7 +14,7 @@ use wire::{PublicKey, join::MAX_REQUEST_BYTES, rotation::RenewedLogin};
 use super::{BindError, CloseCode, Event, Stream, Transport};
 use crate::tls::{Clients, Credentials};
 
-/// For the agent to get a user's new certificate, and for the client to take it. Clients of version 0.1.0 never do.
+/// For the agent to get a user's new certificate, and for the client to take it.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(3);
 const RENEWAL_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -14,6 +14,8 @@ const CERTIFICATE_EXPIRED: u8 = 45;
 const OTHER_CELL: [u8; 2] = [48, 51];
 /// TLS alert `access_denied`: the certificate has the key of the node, and is of another authority.
 const OTHER_AUTHORITY: u8 = 49;
+/// TLS alert `no_application_protocol`: the two sides have no ALPN protocol in common.
+const NO_COMMON_PROTOCOL: u8 = 120;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Conflict {
@@ -39,6 +41,11 @@ impl Conflicts {
             self.0.lock().remove(&node);
         }
     }
+}
+
+/// Whether a handshake has failed because the other side runs another major version of covey (see `wire::PROTOCOL`).
+pub(super) fn is_other_version(ended: &ConnectionError) -> bool {
+    is_alert(ended, NO_COMMON_PROTOCOL)
 }
 
 fn is_alert(ended: &ConnectionError, alert: u8) -> bool {

@@ -12,6 +12,8 @@ use crate::tls::{BadSubject, TlsError};
 pub enum Refused {
     #[error("the handshake failed: {0}")]
     Handshake(ConnectionError),
+    #[error("it runs another major version of covey, or is not covey: it does not speak {}", wire::PROTOCOL)]
+    OtherVersion,
     #[error("it has no certificate of this cell")]
     NotAMember,
     #[error("node {0} was removed from this cell")]
@@ -39,6 +41,8 @@ pub enum ConnectError {
     Silent { to: String },
     #[error("the connection to {to} failed: {source}")]
     Lost { to: String, source: ConnectionError },
+    #[error("{to} runs another major version of covey, such as 1.x, and this is covey {}: use the same version on both sides", env!("CARGO_PKG_VERSION"))]
+    OtherVersion { to: String },
     #[error("{to}: {source}")]
     Subject { to: String, source: BadSubject },
     #[error("{to} was removed from this cell")]
@@ -56,6 +60,7 @@ impl ConnectError {
             ConnectError::Dial { to, .. }
             | ConnectError::Silent { to }
             | ConnectError::Lost { to, .. }
+            | ConnectError::OtherVersion { to }
             | ConnectError::Subject { to, .. }
             | ConnectError::Removed { to }
             | ConnectError::Stream { to } => "it".clone_into(to),

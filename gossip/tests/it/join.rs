@@ -159,10 +159,12 @@ async fn a_node_whose_clock_is_a_day_off_is_refused_before_its_token_is_used() {
 async fn another_version_is_told_which_one_is_spoken() {
     let cell = Cell::new("covey");
     let mut member = Member::new(&cell);
-    let newer = json!({"protocol": "covey/2", "version": "9.0.0", "proof": 7, "door": "front"});
-    let joined = say(&member, &cell, |_| newer).await;
-    refused(joined.clone(), "uses covey/1");
-    refused(joined, "covey/2 (covey 9.0.0)");
+    for (protocol, version) in [("covey/1", "1.0.0"), ("covey/9", "9.0.0")] {
+        let other = json!({"protocol": protocol, "version": version, "proof": 7, "door": "front"});
+        let joined = say(&member, &cell, |_| other).await;
+        refused(joined.clone(), "uses covey/2");
+        refused(joined, &format!("{protocol} (covey {version})"));
+    }
     let key = Key::generate().unwrap();
     let unknown = |here: &Binding| {
         let request = json!({"public_key": key.public(), "credentials": {"alien": {}}});

@@ -16,7 +16,6 @@ mod join;
 mod join_wire;
 mod membership;
 mod principals;
-mod releases;
 mod request_bounds;
 mod rotation;
 #[path = "../sim/mod.rs"]

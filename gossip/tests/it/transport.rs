@@ -139,7 +139,7 @@ async fn a_stranger_may_join_and_nothing_else() {
     let (mut send, _recv) = raw(addr, &cell, b"covey-join/1").await.open_bi().await.unwrap();
     send.write_all(&[StreamKind::Raft as u8]).await.unwrap();
     assert!(matches!(a.next().await, Event::Refused { why: Refused::StreamKind(3), .. }));
-    let closed = raw(addr, &cell, b"covey/1").await.closed().await.to_string();
+    let closed = raw(addr, &cell, b"covey/2").await.closed().await.to_string();
     assert!(closed.contains("join it first"), "{closed}");
     assert!(matches!(a.next().await, Event::Refused { why: Refused::NotAMember, .. }));
 }
@@ -372,4 +372,34 @@ async fn a_connection_that_a_node_keeps_open_serves_the_other_side_and_causes_no
     assert!(matches!(voter.next().await, Event::Datagram { bytes, .. } if bytes == "next"));
     let _session = voter.transport.open(node.peer(), StreamKind::Session).await.unwrap();
     assert_eq!((node.stream().await.1, voter.transport.connections()), (StreamKind::Session, 1));
+}
+
+#[tokio::test]
+async fn members_of_another_major_version_are_recognised_in_both_directions() {
+    let cell = Cell::new("covey");
+    let mut node = Node::new(&cell.node("n1"));
+    let protocols_of_1_x = vec![b"covey/1".to_vec()];
+
+    let mut server = cell.node("n2").server_config().unwrap();
+    server.alpn_protocols = protocols_of_1_x.clone();
+    let crypto = quinn::crypto::rustls::QuicServerConfig::try_from(server).unwrap();
+    let config = quinn::ServerConfig::with_crypto(std::sync::Arc::new(crypto));
+    let old = quinn::Endpoint::server(config, "127.0.0.1:0".parse().unwrap()).unwrap();
+    let to = Peer::unknown_at(old.local_addr().unwrap());
+    let accepting = old.clone();
+    tokio::spawn(async move {
+        while let Some(incoming) = accepting.accept().await {
+            assert!(incoming.await.is_err());
+        }
+    });
+    let Err(error) = node.transport.open(to, StreamKind::Request).await else { panic!("it has connected") };
+    assert!(error.to_string().contains("runs another major version of covey"), "{error}");
+
+    let mut client = gossip::tls::join_config(&cell.id()).unwrap();
+    client.alpn_protocols = protocols_of_1_x;
+    let crypto = quinn::crypto::rustls::QuicClientConfig::try_from(client).unwrap();
+    let config = quinn::ClientConfig::new(std::sync::Arc::new(crypto));
+    let name = gossip::tls::any_server_name(&cell.id());
+    assert!(old.connect_with(config, node.peer().addr, &name).unwrap().await.is_err());
+    assert!(matches!(node.next().await, Event::Refused { why: Refused::OtherVersion, .. }));
 }

@@ -22,7 +22,7 @@ use wire::{
     AgentReport, Delta, FromAgent, Hello, Offer, OfferRefusal, PROTOCOL, PlacerCommand, Request, SessionId,
     ToAgent, UpdateRefusal, Welcome,
     peer_request::PeerRequest,
-    profile::{IndexProfile, JobProfile},
+    profile::JobProfile,
     standby::{Difference, Figures, FirstReport, Greeting, StandbyReport},
 };
 
@@ -62,7 +62,6 @@ fn spec() -> TaskSpec {
         priority: 250,
         image: "hello:1".into(),
         digest: format!("sha256:{}", "ab".repeat(32)),
-        variants: None,
         command: Some(vec!["/hello".into()]),
         env: BTreeMap::from([("A".into(), "b".into())]),
         limit: Resources::new(250, 64 << 20),
@@ -85,7 +84,6 @@ fn spec() -> TaskSpec {
         watch_ms: 10_000,
         alloc: None,
         gate: None,
-        later_fields: Default::default(),
         lease_ms: None,
         stop_after_ms: None,
     }
@@ -106,18 +104,12 @@ fn report() -> Report {
 }
 
 fn profile() -> JobProfile {
-    let index =
-        IndexProfile { peak: [240_000, 500_000], mean: [90_000, 410_000], age_s: 60, observed_s: 7_200 };
     JobProfile {
         job: job(),
         peak: [250_000, 510_000],
         mean: [100_000, 400_000],
-        cpu_correlation: 20_000,
         age_s: 5,
         observed_s: 86_400,
-        ended_runs: 2,
-        total_lifetime_s: 9_000,
-        indexes: BTreeMap::from([(3, index)]),
     }
 }
 
@@ -285,7 +277,7 @@ fn standby_reports_are_as_they_were() {
         FirstReport::Difference(Box::new(difference)),
     ];
     let greeting = |standby| vec![Greeting { hello: hello(), standby }];
-    assert_eq!(lines(greeting(None)), lines(vec![hello()]), "as version 0.1.0 has it");
+    assert_eq!(lines(greeting(None)), lines(vec![hello()]));
     frozen("standby", &[lines(vec![keep]), lines(greeting(Some(u64::MAX))), lines(first)].concat());
     survives(greeting(Some(u64::MAX)));
 }

@@ -18,7 +18,6 @@ pub struct NodeDiagnosis {
     /// The version of covey.
     pub version: String,
     /// The newest ledger level that this version knows.
-    #[serde(default = "first_level")]
     pub ledger_level: u32,
     /// What tasks may use.
     #[serde(default, skip_serializing_if = "Resources::is_empty")]
@@ -69,7 +68,7 @@ pub struct NodeDiagnosis {
     /// Orphaned containers on its host. An item without containers stands for a node's packet rules.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub orphans: Vec<Orphan>,
-    /// None: an older version.
+    /// None if the node was not asked, and the diagnosis comes from its report to the placer.
     pub services: Option<ServiceDiagnosis>,
 }
 
@@ -132,11 +131,6 @@ pub struct Reachability {
     /// Index of the last ledger entry that the other node has applied.
     pub applied: Option<u64>,
     pub error: Option<String>,
-}
-
-/// The ledger level of covey 0.1.0.
-pub(crate) fn first_level() -> u32 {
-    1
 }
 
 /// The brake on the replacement of lost tasks (PROTOCOL 107).

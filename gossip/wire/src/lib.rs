@@ -53,5 +53,6 @@ pub use self::{
     whatif::{JobVerb, WhatIfCall},
 };
 
-/// The encoding and its version. Sent first on every stream, and used as ALPN protocol of QUIC.
-pub const PROTOCOL: &str = "covey/1";
+/// The encoding and its version. Sent first on every stream, and used as ALPN protocol of QUIC. Its number is covey's major
+/// version, so agents and clients of different major versions refuse each other before they exchange anything.
+pub const PROTOCOL: &str = "covey/2";

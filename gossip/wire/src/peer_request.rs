@@ -66,7 +66,6 @@ pub enum PeerRequest {
         after: u64,
         wait_ms: u64,
         /// The newest ledger level that the copy's node knows: entries above it are sent as the whole ledger.
-        #[serde(default = "crate::diagnosis::first_level", skip_serializing_if = "is_first_level")]
         level: u32,
         /// The cell generation of the copy. A node with another one refuses.
         #[serde(default, skip_serializing_if = "CellGeneration::is_first")]
@@ -164,10 +163,6 @@ pub enum PeerRequest {
         others: Vec<NodeId>,
         copy: Option<FileId>,
     },
-}
-
-fn is_first_level(level: &u32) -> bool {
-    *level == 1
 }
 
 /// Some volumes of an index.

@@ -10,7 +10,9 @@ use serde::{Deserialize, Serialize};
 use crate::peer_request::NodeSnapshot;
 
 /// Raised when older readers would misread a file. New optional fields leave it as it is.
-pub const FORMAT: u32 = 1;
+///
+/// Format 1 is that of covey 1.x, and must stay readable: `cli/tests/from-1.0.0` has such a file.
+pub const FORMAT: u32 = 2;
 /// The largest file that is written or read.
 pub const MAX_SNAPSHOT_BYTES: u64 = 1 << 30;
 

@@ -173,16 +173,9 @@ fn load(program: &[Insn]) -> io::Result<OwnedFd> {
 /// The program stays attached as long as the cgroup exists. A program attached below it replaces it there.
 fn attach(cgroup: &File, program: &OwnedFd) -> io::Result<()> {
     const PROG_ATTACH: libc::c_int = 8;
-    const PROG_DETACH: libc::c_int = 9;
     const CGROUP_DEVICE: u32 = 6;
     const ALLOW_OVERRIDE: u32 = 1;
     let (target, program) = (cgroup.as_raw_fd() as u32, program.as_raw_fd() as u32);
     let attributes = Attach { target, program, kind: CGROUP_DEVICE, flags: ALLOW_OVERRIDE };
-    let Err(error) = bpf(PROG_ATTACH, &attributes) else { return Ok(()) };
-    if error.raw_os_error() != Some(libc::EPERM) {
-        return Err(error);
-    }
-    // An earlier release attached its program without BPF_F_ALLOW_OVERRIDE.
-    bpf(PROG_DETACH, &Attach { program: 0, flags: 0, ..attributes })?;
     bpf(PROG_ATTACH, &attributes).map(drop)
 }

@@ -56,8 +56,6 @@ pub struct Tree {
     pub(super) blkio: Option<PathBuf>,
     weighs_all_runs: bool,
     pub(super) roots: BTreeMap<String, HierarchyMount>,
-    /// An earlier release had batch and free beside production, and may have left runs there.
-    has_legacy_bands: bool,
     /// The group of each run that is in one. Clones share it.
     pub(super) groups: Arc<Mutex<BTreeMap<String, String>>>,
 }
@@ -107,12 +105,8 @@ impl Tree {
             }
         }
         let blkio = trees.remove(BLKIO);
-        let has_legacy_bands = trees
-            .values()
-            .chain(&blkio)
-            .any(|tree| [Band::Batch, Band::Free].iter().any(|b| has_legacy_band(tree, *b)));
         let weighs_all_runs = blkio.is_some() && weights::any_disk_has_weights();
-        let tree = Tree { trees, blkio, weighs_all_runs, roots, has_legacy_bands, groups: Arc::default() };
+        let tree = Tree { trees, blkio, weighs_all_runs, roots, groups: Arc::default() };
         tree.find_groups();
         if let Err(error) = tree.restrict_devices() {
             warnings.push(Warning {
@@ -158,17 +152,8 @@ impl Tree {
 
     /// The paths of a run's cgroups. Nothing is created yet.
     pub fn placement(&self, band: Band, run: &str) -> Placement {
-        let trees =
-            self.trees.iter().map(|(key, tree)| (key.clone(), self.above_band(tree, band, run))).collect();
+        let trees = self.trees.iter().map(|(key, tree)| (key.clone(), above_band(tree, band))).collect();
         Placement { trees, band, run: self.path_of(run) }
-    }
-
-    fn above_band(&self, tree: &Path, band: Band, run: &str) -> PathBuf {
-        if band.is_prod() || self.has_legacy_bands && tree.join(band.name()).join(run).exists() {
-            tree.to_path_buf()
-        } else {
-            tree.join(PREEMPTIBLE)
-        }
     }
 
     /// The same for a run that is granted devices. On v1 a cgroup may not allow more devices than its parent, so its
@@ -187,7 +172,7 @@ impl Tree {
     }
 
     fn with_blkio(&self, mut placement: Placement) -> Placement {
-        let tree = self.blkio.iter().map(|tree| self.above_band(tree, placement.band, &placement.run));
+        let tree = self.blkio.iter().map(|tree| above_band(tree, placement.band));
         placement.trees.extend(tree.map(|tree| (BLKIO.to_string(), tree)));
         placement
     }
@@ -245,8 +230,7 @@ impl Tree {
         let granted = self.trees.get(DEVICES).map(|tree| tree.join(DEVICE_RUNS_DIR));
         let trees = self.trees.values().chain(&granted).chain(&self.blkio);
         for (tree, band) in trees.flat_map(|tree| Band::ALL.map(|band| (tree, band))) {
-            let dirs = [Some(band.dir(tree)), self.has_legacy_bands.then(|| tree.join(band.name()))];
-            all.extend(dirs.into_iter().flatten().map(|dir| (band, dir)));
+            all.push((band, band.dir(tree)));
         }
         all
     }
@@ -327,11 +311,9 @@ fn create_v1(controller: &str, root: &HierarchyMount, name: &str) -> Result<Path
     Ok(tree)
 }
 
-/// Whether runs of a band are left where an earlier release had them, not below [`PREEMPTIBLE`]. Removes the
-/// directory if it is empty.
-fn has_legacy_band(tree: &Path, band: Band) -> bool {
-    let dir = tree.join(band.name());
-    dir.exists() && fs::remove_dir(&dir).is_err()
+/// The directory that contains the cgroup of a band.
+fn above_band(tree: &Path, band: Band) -> PathBuf {
+    if band.is_prod() { tree.to_path_buf() } else { tree.join(PREEMPTIBLE) }
 }
 
 fn create_bands(tree: &Path) -> Result<(), Error> {

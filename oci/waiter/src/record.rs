@@ -77,7 +77,7 @@ impl Record {
             text.push(b"null,\"signal\":");
             text.number(signal as u64);
         }
-        // The reader determines this itself, but older releases need the field.
+        // The waiter cannot see OOM kills. The reader determines this field itself.
         text.push(b",\"oom\":false,\"finished_at_ms\":");
         text.number(self.finished_at_ms);
         text.push(b",\"log_bytes_lost\":");

@@ -5,7 +5,7 @@ use alloc::{collections::BTreeMap, string::String};
 use super::DesiredJob;
 use crate::{
     image::{ARCH, Pinned},
-    job::{Job, Template, node_level::needed_level},
+    job::{Job, Template},
     obstacle::Infeasible,
     view::NodeView,
 };
@@ -24,12 +24,9 @@ impl DesiredJob {
         self.settled(index).map_or(&self.record.images, |settled| &settled.images)
     }
 
-    /// The obstacle on a node that cannot run an index: its architecture, or its version of covey.
+    /// The obstacle on a node whose architecture cannot run an index.
     pub(crate) fn unsupported_on(&self, index: u32, node: &NodeView) -> Option<Infeasible> {
-        missing_variant(self.template(index)?, self.images_of(index), node).or_else(|| {
-            let (level, feature) = needed_level(self.job_of(index).ok()?)?;
-            (node.info.as_ref()?.ledger_level < level).then_some(Infeasible::OldVersion { feature })
-        })
+        missing_variant(self.template(index)?, self.images_of(index), node)
     }
 
     /// The version to which the open update can go back.

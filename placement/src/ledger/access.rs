@@ -16,7 +16,6 @@ use strum::Display;
 use super::{
     Access, Answer, Ledger, Refusal, UnknownFields,
     apply::{CHANGED, Context, UNCHANGED},
-    removal::REMOVAL_LEVEL,
 };
 use crate::{
     ids::{NodeId, Principal},
@@ -31,10 +30,6 @@ const MAX_TOKEN_USES: u32 = 10_000;
 pub const MAX_TOKEN_TTL_MS: u64 = 365 * 24 * 3_600_000;
 /// Maximum number of principals in a cell.
 const MAX_PRINCIPALS: usize = 10_000;
-/// The ledger level from which logins are stored.
-const LOGIN_LEVEL: u32 = 2;
-/// The ledger level from which a user stays removed if a token with his name is refused.
-const KEPT_REMOVAL_LEVEL: u32 = 9;
 /// Maximum number of logins of a principal. The oldest ends.
 const MAX_LOGINS: usize = 100;
 /// The principal of root on the local socket: an admin without a record.
@@ -164,9 +159,6 @@ impl Ledger {
             (role, Some(name)) => {
                 self.check_principal(name, role)?;
                 self.check_removed(name)?;
-                if self.level < KEPT_REMOVAL_LEVEL {
-                    self.removed_users.remove(&Principal(name.into()));
-                }
             }
         }
         if !(1..=MAX_TOKEN_USES).contains(&new.uses) {
@@ -241,7 +233,7 @@ impl Ledger {
             member.set_worker(Some(Default::default()));
         }
         changed |= self.count_use(token_hash, who);
-        if let Some(member) = self.roster.get_mut(&node).filter(|_| self.level >= REMOVAL_LEVEL) {
+        if let Some(member) = self.roster.get_mut(&node) {
             member.token.get_or_insert_with(|| token_hash.into());
         }
         let access = Some(Access::Node { admitted, promise: self.activation });
@@ -264,7 +256,7 @@ impl Ledger {
         let mut changed = self.count_use(token_hash, key.into()) || is_new;
         let record =
             self.principals.entry(principal.clone()).or_insert(PrincipalRecord::new(role, at.ms, by));
-        if self.level >= LOGIN_LEVEL && !record.logins.iter().any(|login| login.key == key) {
+        if !record.logins.iter().any(|login| login.key == key) {
             record.logins.push(Login { key: key.into(), at_ms: at.ms });
             let old = record.logins.len().saturating_sub(MAX_LOGINS);
             record.logins.drain(..old);
@@ -304,7 +296,7 @@ impl Ledger {
             }
         }
         if token.used_by.contains(who) {
-            if !login || self.level < REMOVAL_LEVEL {
+            if !login {
                 return Ok(token);
             }
             // A login is repeated when its answer was lost. That must not undo `user rm --login`, nor renew a certificate for ever.

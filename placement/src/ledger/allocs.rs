@@ -7,7 +7,7 @@ use crate::{
     change::growth,
     ids::JobKey,
     job::{Job, Kind},
-    obstacle::resource_name,
+    obstacle::{format_amount, resource_name},
     resources::Resources,
 };
 
@@ -92,7 +92,7 @@ impl Ledger {
         // The runs of a schedule have its name.
         let names: BTreeSet<&str> = jobs.iter().map(|job| job.name.as_str()).collect();
         let names = names.into_iter().collect::<Vec<_>>().join(", ");
-        let [needed, held] = [needed, held].map(|amount| self.amount_text(resource, amount));
+        let [needed, held] = [needed, held].map(|amount| format_amount(resource, amount));
         let message = format!(
             "{}: an alloc of {} holds {held}, but its tasks ({names}) need {needed}",
             resource_name(resource),

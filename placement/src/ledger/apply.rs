@@ -3,9 +3,7 @@
 use alloc::{sync::Arc, vec::Vec};
 
 use super::{
-    Answer, Cell, Command, Completion, Entry, Ledger, Refusal,
-    access::NewToken,
-    summary::{SHRINK_INTERVAL_MS, SUMMARY_LEVEL},
+    Answer, Cell, Command, Completion, Entry, Ledger, Refusal, access::NewToken, summary::SHRINK_INTERVAL_MS,
 };
 use crate::ids::{Activation, CellId, JobKey, NodeId, Principal};
 
@@ -20,8 +18,6 @@ pub(super) struct Context<'a> {
     pub(super) by: Option<&'a Principal>,
     /// The node that the client asked.
     pub(super) node: Option<NodeId>,
-    /// The ledger's level.
-    pub(super) level: u32,
     /// Position of the job in the entry.
     pub(super) part: u32,
 }
@@ -65,11 +61,7 @@ impl Ledger {
             return Err(Refusal::invalid("the cell does not exist yet"));
         };
         let node = entry.request.as_ref().and_then(|stamp| stamp.node);
-        let at =
-            Context { index, cell: cell.generation, ms: entry.at_ms, by, node, level: self.level, part: 0 };
-        if self.level < QUOTA_LEVEL {
-            return self.execute(&at, &entry.command);
-        }
+        let at = Context { index, cell: cell.generation, ms: entry.at_ms, by, node, part: 0 };
         let is_due = entry.at_ms / SHRINK_INTERVAL_MS > self.clock_ms / SHRINK_INTERVAL_MS;
         self.clock_ms = self.clock_ms.max(entry.at_ms);
         let jobs = growing_jobs(&entry.command);
@@ -78,13 +70,11 @@ impl Ledger {
         if let (Some(before), Ok(answer)) = (before, &mut answer) {
             self.note_asked(&at, &entry.command, &before, answer);
         }
-        if self.level >= SUMMARY_LEVEL {
-            // The jobs of one entry have one owner.
-            match jobs.first() {
-                _ if is_due => self.shrink_all(),
-                Some(job) if answer.is_ok() => self.shrink_ended(&job.owner),
-                _ => {}
-            }
+        // The jobs of one entry have one owner.
+        match jobs.first() {
+            _ if is_due => self.shrink_all(),
+            Some(job) if answer.is_ok() => self.shrink_ended(&job.owner),
+            _ => {}
         }
         // Else the index would keep the old records in memory.
         self.update_index();
@@ -200,7 +190,7 @@ impl Ledger {
                 && job.complete(done)
             {
                 changed = true;
-                if at.level >= SUMMARY_LEVEL && job.finished.len() >= job.count() as usize {
+                if job.finished.len() >= job.count() as usize {
                     // From then on its age counts.
                     job.changed_ms = at.ms;
                 }
@@ -220,9 +210,6 @@ fn growing_jobs(command: &Command) -> Vec<&JobKey> {
         _ => Vec::new(),
     }
 }
-
-/// The ledger level from which there are quotas.
-const QUOTA_LEVEL: u32 = 2;
 
 impl Answer {
     /// For an entry that concerns no single job.

@@ -4,7 +4,7 @@ use alloc::{format, string::String, sync::Arc};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Answer, JobRecord, Ledger, Refusal, summary::SUMMARY_LEVEL};
+use super::{Answer, JobRecord, Ledger, Refusal};
 use crate::{
     ids::JobKey,
     job::{document::memory_bytes, name, quantity::format_bytes},
@@ -90,13 +90,12 @@ impl Ledger {
                 now.tasks, most.tasks
             );
             (message, "`covey scale` gives some back", "--tasks N")
-        } else if self.level >= SUMMARY_LEVEL && now.ledger_bytes > was.ledger_bytes.max(most.ledger_bytes) {
+        } else if now.ledger_bytes > was.ledger_bytes.max(most.ledger_bytes) {
             let (now, most) = (now.ledger_bytes.div_ceil(1024), format_bytes(most.ledger_bytes));
             let message =
                 format!("the jobs of `{owner}` would take {now}KiB of the ledger; the maximum is {most}");
             (message, "`covey stop JOB` and `covey rm JOB` give some back", "--ledger SIZE")
-        } else if self.level >= SUMMARY_LEVEL
-            && now.jobs > was.jobs
+        } else if now.jobs > was.jobs
             && now.jobs + index.ended.len() as u64 > most.jobs.saturating_add(MAX_KEPT_JOBS)
         {
             let message = format!("`{owner}` has more than {MAX_KEPT_JOBS} ended jobs");
@@ -104,11 +103,7 @@ impl Ledger {
         } else {
             return Ok(());
         };
-        // Refusals are stored, so voters of a lower level must write the same.
-        let hint = match self.level >= SUMMARY_LEVEL {
-            true => format!("{hint}; an admin can allow more: covey quota bounds {owner} {option}"),
-            false => hint.into(),
-        };
+        let hint = format!("{hint}; an admin can allow more: covey quota bounds {owner} {option}");
         Err(Refusal::over_quota(message, &hint))
     }
 

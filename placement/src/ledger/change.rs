@@ -6,21 +6,17 @@ use serde_json::Value;
 use super::{
     Answer, Expect, JobRecord, Ledger, Refusal, StoredDocument, UnknownFields, VersionRecord,
     apply::Context,
-    level::CLOSED_LEVEL,
     refusal::shown,
     several::first_state,
-    update::{UPDATE_LEVEL, Update, UpdateState},
+    update::{Update, UpdateState},
 };
 use crate::{
     ids::{JobKey, Uid, Version},
     job::{
         Job,
-        document::{MAX_COUNT, is_equivalent, set_count},
+        document::{MAX_COUNT, set_count},
     },
 };
-
-/// From this level a new job has revision 1, because compare-and-set does not check revision 0.
-const FIRST_REVISION_LEVEL: u32 = 3;
 
 /// Maximum number of stored versions of a job, including the present one.
 const MAX_VERSIONS: usize = 20;
@@ -56,17 +52,9 @@ impl Ledger {
                 Err(Refusal::conflict(message, &hint))
             }
             Some(record) => {
-                let answer = if at.level >= UPDATE_LEVEL {
-                    record.submit_again(at, key, document, images, again)?
-                } else if record.images == images && is_equivalent(&record.document, document) {
-                    record.answer(false)
-                } else {
-                    record.change(at, document.clone(), images);
-                    record.answer(true)
-                };
+                let answer = record.submit_again(at, key, document, images, again)?;
                 if matches!(answer, Answer::Done { changed: true, .. }) {
                     record.schedule = schedule;
-                    record.closed_by_default |= document.get("public").is_some();
                     record.stopped_indexes.clear();
                     for index in record.failed() {
                         record.restart(index, at.index);
@@ -208,18 +196,10 @@ impl Ledger {
         if count > record.count() && (record.is_finished() || record.count() == 0) {
             record.begin(at);
         }
-        if at.level >= UPDATE_LEVEL {
-            // The version stays.
-            set_count(&mut record.document, count);
-            record.changed(at.ms);
-            record.forget_indexes_beyond_count(at);
-            return Ok(record.answer(true));
-        }
-        let mut document = record.document.clone();
-        set_count(&mut document, count);
-        record.change(at, document, record.images.clone());
-        // An index that is removed and added again later is not stopped any more.
-        record.stopped_indexes.retain(|index| *index < count);
+        // The version stays.
+        set_count(&mut record.document, count);
+        record.changed(at.ms);
+        record.forget_indexes_beyond_count();
         Ok(record.answer(true))
     }
 }
@@ -291,12 +271,12 @@ impl JobRecord {
     ) -> Self {
         let mut record = JobRecord {
             uid: Uid { cell: at.cell, index: at.index, part: at.part },
-            revision: u64::from(at.level >= FIRST_REVISION_LEVEL),
-            queued: at.level >= UPDATE_LEVEL && first_state(&document) == UpdateState::Queued,
+            // Compare-and-set does not check revision 0.
+            revision: 1,
+            queued: first_state(&document) == UpdateState::Queued,
             created_ms: at.ms,
             changed_ms: at.ms,
             service_address,
-            closed_by_default: at.level >= CLOSED_LEVEL,
             ..JobRecord::default()
         };
         record.change(at, document, images);

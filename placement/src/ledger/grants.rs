@@ -162,18 +162,6 @@ impl Ledger {
         Ok(store(&mut record.grants, rights))
     }
 
-    /// Owners of jobs in production when the cell begins to ask for rights keep theirs.
-    pub(super) fn grant_used_bands(&mut self) {
-        for (key, job) in self.jobs.iter().filter(|(_, job)| !job.is_ended()) {
-            if let Some(Ok(band)) = job.document["band"].as_str().map(str::parse::<Band>)
-                && band.is_prod()
-                && let Some(owner) = self.principals.get_mut(&Principal(key.owner.clone()))
-            {
-                owner.grants.insert(format!("{BAND}{band}"));
-            }
-        }
-    }
-
     /// Whether a principal has a right. Admins have all.
     pub fn has_right(&self, principal: &Principal, right: &str) -> bool {
         if principal.is_task() {

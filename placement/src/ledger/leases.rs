@@ -11,9 +11,6 @@ use super::{
 };
 use crate::ids::{Activation, Generation, JobKey, NodeId, TaskKey};
 
-/// The ledger level of the first voters and nodes that know `singleton` and `stop_after`.
-pub const LEASE_LEVEL: u32 = 5;
-
 /// A token is the cell generation times this, plus the index of an entry. People can read both in it.
 const TOKENS_PER_CELL_GENERATION: u64 = 1_000_000_000_000;
 /// JSON parsers that use floating point numbers are exact below this.

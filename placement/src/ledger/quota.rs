@@ -14,7 +14,6 @@ use alloc::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::level::REPLACED_LEVEL;
 use super::{
     Answer, JobRecord, Ledger, Refusal, UnknownFields,
     apply::{CHANGED, Context, UNCHANGED},
@@ -27,10 +26,6 @@ use crate::{
     resources::{CPU, DISK, MEMORY, Resources},
 };
 
-/// The ledger level from which rollbacks are judged, batch jobs keep their earlier limits, and the names of resources are checked.
-const ROLLBACK_LEVEL: u32 = 3;
-/// The ledger level from which refusals show fractions of a TiB.
-const FRACTION_LEVEL: u32 = 9;
 /// Most quotas of a cell.
 const MAX_QUOTAS: usize = 10_000;
 /// Most resources that a quota names.
@@ -126,14 +121,6 @@ impl JobRecord {
 }
 
 impl Ledger {
-    /// An amount in a refusal. Refusals are stored, so all voters must write the same.
-    pub(super) fn amount_text(&self, resource: &str, amount: u64) -> String {
-        match (resource, amount >> 40) {
-            (MEMORY | DISK, whole @ 1..) if self.level < FRACTION_LEVEL => format!("{whole}TiB"),
-            _ => format_amount(resource, amount),
-        }
-    }
-
     /// Whether an owner has jobs that have not ended.
     pub(super) fn has_live_jobs(&self, owner: &str) -> bool {
         self.jobs_of(owner).any(|(_, record)| !record.is_ended())
@@ -218,8 +205,7 @@ impl Ledger {
         };
         let is_new_version = record.uid == before.uid && record.version != before.version;
         let is_counted = record.open_update().is_some_and(|update| update.from == before.version);
-        let level = if before.is_batch() { ROLLBACK_LEVEL } else { REPLACED_LEVEL };
-        if self.level < level || !is_new_version || is_counted || before.schedule.is_some() {
+        if !is_new_version || is_counted || before.schedule.is_some() {
             return;
         }
         let (Ok(old), Ok(new)) = (before.job(), record.job()) else { return };
@@ -240,7 +226,7 @@ impl Ledger {
     /// submitted does not prevent it. But an owner cannot give room back, use it for another job, and take it again.
     pub(super) fn check_rollback(&self, jobs: &[(&JobKey, &JobRecord)]) -> Result<(), Refusal> {
         let Some((job, _)) = jobs.first() else { return Ok(()) };
-        if self.level < ROLLBACK_LEVEL || !self.quotas.contains_key(&job.owner) {
+        if !self.quotas.contains_key(&job.owner) {
             return Ok(());
         }
         let before = self.demand(&job.owner);
@@ -280,7 +266,7 @@ impl Ledger {
                 if wants <= was || wants <= most {
                     continue;
                 }
-                let show = |amount| self.amount_text(name, amount);
+                let show = |amount| format_amount(name, amount);
                 let more = show(wants - was);
                 let left = match expired {
                     true => String::from("it has expired"),
@@ -326,9 +312,7 @@ impl Ledger {
         }
         let is_unknown =
             |name: &&String| ![CPU, MEMORY, DISK].contains(&name.as_str()) && new.capacity.get(name) == 0;
-        if let Some(name) =
-            new.limits.0.keys().find(is_unknown).filter(|_| !new.force && at.level >= ROLLBACK_LEVEL)
-        {
+        if let Some(name) = new.limits.0.keys().find(is_unknown).filter(|_| !new.force) {
             let message = format_args!("no node has the resource `{}`", name.escape_debug());
             return Err(Refusal::invalid(message).with_hint("write cpu, memory or disk; or add --force"));
         }
@@ -343,8 +327,8 @@ impl Ledger {
             let message = format_args!(
                 "{}: with this, {} are promised to production, and the cell has {}",
                 resource_name(name),
-                self.amount_text(name, *promised),
-                self.amount_text(name, *capacity)
+                format_amount(name, *promised),
+                format_amount(name, *capacity)
             );
             let hint = "a smaller quota, or --force: then jobs within their quota may have to wait";
             return Err(Refusal::conflict(message, hint));
@@ -365,7 +349,7 @@ impl Ledger {
         if same {
             return Ok(UNCHANGED);
         }
-        quota.earlier = bands.get(&band).filter(|_| at.level >= ROLLBACK_LEVEL).map(Quota::so_far);
+        quota.earlier = bands.get(&band).map(Quota::so_far);
         bands.insert(band, quota);
         Ok(CHANGED)
     }

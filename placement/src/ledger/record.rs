@@ -33,7 +33,7 @@ pub struct JobRecord {
     pub version: Version,
     pub document: Value,
     pub images: BTreeMap<String, String>,
-    /// Raised by each change that a user makes. 0: none since level 2.
+    /// Raised by each change that a user makes.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub revision: u64,
     /// The update that is open, or the last one.
@@ -74,9 +74,6 @@ pub struct JobRecord {
     pub changed_ms: u64,
     /// The number of its service address in the cell's range (see `service_address`). Later jobs of this name keep it.
     pub service_address: Option<u16>,
-    /// It was created at level 7 or later, or has had the key `public` (PROTOCOL 220).
-    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
-    pub closed_by_default: bool,
     /// The job has ended, and only this is kept of it.
     pub summary: Option<Summary>,
     /// Fields written by a later version of covey. Preserved.
@@ -160,7 +157,7 @@ impl JobRecord {
 
     /// Whether the ports of its tasks refuse clients outside the cell.
     pub fn is_closed(&self) -> bool {
-        self.document.get("public").and_then(Value::as_bool).map_or(self.closed_by_default, |public| !public)
+        self.document["public"] != true
     }
 
     pub fn is_batch(&self) -> bool {
@@ -201,13 +198,13 @@ impl JobRecord {
     }
 
     /// An index that is removed and added again later starts as if it were new, unless it has succeeded. No bound counts such indexes.
-    pub(super) fn forget_indexes_beyond_count(&mut self, at: &super::apply::Context<'_>) {
+    pub(super) fn forget_indexes_beyond_count(&mut self) {
         let count = self.count();
         self.stopped_indexes.retain(|index| *index < count);
         if let Some(update) = self.update.as_mut() {
             update.released.retain(|index| *index < count);
         }
-        if at.level >= super::level::REPLACED_LEVEL && !self.is_system() {
+        if !self.is_system() {
             self.finished.retain(|index, done| *index < count || done.success);
             self.restarts.retain(|index, _| *index < count);
         }

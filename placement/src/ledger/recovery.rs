@@ -12,8 +12,6 @@ use serde::{Deserialize, Serialize};
 use super::{Answer, Held, Ledger, Refusal, apply::Context};
 use crate::ids::{NodeId, Uid};
 
-/// The ledger level from which there are recoveries.
-pub(super) const RECOVERY_LEVEL: u32 = 5;
 /// A recovery skips so many indexes for each number of a generation. Nodes remember indexes of lost entries, also of those of a rival
 /// generation, such as that of a restart (PROTOCOL 33).
 const SKIPPED_INDEXES: u64 = 1_000_000;
@@ -165,7 +163,6 @@ impl Ledger {
         }
         (new.applied, new.placer) =
             (self.applied + SKIPPED_INDEXES * number.saturating_sub(from).max(1), None);
-        new.raise_level(RECOVERY_LEVEL);
         new
     }
 

@@ -12,9 +12,6 @@ use super::{
 };
 use crate::ids::{NodeId, Principal};
 
-/// The ledger level from which members have their tokens, a used token gives no login back, and ended jobs keep a name taken.
-pub(super) const REMOVAL_LEVEL: u32 = 3;
-
 impl Ledger {
     /// Ends a login, which is named by the beginning of its key's hash. Not the last one: without any, all keys would be accepted.
     fn remove_login(&mut self, principal: &Principal, id: &str) -> Result<Answer, Refusal> {
@@ -49,9 +46,7 @@ impl Ledger {
             return self.remove_login(principal, id);
         }
         self.principals.remove(principal).ok_or_else(|| no_user(principal))?;
-        if self.level >= REMOVAL_LEVEL || self.has_live_jobs(&principal.0) {
-            self.removed_users.insert(principal.clone());
-        }
+        self.removed_users.insert(principal.clone());
         // Else whoever has one could log in again.
         self.tokens.retain(|_, token| token.name.as_ref() != Some(&principal.0));
         Ok(CHANGED)
@@ -68,7 +63,7 @@ impl Ledger {
             let hint = format!("`covey jobs` lists them; stop them first: covey stop {name}/JOB");
             return Err(Refusal::conflict(message, &hint));
         }
-        if let Some((what, command)) = self.remains(name).filter(|_| self.level >= REMOVAL_LEVEL) {
+        if let Some((what, command)) = self.remains(name) {
             let message =
                 format_args!("the user `{name}` was removed, and still has {what}: the name is taken");
             return Err(Refusal::conflict(message, &format!("choose another name, or first: {command}")));

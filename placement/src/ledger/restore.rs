@@ -2,6 +2,7 @@
 //!
 //! Its jobs are new submissions. They were admitted once, so quota and bounds are not asked again.
 
+mod key_changes;
 mod plan;
 
 use alloc::{
@@ -13,7 +14,10 @@ use alloc::{
 };
 use serde::{Deserialize, Serialize};
 
-pub use self::plan::RestorePlan;
+pub use self::{
+    key_changes::{AppliedKeyChange, KEY_CHANGES, KeyChange, KeyChangeKind},
+    plan::RestorePlan,
+};
 use super::{
     Answer, Completion, Expect, Holder, Lease, Ledger, Member, NewBounds, PrincipalRecord, Quota, Refusal,
     Role, Settings, Share, Submission, SystemNodes,
@@ -71,8 +75,6 @@ pub struct RestoredJob {
     /// The number of its schedule's newest run.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub runs: u64,
-    /// It was created before ports were closed by default.
-    pub open_by_default: bool,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub stopped_indexes: Vec<u32>,
     /// A success is final (PROTOCOL 24).
@@ -188,7 +190,6 @@ impl Ledger {
         }
         let (uid, count) = (record.uid, record.count());
         record.queued &= !job.released;
-        record.closed_by_default &= !job.open_by_default;
         record.stopped_indexes.extend(job.stopped_indexes.iter().filter(|index| **index < count));
         if let Some(schedule) = &mut record.schedule {
             (schedule.paused, schedule.runs) = (job.paused, schedule.runs.max(job.runs));

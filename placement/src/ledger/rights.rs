@@ -106,7 +106,7 @@ impl Ledger {
         let target = || {
             let record =
                 self.jobs.get(key).filter(|record| to.is_some() || record.open_update().is_none())?;
-            let version = record.version_that_ran(key, to, self.level).ok()?;
+            let version = record.version_that_ran(key, to).ok()?;
             let mut job = record.version_record(version)?.job()?;
             // The quota decides about the band, also one that has expired.
             if self.quotas.get(&key.owner).is_some_and(|bands| bands.contains_key(&job.band)) {

@@ -11,8 +11,6 @@ use super::{
 };
 use crate::ids::{CellId, NodeId, Principal};
 
-/// The ledger level from which there are rotations.
-pub const ROTATION_LEVEL: u32 = 8;
 /// Allowed values of [`Rotation::grace_ms`]. Connected users need a moment, and each certificate of a node has three days left.
 const GRACE_RANGE_MS: core::ops::RangeInclusive<u64> = 1_000..=48 * 3_600_000;
 

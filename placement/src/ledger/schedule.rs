@@ -15,8 +15,6 @@ use crate::{
     task::{Cause, Exit},
 };
 
-/// The ledger level from which there are schedules and deadlines.
-pub(super) const TIMING_LEVEL: u32 = 3;
 const MAX_SKIPPED: usize = 5;
 /// Most schedules of an owner with more than one time in a minute. Each run is two entries of the ledger.
 const MAX_FAST_SCHEDULES: usize = 10;
@@ -127,7 +125,7 @@ impl JobRecord {
 
     /// The tasks of a batch job may start, or start again after it has ended.
     pub(super) fn begin(&mut self, at: &Context<'_>) {
-        if at.level >= TIMING_LEVEL && self.is_batch() {
+        if self.is_batch() {
             (self.began_ms, self.failure) = (Some(at.ms), None);
         }
     }

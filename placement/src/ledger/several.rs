@@ -11,9 +11,7 @@ use alloc::{
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{
-    Answer, Expect, JobRecord, Ledger, Origin, Refusal, UpdateState, apply::Context, summary::SUMMARY_LEVEL,
-};
+use super::{Answer, Expect, JobRecord, Ledger, Origin, Refusal, UpdateState, apply::Context};
 use crate::{ids::JobKey, job::document::items};
 
 /// One of several jobs that are submitted together. The fields are those of `Command::Submit`.
@@ -58,10 +56,7 @@ impl Ledger {
             let at = &Context { part, ..*at };
             // A migration that has succeeded does not run twice because the jobs beside it change.
             let done = self.jobs.get(job).is_some_and(|record| {
-                record.is_finished()
-                    && record.all_succeeded()
-                    && record.is_made_of(document, images)
-                    && (self.level >= SUMMARY_LEVEL || record.images == *images)
+                record.is_finished() && record.all_succeeded() && record.is_made_of(document, images)
             });
             if done {
                 continue;
@@ -196,8 +191,7 @@ fn check_contracts(ledger: &Ledger, jobs: &[(&JobKey, &Value)]) -> Result<(), Re
         let [providers, users] =
             &*index.get_or_insert_with(|| ["provides", "needs"].map(|key| by_contract(ledger, key)));
         // Anybody can claim to provide a contract.
-        let replaces =
-            |other: &&JobKey| *other != job && (other.owner == job.owner || ledger.level < SUMMARY_LEVEL);
+        let replaces = |other: &&JobKey| *other != job && other.owner == job.owner;
         let broken = lost
             .iter()
             .filter(|contract| !providers.get(*contract).is_some_and(|jobs| jobs.iter().any(replaces)))

@@ -15,7 +15,7 @@ use sha2::{Digest, Sha256};
 use super::{JobRecord, Ledger, Refusal, index::Age};
 use crate::{
     ids::JobKey,
-    image::{Pinned, has_same_images},
+    image::has_same_images,
     job::{
         Job,
         document::{is_equivalent, task_tables},
@@ -23,8 +23,6 @@ use crate::{
     text::hex,
 };
 
-/// The ledger level from which jobs shrink, and their bytes are bounded.
-pub(super) const SUMMARY_LEVEL: u32 = 3;
 /// How long an ended job stays complete, if its owner has room.
 const MAX_ENDED_AGE_MS: u64 = 7 * 24 * 3_600_000;
 /// How often all owners' jobs are checked for their age.
@@ -60,13 +58,7 @@ impl JobRecord {
     /// Whether the job has, or had, this document with these images.
     pub(super) fn is_made_of(&self, document: &Value, images: &BTreeMap<String, String>) -> bool {
         match &self.summary {
-            Some(summary) => {
-                // A job from before `VARIANTS_LEVEL` has kept only one manifest.
-                let plain =
-                    |(name, image): (&String, &String)| (name.clone(), Pinned(image).first_manifest().into());
-                summary.hash == hash(document, images)
-                    || summary.hash == hash(document, &images.iter().map(plain).collect())
-            }
+            Some(summary) => summary.hash == hash(document, images),
             None => has_same_images(images, &self.images) && is_equivalent(&self.document, document),
         }
     }

@@ -32,9 +32,6 @@ use crate::{
 
 pub use verbs::UpdateVerb;
 
-/// The ledger level at which jobs have updates with stages. Below it, all tasks get a new version one after the other.
-pub(crate) const UPDATE_LEVEL: u32 = 2;
-
 const MAX_REASON_BYTES: usize = 400;
 
 /// An update that is open, or the last one.
@@ -348,7 +345,7 @@ impl JobRecord {
             if changed {
                 self.document = settings;
                 self.changed(at.ms);
-                self.forget_indexes_beyond_count(at);
+                self.forget_indexes_beyond_count();
             }
             return Ok(self.answer(changed));
         }
@@ -378,7 +375,7 @@ impl JobRecord {
         given_up.retain(|version| Some(*version) != from);
         self.change(at, document.clone(), images);
         self.document = settings;
-        self.forget_indexes_beyond_count(at);
+        self.forget_indexes_beyond_count();
         self.changed(at.ms);
         self.update = from.filter(|_| !self.is_batch()).map(|from| {
             let state = first_state(&self.document);

@@ -14,9 +14,6 @@ use crate::{
     image::Architecture,
 };
 
-/// The ledger level from which a cell upgrades its own agents.
-pub const UPGRADE_LEVEL: u32 = 8;
-
 const MAX_REASON_BYTES: usize = 600;
 
 /// A version of covey, with one binary for each architecture.
@@ -192,7 +189,7 @@ mod tests {
     use super::*;
 
     const RELEASE: &str =
-        r#"{"version":"0.3.0","level":9,"binaries":[{"arch":"amd64","digest":"sha256:0f","bytes":5}]}"#;
+        r#"{"version":"2.3.0","level":9,"binaries":[{"arch":"amd64","digest":"sha256:0f","bytes":5}]}"#;
 
     /// The commands are texts, since later versions must read them.
     #[test]
@@ -210,7 +207,7 @@ mod tests {
         let turn = r#"{"upgrade":{"turn":{"id":5,"well":["0000000000000001"],"next":{"nodes":["0000000000000002"],"watch_ms":3}}}}"#;
         for (command, answer) in [
             (r#"{"create_cell":{"cell":"c","name":"c","generation":1}}"#, "true"),
-            (&start, "unsupported"),
+            (r#"{"label":{"node":"0000000000000001","labels":{"covey-test-level":"a"}}}"#, "unsupported"),
             (r#"{"raise_level":{"level":8}}"#, "true"),
             (&start.replace("\"level\":9", "\"level\":7"), "conflict"),
             (&start, "true"),

@@ -64,9 +64,9 @@ impl Copy<'_> {
         self.is_healthy(checked) && self.report.settling_ms.is_none()
     }
 
-    /// Its node says that it is ready. Nodes of earlier versions only say that no check has failed.
+    /// Its node says that it is ready.
     pub(super) fn serves(&self) -> bool {
-        self.is_healthy(false) && (self.report.ready || !self.node.knows_level(2))
+        self.is_healthy(false) && self.report.ready
     }
 
     /// It is running and healthy, but may not have settled yet.

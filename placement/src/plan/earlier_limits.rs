@@ -1,16 +1,10 @@
 //! When quota need not count the limits of a job's earlier versions any more (`JobRecord::earlier_limits`).
 
 use super::directory::Locations;
-use crate::{
-    change::Change,
-    ids::TaskKey,
-    intent::{DesiredJob, Intent},
-    ledger::level::REPLACED_LEVEL,
-    view::View,
-};
+use crate::{change::Change, ids::TaskKey, intent::DesiredJob, view::View};
 
-pub(super) fn has_earlier_limits(intent: &Intent, wanted: &DesiredJob) -> bool {
-    intent.level >= REPLACED_LEVEL && !wanted.record.earlier_limits.is_empty() && !wanted.record.is_ended()
+pub(super) fn has_earlier_limits(wanted: &DesiredJob) -> bool {
+    !wanted.record.earlier_limits.is_empty() && !wanted.record.is_ended()
 }
 
 /// Whether no copy and no offer differs from the job's present version.

@@ -40,8 +40,8 @@ pub struct Planner {
     /// None while it has to be made anew. That happens when a plan needs it: once, however many nodes have joined.
     nodes: Option<Nodes>,
     open: BTreeMap<Arc<JobKey>, OpenJob>,
-    /// Whether all nodes had reported, and the ledger's level. Every job depends on them.
-    conditions: (bool, u32),
+    /// Whether all nodes had reported. Every job depends on that.
+    all_reported: bool,
 }
 
 /// A job name at which the next plan looks.
@@ -84,7 +84,7 @@ impl Planner {
             }
             open.update(wanted, locations);
             jobs.extend(settle::settle(cell, wanted, locations, open, &mut plan));
-            let is_busy = |wanted: &DesiredJob| wanted.job.is_err() || update_step::has_steps(intent, wanted);
+            let is_busy = |wanted: &DesiredJob| wanted.job.is_err() || update_step::has_steps(wanted);
             !open.indexes.is_empty() || !open.missing.is_empty() || wanted.is_some_and(is_busy)
         });
         let node_changes = self.system.changes(intent, view);
@@ -141,8 +141,8 @@ impl Planner {
         }
         self.system.nodes_changed(&changed);
         self.nodes.take_if(|nodes| !nodes.table.update(view, &changed));
-        let conditions = (self.directory.not_reported.is_empty(), intent.level);
-        if core::mem::replace(&mut self.conditions, conditions) != conditions || is_first {
+        let all_reported = self.directory.not_reported.is_empty();
+        if core::mem::replace(&mut self.all_reported, all_reported) != all_reported || is_first {
             intent.jobs.keys().for_each(|job| self.job_changed(job));
         }
     }

@@ -10,7 +10,7 @@ use alloc::{
 use super::{node_avoidance, settle::JobProgress};
 use crate::{
     image::ARCH,
-    job::{Job, node_level::needed_level},
+    job::Job,
     obstacle::{FrozenStep, Infeasible, Obstacle},
     search::{Nodes, Place, Search},
     table::{Labels, RowSet, Table},
@@ -69,11 +69,6 @@ impl<'a> Request<'a> {
             request.exclude(table, RowSet::matching(table, outside), Infeasible::OtherStage);
         }
         request.exclude_other_architectures(table, &mut nodes.labels);
-        if let Some((level, feature)) = needed_level(job) {
-            let info = |row: usize| cell.view.nodes.get(&table.rows[row].id)?.info.as_ref();
-            let is_old = |row| info(row).is_some_and(|info| info.ledger_level < level);
-            request.exclude(table, RowSet::matching(table, is_old), Infeasible::OldVersion { feature });
-        }
         for (row, node) in cell.directory.refusals.get(key).filter_map(located) {
             if let Some(refusal) =
                 node.refusal(key, wanted.version(index), wanted.restart_at(index), cell.view.now_ms)

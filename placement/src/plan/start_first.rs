@@ -13,9 +13,6 @@ use crate::{
     task::{State, Successor},
 };
 
-/// The ledger level of the first nodes that can run two copies of a task.
-const MIN_NODE_LEVEL: u32 = 2;
-
 /// How the successor of a copy may start.
 pub(super) enum Start {
     /// After the copy has ended, here or elsewhere.
@@ -48,10 +45,9 @@ pub(super) fn start(wanted: &DesiredJob, copy: &Copy<'_>, table: &mut Table, now
     }
     let task = job.template(key.index);
     let chosen = settings.update.start_first;
-    let knows = copy.node.knows_level(MIN_NODE_LEVEL);
     let is_safe = chosen == Some(true) || chosen.is_none() && is_safe(job, task, key.index);
     // Beside a copy that does not serve nothing is gained.
-    if !job.kind.is_service() || !knows || !is_safe || !copy.is_settled(false) || copy.node.draining {
+    if !job.kind.is_service() || !is_safe || !copy.is_settled(false) || copy.node.draining {
         return Start::StopFirst;
     }
     let version = wanted.version(key.index);

@@ -23,9 +23,9 @@ use super::{
 use crate::{
     change::Change,
     ids::NodeId,
-    intent::{DesiredJob, Intent, Verdict},
+    intent::{DesiredJob, Verdict},
     job::{Job, Kind, quantity::format_duration, timing::AfterFailure, update::Stage},
-    ledger::{UPDATE_LEVEL, Update, UpdateState, UpdateStep},
+    ledger::{Update, UpdateState, UpdateStep},
     obstacle::{Infeasible, Obstacle},
     task::{GateVerdict, State},
 };
@@ -65,17 +65,16 @@ enum Next {
 }
 
 /// Whether the job may need a step although none of its tasks has changed.
-pub(super) fn has_steps(intent: &Intent, wanted: &DesiredJob) -> bool {
+pub(super) fn has_steps(wanted: &DesiredJob) -> bool {
     let record = &wanted.record;
     let is_unproven =
         !wanted.passed && wanted.job.as_ref().is_ok_and(|job| job.kind.is_service() && job.count > 0);
-    intent.level >= UPDATE_LEVEL
-        && !record.stopped
+    !record.stopped
         && (record.queued && !record.is_finished()
             || record.open_update().is_some()
             || is_unproven
             || record.asked.is_some() && !record.is_finished()
-            || has_earlier_limits(intent, wanted))
+            || has_earlier_limits(wanted))
 }
 
 pub(super) fn update_steps(
@@ -92,8 +91,7 @@ pub(super) fn update_steps(
         return;
     }
     let view = cell.view;
-    for &JobProgress { wanted, locations, .. } in jobs.iter().filter(|now| has_steps(cell.intent, now.wanted))
-    {
+    for &JobProgress { wanted, locations, .. } in jobs.iter().filter(|now| has_steps(now.wanted)) {
         let (Ok(job), false) = (&wanted.job, node_changes.contains_key(&wanted.uid())) else { continue };
         if let Some(at) = freeze::served(cell, wanted, locations) {
             // No step of an update has these numbers.
@@ -109,8 +107,7 @@ pub(super) fn update_steps(
             }
             continue;
         }
-        if update.is_none() && has_earlier_limits(cell.intent, wanted) && is_replaced(view, wanted, locations)
-        {
+        if update.is_none() && has_earlier_limits(wanted) && is_replaced(view, wanted, locations) {
             propose(wanted, (0, 0), UpdateStep::Replaced { version: wanted.record.version }, cell, plan);
             continue;
         }
@@ -209,12 +206,9 @@ fn look<'a>(cell: Cell<'a>, wanted: &DesiredJob, locations: &Locations, index: u
         wanted.change(copy.report.version, index) == Change::None && start_first::on_trial(copy).is_none()
     };
     let is_ready = copy.is_some_and(|copy| is_current(&copy) && copy.is_settled(checked));
-    // Nodes of earlier versions do not measure the watch.
-    let measures =
-        |copy: &Copy<'_>| copy.node.info.as_ref().is_none_or(|info| info.ledger_level >= UPDATE_LEVEL);
     let passes_gate =
         |copy: &Copy<'_>| copy.report.gate.as_ref().is_none_or(|gate| gate.verdict == GateVerdict::Within);
-    let is_watched = |copy: &Copy<'_>| (copy.report.watched || !measures(copy)) && passes_gate(copy);
+    let is_watched = |copy: &Copy<'_>| copy.report.watched && passes_gate(copy);
     Seen {
         index,
         copy,

@@ -6,7 +6,7 @@ use core::cmp::Reverse;
 use super::{Column, Demand, NON_PROD, Table, bits, least, mask_of};
 use crate::{
     job::Band,
-    preemption::{MAX_VICTIMS, MIN_NODE_LEVEL, Victim, may_preempt},
+    preemption::{MAX_VICTIMS, Victim, may_preempt},
     task::Report,
     view::NodeView,
 };
@@ -73,9 +73,7 @@ impl Table {
             is_leaving: node.is_leaving(copy) || awaited.contains(&(copy.key, copy.generation)),
             amounts: self.columns.iter().enumerate().map(|column| held(copy, column)).collect(),
         };
-        // An older agent would ignore the victims of an offer.
-        let preempts = node.knows_level(MIN_NODE_LEVEL);
-        let holders = copies().filter(|copy| preempts && may_preempt(u32::MAX, copy.band, copy.priority));
+        let holders = copies().filter(|copy| may_preempt(u32::MAX, copy.band, copy.priority));
         self.rows[row].holders = holders.map(holder).collect();
         self.sum_holders(row);
     }

@@ -2,10 +2,9 @@
 
 use alloc::{boxed::Box, collections::BTreeMap, string::String};
 
-use super::{InAlloc, LaterFields, TaskSpec};
+use super::{InAlloc, TaskSpec};
 use crate::{
     ids::JobKey,
-    image::Pinned,
     job::{Job, Kind, UnresolvedImage},
 };
 
@@ -34,8 +33,7 @@ impl Job {
             kind: if self.kind.is_service() { Kind::Service } else { self.kind },
             band: self.band,
             priority: self.priority,
-            digest: Pinned(&pinned).first_manifest().into(),
-            variants: (!Pinned(&pinned).is_plain()).then_some(pinned),
+            digest: pinned,
             image: task.image,
             command: task.command,
             env: task.env,
@@ -54,7 +52,6 @@ impl Job {
             watch_ms: self.update.watch_ms,
             lease_ms: self.lease_ms,
             stop_after_ms: self.stop_after_ms,
-            later_fields: LaterFields::default(),
             gate: self.update.gate.clone(),
             alloc: self.alloc.clone().map(|set| Box::new(InAlloc { set, ..InAlloc::default() })),
         })

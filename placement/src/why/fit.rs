@@ -9,7 +9,7 @@ use crate::{
     job::Band,
     node::TAINT,
     open_enum::OpenEnum,
-    preemption::{MIN_NODE_LEVEL, may_preempt},
+    preemption::may_preempt,
     resources::{CPU, MEMORY, Resources},
     view::{NodeStatus, NodeView, View},
 };
@@ -49,7 +49,7 @@ pub fn fits(view: &View) -> Vec<Fit> {
 fn fit(node: &NodeView, band: Band, evicts: bool) -> Option<Fit> {
     let priority = band.default_priority();
     let mut free = node.free_capacity();
-    if evicts && node.info.as_ref()?.ledger_level >= MIN_NODE_LEVEL {
+    if evicts {
         let victims = holders(node).filter(|copy| may_preempt(priority, copy.band, copy.priority));
         victims.for_each(|copy| free.release(copy.band, &copy.limit, &copy.reservation));
     }

@@ -9,7 +9,7 @@ use crate::{
     ids::{NodeId, TaskKey, Uid},
     job::Job,
     node::TAINT,
-    preemption::{MIN_NODE_LEVEL, may_preempt},
+    preemption::may_preempt,
     resources::Resources,
     task::Report,
     view::NodeView,
@@ -87,10 +87,9 @@ impl<'a> Site<'a> {
         let is_stopped = |copy: &Report| {
             remedies.iter().any(|remedy| matches!(remedy, Remedy::Stop(job, _) if *job == copy.job))
         };
-        let can_preempt = self.node.knows_level(MIN_NODE_LEVEL);
         let mut free = self.free.clone();
         for copy in holders(self.node).filter(|copy| Some(copy.key.uid) != self.uid) {
-            if is_stopped(copy) || can_preempt && may_preempt(priority, copy.band, copy.priority) {
+            if is_stopped(copy) || may_preempt(priority, copy.band, copy.priority) {
                 free.release(copy.band, &copy.limit, &copy.reservation);
             }
         }

@@ -20,10 +20,7 @@ struct Cell(Forecast);
 
 impl Cell {
     fn new() -> Cell {
-        let mut world = three();
-        world.entry(Command::RaiseLevel { level: 3 });
-        (1..=3).for_each(|id| world.node(id).info.as_mut().unwrap().ledger_level = 3);
-        Cell(world.forecast())
+        Cell(three().forecast())
     }
 
     /// With two allocs of 2 cores on n1 and n2, and two jobs in them.
@@ -95,7 +92,7 @@ fn slots(cpu: f64) -> Value {
 
 #[test]
 fn an_alloc_brings_no_task_with_an_identity_to_a_worker() {
-    let mut cell = Cell(three().at_newest_level().forecast());
+    let mut cell = Cell(three().forecast());
     cell.run("slots", slots(2.0));
     let worker = NodeId(cell.at("slots")[1]);
     cell.0.view.nodes.get_mut(&worker).unwrap().labels.insert("node.role".into(), "worker".into());
@@ -187,14 +184,6 @@ fn running_allocs_give_no_quota_back() {
 fn an_alloc_set_has_no_rollback() {
     let back = Command::ControlUpdate { job: job("me", "slots"), verb: UpdateVerb::Rollback { to: None } };
     assert!(Cell::with_allocs().0.apply(back).unwrap_err().message.contains("has no rollback"));
-}
-
-#[test]
-fn old_nodes_get_no_allocs() {
-    let mut cell = Cell::new();
-    cell.0.view.nodes.values_mut().for_each(|node| node.info.as_mut().unwrap().ledger_level = 2);
-    cell.run("slots", slots(1.0));
-    assert_eq!(cell.why("slots"), ["n1, n2 and n3 have a version of covey without allocs"]);
 }
 
 #[test]

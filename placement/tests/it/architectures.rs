@@ -15,7 +15,7 @@ const BOTH: &str = "sha256:01 amd64=sha256:0a arm64=sha256:0b";
 const NOT_ON_N3: &str = "its image has no variant for arm64, the architecture of n3";
 
 fn mixed() -> World {
-    let mut world = three().at_newest_level();
+    let mut world = three();
     (1..).zip(["x86_64", "x86_64", "aarch64"]).for_each(|(id, arch)| world.label(id, "arch", arch));
     world
 }
@@ -72,12 +72,11 @@ fn a_missing_variant_is_the_reason() {
 }
 
 #[test]
-fn nodes_of_earlier_versions_find_their_manifest_in_an_offer() {
+fn an_offer_has_all_variants() {
     let mut world = mixed();
     world.entry(submission("web", BOTH, json!({})));
     let spec = world.plan().offers.remove(0).spec;
-    assert_eq!((spec.digest.as_str(), spec.variants.as_deref()), (AMD, Some(BOTH)));
-    assert_eq!([AMD, BOTH].map(|image| submission("web", image, json!({})).level()), [1, 7]);
+    assert_eq!(spec.digest, BOTH);
 }
 
 #[test]

@@ -13,12 +13,14 @@ fn other_limits_are_given_in_place_and_all_at_once() {
     let mut world = World::new(&[("n1", 4, 4), ("n2", 4, 4)]);
     let keys = |cpu: &str, memory: &str| json!({"count": 2, "task.cpu": cpu, "task.memory": memory});
     world.submit("me", "web", keys("1", "1GiB")).settle();
-    world.submit("me", "web", json!({"count": 2, "task.cpu": "1", "task.memory": "1GiB", "priority": 160}));
+    world
+        .submit("me", "web", json!({"count": 2, "task.cpu": "1", "task.memory": "1GiB", "priority": 160}))
+        .settle_without_offers();
     let plan = world.plan();
     assert_eq!(indexes(plan.updates.iter().map(|a| a.key)), [0, 1]);
     assert!(plan.updates.iter().all(|a| a.added == Resources::default() && a.spec.priority == 160));
     world.obey(&plan);
-    world.submit("me", "web", keys("2", "512MiB"));
+    world.submit("me", "web", keys("2", "512MiB")).settle_without_offers();
     let plan = world.plan();
     assert!(plan.stops.is_empty() && plan.offers.is_empty());
     assert_eq!(
@@ -30,7 +32,7 @@ fn other_limits_are_given_in_place_and_all_at_once() {
     assert_eq!(world.at("me", "web"), at);
 
     // An unanswered update is not sent again, and its resources are not given to other tasks.
-    world.submit("me", "web", keys("3", "512MiB"));
+    world.submit("me", "web", keys("3", "512MiB")).settle_without_offers();
     for amend in world.plan().updates {
         let open = OpenUpdate {
             generation: amend.generation,

@@ -20,21 +20,12 @@ fn submit(ledger: &mut Ledger, name: &str, public: Option<bool>) -> Option<(bool
 }
 
 #[test]
-fn a_job_from_before_level_7_stays_open_until_it_says_otherwise() {
+fn a_job_is_closed_unless_it_is_public_and_the_key_makes_no_new_version() {
     let mut run = Run::default();
     run.line("found lab");
-    run.line("level 6");
-    assert_eq!(submit(&mut run.ledger.clone(), "old", Some(false)), None);
-    assert_eq!(submit(&mut run.ledger, "old", None), Some((false, 1)));
-    run.ledger.apply(run.ledger.applied + 1, &Entry::new(None, 1_000, Command::RaiseLevel { level: 7 }));
-    for (name, public, is_closed) in [
-        ("old", None, false),
-        ("new", None, true),
-        ("new", Some(true), false),
-        ("new", None, true),
-        ("old", Some(false), true),
-        ("old", None, true),
-    ] {
+    for (name, public, is_closed) in
+        [("new", None, true), ("new", Some(true), false), ("new", None, true), ("new", Some(false), true)]
+    {
         assert_eq!(submit(&mut run.ledger, name, public), Some((is_closed, 1)), "{name} {public:?}");
     }
 }

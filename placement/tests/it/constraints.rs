@@ -1,9 +1,6 @@
 //! Taints, `max_per`, weights, and the labels of jobs.
 
-use placement::{
-    job::Job,
-    ledger::{Command, Expect},
-};
+use placement::job::Job;
 use serde_json::json;
 
 use crate::world::{World, document, job, three};
@@ -19,7 +16,7 @@ fn why(world: &World) -> Vec<String> {
 
 #[test]
 fn a_taint_on_all_nodes_stops_nothing_and_why_names_it() {
-    let mut world = three().at_newest_level();
+    let mut world = three();
     world.submit("me", "old", json!({})).rest();
     (1..=3).for_each(|id| world.operator_label(id, "taint", Some("db+gpu")));
     world.submit("me", "all", json!({"tolerate": ["*"]}));
@@ -36,7 +33,7 @@ fn a_taint_on_all_nodes_stops_nothing_and_why_names_it() {
 
 #[test]
 fn tasks_beyond_max_per_wait_and_why_finds_the_least_limit() {
-    let mut world = three().at_newest_level();
+    let mut world = three();
     world.submit("me", "web", json!({"count": 7, "max_per": {"node": 1}})).rest();
     assert_eq!(
         why(&world),
@@ -50,7 +47,7 @@ fn tasks_beyond_max_per_wait_and_why_finds_the_least_limit() {
 
 #[test]
 fn a_task_does_not_count_against_itself_in_updates_and_drains() {
-    let mut world = three().at_newest_level();
+    let mut world = three();
     [(1, "a"), (2, "a"), (3, "b")].into_iter().for_each(|(id, rack)| world.label(id, "rack", rack));
     for value in ["1", "2"] {
         world
@@ -67,7 +64,7 @@ fn a_task_does_not_count_against_itself_in_updates_and_drains() {
 #[test]
 fn a_weight_outweighs_several_preferences() {
     for (wish, node) in [("node=n3", 2), ("node=n3 weight 3", 3)] {
-        let mut world = three().at_newest_level();
+        let mut world = three();
         world.submit("me", "web", json!({"prefer": ["node=n2", "node!=n3", wish]})).rest();
         assert_eq!(world.at("me", "web"), [(0, node)]);
     }
@@ -75,14 +72,14 @@ fn a_weight_outweighs_several_preferences() {
 
 #[test]
 fn other_labels_make_no_new_version() {
-    let mut world = three().at_newest_level();
+    let mut world = three();
     world.submit("me", "web", json!({})).submit("me", "web", json!({"labels": {"team": "shop"}}));
     let record = &world.ledger.jobs[&job("me", "web")];
     assert_eq!((record.version.number, record.job().unwrap().labels.len()), (1, 1));
 }
 
 #[test]
-fn bad_values_are_refused_and_the_keys_need_level_3() {
+fn bad_values_are_refused() {
     for (keys, text) in [
         (json!({"kind": "system", "count": 2}), "`count` is not for system jobs"),
         (json!({"prefer": ["a=b weight -1"]}), "a weight from 1 to 1000"),
@@ -93,17 +90,8 @@ fn bad_values_are_refused_and_the_keys_need_level_3() {
         (json!({"labels": {"owner": "ann"}}), "reserved"),
         (json!({"labels": {"a": "x".repeat(200), "b": "x".repeat(200)}}), "more than 256"),
     ] {
-        let (document, images) = (document("web", keys), Default::default());
+        let document = document("web", keys);
         let error = Job::from_submission(&document).unwrap_err().to_string();
         assert!(error.contains(text), "{error}");
-        let submit = Command::Submit {
-            job: job("me", "web"),
-            document,
-            images,
-            expect: Expect::Any,
-            again: true,
-            force: false,
-        };
-        assert_eq!(submit.level(), 3);
     }
 }

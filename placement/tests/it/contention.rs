@@ -152,15 +152,6 @@ fn monitoring_waits_for_production_and_says_so() {
 }
 
 #[test]
-fn an_older_agent_gets_no_victims() {
-    let mut cell = full(&[(100, 2, 4)]);
-    cell.view.nodes.values_mut().for_each(|node| node.info.as_mut().unwrap().ledger_level = 2);
-    cell.planner = Default::default();
-    cell.submit("me", job("new", 150, 1, amounts(1, 0, 0)));
-    assert!(cell.plan().is_empty());
-}
-
-#[test]
 fn tasks_that_are_stopped_for_drains_keep_the_places_that_were_found_for_them() {
     let tasks = |cell: &Cell| cell.view.nodes.values().map(|node| node.tasks.len()).collect::<Vec<_>>();
     for (keeps, expected) in [(true, [0, 0, 1, 1]), (false, [0, 1, 1, 0])] {

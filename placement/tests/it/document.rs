@@ -1,18 +1,12 @@
 //! Parsing of job documents: valid ones, error messages, and that no input causes a panic.
 
-use std::collections::BTreeMap;
-
-use crate::{
-    golden,
-    world::{self, World},
-};
+use crate::{golden, world};
 use placement::{
     ids::JobKey,
     job::{
         Band, Job, Kind, PathSegment,
         document::{is_equivalent, set_count},
     },
-    ledger::{Command, Entry, Expect},
     resources::{CPU, DISK, MEMORY},
 };
 use proptest::prelude::*;
@@ -56,36 +50,6 @@ fn a_variable_may_have_any_name() {
         read(&json!({"name": "web", "task": task, "override": [{"index": [1], "env": {"node.name": "n1"}}]}));
     assert_eq!(job.task.env["discovery.type"], "single-node");
     assert_eq!(job.template(1).env["node.name"], "n1");
-}
-
-/// Voters of an older version refuse such a job, so nobody may accept it before all of them are upgraded.
-#[test]
-fn free_names_of_variables_need_level_2() {
-    let mut world = World::new(&[("n1", 4, 4)]);
-    let submit = |env: Value| {
-        let images = BTreeMap::from([("hello:1".to_string(), world::DIGEST.to_string())]);
-        let document = world::document("web", json!({"task.env": env}));
-        Entry::new(
-            None,
-            0,
-            Command::Submit {
-                job: world::job("me", "web"),
-                document,
-                images,
-                expect: Expect::Any,
-                again: false,
-                force: false,
-            },
-        )
-    };
-    assert_eq!(submit(json!({"A_1": "${PATH}"})).level, 1);
-    for env in [json!({"a.b": ""}), json!({"1": ""}), json!({"A": "${a.b}"})] {
-        assert_eq!(submit(env).level, 2);
-    }
-    let entry = submit(json!({"a.b": ""}));
-    assert!(world.ledger.supports(&entry).is_err());
-    world.entry(Command::RaiseLevel { level: 2 });
-    assert!(world.ledger.supports(&entry).is_ok());
 }
 
 #[test]
@@ -185,7 +149,7 @@ fn all_that_a_container_can_be() {
     assert_eq!(job.task.ready.as_ref().unwrap().port(), Some("sql"));
     assert!(job.template(1).container.container_ports.is_empty());
 
-    // A default container is not serialized, so that older releases can read it. Others are preserved.
+    // A default container is not serialized. Others are preserved.
     let key = JobKey { owner: "ann".into(), name: "db".into() };
     let images = [("pg:1".to_string(), "sha256:01".to_string())].into();
     let spec = job.task_spec(0, &key, &images, 0).unwrap();
@@ -198,7 +162,6 @@ fn all_that_a_container_can_be() {
     let plain = serde_json::to_value(&plain).unwrap();
     assert_eq!((plain.get("container"), plain.get("estimate"), plain.get("settle_ms")), (None, None, None));
     assert_eq!((job.task.estimate, spec.estimate, spec.settle_ms), (false, false, 0));
-    // As written by an older release.
     assert_eq!(serde_json::from_value::<placement::task::TaskSpec>(plain).unwrap().settle_ms, 3_000);
 }
 

@@ -20,10 +20,9 @@ fn document(name: &str, domain: Value) -> Value {
     json!({"name": name, "domain": domain, "task": {"image": "hello:1", "ports": ["http"]}})
 }
 
-fn cell(level: u32) -> Ledger {
+fn cell() -> Ledger {
     let mut run = Run::default();
     run.line("found lab");
-    run.line(&format!("level {level}"));
     run.ledger
 }
 
@@ -55,7 +54,7 @@ fn submit(ledger: &mut Ledger, jobs: &[(&str, Value)]) -> String {
 
 #[test]
 fn a_name_belongs_to_the_first_owner_until_no_job_of_his_has_it() {
-    let (ledger, taken) = (&mut cell(6), "the domain a.org belongs to `ann`");
+    let (ledger, taken) = (&mut cell(), "the domain a.org belongs to `ann`");
     assert_eq!(submit(ledger, &[("ann/web", json!("A.org"))]), "");
     assert_eq!(submit(ledger, &[("bob/web", json!("a.org/bob"))]), taken);
     assert_eq!(submit(ledger, &[("ann/api", json!("a.org/"))]), "a.org leads to the job ann/web");
@@ -73,12 +72,11 @@ fn a_name_belongs_to_the_first_owner_until_no_job_of_his_has_it() {
     assert_eq!(submit(ledger, &[("bob/web", json!("a.org"))]), "");
     let routes: Vec<String> = ledger.routes().iter().map(|it| format!("{} {}", it.route, it.job)).collect();
     assert_eq!(routes, ["b.org ann/web", "a.org bob/web"]);
-    assert!(submit(&mut cell(5), &[("ann/web", json!("a.org"))]).contains("needs ledger level 6"));
 }
 
 #[test]
 fn a_stopped_job_with_a_domain_is_not_deleted_with_the_oldest_ended_jobs() {
-    let ledger = &mut cell(6);
+    let ledger = &mut cell();
     for (job, domain) in [("ann/web", json!("a.org")), ("ann/other", json!([]))] {
         assert_eq!(submit(ledger, &[(job, domain)]), "");
         apply(ledger, Command::Stop { job: key(job), index: None });
@@ -106,17 +104,17 @@ fn no_job_publishes_a_port_of_the_proxy() {
             Command::Submit { job, document, images, expect: Expect::Any, again: false, force: false },
         )
     };
-    let (first, second) = (&mut cell(6), &mut cell(6));
+    let (first, second) = (&mut cell(), &mut cell());
     let refused = "job bob/own publishes the port 443, which the proxy of domains needs";
     assert_eq!([publish(first), submit(first, &[("ann/web", json!("a.org"))])], ["", refused]);
-    let third = &mut cell(6);
+    let third = &mut cell();
     assert_eq!([submit(third, &[("ann/web", json!([]))]), publish(third)], ["", ""]);
     assert_eq!([submit(second, &[("ann/web", json!("a.org"))]), publish(second)], ["", refused]);
 }
 
 #[test]
 fn routes_are_bounded_for_owners_and_for_the_cell() {
-    let ledger = &mut cell(6);
+    let ledger = &mut cell();
     let mut fill = |owner: &str| {
         let mut one = |n| submit(ledger, &[(&format!("{owner}/j{n}"), json!(format!("{n}.{owner}.org")))]);
         (0..200).take_while(|n| one(*n).is_empty()).count()
@@ -173,12 +171,11 @@ fn entries_about_domains() {
         order(1_000),
         step(DomainStep::Failed(failure)),
     ];
-    let ledger = &mut cell(6);
+    let ledger = &mut cell();
     entries.iter().for_each(|entry| assert_eq!(apply(ledger, entry.clone()), ""));
     frozen("domains", &json!({"entries": entries, "domains": ledger.domains, "settings": ledger.settings}));
     assert_eq!(apply(ledger, order(0)), "a.org has a newer order");
     assert!(apply(ledger, set("http://acme")).starts_with("acme must be"));
-    assert!(entries.iter().all(|entry| entry.level() == 6));
     let user = json!({"role": "user", "created_ms": 0});
     ledger.principals.insert(Principal("ann".into()), serde_json::from_value(user).unwrap());
     assert!(entries.iter().all(|entry| ledger.authorize(&Principal("ann".into()), entry).is_err()));
@@ -186,7 +183,7 @@ fn entries_about_domains() {
 
 /// A cell in which `ann/web` is being updated from the ports 3000 and 4000 to 80, and from one value of a key to another.
 fn moving_ports(name: &str, old: Value, new: Value) -> Ledger {
-    let (mut ledger, job) = (cell(6), key("ann/web"));
+    let (mut ledger, job) = (cell(), key("ann/web"));
     for (value, ports) in [(old, json!(["a=3000", "b=4000"])), (new, json!(["c=80"]))] {
         let document = json!({"name": "web", name: value, "task": {"image": "hello:1", "ports": ports}});
         let images = [("hello:1".into(), "sha256:1".into())].into();

@@ -3,7 +3,7 @@
 use placement::{
     forecast::{Forecast, carry_out},
     ids::{Generation, NodeId},
-    ledger::{Command, Expect, level::LEVEL},
+    ledger::{Command, Expect},
     node::PredictedUsage,
     resources::Resources,
 };
@@ -53,7 +53,6 @@ fn new_tasks_add_their_limits_to_the_predicted_usage() {
 #[test]
 fn an_update_passes_all_its_stages() {
     let mut world = three();
-    world.entry(Command::RaiseLevel { level: LEVEL });
     world.submit("me", "web", json!({"count": 3})).settle();
     let mut cell = world.forecast();
     let keys = json!({"count": 3, "task.env": {"A": "b"}, "update": {"stages": [1, "10m", "approve"]}});

@@ -19,7 +19,7 @@ const HOUR: u64 = 3_600_000;
 
 /// Three nodes with a task of `web` each.
 fn cell(keys: Value) -> World {
-    let mut world = three().at_newest_level();
+    let mut world = three();
     world.submit("me", "web", keys).rest();
     world
 }
@@ -66,7 +66,7 @@ fn a_lost_task_waits_while_new_ones_start() {
 
 #[test]
 fn what_a_command_has_started_is_frozen_too() {
-    let mut world = three().at_newest_level();
+    let mut world = three();
     world.entry(FREEZE);
     world.submit("me", "web", json!({"count": 3})).rest();
     assert_eq!(world.ledger.jobs[&job("me", "web")].asked, None);
@@ -136,7 +136,7 @@ fn nothing_is_preempted_rebalanced_or_moved_for_its_failures() {
     world.entry(THAW);
     assert_eq!(world.plan().offers[0].victims.len(), 1);
 
-    let mut uneven = three().at_newest_level();
+    let mut uneven = three();
     uneven.node(3).draining = true;
     uneven.submit("me", "web", json!({"count": 3})).rest();
     uneven.node(3).draining = false;
@@ -153,7 +153,7 @@ fn nothing_is_preempted_rebalanced_or_moved_for_its_failures() {
 #[test]
 fn the_times_of_a_schedule_count_as_missed() {
     for (missed, runs) in [("skip", 0), ("last", 1), ("all", 4)] {
-        let mut world = three().at_newest_level();
+        let mut world = three();
         let keys = json!({"kind": "batch", "schedule": "@every 10s", "overlap": "allow", "missed": missed});
         world.submit("me", "tick", keys).entry(FREEZE);
         world.view.wall_ms = 45_000;
@@ -176,7 +176,7 @@ fn the_times_of_a_schedule_count_as_missed() {
 
 #[test]
 fn the_placer_does_not_end_a_freeze_that_was_prolonged() {
-    let mut world = three().at_newest_level();
+    let mut world = three();
     assert!(matches!(apply(&mut world, Command::Freeze { for_ms: Some(0) }), Answer::Refused(_)));
     world.entry(Command::Freeze { for_ms: Some(HOUR) });
     world.entry(Command::Freeze { for_ms: Some(2 * HOUR) });
@@ -185,7 +185,6 @@ fn the_placer_does_not_end_a_freeze_that_was_prolonged() {
     assert!(world.ledger.freeze.is_some());
     world.entry(Command::Thaw { until_ms: Some(2 * HOUR) });
     assert_eq!(world.ledger.freeze, None);
-    assert!(matches!(apply(&mut three(), FREEZE), Answer::Refused(refusal) if refusal.code == "unsupported"));
 }
 
 #[test]

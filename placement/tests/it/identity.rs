@@ -11,12 +11,12 @@ use serde_json::{Value, json};
 
 use crate::{
     formats::frozen,
-    world::{World, document, job, pending, three},
+    world::{World, document, job, three},
 };
 
 /// With the users ann, who has some rights, and bob, who may change her jobs; and the admin ops.
 fn cell() -> World {
-    let mut world = three().at_newest_level();
+    let mut world = three();
     for (number, (name, role)) in
         [("ann", Role::User), ("bob", Role::User), ("ops", Role::Admin)].into_iter().enumerate()
     {
@@ -204,7 +204,6 @@ fn a_task_of_root_gets_neither_the_keys_of_the_proxy_nor_where_a_link_leads() {
     };
     assert!(may(&world, &task, &mounts(false)).contains("only without symbolic links"));
     assert_eq!(may(&world, &task, &mounts(true)), "yes");
-    assert_eq!(mounts(true).level(), 8);
 
     // The task could put a link at the path of a job that needs no more rights than it has.
     world.submit("root", "app", json!({"task.volumes": [{"host": "/srv/a", "path": "/a"}]}));
@@ -232,19 +231,15 @@ fn many_tasks_push_no_requests_of_users_out_of_the_ledger() {
 }
 
 #[test]
-fn only_nodes_of_level_8_get_a_task_with_an_identity() {
+fn the_format_of_an_identity_stays() {
     let mut world = cell();
     let principal = task(&mut world, "ann", json!(["jobs:shop", "band.production"]));
-    assert_eq!(run("ann", "a", json!({"identity": false})).level(), 8);
     frozen("task_identity", &(principal, world.plan().offers[0].spec.container.clone()));
-    world.view.nodes.values_mut().for_each(|node| node.info.as_mut().unwrap().ledger_level = 7);
-    let reasons = pending(&world.plan(), world.key("ann", "ctl", 0));
-    assert!(reasons[0].contains("`identity`"), "{reasons:?}");
 }
 
 #[test]
 fn workers_give_way_before_a_controller_whose_priority_is_one_higher() {
-    let mut world = World::new(&[("n1", 21, 64)]).at_newest_level();
+    let mut world = World::new(&[("n1", 21, 64)]);
     world.submit("ann", "ctl", json!({"priority": 101, "identity": true, "task.cpu": 1}));
     world.submit("ann", "workers", json!({"kind": "batch", "priority": 100, "count": 20, "task.cpu": 1}));
     world.settle();

@@ -423,10 +423,10 @@ fn a_stored_document_of_a_later_covey_degrades() {
     assert_eq!(record.job().unwrap_err().message, "unknown key `frobnicate`");
     assert_eq!(record.desired_indexes().collect::<Vec<_>>(), [0, 1]);
     // It can still be scaled, restarted and stopped, and unknown keys are preserved.
-    assert_eq!(run.line("scale ann/web 3").lines().next(), Some("  4: done 1.2 v2"));
+    assert_eq!(run.line("scale ann/web 3").lines().next(), Some("  4: done 1.2 v1"));
     assert_eq!(run.ledger.jobs[&web].document["frobnicate"], json!({"deep": [1, 2]}));
-    assert_eq!(run.line("restart ann/web/2").lines().next(), Some("  5: done 1.2 v2"));
-    assert_eq!(run.line("stop ann/web").lines().next(), Some("  6: done 1.2 v2"));
+    assert_eq!(run.line("restart ann/web/2").lines().next(), Some("  5: done 1.2 v1"));
+    assert_eq!(run.line("stop ann/web").lines().next(), Some("  6: done 1.2 v1"));
     assert_eq!(run.line("complete ann/etl/0 ok").lines().next(), Some("  7: done"));
 }
 

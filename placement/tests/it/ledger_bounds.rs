@@ -9,8 +9,8 @@ use serde_json::{Map, Value, json};
 fn versions_and_requests_are_bounded() {
     let mut run = Run::default();
     run.line("found lab");
-    for count in 1..=30 {
-        run.line(&format!("submit ann/web count={count}"));
+    for cores in 1..=30 {
+        run.line(&format!("submit ann/web task.cpu={cores}"));
     }
     let versions: Vec<u64> =
         run.ledger.jobs[&key("ann/web")].versions.iter().map(|kept| kept.version.number).collect();
@@ -33,7 +33,7 @@ fn versions_and_requests_are_bounded() {
 #[test]
 fn failures_and_restarts_beyond_the_count_are_forgotten() {
     let mut run = Run::default();
-    for line in ["found lab", "level 4", "submit ann/etl kind=batch count=4", "restart ann/etl/3"] {
+    for line in ["found lab", "submit ann/etl kind=batch count=4", "restart ann/etl/3"] {
         run.line(line);
     }
     run.line("complete ann/etl/1 ok ann/etl/2 fail");

@@ -44,7 +44,6 @@ unsafe impl GlobalAlloc for Counting {
 /// A ledger in which ann may have so many jobs, and has a quota of so many cores.
 fn ledger(jobs: u64, cores: u64) -> Ledger {
     let mut world = World::new(&[("n1", 16, 64)]);
-    world.entry(Command::RaiseLevel { level: 3 });
     let bounds = NewBounds { jobs: Some(jobs), tasks: None, ledger_bytes: None };
     world.entry(Command::SetBounds { owner: "ann".into(), bounds });
     let limits = Resources::new(cores * 1000, 1 << 50);

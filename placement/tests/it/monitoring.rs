@@ -8,8 +8,8 @@ use placement::{
         monitoring::{AlertFile, AlertSeverity, ReceiverKind},
     },
     ledger::{
-        Alert, AlertKey, Answer, Command, DeliveryFailure, Entry, Episode, Expect, Ledger, Monitoring,
-        PendingAlert, Receiver, Sealed, Subject,
+        Alert, AlertKey, Answer, Command, DeliveryFailure, Entry, Episode, Ledger, Monitoring, PendingAlert,
+        Receiver, Sealed, Subject,
     },
 };
 use serde_json::{Value, json};
@@ -24,7 +24,7 @@ fn task() -> Value {
 }
 
 fn cell() -> World {
-    let mut world = three().at_newest_level();
+    let mut world = three();
     world.submit("ann", "web", json!({"task": task()})).submit("ann", "plain", json!({}));
     world
 }
@@ -77,16 +77,6 @@ fn mistakes_in_rules_and_receivers_are_named() {
         refused(with_rule(json!({"image": "a", "metrics": task()["metrics"]}))).contains("not among `ports`")
     );
     assert!(is_same_version(&with_rule(task()), &json!({"name": "web", "task": task()})));
-    let (document, images) = (with_rule(task()), Default::default());
-    let submit = Command::Submit {
-        job: job("ann", "web"),
-        document,
-        images,
-        expect: Expect::Any,
-        again: false,
-        force: false,
-    };
-    assert_eq!(submit.level(), 8);
 }
 
 #[test]

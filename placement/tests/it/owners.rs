@@ -11,9 +11,7 @@ use crate::world::{World, document, ended, job};
 const DAY: u64 = 24 * 3_600_000;
 
 fn cell() -> World {
-    let mut world = World::new(&[("n1", 16, 64)]);
-    world.entry(Command::RaiseLevel { level: 3 });
-    world
+    World::new(&[("n1", 16, 64)])
 }
 
 fn apply(world: &mut World, at_ms: u64, command: Command) -> Result<bool, Refusal> {

@@ -148,7 +148,7 @@ fn a_task_that_was_stopped_to_move_returns_if_all_nodes_are_drained_meanwhile() 
 fn without_its_label_a_node_keeps_what_runs_and_gets_nothing_new() {
     let mut world = three();
     world.operator_label(3, "disk", Some("ssd"));
-    world.submit("me", "db", json!({"count": 2, "require": ["disk=ssd"]})).settle();
+    world.submit("me", "db", json!({"count": 2, "require": ["disk=ssd"]})).start_unproven();
     assert_eq!(world.at("me", "db"), [(0, 3), (1, 3)]);
     world.operator_label(3, "disk", None);
     assert!(world.plan().is_empty());

@@ -93,7 +93,7 @@ fn scaling_down_stops_the_highest_indexes() {
 #[test]
 fn a_new_version_replaces_one_index_at_a_time() {
     let mut world = three();
-    world.submit("me", "web", json!({"count": 3})).settle();
+    world.submit("me", "web", json!({"count": 3})).start_unproven();
     world.submit("me", "web", json!({"count": 3, "task.env": {"A": "b"}}));
     for index in 0..3 {
         let plan = world.plan();
@@ -114,7 +114,7 @@ fn a_new_version_halts_where_it_does_not_get_well() {
     let keys =
         |a: &str| json!({"count": 2, "task.env": {"A": a}, "task.ports": ["http"], "task.health": health});
     let mut world = three();
-    world.submit("me", "web", keys("b")).settle();
+    world.submit("me", "web", keys("b")).start_unproven();
     world.submit("me", "web", keys("c"));
     let plan = world.plan();
     world.obey(&plan);
@@ -142,7 +142,7 @@ fn a_drain_says_that_it_waits_for_a_task_without_a_place() {
 #[test]
 fn nothing_is_stopped_for_a_version_that_fits_nowhere() {
     let mut world = World::new(&[("n1", 4, 4)]);
-    world.submit("me", "web", json!({"count": 2, "task.memory": "1GiB"})).settle();
+    world.submit("me", "web", json!({"count": 2, "task.memory": "1GiB"})).start_unproven();
     world.submit("me", "web", json!({"count": 2, "task.memory": "9GiB"}));
     let plan = world.plan();
     assert!(plan.is_empty());
@@ -157,7 +157,7 @@ fn nothing_is_stopped_for_a_version_that_fits_nowhere() {
 #[test]
 fn what_runs_the_same_is_left_alone() {
     let mut world = three();
-    world.submit("me", "web", json!({"count": 2})).settle();
+    world.submit("me", "web", json!({"count": 2})).start_unproven();
     world.submit("me", "web", json!({"count": 2, "prefer": ["disk=ssd"]}));
     assert!(world.plan().is_empty());
     world.submit("me", "web", json!({"count": 2, "override": [{"index": [1], "env": {"A": "b"}}]}));
@@ -172,6 +172,7 @@ fn a_version_that_the_ledger_lost_is_not_rolled_back() {
     world.run(1, "me", "web", 0);
     let key = world.key("me", "web", 0);
     world.node(1).tasks.get_mut(&key).unwrap().version.number = 7;
+    world.settle_without_offers();
     assert!(world.plan().is_empty());
 }
 
@@ -276,7 +277,7 @@ fn a_batch_copy_is_kept_once_it_is_known_to_be_the_only_one() {
 #[test]
 fn tasks_that_have_not_settled_yet_are_replaced_one_at_a_time_too() {
     let mut world = three();
-    world.submit("me", "web", json!({"count": 3})).settle();
+    world.submit("me", "web", json!({"count": 3})).start_unproven();
     for node in 1..=3 {
         world.node(node).tasks.values_mut().for_each(|task| task.settling_ms = Some(3000));
     }
@@ -342,7 +343,7 @@ fn a_task_that_is_ending_for_a_drain_keeps_its_place() {
 
 #[test]
 fn a_job_that_is_never_ready_holds_up_a_preemptor_for_ten_minutes_at_most() {
-    let mut world = World::new(&[("n1", 4, 4)]).at_newest_level();
+    let mut world = World::new(&[("n1", 4, 4)]);
     let keys = json!({"count": 2, "priority": 100, "max_unavailable": 1, "update": {"deadline": "720h"}});
     world.submit("eve", "low", keys).settle();
     let [unready, key] = [0, 1].map(|index| world.key("eve", "low", index));

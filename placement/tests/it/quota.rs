@@ -20,9 +20,7 @@ fn apply(world: &mut World, at_ms: u64, command: Command) -> Result<bool, Refusa
 }
 
 fn cell() -> World {
-    let mut world = World::new(&[("n1", 16, 64)]);
-    world.entry(Command::RaiseLevel { level: 2 });
-    world
+    World::new(&[("n1", 16, 64)])
 }
 
 fn quota(cores: u64) -> NewQuota {
@@ -65,7 +63,6 @@ fn of_five_submissions_of_thirty_percent_each_three_are_accepted() {
 fn a_smaller_version_of_a_batch_job_gives_no_quota_back() {
     for smaller in [json!({"kind": "batch"}), json!({"kind": "batch", "task.cpu": "4", "band": "free"})] {
         let mut world = cell();
-        world.entry(Command::RaiseLevel { level: 3 });
         set(&mut world, "ann", Band::Production, quota(4)).unwrap();
         submit(&mut world, 2_000, "etl", json!({"kind": "batch", "task.cpu": "4"})).unwrap();
         submit(&mut world, 2_000, "etl", smaller).unwrap();
@@ -78,7 +75,7 @@ fn a_smaller_version_of_a_batch_job_gives_no_quota_back() {
 
 #[test]
 fn a_service_gives_quota_back_only_when_its_old_tasks_are_replaced() {
-    let mut world = cell().at_newest_level();
+    let mut world = cell();
     set(&mut world, "ann", Band::Production, quota(4)).unwrap();
     submit(&mut world, 2_000, "web", json!({"task.cpu": "4"})).unwrap();
     // It has not passed, so no update follows.
@@ -201,7 +198,7 @@ fn production_needs_a_quota_or_a_right_and_a_team_has_jobs_in_common() {
 }
 
 #[test]
-fn a_removed_user_is_refused_and_his_name_is_taken_while_his_jobs_run() {
+fn a_removed_user_is_refused_and_his_name_is_taken_while_he_has_jobs() {
     let mut world = cell();
     let ann = user(&mut world, "ann");
     submit(&mut world, 2_000, "web", json!({})).unwrap();
@@ -216,17 +213,9 @@ fn a_removed_user_is_refused_and_his_name_is_taken_while_his_jobs_run() {
     };
     assert_eq!(apply(&mut world, 2_000, token.clone()).unwrap_err().code, "conflict");
     apply(&mut world, 2_000, Command::Stop { job: job("ann", "web"), index: None }).unwrap();
+    assert_eq!(apply(&mut world, 2_000, token.clone()).unwrap_err().code, "conflict");
+    apply(&mut world, 2_000, Command::Delete { job: job("ann", "web") }).unwrap();
     apply(&mut world, 2_000, token).unwrap();
-}
-
-#[test]
-fn who_has_production_jobs_when_rights_for_bands_come_keeps_them() {
-    let mut world = World::new(&[("n1", 16, 64)]);
-    let ann = user(&mut world, "ann");
-    submit(&mut world, 2_000, "web", json!({})).unwrap();
-    world.entry(Command::RaiseLevel { level: 2 });
-    world.ledger.authorize(&ann, &submission("ann", "production")).unwrap();
-    world.ledger.authorize(&ann, &submission("ann", "monitoring")).unwrap_err();
 }
 
 proptest! {
@@ -286,7 +275,6 @@ fn a_login_ends_alone() {
 /// A cell in which ann's job `web` ran with `old`, and runs with `new` now. She has 4 cores of quota.
 fn updated(old: Value, new: Value) -> (World, Command) {
     let mut world = cell();
-    world.entry(Command::RaiseLevel { level: 3 });
     set(&mut world, "ann", Band::Production, quota(4)).unwrap();
     for keys in [old, new] {
         submit(&mut world, 2_000, "web", keys).unwrap();
@@ -345,18 +333,15 @@ fn a_stopped_task_needs_its_rights_to_run_again() {
 }
 
 #[test]
-fn refusals_show_fractions_of_a_tib_from_level_9() {
-    for (level, amount) in [(8, "1TiB"), (9, "1.5TiB")] {
-        let mut world = cell();
-        world.entry(Command::RaiseLevel { level });
-        let large = NewQuota { limits: Resources::new(1000, 3 << 39), ..quota(1) };
-        let refusal = set(&mut world, "ann", Band::Production, large).unwrap_err();
-        assert!(refusal.message.contains(&format!("this, {amount} are promised")), "{refusal}");
-    }
+fn refusals_show_fractions_of_a_tib() {
+    let mut world = cell();
+    let large = NewQuota { limits: Resources::new(1000, 3 << 39), ..quota(1) };
+    let refusal = set(&mut world, "ann", Band::Production, large).unwrap_err();
+    assert!(refusal.message.contains("this, 1.5TiB are promised"), "{refusal}");
 }
 
 #[test]
-fn a_refused_token_leaves_its_user_removed_from_level_9() {
+fn a_refused_token_leaves_its_user_removed() {
     let token = |uses| Command::Token {
         hash: "a".repeat(64),
         role: Role::User,
@@ -364,13 +349,10 @@ fn a_refused_token_leaves_its_user_removed_from_level_9() {
         uses,
         ttl_ms: 1_000,
     };
-    for (level, removed) in [(8, 0), (9, 1)] {
-        let mut world = cell();
-        world.entry(Command::RaiseLevel { level });
-        world.ledger.removed_users.insert(Principal("ann".into()));
-        apply(&mut world, 1_000, token(0)).unwrap_err();
-        assert_eq!(world.ledger.removed_users.len(), removed);
-        apply(&mut world, 1_000, token(1)).unwrap();
-        assert!(world.ledger.removed_users.is_empty());
-    }
+    let mut world = cell();
+    world.ledger.removed_users.insert(Principal("ann".into()));
+    apply(&mut world, 1_000, token(0)).unwrap_err();
+    assert_eq!(world.ledger.removed_users.len(), 1);
+    apply(&mut world, 1_000, token(1)).unwrap();
+    assert!(world.ledger.removed_users.is_empty());
 }

@@ -11,7 +11,8 @@ use placement::{
 
 use crate::{formats::frozen, ledger::Run};
 
-const CELL: &str = "found home; admit 1 n1; admit 2 n2; admit 3 n3; level 4; submit ann/web; submit ann/db";
+const CELL: &str =
+    "found home; admit 1 n1; admit 2 n2; admit 3 n3; label 3 rack=c; submit ann/web; submit ann/db";
 
 /// The ledger after more lines of a script (see `ledger`).
 fn after(ledger: &Ledger, lines: &str) -> Ledger {

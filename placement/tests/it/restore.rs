@@ -6,8 +6,8 @@ use placement::{
     ids::{CellId, Generation, JobKey, NodeId, Principal, TaskKey},
     job::{Job, backup::BackupSchedule},
     ledger::{
-        Answer, BackupStep, BackupStore, Command, Completion, Entry, Expect, Holder, LeaseChanges, Ledger,
-        RestorePlan, Role, Sealed, SnapshotSchedule, level::LEVEL,
+        Answer, BackupStep, BackupStore, Command, Completion, Entry, Expect, Holder, KeyChange,
+        KeyChangeKind, LeaseChanges, Ledger, RestorePlan, Role, Sealed, SnapshotSchedule,
     },
     task::{Cause, Exit},
 };
@@ -26,10 +26,9 @@ fn apply(ledger: &mut Ledger, command: Command) {
     apply_at(ledger, 1_000, command);
 }
 
-fn cell(id: &str, level: u32) -> Ledger {
+fn cell(id: &str) -> Ledger {
     let mut ledger = Ledger::default();
     apply(&mut ledger, Command::CreateCell { cell: CellId(id.into()), name: id.into(), generation: 1 });
-    apply(&mut ledger, Command::RaiseLevel { level });
     ledger
 }
 
@@ -62,7 +61,7 @@ fn log_in(ledger: &mut Ledger, key: u8) {
 }
 
 fn plan(saved: &Ledger, present: &Ledger) -> RestorePlan {
-    RestorePlan::new(saved, present, false, &job("ann", "own")).unwrap()
+    RestorePlan::new(saved, present, false, &job("ann", "own"), &[]).unwrap()
 }
 
 fn restore(saved: &Ledger, present: &mut Ledger, at_ms: u64) -> RestorePlan {
@@ -79,7 +78,7 @@ fn names(jobs: &[JobKey]) -> String {
 
 #[test]
 fn a_restore_starts_changes_and_stops_jobs_and_repeats_no_success() {
-    let (mut saved, mut present) = (cell("old", LEVEL), cell("new", LEVEL));
+    let (mut saved, mut present) = (cell("old"), cell("new"));
     for (name, document) in [
         ("same", json!({})),
         ("changed", json!({"count": 2})),
@@ -100,7 +99,10 @@ fn a_restore_starts_changes_and_stops_jobs_and_repeats_no_success() {
     {
         apply(&mut present, submission(name, document));
     }
-    assert_eq!(names(&RestorePlan::new(&saved, &present, true, &job("ann", "own")).unwrap().stop), "kind");
+    assert_eq!(
+        names(&RestorePlan::new(&saved, &present, true, &job("ann", "own"), &[]).unwrap().stop),
+        "kind"
+    );
     let done = restore(&saved, &mut present, 2_000);
     assert_eq!(
         [&done.start, &done.change, &done.stop].map(|jobs| names(jobs)),
@@ -117,7 +119,7 @@ fn a_restore_starts_changes_and_stops_jobs_and_repeats_no_success() {
 
 #[test]
 fn many_jobs_come_in_parts_and_a_conflict_is_found_before_the_first() {
-    let (mut saved, mut present) = (cell("old", LEVEL), cell("new", LEVEL));
+    let (mut saved, mut present) = (cell("old"), cell("new"));
     (0..600).for_each(|number| apply(&mut saved, submission(&format!("j{number}"), json!({}))));
     assert_eq!(
         plan(&saved, &present).parts.iter().map(|part| part.jobs.len()).collect::<Vec<_>>(),
@@ -126,13 +128,16 @@ fn many_jobs_come_in_parts_and_a_conflict_is_found_before_the_first() {
     let published = json!({"publish": ["8080:80"], "task": {"network": "private", "ports": ["http=80"]}});
     apply(&mut saved, submission("web", published.clone()));
     apply(&mut present, submission("other", published));
-    assert_eq!(RestorePlan::new(&saved, &present, true, &job("ann", "own")).unwrap_err().code, "conflict");
+    assert_eq!(
+        RestorePlan::new(&saved, &present, true, &job("ann", "own"), &[]).unwrap_err().code,
+        "conflict"
+    );
     assert_eq!(names(&plan(&saved, &present).stop), "other");
 }
 
 #[test]
 fn a_user_gets_his_rights_back_but_no_login_and_a_removed_one_stays_removed() {
-    let (mut saved, mut present, ann) = (cell("old", LEVEL), cell("new", LEVEL), Principal("ann".into()));
+    let (mut saved, mut present, ann) = (cell("old"), cell("new"), Principal("ann".into()));
     log_in(&mut saved, 1);
     apply(
         &mut saved,
@@ -164,7 +169,7 @@ fn fencing_tokens_go_on_above_those_of_the_old_cell_and_of_earlier_restores() {
         );
         ledger.leases.iter().map(|(_, lease)| lease.token).max().unwrap()
     };
-    let (mut old, mut second, mut third) = (cell("a", LEVEL), cell("b", LEVEL), cell("c", LEVEL));
+    let (mut old, mut second, mut third) = (cell("a"), cell("b"), cell("c"));
     let saved = old.clone();
     restore(&saved, &mut old, 1_000);
     assert_eq!(old.fencing_offset, 0);
@@ -172,19 +177,17 @@ fn fencing_tokens_go_on_above_those_of_the_old_cell_and_of_earlier_restores() {
     restore(&saved, &mut second, 2_000);
     second.applied += 500;
     restore(&saved, &mut third, 3_000);
-    let mut fourth = cell("d", LEVEL);
+    let mut fourth = cell("d");
     restore(&third.clone(), &mut fourth, 1_000);
     let tokens = [&mut old, &mut second, &mut third, &mut fourth].map(next_token);
     assert!(tokens.is_sorted_by(|a, b| a < b), "{tokens:?}");
 }
 
 #[test]
-fn the_keys_of_backups_need_level_8_and_a_volume_and_make_no_new_version() {
+fn the_keys_of_backups_need_a_volume_and_make_no_new_version() {
     let with =
         |backup: Value| json!({"backup": backup, "task": {"volumes": [{"name": "data", "path": "/data"}]}});
-    let refusal = cell("c", 7).supports(&Entry::new(None, 0, submission("db", with(json!({}))))).unwrap_err();
-    assert_eq!(refusal.code, "unsupported");
-    let mut ledger = cell("c", LEVEL);
+    let mut ledger = cell("c");
     [1, 2].iter().for_each(|keep| apply(&mut ledger, submission("db", with(json!({"keep": keep})))));
     let record = &ledger.jobs[&job("ann", "db")];
     assert_eq!((record.version.number, record.job().unwrap().backup.keep), (1, 2));
@@ -200,7 +203,7 @@ fn the_keys_of_backups_need_level_8_and_a_volume_and_make_no_new_version() {
 
 #[test]
 fn the_entries_are_as_they_were() {
-    let mut saved = cell("old", LEVEL);
+    let mut saved = cell("old");
     log_in(&mut saved, 1);
     apply(&mut saved, submission("web", json!({"count": 2})));
     apply(&mut saved, Command::Stop { job: job("ann", "web"), index: Some(1) });
@@ -212,15 +215,14 @@ fn the_entries_are_as_they_were() {
     let mut steps = vec![BackupStep::Store(Some(store)), BackupStep::Snapshots(Some(snapshots))];
     steps.iter().for_each(|step| apply(&mut saved, Command::Backup(step.clone())));
     let settings = saved.settings.clone();
-    steps.extend(
-        plan(&saved, &cell("new", LEVEL)).parts.into_iter().map(|part| BackupStep::Restore(part.into())),
-    );
+    steps.extend(plan(&saved, &cell("new")).parts.into_iter().map(|part| BackupStep::Restore(part.into())));
     frozen("backups", &(steps.into_iter().map(Command::Backup).collect::<Vec<_>>(), settings));
 }
 
 #[test]
 fn rules_of_alerts_come_back() {
-    let (mut saved, mut present) = (cell("a", 8), cell("b", 8));
+    let mut saved = cell("a");
+    let mut present = cell("b");
     let off = placement::ledger::Monitoring::RemoveRule { owner: "root".into(), name: "job-pending".into() };
     apply(&mut saved, Command::Monitoring(off));
     assert_ne!(present.settings.alerts, saved.settings.alerts);
@@ -228,11 +230,52 @@ fn rules_of_alerts_come_back() {
     assert_eq!(present.settings.alerts, saved.settings.alerts);
 }
 
+const NEW_DEFAULT: KeyChangeKind = KeyChangeKind::NewDefault { old: "a", new: "b" };
+
 #[test]
-fn a_restored_job_needs_the_level_of_its_keys() {
-    let (mut saved, health) = (cell("a", 9), json!({"http": "/", "port": "http", "host": "a.example"}));
-    apply(&mut saved, submission("web", json!({"task": {"ports": ["http"], "health": health}})));
-    let into = |level| RestorePlan::new(&saved, &cell("b", level), false, &job("root", "own"));
-    assert_eq!(into(8).unwrap_err().code, "unsupported");
-    into(9).unwrap();
+fn jobs_of_an_earlier_major_version_lose_removed_keys_and_are_listed_with_new_defaults() {
+    let table = [
+        KeyChange { since_major: 2, key: "task.gone", kind: KeyChangeKind::Removed },
+        KeyChange { since_major: 2, key: "task.volumes[].gone", kind: KeyChangeKind::Removed },
+        KeyChange { since_major: 2, key: "unused", kind: KeyChangeKind::Removed },
+        KeyChange { since_major: 2, key: "update.watch", kind: NEW_DEFAULT },
+        KeyChange { since_major: 2, key: "task.volumes[].read_only", kind: NEW_DEFAULT },
+    ];
+    let mut saved = cell("old");
+    apply(&mut saved, submission("plain", json!({})));
+    let db = json!({
+        "count": 2, "update": {"watch": "1s"}, "override": [{"index": [1], "cpu": 1}],
+        "task": {"volumes": [{"name": "data", "path": "/data"}]},
+    });
+    apply(&mut saved, submission("db", db));
+    // This version refuses these keys, so only another version can have stored them.
+    let key = job("ann", "db");
+    let mut record = (*saved.jobs[&key]).clone();
+    let valid = record.document.clone();
+    record.document["task"]["gone"] = json!(1);
+    record.document["override"][0]["gone"] = json!(2);
+    record.document["task"]["volumes"][0]["gone"] = json!(3);
+    saved.jobs.insert(key.clone(), record.into());
+
+    let mut present = cell("new");
+    let plan_of = |version: &str, present: &Ledger| {
+        RestorePlan::new(&saved, present, false, &job("root", "own"), &KeyChange::since(version, &table))
+    };
+    let refusal = plan_of("2.0.0-dev", &present).unwrap_err();
+    assert!(refusal.message.contains("unknown key"), "{refusal}");
+
+    let plan = plan_of("1.0.0", &present).unwrap();
+    let listed: Vec<_> = plan.key_changes.iter().map(|it| (it.change.key, it.jobs.clone())).collect();
+    let expected = [
+        ("task.gone", vec![key.clone()]),
+        ("task.volumes[].gone", vec![key.clone()]),
+        ("update.watch", vec![job("ann", "plain")]),
+        ("task.volumes[].read_only", vec![key.clone()]),
+    ];
+    assert_eq!(listed, expected);
+    for part in plan.parts {
+        apply(&mut present, Command::Backup(BackupStep::Restore(part.into())));
+    }
+    assert_eq!(present.jobs[&key].document, valid);
+    assert_eq!(plan_of("1.0.0", &present).unwrap().unchanged, 2, "a second restore changes nothing");
 }

@@ -62,7 +62,7 @@ fn hold(item: Item) -> Command {
 
 /// A recovered ledger with a value in each place. Their texts begin with `old-`.
 fn full() -> Ledger {
-    let base = three().at_newest_level().ledger;
+    let base = three().ledger;
     let mut ledger = base.recovered(&base, (2, NodeId(1)), &Default::default(), 0);
     apply(&mut ledger, set("pw", sealed("old", "old-secret")));
     let key = sealed("old", "old-key");
@@ -121,7 +121,7 @@ fn a_rotation_ends_only_when_each_value_is_sealed_again_and_nothing_else_changes
 
 #[test]
 fn one_rotation_runs_at_a_time_and_the_next_remembers_who_has_missed_it() {
-    let mut ledger = three().at_newest_level().ledger;
+    let mut ledger = three().ledger;
     let start = |grace_ms| RotationStep::Start { old: id("new"), grace_ms };
     assert!(step(&mut ledger, start(0)).contains("from 1 s to 48 h"));
     let steps = switch(&mut ledger);
@@ -138,7 +138,7 @@ fn one_rotation_runs_at_a_time_and_the_next_remembers_who_has_missed_it() {
 
 #[test]
 fn formats() {
-    let mut ledger = three().at_newest_level().ledger;
+    let mut ledger = three().ledger;
     ledger.applied = 10;
     let mut steps = switch(&mut ledger);
     let reseal =

@@ -45,7 +45,6 @@ fn submit(world: &mut World, name: &str, mut keys: Value) -> Result<(), String> 
 /// A cell with the job `a`.
 fn cell(keys: Value) -> World {
     let mut world = three();
-    world.entry(Command::RaiseLevel { level: 3 });
     submit(&mut world, "a", keys).unwrap();
     world
 }

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 use crate::{
     formats::frozen,
-    world::{World, job, pending, three},
+    world::{World, job, three},
 };
 
 fn set(name: &str, text: &str, bytes: u64) -> Command {
@@ -42,7 +42,7 @@ fn task(mut keys: Value) -> Value {
 }
 
 fn cell() -> World {
-    three().at_newest_level()
+    three()
 }
 
 #[test]
@@ -139,26 +139,6 @@ fn the_path_of_a_file_is_bounded() {
     assert_eq!(read("/a".repeat(16)), Ok(()));
     for path in ["/a".repeat(17), format!("/{}", "a".repeat(255)).repeat(5)] {
         assert!(read(path).unwrap_err().contains("at most 16 names, with 1024 bytes"));
-    }
-}
-
-#[test]
-fn a_node_that_would_ignore_secrets_gets_no_offer() {
-    let mut world = cell();
-    world.view.nodes.values_mut().flat_map(|node| &mut node.info).for_each(|info| info.ledger_level = 5);
-    world.submit("ann", "web", json!({"count": 1, "task": task(json!({"secrets": ["pw"]}))}));
-    let text = "n1, n2 and n3 have a version of covey without files and secrets";
-    assert_eq!(pending(&world.plan(), world.key("ann", "web", 0)), [text]);
-}
-
-#[test]
-fn a_node_that_would_ignore_a_key_of_the_task_gets_no_offer() {
-    for keys in [json!({"read_only": true}), json!({"args": ["a"]}), json!({"hostname": "a"})] {
-        let mut world = cell();
-        world.view.nodes.values_mut().flat_map(|node| &mut node.info).for_each(|info| info.ledger_level = 5);
-        world.submit("ann", "web", json!({"count": 1, "task": task(keys)}));
-        let text = "n1, n2 and n3 have a version of covey without the newer keys of tasks";
-        assert_eq!(pending(&world.plan(), world.key("ann", "web", 0)), [text]);
     }
 }
 

@@ -16,7 +16,7 @@ fn on(world: &World, job: &str, node: u64) -> usize {
 
 #[test]
 fn tasks_leave_a_slow_node_within_their_limit_and_say_why() {
-    let mut world = three().at_newest_level();
+    let mut world = three();
     world.submit("me", "web", json!({"band": "production", "count": 9, "max_unavailable": 2})).settle();
     assert_eq!(on(&world, "web", 1), 3);
     slow_down(&mut world, 1);
@@ -36,7 +36,7 @@ fn other_tasks_stay() {
         json!({"count": 3, "band": "batch"}),
         json!({"band": "production", "count": 3, "rebalance": false}),
     ] {
-        let mut world = three().at_newest_level();
+        let mut world = three();
         world.submit("me", "web", keys.clone()).settle();
         slow_down(&mut world, 1);
         assert_eq!(on(&world, "web", 1), 1);
@@ -46,7 +46,7 @@ fn other_tasks_stay() {
 
 #[test]
 fn a_slow_node_is_better_than_none() {
-    let mut world = three().at_newest_level();
+    let mut world = three();
     world.submit("me", "web", json!({"band": "production", "count": 3})).settle();
     (1..=3).for_each(|node| slow_down(&mut world, node));
     assert!(world.plan().is_empty());

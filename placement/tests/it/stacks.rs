@@ -40,9 +40,6 @@ fn submit(ledger: &mut Ledger, jobs: &[(&str, &str)]) -> String {
 fn a_published_port_belongs_to_one_job_until_that_ends() {
     let mut run = Run::default();
     run.line("found lab");
-    run.line("level 5");
-    assert!(submit(&mut run.ledger.clone(), &[("ann/a", "80:80")]).contains("needs ledger level 6"));
-    run.line("level 6");
     let ledger = &mut run.ledger;
     assert_eq!(submit(ledger, &[("ann/a", "80:80")]), "");
     let taken = "job bob/b cannot publish the port 127.0.0.1:80: job ann/a has it";
@@ -59,7 +56,6 @@ fn a_published_port_belongs_to_one_job_until_that_ends() {
 fn one_owner_cannot_take_all_published_ports() {
     let mut run = Run::default();
     run.line("found lab");
-    run.line("level 6");
     let names: Vec<_> = (0..251).map(|n| (format!("ann/a{n}"), format!("{}:80", 2000 + n))).collect();
     let jobs: Vec<_> = names.iter().map(|(job, port)| (job.as_str(), port.as_str())).collect();
     assert_eq!(submit(&mut run.ledger, &jobs[1..]), "");
@@ -104,16 +100,9 @@ fn offers(world: &World) -> Vec<(String, u64)> {
         .collect()
 }
 
-fn at_level_6() -> World {
-    let mut world = three();
-    world.entry(Command::RaiseLevel { level: 6 });
-    world.view.nodes.values_mut().flat_map(|node| &mut node.info).for_each(|info| info.ledger_level = 6);
-    world
-}
-
 #[test]
 fn tasks_that_share_volumes_follow_the_first_one() {
-    let mut world = at_level_6();
+    let mut world = three();
     for (job, volume) in [("db", "data"), ("backup", "more")] {
         let volumes = json!([{"name": volume, "path": "/data"}]);
         world.submit(
@@ -129,7 +118,7 @@ fn tasks_that_share_volumes_follow_the_first_one() {
 
 #[test]
 fn a_task_that_stays_waits_for_its_node_while_that_is_gone() {
-    let mut world = at_level_6();
+    let mut world = three();
     world.submit("me", "db", json!({"task.volumes": [{"host": "/srv", "path": "/data", "stay": true}]}));
     hold(&mut world, "host-paths");
     assert_eq!(offers(&world), [("db/0".into(), 2)]);

@@ -1,18 +1,12 @@
 //! When strict singletons are offered.
 
-use placement::{
-    ids::NodeId,
-    ledger::{LEASE_LEVEL, level::LEVEL},
-    plan::plan,
-    view::NodeStatus,
-};
+use placement::{ids::NodeId, plan::plan, view::NodeStatus};
 use serde_json::json;
 
 use crate::world::{World, pending, three};
 
 fn cell() -> World {
-    let mut world = three().at_newest_level();
-    world.view.nodes.values_mut().flat_map(|node| &mut node.info).for_each(|info| info.ledger_level = LEVEL);
+    let mut world = three();
     world.submit("me", "db", json!({"singleton": "strict"}));
     world
 }
@@ -30,13 +24,4 @@ fn only_strict_singletons_wait_for_the_nodes_that_a_recovery_has_not_heard() {
                 if they are off: `covey recover --off n2,n3`";
     assert_eq!(pending(&waiting, world.key("me", "db", 0)), [text]);
     assert_eq!(world.plan().offers.len(), 2);
-}
-
-#[test]
-fn a_node_that_would_ignore_the_lease_gets_no_offer() {
-    let mut world = cell();
-    let nodes = world.view.nodes.values_mut().flat_map(|node| &mut node.info);
-    nodes.for_each(|info| info.ledger_level = LEASE_LEVEL - 1);
-    let text = "n1, n2 and n3 have a version of covey without strict singletons";
-    assert_eq!(pending(&world.plan(), world.key("me", "db", 0)), [text]);
 }

@@ -23,7 +23,7 @@ fn submit(world: &mut World, mut keys: Value) -> &mut World {
 }
 
 fn running(keys: Value) -> World {
-    let mut world = three().at_newest_level();
+    let mut world = three();
     submit(&mut world, keys).rest();
     world
 }
@@ -89,7 +89,7 @@ fn a_lost_node_holds_up_no_update_and_its_task_survives_a_partition() {
 
 #[test]
 fn the_task_of_a_full_node_waits_there_and_holds_up_no_update() {
-    let mut world = three().at_newest_level();
+    let mut world = three();
     world.submit("me", "big", json!({"task.cpu": 4, "require": ["node=n1"]})).rest();
     submit(&mut world, json!({})).rest();
     assert_eq!(
@@ -126,7 +126,7 @@ fn it_leaves_nodes_only_once_the_new_version_has_passed() {
 
 #[test]
 fn diff_names_its_nodes_quota_counts_all_and_it_cannot_be_scaled() {
-    let (mut world, job) = (three().at_newest_level(), job("me", "sys"));
+    let (mut world, job) = (three(), job("me", "sys"));
     submit(&mut world, json!({"require": ["node!=n1"]}));
     let tasks =
         preview(&world.intent(), &world.view, &job).into_iter().map(|task| (task.change, task.to.unwrap()));
@@ -159,7 +159,7 @@ fn change(world: &mut World, random: &mut Random) {
 #[test]
 fn kept_state_gives_the_plan_from_scratch_and_each_node_ends_with_one_task() {
     for seed in 0..20 {
-        let (mut world, random) = (three().at_newest_level(), &mut Random(seed));
+        let (mut world, random) = (three(), &mut Random(seed));
         submit(&mut world, json!({}));
         let (mut planner, mut intent, mut nodes) =
             (Planner::default(), Intent::default(), world.view.nodes.clone());

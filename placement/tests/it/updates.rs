@@ -11,14 +11,9 @@ use serde_json::{Value, json};
 
 use crate::world::{World, job};
 
-/// A cell that knows updates, with a service `web` whose first version has passed.
+/// A cell with a service `web` whose first version has passed.
 pub(crate) fn running(keys: Value) -> World {
     let mut world = World::new(&[("n1", 4, 4), ("n2", 4, 4), ("n3", 4, 4)]);
-    world.entry(Command::RaiseLevel { level: 2 });
-    world.node(1).info.as_mut().unwrap().ledger_level = 2;
-    for id in 1..=3 {
-        world.node(id).info.as_mut().unwrap().ledger_level = 2;
-    }
     world.submit("me", "web", keys);
     world.settle();
     watch(&mut world);
@@ -248,7 +243,6 @@ fn a_rollback_goes_to_a_version_that_ran_before() {
     // The next version gets a number that was never used.
     submit(&mut world, with("3"), false).unwrap();
     assert_eq!(record(&world).version.number, 3);
-    world = world.at_newest_level();
     world.rest();
     control(&mut world, UpdateVerb::Rollback { to: None }).unwrap();
     assert_eq!(record(&world).version.number, 1, "not to the one that was taken back");
@@ -300,13 +294,11 @@ fn without_progress_it_ends_at_its_deadline() {
 #[test]
 fn an_update_keeps_what_other_jobs_need() {
     let mut world = World::new(&[("n1", 4, 4)]);
-    world.entry(Command::RaiseLevel { level: 2 });
     let web = |contracts: Value| json!({"task.provides": contracts});
     submit(&mut world, web(json!("orders/2")), false).unwrap();
     world.submit("me", "shop", json!({"task.needs": ["orders/2"]}));
     let refusal = submit(&mut world, web(json!("orders/3")), false).unwrap_err();
     assert_eq!(refusal.message, "job me/shop needs orders/2, which no job would provide any more");
-    world.entry(Command::RaiseLevel { level: 3 });
     world.submit("eve", "fake", web(json!("orders/2")));
     assert_eq!(submit(&mut world, web(json!("orders/3")), false), Err(refusal));
     assert!(submit(&mut world, web(json!(["orders/2", "orders/3"])), false).unwrap());

@@ -24,10 +24,7 @@ fn with_port(args: &str) -> Value {
 }
 
 fn one_node(cores: u64) -> World {
-    let mut world = World::new(&[("n1", cores, 4)]);
-    world.entry(Command::RaiseLevel { level: 2 });
-    world.node(1).info.as_mut().unwrap().ledger_level = 2;
-    world
+    World::new(&[("n1", cores, 4)])
 }
 
 #[test]

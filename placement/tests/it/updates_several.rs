@@ -39,8 +39,6 @@ fn newest(world: &World, name: &str) -> u64 {
 #[test]
 fn several_jobs_start_and_are_updated_one_after_the_other_and_go_back_together() {
     let mut world = World::new(&[("n1", 4, 4)]);
-    world.entry(Command::RaiseLevel { level: 2 });
-    world.node(1).info.as_mut().unwrap().ledger_level = 2;
     let jobs = |args: &str| {
         let db = json!({"task.command": ["/hello", args]});
         let web = json!({"after": ["db"], "task.command": ["/hello", args]});
@@ -70,8 +68,6 @@ fn several_jobs_start_and_are_updated_one_after_the_other_and_go_back_together()
 #[test]
 fn jobs_also_go_back_together_when_the_old_version_of_one_is_submitted_again() {
     let mut world = World::new(&[("n1", 4, 4)]);
-    world.entry(Command::RaiseLevel { level: 2 });
-    world.node(1).info.as_mut().unwrap().ledger_level = 2;
     let db = |args: &str| ("db", json!({"task.command": ["/hello", args]}));
     let web = |args: &str| ("web", json!({"after": ["db"], "task.command": ["/hello", args]}));
     submit_all(&mut world, &[web("1"), db("1")]).unwrap();
@@ -97,7 +93,6 @@ fn jobs_also_go_back_together_when_the_old_version_of_one_is_submitted_again() {
 #[test]
 fn a_job_starts_after_one_whose_last_successor_has_failed() {
     let mut world = World::new(&[("n1", 4, 4)]);
-    world.entry(Command::RaiseLevel { level: 2 });
     submit_all(&mut world, &[("db", json!({}))]).unwrap();
     world.settle();
     let copy = world.node(1).tasks.values_mut().next().unwrap();
@@ -119,8 +114,6 @@ fn a_job_starts_after_one_whose_last_successor_has_failed() {
 #[test]
 fn a_job_does_not_start_after_a_service_whose_port_is_not_open() {
     let mut world = World::new(&[("n1", 4, 4)]);
-    world.entry(Command::RaiseLevel { level: 2 });
-    world.node(1).info.as_mut().unwrap().ledger_level = 2;
     submit_all(&mut world, &[("db", json!({"task.ports": ["pg"]}))]).unwrap();
     world.settle();
     watch(&mut world);
@@ -136,7 +129,6 @@ fn a_job_does_not_start_after_a_service_whose_port_is_not_open() {
 #[test]
 fn several_jobs_are_accepted_together_or_not_at_all() {
     let mut world = World::new(&[("n1", 4, 4)]);
-    world.entry(Command::RaiseLevel { level: 2 });
     let circle =
         [("a", json!({"after": ["b"]})), ("b", json!({"after": ["c"]})), ("c", json!({"after": ["a"]}))];
     let refusal = submit_all(&mut world, &circle).unwrap_err();

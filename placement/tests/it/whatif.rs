@@ -3,7 +3,7 @@
 use placement::{
     ids::NodeId,
     job::Band,
-    ledger::{Command, Expect, level::LEVEL},
+    ledger::{Command, Expect},
     resources::{CPU, MEMORY, Resources},
     whatif::{Scenario, TaskOutcome, more, whatif},
     why::{exact_amount, fits},
@@ -15,12 +15,10 @@ use crate::world::{G, World, job};
 /// Two nodes of 4 GiB. `low` has 3 GiB on n1, `web` 2 GiB on n2.
 fn cell() -> World {
     let mut world = World::new(&[("n1", 4, 4), ("n2", 4, 4)]);
-    world.entry(Command::RaiseLevel { level: LEVEL });
     world.submit("you", "low", json!({"priority": 110, "task.memory": "3GiB", "prefer": ["node=n1"]}));
     world.submit("me", "web", json!({"task.memory": "2GiB", "prefer": ["node=n2"]}));
     let mut cell = world.forecast();
     cell.settle(&|| true, |_| ());
-    cell.view.nodes.values_mut().for_each(|node| node.info.as_mut().unwrap().ledger_level = LEVEL);
     (world.ledger, world.view) = (cell.ledger, cell.view);
     world
 }
@@ -74,7 +72,6 @@ fn an_abort_concerns_only_the_tasks_that_the_update_has_reached() {
 #[test]
 fn a_task_that_is_being_stopped_still_has_its_memory_when_the_update_begins() {
     let mut world = World::new(&[("n1", 4, 4), ("n2", 4, 4)]);
-    world.entry(Command::RaiseLevel { level: LEVEL });
     let version = |count, memory| json!({"count": count, "task.memory": memory});
     world.submit("me", "web", version(2, "2GiB"));
     world.run(1, "me", "web", 0);
@@ -99,8 +96,6 @@ fn what_blocks_a_drain_is_shown_also_once_it_has_begun() {
 fn in_a_drain_the_highest_priority_gets_the_only_place() {
     for [high, low] in [["a", "b"], ["b", "a"]] {
         let mut world = World::new(&[("n1", 4, 4), ("n2", 4, 2)]);
-        world.entry(Command::RaiseLevel { level: LEVEL });
-        world.node(2).info.as_mut().unwrap().ledger_level = LEVEL;
         for (name, priority) in [(high, 150), (low, 110)] {
             world.submit("me", name, json!({"priority": priority, "task.memory": "2GiB"}));
             world.run(1, "me", name, 0);

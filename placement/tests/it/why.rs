@@ -40,7 +40,7 @@ fn too_large() {
 #[test]
 fn another_job_is_in_the_way() {
     let mut world = World::new(&[("n1", 4, 4)]);
-    world.submit("you", "low", json!({"priority": 110, "task.memory": "2GiB"}));
+    world.submit("you", "theirs", json!({"task.memory": "2GiB"}));
     world.submit("me", "mine", json!({"task.memory": "2GiB"})).settle();
     world.submit("me", "web", json!({"task.memory": "1GiB"}));
     world.submit("me", "high", json!({"band": "production", "task.memory": "512MiB"}));
@@ -49,8 +49,9 @@ fn another_job_is_in_the_way() {
         shown(&why),
         [
             "memory: needs 1 GiB, 0 of 4 GiB free on n1",
-            "covey set web band=production priority=200: it has priority 200 instead of 150",
+            "covey set web priority=151: it has priority 151 instead of 150; evicts 1 task",
             "covey stop mine: stops me/mine (priority 150)",
+            "covey stop you/theirs: stops you/theirs (priority 150)",
         ]
     );
     assert!(why.fixes[0].cost < why.fixes[1].cost);
@@ -127,20 +128,17 @@ fn drained_nodes_are_among_the_fixes_and_so_are_disk_and_countable_resources() {
 #[test]
 fn a_fix_is_for_all_tasks_that_wait() {
     let mut world = World::new(&[("n1", 8, 4), ("n2", 8, 4), ("n3", 8, 4)]);
-    world
-        .submit("you", "low", json!({"priority": 110, "task.memory": "1GiB", "require": ["node=n1"]}))
-        .settle();
     world.node(2).draining = true;
     world.node(3).draining = true;
     world.submit("me", "web", json!({"count": 16, "task.memory": "600MiB"})).settle();
     assert_eq!(
         shown(&world.why("me", "web", None)),
         [
-            "memory: needs 600 MiB, 72 MiB of 4 GiB free on n1",
+            "memory: needs 600 MiB, 496 MiB of 4 GiB free on n1",
             "n2 and n3 are being drained",
             "covey undrain n2 && covey undrain n3: ends the drain of n2 and n3",
-            "covey set web task.memory=192MiB: each task may use 192MiB of memory instead of 600MiB",
-            "covey scale web 5: then no task is pending: 5 of 16 can run",
+            "covey set web task.memory=256MiB: each task may use 256MiB of memory instead of 600MiB",
+            "covey scale web 6: then no task is pending: 6 of 16 can run",
         ]
     );
 }

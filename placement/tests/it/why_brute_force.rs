@@ -6,7 +6,7 @@
 use placement::{
     ids::NodeId,
     job::{Band, Job},
-    ledger::{Answer, Command, Entry, Expect, level::LEVEL},
+    ledger::{Answer, Command, Entry, Expect},
     resources::{CPU, MEMORY},
 };
 use serde_json::{Value, json};
@@ -41,9 +41,7 @@ fn random_cell(dice: &mut Dice) -> World {
         let nodes: Vec<_> =
             names.iter().map(|name| (*name, 2 << dice.below(2), 4 << dice.below(2))).collect();
         let mut world = World::new(&nodes);
-        world.entry(Command::RaiseLevel { level: LEVEL });
         for id in 1..=nodes.len() as u64 {
-            world.node(id).info.as_mut().unwrap().ledger_level = LEVEL;
             world.node(id).draining = dice.below(7) == 0;
             for (label, values) in [("disk", ["ssd", "hdd"]), ("zone", ["a", "b"]), ("arch", ["arm", "x86"])]
             {

@@ -106,7 +106,7 @@ impl World {
                 name: name.to_string(),
                 addr: String::new(),
                 version: String::new(),
-                ledger_level: 1,
+                ledger_level: LEVEL,
                 labels: BTreeMap::new(),
                 capacity: Resources::new(cores * 1000, gib * G),
                 images: Default::default(),
@@ -330,10 +330,11 @@ impl World {
         plans
     }
 
-    pub(crate) fn at_newest_level(mut self) -> World {
-        self.entry(Command::RaiseLevel { level: LEVEL });
-        self.view.nodes.values_mut().for_each(|node| node.info.as_mut().unwrap().ledger_level = LEVEL);
-        self
+    /// Starts the tasks of the next plan, before the placer has noted that their version has passed. The next version then has no
+    /// update in stages, so only the job's limit for disruptions holds its tasks back.
+    pub(crate) fn start_unproven(&mut self) {
+        let plan = self.plan();
+        self.obey(&plan);
     }
 
     /// Applies the steps of updates, and nothing else.

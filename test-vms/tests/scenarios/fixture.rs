@@ -62,11 +62,6 @@ impl Cell {
         Self::create(small, story, hosts, TIMEOUT)
     }
 
-    /// The same with another binary.
-    pub(crate) fn with_binary(story: &str, hosts: u32, binary: &Path) -> Self {
-        Self::create(|name, hosts, _| LabConfig::new(name, hosts, binary.into()), story, hosts, TIMEOUT)
-    }
-
     /// The same with this configuration file for all agents.
     pub(crate) fn with_config(story: &str, hosts: u32, text: &str) -> Self {
         // Agents read it only at their start, so the hosts of such a cell cannot boot again.

@@ -36,7 +36,6 @@ mod one_way;
 mod page;
 mod placer_crashed;
 mod preemption;
-mod previous_release;
 mod private_network;
 mod recovery;
 mod remote_access;

@@ -51,13 +51,13 @@ fn the_cell_upgrades_its_agents_and_no_container_notices() {
     let inside = i32::try_from(strict.pid).ok();
     let load = SteadyLoad::start(&Load { inside, servers, per_second: 50, connections: Connections::New });
 
-    let good = make("9.0.0", Defect::None);
+    let good = make("9.0.0", Defect::NextLevel);
     for (args, reason) in [
         (&[&*make("9.0.1", Defect::OtherProcessor)][..], "and the processor of h1, h2 and h3 is"),
-        (&[&make("0.1.9", Defect::FirstLevel)], "could not read the ledger"),
+        (&[&make("1.0.0", Defect::None)], "is covey 1.0.0, which cannot read the data of covey 2.x"),
         (&[&make("9.0.2", Defect::CutShort)], "cannot be run"),
         (&[&good, "--digest", "00"], "which --digest does not name"),
-        (&["/bin/true"], "is not covey 0.2.0 or later"),
+        (&["/bin/true"], "is not a binary of covey"),
     ] {
         let refused = cell.refused("h1", &[&["upgrade"], args].concat());
         assert!(refused.contains(reason), "{args:?}: {refused}");
@@ -109,7 +109,8 @@ fn the_cell_upgrades_its_agents_and_no_container_notices() {
     assert!(lost.failed.is_empty() && lost.requests > 0, "{}", lost.first_failure());
     assert_eq!(cell.wait_running("h1", "strict", 1, &all)[&0], strict);
     assert_eq!(cell.wait_running("h1", "web", 6, &all), before);
-    after_the_upgrade(&cell, &make("9.1.0", Defect::None));
+    after_the_upgrade(&cell, &make("9.1.0", Defect::NextLevel));
+    finish_the_upgrade(&cell, &good);
 }
 
 /// The upgrade to 9.0.0 has begun its first turn. The node ends that turn in the freeze, and no other gets one.
@@ -147,4 +148,44 @@ fn after_the_upgrade(cell: &Cell, package: &str) {
         "h2" => own,
         _ => "9.1.0",
     });
+}
+
+/// h1 and h3 know the next ledger level, and h2 runs the binary under test, which does not. `newer`: a binary of 9.0.0.
+fn finish_the_upgrade(cell: &Cell, newer: &str) {
+    // Only a ledger of the next level accepts this label.
+    let label = ["label", "h1", "covey-test-level=yes"];
+    let level = || cell.json("h1", &["upgrade", "--status"]).unwrap()["ledger_level"].as_u64().unwrap();
+    let wait_refused = |args: &[&str], reason: &str| {
+        cell.wait(reason, || match cell.covey("h1", args) {
+            Ok(said) => panic!("{args:?} was accepted: {said}"),
+            Err(why) if why.to_string().contains(reason) => Ok(()),
+            Err(why) => Err(why.to_string()),
+        });
+    };
+    let first = level();
+    wait_refused(&["upgrade", "--finish"], "the version on h2 does not know ledger level");
+    cell.install_covey("h2", newer.as_ref()).unwrap();
+    cell.kill_agent("h2").unwrap();
+    cell.start_agent("h2").unwrap();
+    wait_versions(cell, |host| if host == "h3" { "9.1.0" } else { "9.0.0" });
+    wait_refused(&label, "covey upgrade --finish");
+    assert_eq!(level(), first);
+
+    cell.wait("the upgrade is finished", || {
+        cell.covey("h1", &["upgrade", "--finish"]).map_err(|why| why.to_string())
+    });
+    cell.covey("h1", &label).unwrap();
+    wait_status(cell, "h1", "the level has risen", |status| status["ledger_level"] == first + 1);
+
+    // Neither an upgrade nor a package brings the lower level back.
+    let original = binary::covey().unwrap();
+    wait_refused(&["upgrade", original.to_str().unwrap()], "could not read the ledger");
+    cell.wait("h2 has noted the level", || {
+        let format = cell.run_script("h2", &format!("cat {}/data/format", cell.dir("h2").display()));
+        if format.contains("ledger_level") { Ok(()) } else { Err(format) }
+    });
+    cell.install_covey("h2", &original).unwrap();
+    cell.kill_agent("h2").unwrap();
+    let refused = cell.start_agent("h2").unwrap_err().to_string();
+    assert!(refused.contains("A downgrade is not possible"), "{refused}");
 }

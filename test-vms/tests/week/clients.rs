@@ -63,12 +63,6 @@ impl Load {
         team.wait("the clients get answers", || self.answered.load(Ordering::Relaxed) >= wanted);
     }
 
-    /// The number of failures so far, including that of the request that is open.
-    pub(crate) fn failures(&self, team: &Team) -> usize {
-        self.wait_answers(team, 1);
-        self.failed.lock().unwrap().len()
-    }
-
     /// Waits for some more answers. Returns the failures.
     pub(crate) fn stop(self, team: &Team, what: &str) -> Vec<io::Error> {
         self.wait_answers(team, 5);

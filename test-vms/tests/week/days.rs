@@ -1,4 +1,4 @@
-//! The week. It begins with 0.1.0, because that version has no Compose files, domains or quotas. Each step names its page.
+//! The week. It begins with agents of an older version that were set up by hand. Each step names its page.
 
 use serde_json::Value;
 use test_vms::domains::{Pebble, caddy_image};
@@ -12,10 +12,10 @@ use crate::team::{LARGE, SMALL, Team};
 const FIRST_NODES: [&str; 5] = ["h2", "h3", "h4", "h5", "h6"];
 const USERS: [&str; 3] = ["ann", "bob", "cy"];
 
-/// 0.1.0 has no published ports, so the clients try a fixed port on all nodes.
 const SITE: &str = r#"name = "site"
 count = 3
-task = { image = "hello:1", command = ["/hello", "--listen", ":8000"] }
+publish = ["8000:80"]
+task = { image = "hello:1", command = ["/hello", "--listen", ":${PORT_http}"], ports = ["http=80"] }
 "#;
 const API: &str = r#"name = "api"
 band = "production"
@@ -49,7 +49,7 @@ pub(crate) fn week(team: &Team) {
     files.into_iter().for_each(|(name, text)| team.write(name, text));
     team.write("compose.yaml", include_str!("shop.yaml"));
 
-    upgrade_from_the_first_release(team);
+    upgrade_to_the_package(team);
     let (pebble, browser, acme) = Pebble::serve(&team.lab, &[(DOMAIN, "h2")]).unwrap();
     let mut week =
         Week { team, nodes: FIRST_NODES.into(), images, pebble, browser, orders: Orders::default() };
@@ -64,8 +64,8 @@ pub(crate) fn week(team: &Team) {
     week.cell_is_lost();
 }
 
-fn upgrade_from_the_first_release(team: &Team) {
-    team.step("Before the week: a cell of 0.1.0");
+fn upgrade_to_the_package(team: &Team) {
+    team.step("Before the week: a cell that was set up by hand");
     FIRST_NODES.iter().for_each(|host| team.add(host, LARGE));
     team.start_previous("h2", "");
     let token = team.run("h2", "covey token");
@@ -77,15 +77,11 @@ fn upgrade_from_the_first_release(team: &Team) {
     let ids = || team.items("h2", "nodes").iter().map(|node| node["id"].to_string()).collect::<Vec<_>>();
     let before = ids();
 
-    team.step("Monday: the package takes over, under load (upgrades.md)");
+    team.step("Monday: the package takes over, under load (install.md)");
     let load = Load::start(team, &FIRST_NODES, 8000, clients::http);
-    let mut lost_in_drains = 0;
     for host in FIRST_NODES {
         team.install(host);
-        // 0.1.0 stops a task that still gets connections, and its `hello` then closes one whose request it has not read yet.
-        let failures = load.failures(team);
         team.run(host, &format!("/usr/bin/covey drain {host} --wait"));
-        lost_in_drains += usize::from(load.failures(team) > failures);
         team.remove_previous(host);
         team.run(host, "covey init");
         team.run(host, &format!("covey undrain {host}"));
@@ -97,7 +93,7 @@ fn upgrade_from_the_first_release(team: &Team) {
     }
     team.run("h2", "covey upgrade --finish");
     let lost = load.stop(team, "requests");
-    assert_eq!(lost.len(), lost_in_drains, "lost requests: {lost:?}");
+    assert!(lost.is_empty(), "lost requests: {lost:?}");
     assert_eq!(ids(), before, "the nodes are the same");
     team.run("h2", "covey stop site");
 }

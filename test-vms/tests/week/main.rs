@@ -1,7 +1,7 @@
 //! `make week`: a stranger's first minutes with the README, and a team's week, each step by the commands of its documentation.
 //!
-//! The arguments `readme` and `week` select a part. `COVEY` is the binary, with `covey-lab` beside it, and `COVEY_PREVIOUS` that of
-//! 0.1.0. With a package in `COVEY_PACKAGE` the hosts are virtual machines with Debian, else namespaces. `COVEY_LAB` names the lab.
+//! The arguments `readme` and `week` select a part. `COVEY` is the binary, with `covey-lab` beside it.
+//! With a package in `COVEY_PACKAGE` the hosts are virtual machines with Debian, else namespaces. `COVEY_LAB` names the lab.
 //! After a failure the lab stays, until the next run or `covey-lab --name week down`.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::print_stdout)]
 

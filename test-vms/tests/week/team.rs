@@ -19,7 +19,10 @@ use test_vms::{binary, debian};
 pub(crate) const LARGE: Limits = Limits { cpu_milli: 2000, memory_bytes: 1536 << 20, disk_bytes: 3 << 30 };
 pub(crate) const SMALL: Limits = Limits { cpu_milli: 1500, memory_bytes: 1 << 30, disk_bytes: 2 << 30 };
 
-/// The unit of 0.1.0's README.
+/// The version with which the week begins. It comes before every other version of 2.x.
+const OLDER_VERSION: &str = "2.0.0-0";
+
+/// The unit of an agent that was set up by hand.
 const UNIT: &str = "[Unit]\nStartLimitIntervalSec=0\n[Service]\nExecStart=AGENT\nRestart=always\nRestartSec=2\n\
                     KillMode=process\nDelegate=yes\n[Install]\nWantedBy=multi-user.target\n";
 
@@ -218,11 +221,13 @@ impl Team {
         self.run(host, line);
     }
 
-    /// Sets up an agent of 0.1.0, as its README says.
+    /// Sets up an agent by hand. It is the binary under test with the stamp of an older version.
     pub(crate) fn start_previous(&self, host: &str, options: &str) {
-        let previous = env::var_os("COVEY_PREVIOUS").expect("COVEY_PREVIOUS is not set: run `make week`");
-        let previous = self.path(&fs::canonicalize(previous).unwrap());
-        // Without a default route, 0.1.0 does not find its address.
+        let previous = self.files.path().join("covey-older");
+        if !previous.exists() {
+            binary::variant(&previous, OLDER_VERSION, binary::Defect::None).unwrap();
+        }
+        let previous = self.path(&previous);
         let at = self.address(host, 7411);
         let agent = format!("/usr/local/bin/covey agent --data /var/lib/covey --advertise {at} {options}");
         let start = match self.package {
@@ -233,7 +238,7 @@ impl Team {
             None => format!("{agent} > /var/log/previous.log 2>&1 & echo $! > /run/previous.pid"),
         };
         self.shell(host, &format!("ln -s {previous} /usr/local/bin/covey; {start}")).unwrap();
-        self.until(&format!("0.1.0 runs on {host}"), || !self.items(host, "nodes").is_empty());
+        self.until(&format!("{OLDER_VERSION} runs on {host}"), || !self.items(host, "nodes").is_empty());
     }
 
     /// Ends that agent, and deletes its unit and its binary.

@@ -37,7 +37,7 @@ struct World {
 
 impl World {
     fn new() -> World {
-        let mut ledger = Ledger { level: 8, ..Ledger::default() };
+        let mut ledger = Ledger::default();
         let cell = Command::CreateCell { cell: CellId("c".into()), name: "home".into(), generation: 1 };
         ledger.apply(1, &Entry::new(None, 0, cell));
         World {

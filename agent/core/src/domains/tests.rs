@@ -8,10 +8,7 @@ use placement::{
         Job,
         domain::{MAX_NAME_BYTES, MAX_PATH_BYTES, Route},
     },
-    ledger::{
-        Command, DomainStep, Entry, MAX_CELL_ROUTES, MAX_CHAIN_BYTES, NodeUse, OrderFailure, Sealed,
-        level::LEVEL,
-    },
+    ledger::{Command, DomainStep, Entry, MAX_CELL_ROUTES, MAX_CHAIN_BYTES, NodeUse, OrderFailure, Sealed},
 };
 use serde_json::Value;
 
@@ -39,7 +36,7 @@ fn with(routes: Vec<JobRoute>) -> Domains {
 }
 
 fn apply(domains: &mut Domains, name: &str, step: DomainStep, now: u64) {
-    let mut ledger = Ledger { level: LEVEL, domains: domains.records.clone(), ..Ledger::default() };
+    let mut ledger = Ledger { domains: domains.records.clone(), ..Ledger::default() };
     let cell = Command::CreateCell { cell: CellId("c".into()), name: "lab".into(), generation: 1 };
     ledger.apply(1, &Entry::new(None, now, cell));
     ledger.apply(2, &Entry::new(None, now, Command::Domain(name.into(), step)));

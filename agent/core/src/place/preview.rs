@@ -33,10 +33,8 @@ pub fn preview_jobs(
 ) -> Result<impl Iterator<Item = Result<JobDiff, Refusal>>, Refusal> {
     let names: Vec<JobKey> = jobs.iter().map(|new| new.job.clone()).collect();
     let mut ledger = cell.ledger.clone();
-    // Not the level of `SubmitAll`: `covey run` submits a single job with an older command.
-    let level = jobs.iter().map(Submission::level).fold(1, u32::max);
     let command = Command::SubmitAll { jobs, again: false, force: false };
-    let entry = Entry { level, ..Entry::new(None, cell.view.wall_ms, command) };
+    let entry = Entry::new(None, cell.view.wall_ms, command);
     if let Answer::Refused(refusal) = ledger.apply(ledger.applied + 1, &entry) {
         return Err(refusal);
     }

@@ -18,15 +18,11 @@ pub(super) struct MergedProfile {
 
 impl Active {
     /// Merges a node's profile of a job, if the ledger has the job.
-    pub(super) fn import_profile(&mut self, reported: JobProfile, now: Now) {
-        if !self.intent.jobs.contains_key(&reported.job) {
+    pub(super) fn import_profile(&mut self, mut profile: JobProfile, now: Now) {
+        if !self.intent.jobs.contains_key(&profile.job) {
             return;
         }
         let heard_ms = now.mono_ms;
-        // What only version 0.1.0 uses is left out.
-        let (peak, mean, age_s, observed_s) =
-            (reported.peak, reported.mean, reported.age_s, reported.observed_s);
-        let mut profile = JobProfile { peak, mean, age_s, observed_s, ..JobProfile::new(reported.job) };
         if let Some(before) = self.profiles.get(&profile.job) {
             let left = (-(heard_ms.saturating_sub(before.heard_ms) as f64) / PEAK_DECAY_MS).exp();
             for (peak, before) in profile.peak.iter_mut().zip(before.profile.peak) {

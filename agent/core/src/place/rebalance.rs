@@ -71,12 +71,11 @@ impl Active {
     pub(super) fn mark_rebalancing(&mut self, now: Now) {
         let Returns { away, back_ms, backlog, again_ms, .. } = &mut self.returns;
         let is_open = away.len() + back_ms.len() + backlog.len() + self.view.rebalancing.len() > 0;
-        let command = Command::Rebalancing(is_open);
-        if is_open == self.ledger.rebalancing || command.level() > self.ledger.level {
+        if is_open == self.ledger.rebalancing {
             *again_ms = None;
         } else if again_ms.is_none_or(|at| at <= now.mono_ms) {
             *again_ms = Some(now.mono_ms + PROPOSAL_RETRY_INTERVAL_MS);
-            self.out.push(PlacerAction::Propose(command));
+            self.out.push(PlacerAction::Propose(Command::Rebalancing(is_open)));
         }
     }
 

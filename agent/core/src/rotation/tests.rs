@@ -2,7 +2,7 @@
 
 use placement::{
     ids::JobKey,
-    ledger::{Command, Entry, NewAuthority, ROTATION_LEVEL, Sealed},
+    ledger::{Command, Entry, NewAuthority, Sealed},
 };
 
 use super::*;
@@ -39,7 +39,6 @@ impl Cell {
         };
         let mut cell = Cell { ledger: Ledger::default(), nodes, seen, stuck: BTreeSet::new() };
         cell.apply(Command::CreateCell { cell: old(), name: "lab".into(), generation: 1 });
-        cell.apply(Command::RaiseLevel { level: ROTATION_LEVEL });
         all.for_each(|node| cell.apply(Command::Admit { node, name: format!("n{}", node.0) }));
         for name in ["a", "b"] {
             let (secret, text) = (JobKey { owner: "ann".into(), name: name.into() }, name.into());

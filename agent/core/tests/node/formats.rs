@@ -141,22 +141,6 @@ fn record_keeps_what_it_does_not_know() {
 }
 
 #[test]
-fn so_does_its_specification_at_any_depth() {
-    let mut value = serde_json::to_value(record()).unwrap();
-    value["spec"]["container"] = serde_json::json!({"volumes": [{"name": "a", "path": "/a"}]});
-    let known: TaskRecord = serde_json::from_value(value).unwrap();
-    let mut value = serde_json::to_value(&known).unwrap();
-    for at in ["/spec", "/spec/health", "/spec/container", "/spec/container/volumes/0"] {
-        value.pointer_mut(at).unwrap()["later"] = serde_json::json!({"deep": [1, null]});
-    }
-    let mut read: TaskRecord = serde_json::from_str(&value.to_string()).unwrap();
-    // They are no reason to restart the task.
-    assert_eq!(read, known);
-    (read.spec.priority, value["spec"]["priority"]) = (151, 151.into());
-    assert_eq!(serde_json::to_value(&read).unwrap(), value);
-}
-
-#[test]
 fn a_run_gets_its_identity_in_variables() {
     let start = offered().into_iter().find_map(|action| match action {
         Action::Start(start) => Some(start),

@@ -23,7 +23,6 @@ pub(crate) fn spec(job: &str, kind: Kind) -> TaskSpec {
         priority: 150,
         image: "hello:1".into(),
         digest: "sha256:00".into(),
-        variants: None,
         command: None,
         env: BTreeMap::new(),
         limit: Resources::new(100, 1 << 20),
@@ -40,7 +39,6 @@ pub(crate) fn spec(job: &str, kind: Kind) -> TaskSpec {
         watch_ms: 10_000,
         alloc: None,
         gate: None,
-        later_fields: Default::default(),
         lease_ms: None,
         stop_after_ms: None,
     }

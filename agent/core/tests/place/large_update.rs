@@ -65,12 +65,10 @@ impl Cell {
             orders: 0,
         };
         cell.entry(Command::CreateCell { cell: CellId("c".into()), name: "c".into(), generation: 1 });
-        cell.entry(Command::RaiseLevel { level: 2 });
         for id in (1..=NODES).map(NodeId) {
             let name = format!("n{}", id.0);
             cell.entry(Command::Admit { node: id, name: name.clone() });
-            let mut model = NodeModel::new(id, &name, 16, 64);
-            model.info.ledger_level = 2;
+            let model = NodeModel::new(id, &name, 16, 64);
             cell.nodes.insert(id, (model, 0));
         }
         cell.entry(Command::Activate { node: NodeId(1) });

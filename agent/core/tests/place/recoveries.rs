@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use agent_core::recovery::{Survey, check_needed, gives_way, newest_copy, next_number};
 use placement::{
     ids::{CellId, JobKey, NodeId},
-    ledger::{Answer, Command, Entry, Expect, Ledger, RecoveryStep, Surplus, level::LEVEL},
+    ledger::{Answer, Command, Entry, Expect, Ledger, RecoveryStep, Surplus},
 };
 use serde_json::json;
 use wire::recovery::Standing;
@@ -40,7 +40,6 @@ impl Cell {
             &mut ledger,
             Command::CreateCell { cell: CellId("c".into()), name: "c".into(), generation: 1 },
         );
-        commit(&mut ledger, Command::RaiseLevel { level: LEVEL });
         (1..=NODES)
             .for_each(|n| commit(&mut ledger, Command::Admit { node: NodeId(n), name: format!("n{n}") }));
         let node = |n| (NodeId(n), Node { ledger: ledger.clone(), side: 0, surplus: Surplus::default() });

@@ -135,13 +135,11 @@ impl Script {
                 self.entry(Command::Drain { node, on, leaves: false });
             }
             "deadline" => {
-                self.entry(Command::RaiseLevel { level: 3 });
                 self.entry(Command::DrainWithin {
                     node: self.id(&name),
                     within_ms: words[2].parse().unwrap(),
                 });
             }
-            "level" => self.entry(Command::RaiseLevel { level: name.parse().unwrap() }),
             "set" => self.set(words[1]),
             "lost-after" => self.entry(Command::Set {
                 domains: Default::default(),
@@ -312,12 +310,11 @@ impl Script {
     }
 
     fn admit(&mut self, text: &str) {
-        let [name, cores, gib, ref level @ ..] = text.split(':').collect::<Vec<_>>()[..] else {
+        let [name, cores, gib] = text.split(':').collect::<Vec<_>>()[..] else {
             panic!("not name:cores:GiB")
         };
         let id = NodeId(self.nodes.len() as u64 + 1);
-        let mut model = NodeModel::new(id, name, cores.parse().unwrap(), gib.parse().unwrap());
-        model.info.ledger_level = level.first().map_or(1, |level| level.parse().unwrap());
+        let model = NodeModel::new(id, name, cores.parse().unwrap(), gib.parse().unwrap());
         self.nodes.insert(name.to_string(), model);
         self.entry(Command::Admit { node: id, name: name.to_string() });
     }
@@ -353,7 +350,6 @@ impl Script {
     }
 
     fn set(&mut self, json: &str) {
-        self.entry(Command::RaiseLevel { level: 3 });
         let node_loss = serde_json::from_str(json).unwrap();
         self.entry(Command::Set {
             domains: Default::default(),

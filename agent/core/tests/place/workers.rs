@@ -5,7 +5,7 @@ use std::sync::Arc;
 use agent_core::place::{PlacerAction, PlacerCore, PlacerEvent};
 use placement::{
     ids::{CellId, JobKey, NodeId, TaskKey},
-    ledger::{Answer, Command, Entry, Expect, Ledger, Role, WorkerStep, level::LEVEL},
+    ledger::{Answer, Command, Entry, Expect, Ledger, Role, WorkerStep},
     resources::{CPU, Resources},
     time::Now,
 };
@@ -42,12 +42,10 @@ fn join(name: &str) -> Command {
 impl Cell {
     fn new() -> Cell {
         let (core, ledger, proposed, sent) = Default::default();
-        let mut worker = NodeModel::new(WORKER, "w", 2, 8);
-        worker.info.ledger_level = LEVEL;
+        let worker = NodeModel::new(WORKER, "w", 2, 8);
         let mut cell =
             Cell { core, ledger, worker, number: 0, now_ms: 1_000, proposed, sent, is_closed: false };
         cell.entry(Command::CreateCell { cell: CellId("c".into()), name: "c".into(), generation: 1 });
-        cell.entry(Command::RaiseLevel { level: LEVEL });
         cell.entry(Command::Admit { node: FULL, name: "n".into() });
         cell.entry(Command::Token {
             hash: "a".repeat(64),

@@ -7,10 +7,7 @@ use std::{
 
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use openraft::{SnapshotPolicy, error::Fatal};
-use placement::{
-    ids::{NodeId, Principal, RequestId},
-    ledger::{Answer, Entry, RequestStamp},
-};
+use placement::ids::NodeId;
 use redb::{Database, ReadableDatabase, TableDefinition};
 use serde_json::json;
 use tempfile::TempDir;
@@ -312,44 +309,6 @@ async fn the_log_is_limited_in_bytes_however_few_entries_it_has() {
     let mut metrics = ledger.core.borrow().as_ref().unwrap().metrics();
     let is_purged = metrics.wait_for(|now| now.purged.is_some_and(|last| last.index >= interval as u64));
     tokio::time::timeout(std::time::Duration::from_secs(60), is_purged).await.unwrap().unwrap();
-    ledger.shutdown().await;
-}
-
-/// Earlier versions accepted requests with ids of 7 MB, and kept them on each voter.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_ledger_that_long_request_ids_have_filled_shrinks_at_its_next_starts() {
-    let (_dir, path) = place();
-    let size = || fs::metadata(&path).unwrap().len();
-    // They did not limit the bytes of the log either.
-    let config = openraft::Config { snapshot_policy: SnapshotPolicy::Never, ..crate::raft_config() };
-    let ledger = LedgerHandle::open_with(&path, NODE, config, no_transport()).await.unwrap();
-    ledger.initialize(first()).await.unwrap();
-    let request = |n: u32| {
-        let id = RequestId(format!("{n:08}{}", "a".repeat(7_000_000)));
-        let request = Some(RequestStamp { principal: Principal("ann".into()), id, node: None });
-        Entry { request, ..submit(&format!("job{n}"), 0) }
-    };
-    for n in 0..12 {
-        ledger.propose(&request(n)).await.unwrap();
-    }
-    let before = ledger.state();
-    assert!(serde_json::to_string(&*before).unwrap().len() < 20_000);
-    ledger.shutdown().await;
-    assert!(size() > 84_000_000);
-
-    // The first start removes them from the log. The second one compacts the file.
-    for _ in 0..2 {
-        let ledger = LedgerHandle::open(&path, NODE).await.unwrap();
-        assert_eq!(ledger.state(), before);
-        ledger.shutdown().await;
-    }
-    assert!(size() < 8_000_000, "{} bytes", size());
-    let ledger = LedgerHandle::open(&path, NODE).await.unwrap();
-    // Completed requests are not repeated.
-    let applied = ledger.state().applied;
-    let answer = ledger.propose(&request(3)).await.unwrap();
-    assert!(matches!(answer, Answer::Done { job: Some((uid, _)), .. } if uid.index == 6), "{answer:?}");
-    assert_eq!((ledger.state().jobs.len(), ledger.state().applied), (12, applied + 1));
     ledger.shutdown().await;
 }
 

@@ -24,17 +24,17 @@ const WITH_VOLUMES: &str = "db";
 /// A client gives up after this many attempts.
 const MAX_TRIES: u64 = 12;
 
-/// A random command. `staged`: the cell updates jobs in stages.
-fn random_command(submits: bool, staged: bool, nodes: &[NodeId]) -> Command {
+/// A random command.
+fn random_command(submits: bool, nodes: &[NodeId]) -> Command {
     let (name, kind) = NAMES[random_in(0..NAMES.len() as u64) as usize];
     let job = JobKey { owner: "me".into(), name: name.into() };
     let index = chance(600).then(|| random_in(0..3) as u32);
     let count = random_in(0..4) as u32;
-    match random_in(0..if staged { 15 } else { 10 }) {
-        _ if submits => submit(job, kind, count.max(1), staged, false),
+    match random_in(0..15) {
+        _ if submits => submit(job, kind, count.max(1), false),
         14 => submit_several(chance(500)),
-        0..5 => submit(job, kind, count, staged, chance(300)),
-        10..12 => submit(job, kind, 3, staged, chance(300)),
+        0..5 => submit(job, kind, count, chance(300)),
+        10..12 => submit(job, kind, 3, chance(300)),
         12..14 => Command::ControlUpdate { job, verb: random_verb() },
         5..7 => Command::Scale { job, count, expect: Expect::Any },
         7 => Command::Restart { job, index },
@@ -81,13 +81,13 @@ fn update_settings() -> Value {
     settings
 }
 
-fn submit(job: JobKey, kind: &str, count: u32, staged: bool, defective: bool) -> Command {
-    let Submission { job, document, images, expect, .. } = submission(job, kind, count, staged, defective);
-    Command::Submit { job, document, images, expect, again: staged && chance(300), force: false }
+fn submit(job: JobKey, kind: &str, count: u32, defective: bool) -> Command {
+    let Submission { job, document, images, expect, .. } = submission(job, kind, count, defective);
+    Command::Submit { job, document, images, expect, again: chance(300), force: false }
 }
 
 /// `defective`: the program of a service fails on every machine.
-fn submission(job: JobKey, kind: &str, count: u32, staged: bool, defective: bool) -> Submission {
+fn submission(job: JobKey, kind: &str, count: u32, defective: bool) -> Submission {
     let cpu = [200, 300, 400][random_in(0..3) as usize];
     let band = if chance(300) { "production" } else { "batch" };
     let volumes: &[_] =
@@ -102,7 +102,7 @@ fn submission(job: JobKey, kind: &str, count: u32, staged: bool, defective: bool
             "env": {"LEVEL": if chance(300) { "debug" } else { "info" }},
         },
     });
-    if staged && kind == "service" {
+    if kind == "service" {
         document["update"] = update_settings();
         if chance(400) {
             document["max_unavailable"] = json!(random_in(1..3));
@@ -141,7 +141,7 @@ fn submit_several(defective: bool) -> Command {
         let (name, kind) = NAMES[at];
         let job = JobKey { owner: "me".into(), name: name.into() };
         let count = random_in(1..4) as u32;
-        submission(job, kind, count, true, defective && chance(500))
+        submission(job, kind, count, defective && chance(500))
     });
     let [mut one, other] = jobs;
     one.document["after"] = json!([other.job.name]);
@@ -157,23 +157,19 @@ fn choose_route(world: &World, nodes: &[NodeId]) -> Option<(NodeId, NodeId)> {
 }
 
 fn choose_command(world: &mut World, submits: bool, nodes: &[NodeId]) -> Command {
-    let staged = world.agents.values().any(|agent| agent.placer.view.ledger().level >= NEWER);
     let mut command = match world.history.submitted_again() {
-        Some(again) if staged && !submits && chance(100) => again,
+        Some(again) if !submits && chance(100) => again,
         // The accidents without a rule are rare, and rarer still while tasks wait for room.
-        _ if world.disabled_rule.is_some() => random_command(submits, staged, nodes),
-        _ if staged => with_cut_off_keys(contending(random_command(submits, staged, nodes))),
-        _ => contending(random_command(submits, staged, nodes)),
+        _ if world.disabled_rule.is_some() => random_command(submits, nodes),
+        _ => with_cut_off_keys(contending(random_command(submits, nodes))),
     };
     if let Command::Submit { job, document, .. } = &mut command
-        && staged
         && world.history.has_passed(job)
         && chance(50)
     {
         document["task"]["env"]["DEFECT"] = json!("takes_machine_down");
         world.awaits_losses = true;
     } else if let Command::Submit { job, document, .. } = &mut command
-        && staged
         && world.history.has_passed(job)
         && chance(60)
         && let Some(changed) = world.history.with_too_little_memory(job)

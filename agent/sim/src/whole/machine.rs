@@ -19,7 +19,7 @@ use super::{store::Store, world::now_ms};
 use crate::runtime::{Group, chance, random_in};
 
 /// The ledger level of the version to which nodes are upgraded.
-pub(super) const NEWER: u32 = placement::ledger::level::LEVEL;
+pub(super) const NEWER: u32 = placement::ledger::level::TEST_LEVEL;
 
 /// The variable that says how a program fails.
 const DEFECT: &str = "DEFECT";

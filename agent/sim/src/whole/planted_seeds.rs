@@ -15,35 +15,35 @@ const MAX_SEEDS: u64 = 2_000;
 /// How the failure of a run without this rule may begin: with the name of a check, or with a timeout.
 fn expected_failures(rule: Rule) -> &'static [&'static str] {
     match rule {
-            Rule::QuorumCheck => &["placers"],
-            // Copies that are not known yet are started again, and those that are known are stopped too early.
-            Rule::WaitForReports => &["copies", "disruption_limit", "first_task"],
-            Rule::Uids | Rule::ReportNumbers | Rule::RepeatedStops => &["copies", "after "],
-            Rule::Names | Rule::Roster | Rule::OpenOffers | Rule::Scan => &["copies"],
-            Rule::NewActivation => &["placers"],
-            Rule::Promise => &["promises"],
-            Rule::StandbyDigest => &["standby_reports"],
-            Rule::SilentNodes => &["after "],
-            Rule::Keep => &["finished", "copies"],
-            Rule::DurableWrites => &["flushed"],
-            Rule::CancelOnTrial => &["start_first", "disruption_limit", "needless_stop"],
-            // A version that only ran on trial counts as one that has passed.
-            Rule::OnTrial => &["needless_stop", "going_back"],
-            // Steps that were computed too early also release too many tasks.
-            Rule::ReleaseInLedger | Rule::StepNumbers => &["first_task", "disruption_limit"],
-            Rule::Watch => &["first_task"],
-            Rule::LastPassed => &["going_back"],
-            Rule::TakenBack => &["taken_back"],
-            Rule::CountOfJob => &["job_settings"],
-            Rule::DisruptionLimit => &["disruption_limit"],
-            Rule::LabelStage => &["label_stage"],
-            Rule::BackAtOnce => &["after 40000 ms", "first_task"],
-            Rule::NewerCopies | Rule::EmptyStage | Rule::Deadline => &["after 40000 ms"],
-            Rule::BackTogether => &["together"],
-            Rule::LostNodes => &["lost_nodes"],
-            Rule::LimitBelowUse => &["killed_by_limit"],
-            Rule::KeepAfterLoss => &["failed_machines"],
-        }
+        Rule::QuorumCheck => &["placers"],
+        // Copies that are not known yet are started again, and those that are known are stopped too early.
+        Rule::WaitForReports => &["copies", "disruption_limit", "first_task"],
+        Rule::Uids | Rule::ReportNumbers | Rule::RepeatedStops => &["copies", "after "],
+        Rule::Names | Rule::Roster | Rule::OpenOffers | Rule::Scan => &["copies"],
+        Rule::NewActivation => &["placers"],
+        Rule::Promise => &["promises"],
+        Rule::StandbyDigest => &["standby_reports"],
+        Rule::SilentNodes => &["after "],
+        Rule::Keep => &["finished", "copies"],
+        Rule::DurableWrites => &["flushed"],
+        Rule::CancelOnTrial => &["start_first", "disruption_limit", "needless_stop"],
+        // A version that only ran on trial counts as one that has passed.
+        Rule::OnTrial => &["needless_stop", "going_back"],
+        // Steps that were computed too early also release too many tasks.
+        Rule::ReleaseInLedger | Rule::StepNumbers => &["first_task", "disruption_limit"],
+        Rule::Watch => &["first_task"],
+        Rule::LastPassed => &["going_back"],
+        Rule::TakenBack => &["taken_back"],
+        Rule::CountOfJob => &["job_settings"],
+        Rule::DisruptionLimit => &["disruption_limit"],
+        Rule::LabelStage => &["label_stage"],
+        Rule::BackAtOnce => &["after 40000 ms", "first_task"],
+        Rule::NewerCopies | Rule::EmptyStage | Rule::Deadline => &["after 40000 ms"],
+        Rule::BackTogether => &["together"],
+        Rule::LostNodes => &["lost_nodes"],
+        Rule::LimitBelowUse => &["killed_by_limit"],
+        Rule::KeepAfterLoss => &["failed_machines"],
+    }
 }
 
 fn is_expected(rule: Rule, failure: &str) -> bool {
@@ -62,7 +62,11 @@ fn search(rule: Rule) -> u64 {
     };
     println!("{}\n  {failure:.200}", replay_command(seed, Some(rule)));
     assert!(is_expected(rule, &failure), "without {rule:?}: {failure}");
-    assert_eq!(failure_without(rule, seed), Some(failure), "the seed must fail in the same way when it runs alone");
+    assert_eq!(
+        failure_without(rule, seed),
+        Some(failure),
+        "the seed must fail in the same way when it runs alone"
+    );
     seed
 }
 
@@ -71,7 +75,8 @@ fn without_any_one_rule_its_stored_seed_fails_a_check() {
     ledger::assume_level(NEWER);
     let stored = fs::read_to_string(FILE).unwrap();
     let lines = stored.lines().map(|line| line.split_once(' ').unwrap());
-    let mut seeds: BTreeMap<String, u64> = lines.map(|(rule, seed)| (rule.to_owned(), seed.parse().unwrap())).collect();
+    let mut seeds: BTreeMap<String, u64> =
+        lines.map(|(rule, seed)| (rule.to_owned(), seed.parse().unwrap())).collect();
     for rule in Rule::ALL {
         let name = format!("{rule:?}");
         let failure = seeds.get(&name).and_then(|seed| failure_without(rule, *seed));

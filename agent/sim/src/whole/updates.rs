@@ -16,7 +16,6 @@ use serde_json::{Value, json};
 use wire::{AgentReport, PlacerCommand, ToAgent};
 
 use super::{
-    machine::NEWER,
     rules::Rule,
     world::{World, now_ms},
 };
@@ -58,9 +57,7 @@ impl World {
         // What the placer knows: the copy may have settled only now.
         let settled = |seen: &NodeView| {
             let copy = seen.tasks.get(&key).filter(|copy| copy.state == State::Running);
-            let knows_successors = seen.info.as_ref().is_some_and(|info| info.ledger_level >= NEWER);
-            knows_successors
-                && !seen.draining
+            !seen.draining
                 && copy.is_some_and(|copy| copy.settling_ms.is_none() && copy.healthy != Some(false))
         };
         let version = intent.by_uid(key.uid).map(|job| job.version(key.index));

@@ -96,7 +96,6 @@ pub(super) async fn find(
 fn told_runs(told: PeerResponse) -> TaskRuns {
     let PeerResponse::Runs { newest, runs, .. } = told else { return TaskRuns::default() };
     let newest = newest.and_then(|run| run.parse().ok());
-    // An older version sends only the newest run.
     TaskRuns { all: runs.iter().filter_map(|run| run.parse().ok()).chain(newest).collect(), newest }
 }
 

@@ -64,8 +64,8 @@ pub(crate) async fn trust(
                 (new.certificate, Some(new.authority))
             }
         };
-        let authority =
-            authority.ok_or_else(|| refused("that node runs an older version of covey".into()))?;
+        let authority = authority
+            .ok_or_else(|| refused("that node did not send the certificate of its authority".into()))?;
         let credentials = services.identity.trust(&identity.cell, certificate, authority).map_err(failed)?;
         present(services, &credentials)?;
     }

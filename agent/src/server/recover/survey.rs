@@ -100,8 +100,7 @@ async fn standing_of(cell: Cell, node: NodeId) -> Result<Option<(NodeId, Standin
         && cell.peers.ask_within(node, &PeerRequest::Ping, DEAD_NODE_TIMEOUT).await.is_ok()
     {
         let message = format_args!("{} answers, but does not say what it has of the ledger", cell.name(node));
-        let hint =
-            "repeat the command; if that node runs an older version of covey, upgrade it or stop it first";
+        let hint = "repeat the command, or stop the agent of that node first";
         return Err(Refusal::conflict(message, hint));
     }
     Ok(standing.map(|standing| (node, standing)))

@@ -82,11 +82,6 @@ async fn download(
     let (first, (from, to_node)) =
         session.open_stream(Call::Attach(AttachCall::CopyOut { job, index, path, previous })).await?;
     let over = document::read::<CopyStarted>(&first)?.over;
-    if previous && !over {
-        // An older node ignores `previous`.
-        let message = format!("the node of {task} runs an older covey, which does not support --previous");
-        return Err(Refusal::new("failed", message, None).into());
-    }
     if over && !previous {
         say!("covey: {task} does not run on any node that answers: copying the files of its last run there");
     }

@@ -147,7 +147,7 @@ fn a_node_that_was_off_for_a_week_and_two_rotations_needs_a_token() {
     let path = dir.join("n3/identity.json");
     let mut identity: Identity = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
     let week_ago = SystemTime::now() - Duration::from_secs(8 * 24 * 3600);
-    identity.certificate = old.issue(Key::from_pem(&identity.key).unwrap().public(), "n3", week_ago).ok();
+    identity.certificate = old.issue(Key::from_pem(&identity.key).unwrap().public(), "n3", week_ago).unwrap();
     fs::write(&path, serde_json::to_vec(&identity).unwrap()).unwrap();
     let mut new = String::new();
     for node in &nodes {

@@ -32,7 +32,6 @@ pub struct JobAdvice {
     pub count: u32,
     pub advice: OpenEnum<Verdict>,
     /// For how long its tasks were measured, in seconds.
-    #[serde(alias = "watched_s")]
     pub measured_s: u64,
     /// How much is known, from 0 to 1.
     pub confidence: f64,

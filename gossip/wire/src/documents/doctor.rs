@@ -26,7 +26,6 @@ pub struct Doctor {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Finding {
-    #[serde(alias = "weight")]
     pub severity: OpenEnum<Severity>,
     /// One word, for programs.
     pub kind: String,
@@ -89,7 +88,6 @@ pub struct Disk {
     pub size_bytes: u64,
     /// Whether the kernel shares its time by weight. None: that is not known.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[serde(alias = "weighed")]
     pub io_weights: Option<bool>,
 }
 

@@ -43,10 +43,8 @@ pub struct Node {
     pub predicted: Option<Resources>,
     /// How many of a thousand earlier predictions came true, by resource.
     pub confidence_permille: Option<Resources>,
-    #[serde(alias = "room")]
     pub available: Allocatable,
     /// Kept free for prod, beyond `predicted`.
-    #[serde(alias = "kept")]
     pub prod_reserve: Resources,
     /// Resources of which the node has less than it keeps for prod, with the amount that it keeps.
     pub short: Resources,

@@ -60,7 +60,6 @@ pub struct Task {
     pub reservation: Resources,
     pub usage: Resources,
     /// Waiting and throttling. None: not measured yet.
-    #[serde(alias = "strain")]
     pub pressure: Option<ResourcePressure>,
     /// How many of its processes the kernel killed for want of memory in the present run.
     pub oom_kills: u64,

@@ -4,12 +4,10 @@ use placement::task::State;
 use serde_json::{Value, json};
 
 use super::{
-    advice::JobAdvice,
-    doctor::{Doctor, Severity},
     job::{JobDetails, JobSettled, SettledState},
     node::Node,
     task::Task,
-    usage::{Top, Usage, UsageItems},
+    usage::{Usage, UsageItems},
     *,
 };
 
@@ -58,31 +56,4 @@ fn the_items_of_usage_are_of_the_kind_that_by_names() {
     assert_eq!((tasks[0].index, tasks[0].share.usage["cpu_milli"]), (3, None));
     let back = json!(usage);
     assert_eq!((&back["by"], &back["items"][0]["job"]), (&json!("task"), &json!("web")));
-}
-
-/// Agents of covey 0.1.0 send these names.
-#[test]
-fn the_names_of_version_0_1_0_are_read() {
-    let amount = json!({"cpu_milli": 7});
-    let share = json!({"room": {"prod": amount}, "kept": amount, "notice": {"told": 3, "notified": 2}});
-    let node: Node = serde_json::from_value(share.clone()).unwrap();
-    assert_eq!((node.available.prod.get("cpu_milli"), node.prod_reserve.get("cpu_milli")), (7, 7));
-    let top = json!({"room": {"prod": amount}, "kept": amount, "bands": [share], "tasks": [],
-                     "nodes": [{"room": {"prod": amount}, "kept": amount, "strain": {"batch": {}}}]});
-    let top: Top = serde_json::from_value(top).unwrap();
-    assert_eq!((top.cell.available.prod.get("cpu_milli"), top.cell.prod_reserve.get("cpu_milli")), (7, 7));
-    assert_eq!(
-        (top.nodes[0].available.prod.get("cpu_milli"), top.nodes[0].prod_reserve.get("cpu_milli")),
-        (7, 7)
-    );
-    assert!(top.nodes[0].pressure.contains_key("batch"));
-    assert_eq!((top.bands[0].notice.all.terminated, top.bands[0].notice.all.with_full_grace), (3, 2));
-    let task: Task = serde_json::from_value(json!({"strain": {}})).unwrap();
-    assert!(task.pressure.is_some());
-    let advice: JobAdvice = serde_json::from_value(json!({"watched_s": 5})).unwrap();
-    assert_eq!(advice.measured_s, 5);
-    let doctor = json!({"items": [{"weight": "wrong"}], "nodes": [{"disk": {"weighed": true}}]});
-    let doctor: Doctor = serde_json::from_value(doctor).unwrap();
-    assert!(doctor.list.items[0].severity.is(Severity::Wrong));
-    assert_eq!(doctor.nodes[0].disk.unwrap().io_weights, Some(true));
 }

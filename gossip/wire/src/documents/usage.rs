@@ -71,10 +71,8 @@ pub struct CellUsage {
     pub non_prod: BandsUsage,
     pub total: BandsUsage,
     pub capacity: Resources,
-    #[serde(alias = "room")]
     pub available: Allocatable,
     /// Kept free for prod, beyond what tasks are predicted to use.
-    #[serde(alias = "kept")]
     pub prod_reserve: Resources,
 }
 
@@ -119,7 +117,6 @@ pub struct BandUsage {
     pub evicted: Evictions,
     pub notice: Notice,
     /// None where no node tells.
-    #[serde(alias = "strain")]
     pub pressure: Option<ResourcePressure>,
 }
 
@@ -163,13 +160,10 @@ pub struct NodeUsage {
     #[serde(flatten)]
     pub share: Share,
     pub capacity: Resources,
-    #[serde(alias = "room")]
     pub available: Allocatable,
     /// Kept free for prod, beyond `predicted`.
-    #[serde(alias = "kept")]
     pub prod_reserve: Resources,
     /// By band.
-    #[serde(alias = "strain")]
     pub pressure: BTreeMap<String, ResourcePressure>,
     /// The most that its tasks are predicted to use. None without a prediction.
     pub predicted: Option<Resources>,
@@ -220,9 +214,7 @@ pub struct Notice {
 #[serde(default)]
 pub struct NoticeCount {
     /// Runs that got SIGTERM.
-    #[serde(alias = "told")]
     pub terminated: u32,
     /// Of these, those that ended by themselves then, or had their whole grace before SIGKILL.
-    #[serde(alias = "notified")]
     pub with_full_grace: u32,
 }

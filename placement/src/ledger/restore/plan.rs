@@ -3,7 +3,7 @@
 use alloc::{boxed::Box, vec::Vec};
 use serde_json::Value;
 
-use super::{RestorePart, RestoredCell, RestoredJob, RestoredUser};
+use super::{AppliedKeyChange, KeyChange, RestorePart, RestoredCell, RestoredJob, RestoredUser};
 use crate::{
     ids::JobKey,
     job::document::{memory_bytes, with_job_settings},
@@ -27,17 +27,28 @@ pub struct RestorePlan {
     pub ended: usize,
     /// Of `start`, the jobs with named volumes.
     pub with_volumes: Vec<JobKey>,
+    /// The removed keys and new defaults that affect at least one job of the snapshot.
+    pub key_changes: Vec<AppliedKeyChange>,
     /// The first has no jobs.
     pub parts: Vec<RestorePart>,
 }
 
 impl RestorePlan {
-    /// `keep`: jobs that `saved` lacks are not stopped. `own`: a job that covey itself keeps.
+    /// `keep`: jobs that `saved` lacks are not stopped. `own`: a job that covey itself keeps. `key_changes`: what has changed
+    /// since the version that wrote the snapshot.
     ///
     /// # Errors
     /// The present ledger would refuse one of the parts.
-    pub fn new(saved: &Ledger, present: &Ledger, keep: bool, own: &JobKey) -> Result<RestorePlan, Refusal> {
+    pub fn new(
+        saved: &Ledger,
+        present: &Ledger,
+        keep: bool,
+        own: &JobKey,
+        key_changes: &[KeyChange],
+    ) -> Result<RestorePlan, Refusal> {
         let (mut plan, mut changed, mut started) = (RestorePlan::default(), Vec::new(), Vec::new());
+        plan.key_changes =
+            key_changes.iter().map(|&change| AppliedKeyChange { change, jobs: Vec::new() }).collect();
         // Scheduled runs follow from their schedules.
         let is_intent = |key: &JobKey, record: &JobRecord| record.run.is_none() && key != own;
         for (key, record) in saved.jobs.iter().filter(|(key, record)| is_intent(key, record)) {
@@ -47,6 +58,11 @@ impl RestorePlan {
             }
             let (mut job, now) = (restored(saved, key, record), present.jobs.get(key));
             let Submission { document, images, expect, .. } = &mut job.submission;
+            for applied in &mut plan.key_changes {
+                if applied.change.apply(document) {
+                    applied.jobs.push(key.clone());
+                }
+            }
             let counts = |now: &JobRecord| !now.is_ended() || now.is_finished() && now.all_succeeded();
             if now.is_some_and(|now| counts(now) && now.is_made_of(document, images)) {
                 plan.unchanged += 1;
@@ -65,6 +81,7 @@ impl RestorePlan {
             plan.start.push(key.clone());
             started.push(job);
         }
+        plan.key_changes.retain(|applied| !applied.jobs.is_empty());
         let live =
             present.jobs.iter().filter(|(key, record)| !keep && is_intent(key, record) && !record.is_ended());
         plan.stop.extend(live.map(|(key, _)| key).filter(|key| !is_live(saved, key)).cloned());
@@ -105,7 +122,6 @@ fn restored(saved: &Ledger, key: &JobKey, record: &JobRecord) -> RestoredJob {
         released: !record.queued && after(key, record).iter().any(|other| !is_live(saved, other)),
         paused: record.schedule.as_ref().is_some_and(|schedule| schedule.paused),
         runs: record.schedule.as_ref().map_or(0, |schedule| schedule.runs),
-        open_by_default: !record.closed_by_default,
         stopped_indexes: record.stopped_indexes.iter().copied().collect(),
         succeeded: record.finished.values().filter(|done| done.success).map(|done| done.index).collect(),
     }

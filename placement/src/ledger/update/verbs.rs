@@ -81,7 +81,6 @@ impl JobRecord {
         &self,
         key: &JobKey,
         to: Option<u64>,
-        level: u32,
     ) -> Result<Version, Refusal> {
         if self.document["kind"] == "alloc" {
             let message = format_args!("{key} is an alloc set, which has no rollback");
@@ -89,9 +88,7 @@ impl JobRecord {
         }
         let mut newest_first = self.versions.iter().rev();
         // The version with the next lower number may have been taken back before this update.
-        let last = self.update.as_ref().filter(|update| {
-            level >= crate::ledger::level::REPLACED_LEVEL && update.state == UpdateState::Done
-        });
+        let last = self.update.as_ref().filter(|update| update.state == UpdateState::Done);
         let before = last.and_then(|update| self.version_record(update.from)).filter(|record| record.passed);
         let found = match to {
             Some(number) => newest_first.find(|record| record.version.number == number),
@@ -119,7 +116,7 @@ impl JobRecord {
         to: Option<u64>,
         by: &str,
     ) -> Result<bool, Refusal> {
-        let (version, present) = (self.version_that_ran(key, to, at.level)?, self.version);
+        let (version, present) = (self.version_that_ran(key, to)?, self.version);
         if version == present {
             return Ok(false);
         }

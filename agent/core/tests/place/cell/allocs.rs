@@ -2,7 +2,6 @@
 
 use std::env;
 
-use agent_core::node::NodeCore;
 use placement::{
     ids::{JobKey, NodeId},
     job::Kind,
@@ -21,11 +20,6 @@ fn random_cell_with_allocs() {
     for seed in number("SEED").map_or(0..number("SEEDS").unwrap_or(20), |seed| seed..seed + 1) {
         println!("SEED={seed}");
         let mut cell = Cell::new(seed, number("SEED").is_some());
-        cell.entry(Command::RaiseLevel { level: 3 });
-        for node in cell.nodes.values_mut() {
-            node.config.node.ledger_level = 3;
-            node.core = NodeCore::new(node.config.clone());
-        }
         for _ in 0..1_500 {
             cell.step(people);
             seen_inside += check(&cell);

@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, env, panic::catch_unwind};
 use placement::{
     ids::{JobKey, NodeId},
     job::Band,
-    ledger::{Command, Expect, level::LEVEL},
+    ledger::{Command, Expect},
     resources::Resources,
 };
 use serde_json::json;
@@ -115,12 +115,10 @@ impl Cell {
 /// Returns how often each thing has happened.
 fn play(seed: u64, print: bool, without: Option<(Rule, Accident)>) -> BTreeMap<String, u32> {
     let mut cell = Cell::new(seed, print);
-    cell.entry(Command::RaiseLevel { level: LEVEL });
     let benign = cell.dice.chance(75);
     for (id, node) in &mut cell.nodes {
         let mut config = node::config(*id, node.config.node.capacity.clone());
         config.node.capacity.set(GPU, 4 + cell.dice.below(3) as u64);
-        config.node.ledger_level = LEVEL;
         *node = Node::with(config);
         node.benign = benign;
     }

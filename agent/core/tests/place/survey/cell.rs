@@ -13,7 +13,7 @@ use agent_core::{
 };
 use placement::{
     ids::{CellId, JobKey, NodeId, TaskKey},
-    ledger::{Answer, Command, Entry, Expect, Ledger, level::LEVEL},
+    ledger::{Answer, Command, Entry, Expect, Ledger},
     time::Now,
 };
 use serde_json::{Value, json};
@@ -42,15 +42,9 @@ pub(super) struct Cell {
 }
 
 impl Cell {
-    /// At level 1 the placer updates tasks only with commands that `obey` knows.
     pub(super) fn new(nodes: u64) -> Cell {
-        Cell::with_node_level(nodes, 1)
-    }
-
-    pub(super) fn with_node_level(nodes: u64, level: u32) -> Cell {
         let mut cell = Cell { now_ms: 1_000, alive: (0..nodes).map(NodeId).collect(), ..Cell::default() };
         cell.entry(Command::CreateCell { cell: CellId("c".into()), name: "c".into(), generation: 1 });
-        cell.entry(Command::RaiseLevel { level: LEVEL });
         (0..nodes).for_each(|id| cell.entry(Command::Admit { node: NodeId(id), name: format!("n{id}") }));
         cell.entry(Command::Activate { node: NodeId(0) });
         cell.handle(PlacerEvent::Activated {
@@ -59,7 +53,6 @@ impl Cell {
         });
         for node in (0..nodes).map(NodeId) {
             let mut model = NodeModel::new(node, &format!("n{}", node.0), 2, 8);
-            model.info.ledger_level = level;
             model.info.labels =
                 [("zone".into(), "z".into()), ("rack".into(), format!("r{}", node.0 / 4))].into();
             cell.handle(PlacerEvent::SessionOpened { node, session: SESSION });
@@ -223,6 +216,7 @@ impl Cell {
                 model.offers.insert(key, *offer);
                 model.take(key);
                 model.becomes(key, &["running"]);
+                model.tasks.get_mut(&key)?.watched = true;
                 key
             }
             PlacerCommand::Stop { key, .. } | PlacerCommand::Forget { key } => model.tasks.remove(&key)?.key,

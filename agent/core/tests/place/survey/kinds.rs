@@ -34,7 +34,7 @@ fn a_system_job_has_tasks_only_for_the_nodes_that_fit() {
 
 #[test]
 fn an_alloc_and_its_tasks_are_summed_once() {
-    let mut cell = Cell::with_node_level(3, 3);
+    let mut cell = Cell::new(3);
     cell.submit("slots", 2, "2", json!({"kind": "alloc"}));
     cell.submit("web", 1, "1", json!({"alloc": "slots"}));
     assert_eq!(cell.problems(), [""; 0]);
