@@ -3,7 +3,7 @@
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde_json::{Value, json};
 
@@ -38,10 +38,6 @@ pub fn busybox_image() -> Result<ImageLayout> {
 /// What became of a batch.
 #[derive(Debug)]
 pub struct Outcome {
-    /// The hosts that are off now.
-    pub crashed: Vec<String>,
-    /// From the power loss until the controller had found its batch on another node.
-    pub found_after: Duration,
     /// The job of the workers was the same before and after, and the moved controller has created none.
     pub ran_once: bool,
     /// The controller has succeeded, and the job of the workers is removed.
@@ -78,14 +74,12 @@ pub fn batch_under_faults(lab: &Lab, name: &str) -> Result<Outcome> {
     crashed.dedup();
     let seen_by = hosts.iter().find(|host| !crashed.contains(host)).cloned().unwrap_or_default();
     crashed.iter().try_for_each(|host| lab.crash(host))?;
-    let begun = Instant::now();
 
     let ask = |args: &[&str]| lab.json(&seen_by, args);
     let has_moved = |task: &Value| is_running(task) && !crashed.contains(&text(&task["node"]));
     wait("the controller runs on another node", || ask(&["task", &task]), has_moved)?;
     let log = || lab.covey(&seen_by, &["logs", &task]).map(Value::from);
     wait("the controller says what it has found", log, |log| text(log).contains(&workers))?;
-    let found_after = begun.elapsed();
     let after = wait("the workers' job", || ask(&["job", &workers]), |job| job["stale"] == false)?;
 
     wait("the workers may end", || set_gate(lab, &seen_by, "go").map(Value::from), |_| true)?;
@@ -98,8 +92,6 @@ pub fn batch_under_faults(lab: &Lab, name: &str) -> Result<Outcome> {
     Ok(Outcome {
         ran_once: !before["uid"].is_null() && before["uid"] == after["uid"] && !log.contains("created"),
         is_done: ended["state"] == "succeeded" && is_removed && log.contains("the batch is done"),
-        crashed,
-        found_after,
         log,
     })
 }

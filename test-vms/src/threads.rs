@@ -1,6 +1,6 @@
 //! Work in other threads. A panic there continues in the caller.
 
-use std::panic::resume_unwind;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
@@ -21,8 +21,10 @@ pub fn in_background<I: Send, R: Send, T>(
     let is_over = AtomicBool::new(false);
     thread::scope(|scope| {
         let threads: Vec<_> = items.into_iter().map(|item| scope.spawn(|| work(item, &is_over))).collect();
-        let result = meanwhile();
+        // The scope waits for the threads, so they must also be told to end when an assertion in `meanwhile` fails.
+        let result = catch_unwind(AssertUnwindSafe(meanwhile));
         is_over.store(true, Ordering::Relaxed);
+        let result = joined(result);
         (threads.into_iter().map(|thread| joined(thread.join())).collect(), result)
     })
 }

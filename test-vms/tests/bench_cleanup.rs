@@ -52,7 +52,7 @@ fn an_interrupted_benchmark_leaves_nothing_behind() {
     for signal in [Signal::SIGTERM, Signal::SIGINT] {
         let temp = tempfile::tempdir().unwrap();
         let mut bench = Command::new(env!("CARGO_BIN_EXE_covey-bench"))
-            .args(["agent-kills", "--count", "1000000"])
+            .args(["many", "--count", "20"])
             .env("TMPDIR", temp.path())
             .stdin(Stdio::null())
             .stdout(Stdio::null())
@@ -62,7 +62,6 @@ fn an_interrupted_benchmark_leaves_nothing_behind() {
         let name = node.file_name().unwrap().to_string_lossy().into_owned();
         let identity = wait_for("an identity", || fs::read_to_string(node.join("data/identity.json")).ok());
         let id = identity.split("\"node\":").nth(1).unwrap().split('"').nth(1).unwrap().to_owned();
-        // Containers run, and their agent is killed and restarted repeatedly.
         wait_for("containers", || {
             (traces(&name).iter().filter(|what| *what == "hello\n").count() > 5).then_some(())
         });

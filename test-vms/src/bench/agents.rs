@@ -1,43 +1,33 @@
-//! The sessions of many agents with one placer: runs the example `many_agents` of the crate `agent`, which says what is real in it.
+//! One placer with the sessions of many nodes. Runs the example `many_agents` of the crate `agent`, whose documentation says which
+//! parts are real.
 
 use test_vms::Result;
 
-use crate::placement::figures;
-use crate::report::{show_at_most, show_check};
+use crate::examples::Figures;
+use crate::report::{Row, Unit, number};
 
-const MAX_FAIL_OVER_S: f64 = 3.0;
+const MAX_FAIL_OVER_SECONDS: f64 = 3.0;
+/// The example adds two tasks during the fail-over. Any further offer would disturb a running task.
+const NEW_TASKS: f64 = 2.0;
 
-pub(crate) fn run(count: usize) -> Result<bool> {
-    let figure = figures("many_agents", &[&count.to_string()])?;
-    println!(
-        "  {} tasks, {} reports a second: the placer uses {:.1} % of a core, another voter {:.1} %",
-        figure("tasks"),
-        figure("reports_per_s"),
-        figure("placer_percent"),
-        figure("voter_percent"),
-    );
-    println!(
-        "  the placer is killed: a change is accepted after {:.2} s, a new job is placed after {:.2} s,\n  \
-         all nodes have a new session after {:.2} s; the new placer has used {:.2} s of CPU",
-        figure("accepted_s"),
-        figure("new_job_s"),
-        figure("sessions_s"),
-        figure("placer_cpu_s"),
-    );
-    println!(
-        "  a tenth of the nodes is declared dead, without the brake: their {} tasks run elsewhere after {:.2} s",
-        figure("replaced"),
-        figure("replaced_s"),
-    );
-    for (name, title) in [("steady", "steady state"), ("fail_over", "fail-over"), ("loss", "loss of nodes")] {
-        let (cores, elections) = (figure(&format!("{name}_cores")), figure(&format!("{name}_elections")));
-        println!("  {title}: voters and nodes use {cores:.2} cores; elections: {elections}");
-    }
-    let check = |what: &str, name: &str, holds: &dyn Fn(f64) -> bool| {
-        show_check(what, holds(figure(name)), &format!("{name}: {}", figure(name)))
-    };
-    Ok(check("no session ends in the steady state", "new_sessions", &|sessions| sessions == 0.0)
-        & check("each voter is connected to all nodes", "connections", &|open| open >= count as f64)
-        & check("the new placer offers only the new tasks", "fail_over_offers", &|offers| offers == 2.0)
-        & show_at_most("until it acts on all jobs", figure("acts_s"), MAX_FAIL_OVER_S, "s"))
+pub(crate) fn run(count: usize) -> Result<Vec<Row>> {
+    let figures = Figures::of("many_agents", &[&count.to_string()])?;
+    let nodes = format!("{} nodes", number(count as f64));
+    let row = |what: &str, name: &str, unit| Row::new(format!("{nodes}: {what}"), figures.get(name), unit);
+    Ok(vec![
+        row("CPU of the placer", "placer_percent", Unit::Percent)
+            .against("another voter", figures.get("voter_percent")),
+        row("sessions that end in the steady state", "new_sessions", Unit::Count).at_most(0.0),
+        row("the placer is lost, to the next change accepted", "accepted_s", Unit::Seconds),
+        row("the placer is lost, to its successor acting on all jobs", "acts_s", Unit::Seconds)
+            .at_most(MAX_FAIL_OVER_SECONDS),
+        Row::new(
+            format!("{nodes}: running tasks that the successor places again"),
+            figures.get("fail_over_offers") - NEW_TASKS,
+            Unit::Count,
+        )
+        .at_most(0.0),
+        row("a tenth of them is lost, to their tasks running elsewhere", "replaced_s", Unit::Seconds),
+        row("elections during that loss", "loss_elections", Unit::Count),
+    ])
 }

@@ -6,9 +6,8 @@ use std::time::Duration;
 
 use test_vms::cgroups::processes_in;
 use test_vms::node::Node;
+use test_vms::usage::cgroup_cpu;
 use test_vms::{Error, Result};
-
-use crate::usage::cgroup_cpu;
 
 pub(crate) const ALL: [&str; 4] = ["monitoring", "production", "batch", "free"];
 

@@ -1,34 +1,15 @@
-//! Benchmarks of a cell on the five hosts of a lab.
+//! Benchmarks of a cell on the hosts of a lab.
 
-pub(crate) mod alerts;
-pub(crate) mod allocs;
 pub(crate) mod backup;
-pub(crate) mod batch;
-pub(crate) mod closed;
 pub(crate) mod compose;
-pub(crate) mod controller;
 pub(crate) mod crash;
-pub(crate) mod false_deaths;
-pub(crate) mod install;
-pub(crate) mod kills;
+pub(crate) mod names;
 pub(crate) mod placer;
-pub(crate) mod previous;
 pub(crate) mod pull;
 pub(crate) mod reclaimed;
-pub(crate) mod recover;
-pub(crate) mod rotate;
-pub(crate) mod secrets;
-pub(crate) mod snapshot;
-pub(crate) mod sql;
-pub(crate) mod strict;
 pub(crate) mod submissions;
 pub(crate) mod submit;
-pub(crate) mod system;
-pub(crate) mod up;
-pub(crate) mod upgrade;
-pub(crate) mod whatif;
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::ops::Deref;
 use std::path::PathBuf;
@@ -37,17 +18,15 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 use tempfile::TempDir;
-use test_vms::lab::{FormationTimes, Lab, LabConfig};
+use test_vms::jobs::items;
+use test_vms::lab::{Lab, LabConfig};
 use test_vms::node::is_live;
 use test_vms::wait::{Polled, until};
 use test_vms::{Error, Result, binary, scratch};
 
-use crate::peers::{Swarm, available};
-use crate::report::Series;
-
 /// Prefix of the lab's name; the process ID follows.
 pub(crate) const LAB_PREFIX: &str = "bench";
-/// Number of hosts in all benchmarks of a cell.
+/// The usual number of hosts.
 pub(crate) const HOSTS: u32 = 5;
 /// Far longer than any operation here takes.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -76,37 +55,29 @@ impl Drop for Cell {
 }
 
 impl Cell {
-    /// Creates five hosts and a cell with all its voters.
-    pub(crate) fn up() -> Result<(Self, FormationTimes)> {
-        Self::create(lab_config()?, scratch()?)
+    /// Creates hosts and a cell with all its voters.
+    pub(crate) fn up(hosts: u32) -> Result<Self> {
+        Self::create(&lab_config(hosts)?, scratch()?)
     }
 
-    /// The same with another number of hosts.
-    pub(crate) fn up_with_hosts(hosts: u32) -> Result<Self> {
-        Ok(Self::create(LabConfig { hosts, ..lab_config()? }, scratch()?)?.0)
-    }
-
-    /// Five hosts with a memory limit in bytes for each host, and a configuration file for all agents.
-    pub(crate) fn up_with(memory: u64, config: &str) -> Result<Self> {
-        let mut lab_config = lab_config()?;
-        lab_config.limits.memory_bytes = memory;
-        Self::configured(lab_config, config)
-    }
-
-    fn configured(lab_config: LabConfig, config: &str) -> Result<Self> {
+    /// The same with another configuration of the lab, and with a configuration file for all agents.
+    fn configured(lab_config: LabConfig, agent_config: &str) -> Result<Self> {
         let files = scratch()?;
         let path = files.path().join("agent.toml");
-        fs::write(&path, config).map_err(Error::file("write", &path))?;
-        Ok(Self::create(LabConfig { agent_config: Some(path), ..lab_config }, files)?.0)
+        fs::write(&path, agent_config).map_err(Error::file("write", &path))?;
+        Self::create(&LabConfig { agent_config: Some(path), ..lab_config }, files)
     }
 
-    fn create(lab_config: LabConfig, files: TempDir) -> Result<(Self, FormationTimes)> {
-        let begun = Instant::now();
-        let lab = Lab::create(&lab_config)?;
-        let hosts = begun.elapsed();
+    fn create(lab_config: &LabConfig, files: TempDir) -> Result<Self> {
+        let lab = Lab::create(lab_config)?;
         let cell = Self { hosts: lab.hosts()?, lab, files };
-        let times = cell.form_cell()?;
-        Ok((cell, FormationTimes { hosts, ..times }))
+        cell.form_cell()?;
+        Ok(cell)
+    }
+
+    /// The PID of a host's agent.
+    fn agent(&self, host: &str) -> Result<i32> {
+        self.agent_pid(host)?.ok_or_else(|| Error::NoAgent(host.to_owned()))
     }
 
     /// The names of all hosts except one.
@@ -160,7 +131,7 @@ impl Cell {
     }
 
     /// Puts the image on each host, by running a task there.
-    fn spread_image(&self) -> Result<()> {
+    pub(crate) fn spread_image(&self) -> Result<()> {
         self.run("h1", "first", self.hosts.len())?;
         self.stop("h1", "first")
     }
@@ -168,19 +139,6 @@ impl Cell {
     /// The tasks of a job, as a host lists them.
     pub(crate) fn tasks(&self, seen_by: &str, job: &str) -> Result<Vec<Value>> {
         Ok(items(self.json(seen_by, &["tasks", job])?))
-    }
-
-    /// For each job, the hosts of its processes. Read from the kernel, independent of what the agents report.
-    pub(crate) fn running_containers(&self) -> Result<BTreeMap<String, Vec<String>>> {
-        let mut copies: BTreeMap<String, Vec<String>> = BTreeMap::new();
-        for host in &self.hosts {
-            for pid in self.processes(host)? {
-                if let Some(job) = variable(pid, "COVEY_JOB").filter(|_| is_hello(pid)) {
-                    copies.entry(job).or_default().push(host.clone());
-                }
-            }
-        }
-        Ok(copies)
     }
 
     /// Stops a job and waits until none of its containers exists.
@@ -194,32 +152,8 @@ impl Cell {
     }
 }
 
-fn lab_config() -> Result<LabConfig> {
-    Ok(LabConfig::new(&format!("{LAB_PREFIX}-{}", std::process::id()), HOSTS, binary::covey()?))
-}
-
-/// Docker Swarm on the same number of hosts; none if it is not available here.
-pub(crate) fn swarm() -> Option<Swarm> {
-    available("docker swarm", Swarm::up(HOSTS))
-}
-
-/// Swarm takes a minute to recover from a power loss, so it takes part only in so many rounds of those.
-pub(crate) const SWARM_CRASHES: usize = 2;
-
-/// The series for Swarm's samples; if Swarm is not available, a known result from elsewhere.
-pub(crate) fn swarm_series(swarm: Option<&Swarm>, known: Duration) -> Series {
-    match swarm {
-        Some(swarm) => Series::new(swarm.name.clone()),
-        None => Series::known_result("docker swarm", known),
-    }
-}
-
-/// The items of a list document.
-pub(crate) fn items(mut list: Value) -> Vec<Value> {
-    match list["items"].take() {
-        Value::Array(items) => items,
-        _ => Vec::new(),
-    }
+fn lab_config(hosts: u32) -> Result<LabConfig> {
+    Ok(LabConfig::new(&format!("{LAB_PREFIX}-{}", std::process::id()), hosts, binary::covey()?))
 }
 
 /// Runs a command; returns its duration if it succeeds.
@@ -238,15 +172,4 @@ pub(crate) fn timed(command: &mut Command) -> Result<Duration> {
 /// Polls until `look` returns a value; `look` returns the current state as an error while the condition is false.
 pub(crate) fn wait<T>(what: &str, mut look: impl FnMut() -> Polled<T>) -> Result<T> {
     until(what, TIMEOUT, POLL_INTERVAL, || Ok(look()))
-}
-
-/// Whether a process runs the program of the image `hello:1`.
-fn is_hello(pid: i32) -> bool {
-    fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|line| line.starts_with(b"/hello"))
-}
-
-/// A variable in the environment of a process.
-fn variable(pid: i32, name: &str) -> Option<String> {
-    let all = fs::read_to_string(format!("/proc/{pid}/environ")).ok()?;
-    all.split('\0').find_map(|entry| Some(entry.strip_prefix(name)?.strip_prefix('=')?.to_owned()))
 }

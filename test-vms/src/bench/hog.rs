@@ -1,22 +1,22 @@
 //! A task of the free band takes all memory that its node has left, beside a service that uses its whole limit. The
 //! agent must evict the task before the kernel's OOM killer acts. The node has the memory of a small machine.
 
-use std::collections::BTreeMap;
 use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use serde_json::Value;
 use test_vms::Result;
+use test_vms::jobs::local_address;
 use test_vms::node::{Node, NodeOptions};
+use test_vms::threads::joined;
 use test_vms::wait::within;
 
 use crate::affinity;
-use crate::agent_kills::container_ids;
 use crate::http_load::HttpRequest;
 use crate::oom::OomKills;
-use crate::report::{Series, millis, show_at_most, show_check, show_none};
-use crate::service::{Service, address, job, running_task, without_overcommit};
+use crate::report::{Row, Unit};
+use crate::samples::Samples;
+use crate::service::{Service, job, running_task, without_overcommit};
 
 const MIB: u64 = 1 << 20;
 const NODE_MIB: u64 = 512;
@@ -32,66 +32,46 @@ const GOAL: Duration = Duration::from_secs(2);
 const TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-pub(crate) fn run(count: usize) -> Result<bool> {
+pub(crate) fn run(count: usize) -> Result<Vec<Row>> {
     let node = Node::start_with(NodeOptions { memory: Some(NODE_MIB * MIB), ..without_overcommit() })?;
     let mut service = Service::start(&node, &format!("{SERVICE_LIMIT_MIB}MiB"))?;
     HttpRequest { at: service.request.at, path: format!("/alloc?mib={SERVICE_MIB}") }.send_once()?;
-    let before = container_ids(&node, "service")?;
+    let service_pid = running_task(&node, "service")?["pid"].take();
     let alone = service.load(GOAL * 2)?;
-    let (mut kills, mut gone, mut causes) =
-        (OomKills::since_now(&node)?, Series::new("antagonist gone"), BTreeMap::new());
-    let (mut stayed, mut failed, mut p99) = (0, Vec::new(), Series::new("service's p99 during evictions"));
+    let mut kills = OomKills::since_now(&node)?;
+    let mut eviction_times = Samples::default();
+    let mut p99 = Samples::default();
+    let mut failed = 0;
     for _ in 0..count {
         node.run("hog", &job("hog", "free", 1, "500m", &format!("{HOG_LIMIT_MIB}MiB")))?;
         affinity::pin_tasks(&node)?;
         let hog = running_task(&node, "hog")?;
-        let request = HttpRequest { at: address(&hog)?, path: format!("/alloc?mib={HOG_MIB}") };
+        let request = HttpRequest { at: local_address(&hog)?, path: format!("/alloc?mib={HOG_MIB}") };
         // No response is expected: the task is evicted first.
         thread::spawn(move || request.send_once());
         let process = format!("/proc/{}", hog["pid"].as_u64().unwrap_or_default());
-        let watch = thread::spawn(move || wait_exit(&process));
-        let users = service.load(GOAL)?;
-        p99.push(users.p99());
-        failed.extend(users.failed);
-        let task = match watch.join().unwrap_or_default() {
-            Some(took) => {
-                gone.push(took);
-                node.items(&["tasks", "hog"])?.pop().unwrap_or_default()
-            }
-            None => {
-                stayed += 1;
-                Value::Null
-            }
-        };
-        *causes.entry(task["exit"]["cause"].as_str().unwrap_or("none").to_owned()).or_insert(0) += 1;
+        let watcher = thread::spawn(move || time_to_exit(&process));
+        let answered = service.load(GOAL)?;
+        p99.push(answered.p99_ms());
+        failed += answered.failed.len();
+        eviction_times.push(joined(watcher.join()).as_secs_f64());
         kills.read_new()?;
         node.stop("hog")?;
     }
-    println!(
-        "  causes of the ends: {causes:?}; {} killed by the kernel at their own limits",
-        kills.at_own_limit
-    );
-    println!(
-        "  the service's p99: {} before, {} during evictions (median), {} at worst",
-        millis(alone.p99()),
-        millis(p99.median()),
-        millis(p99.worst())
-    );
-    println!("  free task evicted after {} (median)", millis(gone.median()));
-    let worst = if stayed > 0 { TIMEOUT } else { gone.worst() };
-    Ok(show_at_most("free task evicted, worst", worst.as_secs_f64(), GOAL.as_secs_f64(), "s")
-        & show_check("all free tasks were evicted", stayed == 0, &format!("{stayed} of {count} were not"))
-        & show_check(
-            "the service was not killed or restarted",
-            container_ids(&node, "service")? == before,
-            "",
-        )
-        & show_none("no request failed", &failed)
-        & show_none("no kernel OOM kill except at a task's own limit", &kills.others))
+    let was_restarted = running_task(&node, "service")?["pid"] != service_pid;
+    Ok(vec![
+        Row::new("a task takes all free memory, to its eviction, worst", eviction_times.max(), Unit::Seconds)
+            .at_most(GOAL.as_secs_f64()),
+        Row::new("p99 of the service on that node", p99.median(), Unit::Milliseconds)
+            .against("the service alone", alone.p99_ms()),
+        Row::expect_none("failed requests and restarts of the service", failed + usize::from(was_restarted)),
+        Row::expect_none("OOM kills by the kernel, other than at a task's own limit", kills.count),
+    ])
 }
 
-/// Waits until a process has ended; returns how long that took, or `None` after the timeout.
-fn wait_exit(process: &str) -> Option<Duration> {
+/// Waits until a process has ended, and returns how long that took. A process that stays counts with [`TIMEOUT`].
+fn time_to_exit(process: &str) -> Duration {
     let begun = Instant::now();
-    within(TIMEOUT, POLL_INTERVAL, || !Path::new(process).exists()).then(|| begun.elapsed())
+    within(TIMEOUT, POLL_INTERVAL, || !Path::new(process).exists());
+    begun.elapsed()
 }

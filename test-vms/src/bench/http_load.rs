@@ -10,11 +10,12 @@ use std::time::{Duration, Instant};
 
 use nix::poll::{PollFd, PollFlags, ppoll};
 use nix::sys::time::TimeSpec;
+use test_vms::random::Random;
 use test_vms::{Error, Result};
 
 use crate::affinity;
-use crate::random::Random;
-use crate::report::at_share;
+use crate::report::millis;
+use crate::samples::quantile;
 
 /// How long to wait for the last responses.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -63,26 +64,15 @@ impl HttpRequest {
 pub(crate) struct LoadResult {
     /// Latencies, sorted.
     latencies: Vec<Duration>,
-    /// Delays between the time at which a request was due and the time at which it was sent, sorted. This part of the
-    /// latency is caused by the client.
-    delays: Vec<Duration>,
     /// The time and reason of each failed request.
     pub(crate) failed: Vec<String>,
     pub(crate) per_second: f64,
 }
 
 impl LoadResult {
-    pub(crate) fn quantile(&self, share: f64) -> Duration {
-        at_share(&self.latencies, share).unwrap_or_default()
-    }
-
-    pub(crate) fn p99(&self) -> Duration {
-        self.quantile(0.99)
-    }
-
-    /// The p99 of the client's own delays.
-    pub(crate) fn p99_delay(&self) -> Duration {
-        at_share(&self.delays, 0.99).unwrap_or_default()
+    /// The 99th percentile of the latencies in milliseconds; NaN if no request was answered.
+    pub(crate) fn p99_ms(&self) -> f64 {
+        quantile(&self.latencies, 0.99).map_or(f64::NAN, millis)
     }
 
     fn fail(&mut self, after: Duration, why: &io::Error) {
@@ -90,10 +80,10 @@ impl LoadResult {
     }
 }
 
-/// Sends requests at random times (a Poisson process). Their mean rate may change over time.
+/// Sends requests at random times (a Poisson process).
 pub(crate) fn poisson(
     request: &HttpRequest,
-    per_second: impl Fn(Duration) -> f64,
+    per_second: f64,
     length: Duration,
     random: &mut Random,
 ) -> Result<LoadResult> {
@@ -101,7 +91,7 @@ pub(crate) fn poisson(
     let mut moments = Vec::new();
     while due < length {
         moments.push(due);
-        due += Duration::from_secs_f64(-random.fraction().ln() / per_second(due));
+        due += Duration::from_secs_f64(-random.fraction().ln() / per_second);
     }
     run_pinned(|| open_loop(request, &moments, length))
 }
@@ -109,7 +99,8 @@ pub(crate) fn poisson(
 /// Closed-loop load: each client sends its next request as soon as it has a response. Measures the maximum throughput.
 pub(crate) fn closed_loop(request: &HttpRequest, clients: usize, length: Duration) -> Result<LoadResult> {
     run_pinned(|| {
-        let (begun, mut all) = (Instant::now(), LoadResult::default());
+        let begun = Instant::now();
+let mut all = LoadResult::default();
         let mut busy = Vec::new();
         for _ in 0..clients {
             busy.push(Connection::open(request)?.send(request, Instant::now())?);
@@ -129,14 +120,15 @@ fn run_pinned(run: impl FnOnce() -> io::Result<LoadResult> + Send) -> Result<Loa
 
 fn open_loop(request: &HttpRequest, moments: &[Duration], length: Duration) -> io::Result<LoadResult> {
     let begun = Instant::now();
-    let (mut all, mut idle, mut busy) = (LoadResult::default(), Vec::new(), Vec::new());
+    let mut all = LoadResult::default();
+let mut idle = Vec::new();
+let mut busy = Vec::new();
     let mut moments = moments.iter().map(|due| begun + *due).peekable();
     loop {
         let now = Instant::now();
         while let Some(due) = moments.next_if(|due| *due <= now) {
             let fresh = idle.pop().filter(Connection::is_fresh);
             let connection = fresh.map_or_else(|| Connection::open(request), Ok);
-            all.delays.push(due.elapsed());
             match connection.and_then(|connection| connection.send(request, due)) {
                 Ok(sent) => busy.push(sent),
                 Err(why) => all.fail(begun.elapsed(), &why),
@@ -159,7 +151,6 @@ fn open_loop(request: &HttpRequest, moments: &[Duration], length: Duration) -> i
 impl LoadResult {
     fn finish(mut self, length: Duration) -> Self {
         self.latencies.sort_unstable();
-        self.delays.sort_unstable();
         self.per_second = self.latencies.len() as f64 / length.as_secs_f64();
         self
     }

@@ -1,54 +1,130 @@
-//! CPU and memory cost of idle tasks: covey and Docker with the same number of containers, at the same time.
+//! What a node costs in memory and CPU time while its tasks do nothing. Memory is private memory, also for Docker.
 
+use std::fs;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use test_vms::Result;
+use test_vms::jobs::idle_job;
 use test_vms::node::Node;
+use test_vms::usage::{private_mib, process_cpu};
 
-use crate::many::idle_job;
 use crate::peers::Docker;
-use crate::report::show_at_most;
-use crate::usage::{agent_and_shims_cpu, rss_mib};
+use crate::report::{Row, Unit};
 
-/// Maximum CPU time of agent and shims in one minute, in seconds.
-const MAX_CPU_SECONDS: f64 = 0.3;
-const MAX_AGENT_MIB: f64 = 35.0;
+/// The goals for CPU time are in percent of a core.
+const MAX_EMPTY_CPU_PERCENT: f64 = 0.2;
+const MAX_EMPTY_MIB: f64 = 20.0;
+/// The goals with 50 tasks.
+const MAX_CPU_PERCENT: f64 = 0.5;
+const MAX_MIB: f64 = 35.0;
+/// The goals with 500 tasks.
+const MAX_FULL_CPU_PERCENT: f64 = 2.0;
+const MAX_FULL_MIB: f64 = 60.0;
+const MAX_SHIM_MIB: f64 = 0.05;
+
+/// By then the work that follows the start of tasks is done, such as the first measurement of their disk usage.
 const SETTLE_TIME: Duration = Duration::from_secs(15);
 const DURATION: Duration = Duration::from_secs(60);
 
-pub(crate) fn run(count: usize) -> Result<bool> {
-    let node = Node::start()?;
-    node.run("many", &idle_job(count))?;
-    let docker = Docker::start().and_then(|docker| docker.run_many(count).map(|()| docker));
-    sleep(SETTLE_TIME);
-    let (begun, ours) = (Instant::now(), agent_and_shims_cpu(&node)?);
-    let theirs = docker.as_ref().ok().map(Docker::cpu).transpose()?;
-    sleep(DURATION);
-    let [agent, shims] = agent_and_shims_cpu(&node)?;
-    let now = docker.as_ref().ok().map(Docker::cpu).transpose()?;
-    let a_minute = |used: Duration| used.as_secs_f64() * 60.0 / begun.elapsed().as_secs_f64();
-    let [agent, shims] = [agent.saturating_sub(ours[0]), shims.saturating_sub(ours[1])].map(a_minute);
-    let rss = rss_mib(node.agent_pid())?;
-    println!("  {:28} {agent:>7.3} s a minute", "CPU of the agent");
-    println!("  {:28} {shims:>7.3} s a minute", "CPU of all shims");
-    let met = show_at_most("CPU of both", agent + shims, MAX_CPU_SECONDS, "s a minute")
-        & show_at_most("VmRSS of the agent", rss, MAX_AGENT_MIB, "MiB");
-    match (&docker, theirs, now) {
-        (Ok(docker), Some(before), Some(now)) => {
-            let names = ["dockerd", "containerd", "containerd's shims"];
-            let used: Vec<f64> =
-                before.iter().zip(now).map(|(before, now)| a_minute(now.saturating_sub(*before))).collect();
-            let all: f64 = used.iter().sum();
-            for (name, used) in names.iter().zip(&used) {
-                println!("  {:28} {used:>7.3} s a minute", format!("{}: {name}", docker.name));
-            }
-            println!("  {:28} {all:>7.3} s a minute   covey/peer {:.2}", docker.name, (agent + shims) / all);
-            let resident = docker.rss_mib()?;
-            println!("  {:28} {resident:>7.1} MiB   covey/peer {:.2}", "both daemons", rss / resident);
-        }
-        (Err(why), ..) => println!("  docker: not measured here ({why})"),
-        _ => {}
+/// The processes that manage the containers of a node, for covey or for Docker.
+pub(crate) struct Processes {
+    pub(crate) daemons: Vec<u32>,
+    /// One for each container.
+    pub(crate) shims: Vec<u32>,
+}
+
+impl Processes {
+    fn of(node: &Node) -> Self {
+        let is_shim = |pid: &u32| {
+            fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| name.trim() == "covey-shim")
+        };
+        let shims = node.cgroups.processes().into_iter().map(i32::unsigned_abs).filter(is_shim).collect();
+        Self { daemons: vec![node.agent_pid()], shims }
     }
-    Ok(met)
+
+    fn cpu_time(&self) -> Result<Duration> {
+        self.daemons.iter().chain(&self.shims).copied().map(process_cpu).sum()
+    }
+}
+
+/// What [`Processes`] cost.
+struct Cost {
+    /// Of daemons and shims together, in percent of a core.
+    cpu_percent: f64,
+    daemons_mib: f64,
+    /// The mean of one shim.
+    shim_mib: f64,
+}
+
+/// A measurement in progress. Several of them cover the same minute, so that other work on the machine affects all alike.
+struct Meter {
+    processes: Processes,
+    begun: Instant,
+    cpu_before: Duration,
+}
+
+impl Meter {
+    fn start(processes: Processes) -> Result<Self> {
+        Ok(Self { begun: Instant::now(), cpu_before: processes.cpu_time()?, processes })
+    }
+
+    fn stop(self) -> Result<Cost> {
+        let used = self.processes.cpu_time()?.saturating_sub(self.cpu_before);
+        let memory = |pids: &[u32]| pids.iter().copied().map(private_mib).sum::<Result<f64>>();
+        Ok(Cost {
+            cpu_percent: 100.0 * used.div_duration_f64(self.begun.elapsed()),
+            daemons_mib: memory(&self.processes.daemons)?,
+            shim_mib: memory(&self.processes.shims)? / self.processes.shims.len() as f64,
+        })
+    }
+}
+
+/// covey and Docker with `count` containers each.
+pub(crate) fn beside_docker(count: usize) -> Result<Vec<Row>> {
+    let docker = Docker::start()?;
+    let node = Node::start()?;
+    node.run("idle", &idle_job("idle", count))?;
+    docker.run_many(count)?;
+    sleep(SETTLE_TIME);
+    let covey = Meter::start(Processes::of(&node))?;
+    let peer = Meter::start(docker.processes()?)?;
+    sleep(DURATION);
+    let covey = covey.stop()?;
+    let peer = peer.stop()?;
+    Ok(vec![
+        Row::new(format!("memory of the daemon with {count} tasks"), covey.daemons_mib, Unit::Mib)
+            .against(&docker.name, peer.daemons_mib)
+            .at_most(MAX_MIB),
+        Row::new("memory of the shim beside each container", covey.shim_mib, Unit::Mib)
+            .against(&docker.name, peer.shim_mib)
+            .at_most(MAX_SHIM_MIB),
+        Row::new(format!("CPU of daemon and shims with {count} tasks"), covey.cpu_percent, Unit::Percent)
+            .against(&docker.name, peer.cpu_percent)
+            .at_most(MAX_CPU_PERCENT),
+    ])
+}
+
+/// A node with `count` tasks, and a node without any.
+pub(crate) fn beside_empty_node(count: usize) -> Result<Vec<Row>> {
+    let full_node = Node::start()?;
+    full_node.run("idle", &idle_job("idle", count))?;
+    let empty_node = Node::start()?;
+    sleep(SETTLE_TIME);
+    let full = Meter::start(Processes::of(&full_node))?;
+    let empty = Meter::start(Processes::of(&empty_node))?;
+    sleep(DURATION);
+    let full = full.stop()?;
+    let empty = empty.stop()?;
+    Ok(vec![
+        Row::new("memory of the daemon without tasks", empty.daemons_mib, Unit::Mib).at_most(MAX_EMPTY_MIB),
+        Row::new(format!("memory of the daemon with {count} tasks"), full.daemons_mib, Unit::Mib)
+            .against("no tasks", empty.daemons_mib)
+            .at_most(MAX_FULL_MIB),
+        Row::new("CPU of the daemon without tasks", empty.cpu_percent, Unit::Percent)
+            .at_most(MAX_EMPTY_CPU_PERCENT),
+        Row::new(format!("CPU of daemon and shims with {count} tasks"), full.cpu_percent, Unit::Percent)
+            .against("no tasks", empty.cpu_percent)
+            .at_most(MAX_FULL_CPU_PERCENT),
+    ])
 }

@@ -11,15 +11,16 @@ use std::time::{Duration, Instant};
 use test_vms::node::Node;
 use test_vms::{Error, Result};
 
-use crate::report::{show_at_least, show_at_most, show_check};
+use crate::report::{Row, Unit};
 
 /// The argument that makes `covey-bench` act as the logging program; the number of GiB follows.
 pub(crate) const WRITER_FLAG: &str = "--write-log";
 
 const MIN_MB_PER_SECOND: f64 = 200.0;
-/// Maximum disk usage, in percent of the log limit.
-const MAX_DISK_PERCENT: f64 = 110.0;
-const MIN_KEPT_PERCENT: f64 = 80.0;
+/// Maximum disk usage, relative to the log limit.
+const MAX_DISK_RATIO: f64 = 1.1;
+/// Minimum size of the kept log, relative to the log limit.
+const MIN_KEPT_RATIO: f64 = 0.8;
 const LOG_LIMIT: u64 = 16 << 20;
 const LINE_BYTES: usize = 100;
 /// Lines in one write(2), like a program with an output buffer.
@@ -28,7 +29,7 @@ const LINES_PER_WRITE: u64 = 600;
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 const TIMEOUT: Duration = Duration::from_secs(600);
 
-pub(crate) fn run(gib: usize) -> Result<bool> {
+pub(crate) fn run(gib: usize) -> Result<Vec<Row>> {
     let node = Node::start()?;
     let me = std::env::current_exe().map_err(Error::context("find the path of this program"))?;
     let name = me.file_name().unwrap_or_default().to_string_lossy();
@@ -39,7 +40,8 @@ pub(crate) fn run(gib: usize) -> Result<bool> {
     );
     let file = node.job_file("loud", &job)?.display().to_string();
     node.json(&["run", &file])?;
-    let (until, mut most, mut looks) = (Instant::now() + TIMEOUT, 0, 0u64);
+    let until = Instant::now() + TIMEOUT;
+let mut most = 0;
     loop {
         let task = node.json(&["task", "loud/0"])?;
         match task["state"].as_str() {
@@ -52,7 +54,6 @@ pub(crate) fn run(gib: usize) -> Result<bool> {
             _ => {
                 for _ in 0..100 {
                     most = most.max(disk_usage(&node.data().join("bundles")));
-                    looks += 1;
                     sleep(POLL_INTERVAL);
                 }
             }
@@ -66,21 +67,20 @@ pub(crate) fn run(gib: usize) -> Result<bool> {
         .map(Duration::from_micros)
         .ok_or_else(|| Error::Missing(format!("the writer did not print its duration: {took}")))?;
     let bytes = line_count(gib) * LINE_BYTES as u64;
-    println!(
-        "  {:.1} GB written, log limit {} MiB, disk usage measured {looks} times",
-        bytes as f64 / 1e9,
-        LOG_LIMIT >> 20
-    );
-    let (kept, broken) = check_log(&output.stdout, line_count(gib));
-    let percent = |bytes: u64| bytes as f64 * 100.0 / LOG_LIMIT as f64;
-    Ok(show_at_least("written", bytes as f64 / 1e6 / took.as_secs_f64(), MIN_MB_PER_SECOND, "MB/s")
-        & show_at_most("disk usage, maximum", percent(most), MAX_DISK_PERCENT, "% of the limit")
-        & show_at_least("kept at the end", percent(kept as u64), MIN_KEPT_PERCENT, "% of the limit")
-        & show_check(
-            "the kept log is complete and ends with the last line",
-            broken.is_none(),
-            &broken.unwrap_or_default(),
-        ))
+    if let Some(defect) = check_log(&output.stdout, line_count(gib)) {
+        return Err(Error::Missing(format!("the kept log is damaged: {defect}")));
+    }
+    let rate = bytes as f64 / 1e6 / took.as_secs_f64();
+    let mib = |bytes: u64| bytes as f64 / f64::from(1 << 20);
+    Ok(vec![
+        Row::new("log throughput of one task", rate, Unit::MegabytesPerSecond).at_least(MIN_MB_PER_SECOND),
+        Row::new("peak disk usage of its log", mib(most), Unit::Mib)
+            .against("the log limit", mib(LOG_LIMIT))
+            .ratio_at_most(MAX_DISK_RATIO),
+        Row::new("log kept at the end", mib(output.stdout.len() as u64), Unit::Mib)
+            .against("the log limit", mib(LOG_LIMIT))
+            .at_least(MIN_KEPT_RATIO * mib(LOG_LIMIT)),
+    ])
 }
 
 /// The logging program, which runs in the task.
@@ -88,7 +88,8 @@ pub(crate) fn write(gib: &str) -> io::Result<()> {
     let gib = gib.parse().map_err(io::Error::other)?;
     let begun = Instant::now();
     let mut out = io::stdout().lock();
-    let (mut block, mut number) = (Vec::new(), 0);
+    let mut block = Vec::new();
+let mut number = 0;
     while number < line_count(gib) {
         block.clear();
         for _ in 0..LINES_PER_WRITE {
@@ -118,15 +119,15 @@ fn disk_usage(bundles: &Path) -> u64 {
         .sum()
 }
 
-/// Checks that the kept log has consecutive lines up to the last one. Returns its length in bytes, and the first
-/// defect.
-fn check_log(text: &[u8], last: u64) -> (usize, Option<String>) {
+/// Checks that the kept log has consecutive lines up to the last one. Returns the first defect.
+fn check_log(text: &[u8], last: u64) -> Option<String> {
     // The first line may be cut, because its beginning was in a deleted segment.
     let mut lines = text.split(|byte| *byte == b'\n').skip(1).filter(|line| !line.is_empty());
     let number = |line: &[u8]| std::str::from_utf8(line.get(..20)?).ok()?.parse::<u64>().ok();
     let mut before = None;
     let broken = lines.find_map(|line| {
-        let (now, expected) = (number(line), before.map(|before: u64| before + 1));
+        let now = number(line);
+let expected = before.map(|before: u64| before + 1);
         before = now;
         (now.is_none()
             || expected.is_some_and(|expected| now != Some(expected))
@@ -134,5 +135,5 @@ fn check_log(text: &[u8], last: u64) -> (usize, Option<String>) {
             .then(|| format!("found {:?}, expected line {expected:?}", String::from_utf8_lossy(line)))
     });
     let ends = before == Some(last);
-    (text.len(), broken.or_else(|| (!ends).then(|| format!("it ends with line {before:?} of {last}"))))
+    broken.or_else(|| (!ends).then(|| format!("it ends with line {before:?} of {last}")))
 }

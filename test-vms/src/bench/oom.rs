@@ -12,19 +12,17 @@ use crate::band;
 pub(crate) struct OomKills {
     node: String,
     seen: BTreeSet<String>,
-    /// Kills because a task exceeded its own limit.
-    pub(crate) at_own_limit: usize,
-    /// The log lines of all other kills.
-    pub(crate) others: Vec<String>,
+    /// The number of kills, without those of tasks that exceeded their own limit.
+    pub(crate) count: usize,
 }
 
 impl OomKills {
     /// Ignores the kills that are in the log already.
     pub(crate) fn since_now(node: &Node) -> Result<Self> {
         let name = node.scratch().file_name().unwrap_or_default().to_string_lossy().into_owned();
-        let mut kills = Self { node: name, seen: BTreeSet::new(), at_own_limit: 0, others: Vec::new() };
+        let mut kills = Self { node: name, seen: BTreeSet::new(), count: 0 };
         kills.read_new()?;
-        Ok(Self { at_own_limit: 0, others: Vec::new(), ..kills })
+        Ok(Self { count: 0, ..kills })
     }
 
     /// Reads new kills. The kernel's log is a ring buffer, so this must be called often.
@@ -37,10 +35,9 @@ impl OomKills {
             if !victim.contains(&self.node) || !self.seen.insert(line.to_owned()) {
                 continue;
             }
-            if is_a_run(limit) {
-                self.at_own_limit += 1;
-            } else {
-                self.others.push(line.to_owned());
+            if !is_a_run(limit) {
+                println!("  {line}");
+                self.count += 1;
             }
         }
         Ok(())

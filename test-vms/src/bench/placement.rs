@@ -1,117 +1,121 @@
-//! Speed and packing of the planner: runs the examples `planner` and `large_cell`, and `covey simulate placement`.
+//! Speed and packing of the planner. Runs the example `planner` and `covey simulate placement`; `docs/placement.md` describes the
+//! workloads.
 
-use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use serde_json::Value;
-use test_vms::{Error, Result};
+use serde::Deserialize;
+use test_vms::{Error, Result, binary};
 
-use crate::peers::{example, output};
-use crate::report::{show_at_least, show_at_most};
+use crate::examples::Figures;
+use crate::peers::output;
+use crate::report::{Row, Unit};
+use crate::samples::Samples;
 
-/// Name of the figure, its title, and its goal in milliseconds.
-const MAX_TIMES: [(&str, &str, f64); 8] = [
-    ("unchanged_ms", "nothing changed", 0.1),
-    ("reported_ms", "one node reported", 1.0),
-    ("pending_ms", "10,000 pending, none fits", 20.0),
-    ("pending_again_ms", "  again", 3.0),
-    ("preemptors_ms", "  with the right to evict", 40.0),
-    ("preemptors_again_ms", "  again", 3.0),
-    ("preemption_median_ms", "one preemptor, median", 0.5),
-    ("preemption_p99_ms", "  p99", 1.0),
-];
 const MIN_PER_SECOND: f64 = 200_000.0;
 const MIN_DISTINCT_PER_SECOND: f64 = 20_000.0;
-/// The threshold of kube-scheduler's own performance test.
-const KUBERNETES_PER_SECOND: f64 = 270.0;
-const MAX_PERCENT_ABOVE_BOUND: f64 = 4.0;
-const MAX_OFFERED_MS: f64 = 1000.0;
-const MAX_PLACER_MIB: f64 = 1024.0;
-/// Alibaba's trace of a GPU cluster. Not in the repository: a directory above it may have this path.
+/// The name of a figure of the example, what the plan does, and the goal in milliseconds.
+const PLAN_TIMES: [(&str, &str, f64); 8] = [
+    ("unchanged_ms", "a plan in which nothing has changed", 0.1),
+    ("reported_ms", "a plan after one node's report", 1.0),
+    ("pending_ms", "a plan for 10,000 tasks that do not fit", 20.0),
+    ("pending_again_ms", "the next plan for those tasks", 3.0),
+    ("preemptors_ms", "a plan for 10,000 tasks that may evict but do not fit", 40.0),
+    ("preemptors_again_ms", "the next plan for those tasks that may evict", 3.0),
+    ("preemption_median_ms", "a plan for one task that evicts others", 0.5),
+    ("preemption_p99_ms", "a plan for one task that evicts others, p99", 1.0),
+];
+
+/// The most nodes that the mixed workload may need, relative to the number that its volume alone would fill.
+const MAX_RATIO_TO_BOUND: f64 = 1.04;
+/// Alibaba's trace of a GPU cluster. It is not in the repository: this path is looked for in all directories above it.
 const OPENB: &str = "shared/data/openb";
 const OPENB_MIN_PLACED: f64 = 8120.0;
 const OPENB_MAX_NODES: f64 = 1220.0;
-const OPENB_MIN_PERCENT_SAVED: f64 = 4.0;
+const OPENB_MAX_RATIO_TO_BEST_FIT: f64 = 0.96;
 
-/// `count`: the number of generated cells.
-pub(crate) fn run(count: usize) -> Result<bool> {
-    let mut met = true;
-    for seed in (1..=count).map(|seed| seed.to_string()) {
-        let speed = figures("planner", &["speed", &seed])?;
-        println!("  cell {seed}: 10,000 nodes, 100,000 tasks of {} shapes", speed("shapes_jobs"));
-        met &= show_at_least("placements from empty", speed("shapes_per_second"), MIN_PER_SECOND, "/s");
-        println!(
-            "    {:.0} × kube-scheduler (known result)",
-            speed("shapes_per_second") / KUBERNETES_PER_SECOND
-        );
-        met &= show_at_least(
-            "  all shapes different",
-            speed("distinct_per_second"),
-            MIN_DISTINCT_PER_SECOND,
-            "/s",
-        );
-        for (name, title, goal) in MAX_TIMES {
-            met &= show_at_most(title, speed(name), goal, "ms");
-        }
-        let nodes = figures("planner", &["packing", &seed])?;
-        for workload in ["mixed", "tight"] {
-            let [covey, best_fit, bound] =
-                ["covey", "best-fit", "bound"].map(|of| nodes(&format!("{workload}_{of}")));
-            let above = (covey / bound - 1.0) * 100.0;
-            met &= show_at_most(&format!("{workload} load, against best fit"), covey, best_fit, "nodes");
-            match workload {
-                "mixed" => {
-                    met &= show_at_most("  above the volume bound", above, MAX_PERCENT_ABOVE_BOUND, "%")
-                }
-                _ => println!(
-                    "    above the volume bound     {above:7.1} %   a known limit: see docs/placement.md"
-                ),
-            }
+/// The figures of the example for several generated cells.
+struct Cells(Vec<Figures>);
+
+impl Cells {
+    fn measure(mode: &str, count: usize) -> Result<Self> {
+        let cells = (1..=count).map(|seed| Figures::of("planner", &[mode, &seed.to_string()]));
+        Ok(Self(cells.collect::<Result<_>>()?))
+    }
+
+    fn median(&self, name: &str) -> f64 {
+        self.0.iter().map(|figures| figures.get(name)).collect::<Samples>().median()
+    }
+}
+
+/// The speed of the planner on `count` cells of 10,000 nodes and 100,000 tasks.
+pub(crate) fn speed(count: usize) -> Result<Vec<Row>> {
+    let cells = Cells::measure("speed", count)?;
+    let row =
+        |what: &str, name: &str, unit| Row::new(format!("10,000 nodes: {what}"), cells.median(name), unit);
+    let mut rows = vec![
+        row("placements per second", "shapes_per_second", Unit::Count).at_least(MIN_PER_SECOND),
+        row("placements per second if all tasks differ", "distinct_per_second", Unit::Count)
+            .at_least(MIN_DISTINCT_PER_SECOND),
+    ];
+    rows.extend(PLAN_TIMES.map(|(name, what, goal)| row(what, name, Unit::Milliseconds).at_most(goal)));
+    Ok(rows)
+}
+
+/// The number of nodes that workloads need with covey's policy, and with best fit.
+pub(crate) fn packing(count: usize) -> Result<Vec<Row>> {
+    let cells = Cells::measure("packing", count)?;
+    let row = |workload: &str, other: &str, figure: &str| {
+        let nodes = cells.median(&format!("{workload}_covey"));
+        Row::new(format!("nodes that the {workload} workload needs"), nodes, Unit::Count)
+            .against(other, cells.median(&format!("{workload}_{figure}")))
+    };
+    let mut rows = vec![
+        row("mixed", "best fit", "best-fit").ratio_at_most(1.0),
+        row("mixed", "the volume bound", "bound").ratio_at_most(MAX_RATIO_TO_BOUND),
+        row("tight", "best fit", "best-fit").ratio_at_most(1.0),
+        row("tight", "the volume bound", "bound"),
+    ];
+    match find_openb() {
+        Some(dir) => rows.extend(openb(&dir)?),
+        None => {
+            println!("  the trace OpenB is missing: no directory above this one contains {OPENB}");
+            rows.push(Row::new("trace OpenB", f64::NAN, Unit::Count));
         }
     }
-    let offered = figures("large_cell", &["2000", "20000"])?("offered_ms");
-    met &= show_at_most("1,000 offers, 2,000 nodes", offered, MAX_OFFERED_MS, "ms");
-    let large = figures("large_cell", &["10000", "100000"])?;
-    met &= show_at_most(
-        &format!("placer of {} tasks", large("running")),
-        large("placer_mib"),
-        MAX_PLACER_MIB,
-        "MiB",
-    );
-    Ok(met & openb()?)
+    Ok(rows)
 }
 
-/// Runs an example, and returns its figures by name. One that is missing is NaN, which meets no goal.
-pub(crate) fn figures(program: &str, args: &[&str]) -> Result<impl Fn(&str) -> f64 + use<>> {
-    let stdout = output(Command::new(example(program)?).args(args))?;
-    let lines = stdout.lines().filter_map(|line| line.split_once(' '));
-    let all: BTreeMap<String, f64> =
-        lines.filter_map(|(name, value)| Some((name.to_owned(), value.parse().ok()?))).collect();
-    Ok(move |name: &str| all.get(name).copied().unwrap_or(f64::NAN))
+fn find_openb() -> Option<PathBuf> {
+    std::env::current_dir().ok()?.ancestors().map(|above| above.join(OPENB)).find(|dir| dir.exists())
 }
 
-fn openb() -> Result<bool> {
-    let here = std::env::current_dir().unwrap_or_default();
-    let dir = here.ancestors().map(|above| above.join(OPENB)).find(|dir| dir.exists());
-    let dir = dir.ok_or_else(|| Error::Missing(format!("no directory above this one has {OPENB}")))?;
-    let simulate = |policy: &str| -> Result<[f64; 3]> {
-        let mut command = Command::new(test_vms::binary::covey()?);
+/// The result of `covey simulate placement --compact`.
+#[derive(Deserialize)]
+struct Simulated {
+    placed: f64,
+    nodes_used: f64,
+    nodes_needed: f64,
+}
+
+fn openb(dir: &Path) -> Result<[Row; 3]> {
+    let simulate = |policy: &str| -> Result<Simulated> {
+        let mut command = Command::new(binary::covey()?);
         command.args(["simulate", "placement", "--compact", "--json", "--policy", policy]);
         command.arg("--nodes").arg(dir.join("nodes.csv")).arg("--tasks").arg(dir.join("tasks.csv"));
-        let result: Value = serde_json::from_str(&output(&mut command)?).unwrap_or_default();
-        let [placed, used, needed] =
-            ["placed", "nodes_used", "nodes_needed"].map(|key| result[key].as_f64().unwrap_or(f64::NAN));
-        println!("  OpenB, {policy}: {placed} placed on {used} nodes; compacted: {needed} nodes");
-        Ok([placed, used, needed])
+        serde_json::from_str(&output(&mut command)?).map_err(Error::context("parse the simulation's result"))
     };
-    simulate("first-fit")?;
-    let ([.., best_fit], [placed, used, needed]) = (simulate("best-fit")?, simulate("covey")?);
-    Ok(show_at_least("OpenB, placed", placed, OPENB_MIN_PLACED, "tasks")
-        & show_at_most("  on", used, OPENB_MAX_NODES, "nodes")
-        & show_at_least(
-            "  compacted, below best fit",
-            (1.0 - needed / best_fit) * 100.0,
-            OPENB_MIN_PERCENT_SAVED,
-            "%",
-        ))
+    let covey = simulate("covey")?;
+    let best_fit = simulate("best-fit")?;
+    Ok([
+        Row::new("trace OpenB: tasks placed", covey.placed, Unit::Count)
+            .against("best fit", best_fit.placed)
+            .at_least(OPENB_MIN_PLACED),
+        Row::new("trace OpenB: nodes used", covey.nodes_used, Unit::Count)
+            .against("best fit", best_fit.nodes_used)
+            .at_most(OPENB_MAX_NODES),
+        Row::new("trace OpenB: nodes needed after compaction", covey.nodes_needed, Unit::Count)
+            .against("best fit", best_fit.nodes_needed)
+            .ratio_at_most(OPENB_MAX_RATIO_TO_BEST_FIT),
+    ])
 }

@@ -7,14 +7,15 @@ use std::time::Instant;
 
 use test_vms::{Error, Result, binary, scratch};
 
-use crate::report::{Series, millis, show_at_most};
+use crate::report::{Row, Unit, millis};
+use crate::samples::Samples;
 
 const FILES: usize = 20;
 const JOBS: usize = 200;
 const LINES: usize = 10_000;
 const MAX_MS: f64 = 1000.0;
 
-pub(crate) fn run(count: usize) -> Result<bool> {
+pub(crate) fn run(count: usize) -> Result<Vec<Row>> {
     let dir = scratch()?;
     let mut first = String::new();
     for file in 1..FILES {
@@ -34,13 +35,14 @@ pub(crate) fn run(count: usize) -> Result<bool> {
         let _ = writeln!(first, "load(\"part{file}.star\", {})", names.join(", "));
     }
     for job in 0..JOBS {
-        let (file, n) = (job % (FILES - 1) + 1, job / (FILES - 1));
+        let file = job % (FILES - 1) + 1;
+let n = job / (FILES - 1);
         let _ =
             writeln!(first, "job(service_{file}_{n}(\"7\"), name = \"job-{job}\", count = {})", job % 5 + 1);
     }
     write(dir.path(), "all.star", &first)?;
-    let mut series = Series::new("covey render");
-    for _ in 0..count.max(1) {
+    let mut times = Samples::default();
+    for _ in 0..count {
         let begun = Instant::now();
         let output = Command::new(binary::covey()?)
             .arg("render")
@@ -49,15 +51,15 @@ pub(crate) fn run(count: usize) -> Result<bool> {
             .stdin(Stdio::null())
             .output()
             .map_err(|why| Error::Missing(format!("covey render: {why}")))?;
-        series.push(begun.elapsed());
+        times.push(millis(begun.elapsed()));
         let jobs = String::from_utf8_lossy(&output.stdout).matches("\"name\"").count();
         if jobs != JOBS {
             let said = String::from_utf8_lossy(&output.stderr).into_owned();
             return Err(Error::Missing(format!("{jobs} jobs instead of {JOBS}: {said}")));
         }
     }
-    println!("  {JOBS} jobs from {LINES} lines in {FILES} files: median {}", millis(series.median()));
-    Ok(show_at_most("worst", series.worst().as_secs_f64() * 1e3, MAX_MS, "ms"))
+    let what = format!("evaluation of {JOBS} jobs in 10,000 lines of Starlark, worst");
+    Ok(vec![Row::new(what, times.max(), Unit::Milliseconds).at_most(MAX_MS)])
 }
 
 fn write(dir: &std::path::Path, name: &str, text: &str) -> Result<()> {

@@ -1,131 +1,196 @@
-//! Samples of durations, and the printing of results and goals.
+//! The results of benchmarks, and the Markdown table that `docs/performance.md` shows.
 
+use std::fmt;
 use std::time::Duration;
 
-/// The samples of one program.
-#[derive(Debug, Default)]
-pub(crate) struct Series {
+/// The unit of a figure.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Unit {
+    /// A number of things, which the row names.
+    Count,
+    Microseconds,
+    Milliseconds,
+    Seconds,
+    Mib,
+    MegabytesPerSecond,
+    Percent,
+}
+
+impl Unit {
+    fn suffix(self) -> &'static str {
+        match self {
+            Unit::Count => "",
+            Unit::Microseconds => " µs",
+            Unit::Milliseconds => " ms",
+            Unit::Seconds => " s",
+            Unit::Mib => " MiB",
+            Unit::MegabytesPerSecond => " MB/s",
+            Unit::Percent => " %",
+        }
+    }
+}
+
+/// A bound for covey's figure.
+#[derive(Clone, Copy, Debug)]
+enum Goal {
+    AtMost(f64),
+    AtLeast(f64),
+    /// A bound for covey's figure divided by that of the peer or baseline.
+    RatioAtMost(f64),
+}
+
+/// The figure of a peer or baseline from the same run, in the unit of its row.
+#[derive(Debug)]
+struct Comparison {
     name: String,
-    samples: Vec<Duration>,
+    value: f64,
 }
 
-impl Series {
-    pub(crate) fn new(name: impl Into<String>) -> Self {
-        Self { name: name.into(), samples: Vec::new() }
-    }
-
-    /// A peer's known result, for machines on which the peer cannot be measured.
-    pub(crate) fn known_result(name: &str, figure: Duration) -> Self {
-        Self { name: format!("{name} (known result)"), samples: vec![figure] }
-    }
-
-    pub(crate) fn push(&mut self, sample: Duration) {
-        self.samples.push(sample);
-    }
-
-    /// The median; zero without samples.
-    pub(crate) fn median(&self) -> Duration {
-        self.quantile(0.5)
-    }
-
-    /// The longest sample; zero without samples.
-    pub(crate) fn worst(&self) -> Duration {
-        self.quantile(1.0)
-    }
-
-    /// Zero without samples.
-    pub(crate) fn quantile(&self, share: f64) -> Duration {
-        let mut sorted = self.samples.clone();
-        sorted.sort_unstable();
-        at_share(&sorted, share).unwrap_or_default()
-    }
+/// One figure of covey, with what it is compared with and its goal. A figure that is NaN was not measured, and meets no goal.
+#[derive(Debug)]
+pub(crate) struct Row {
+    what: String,
+    value: f64,
+    unit: Unit,
+    comparison: Option<Comparison>,
+    goal: Option<Goal>,
 }
 
-/// Prints covey's series, which is the first, with its goal, and the peers' series with the ratio of the medians.
-/// Returns whether the goal is met.
-pub(crate) fn show(series: &[Series], goal: Duration) -> bool {
-    let Some(covey) = series.first() else { return false };
-    let met = !covey.samples.is_empty() && covey.median() <= goal;
-    println!("  {:28} {:>10} {:>10} {:>10} {:>10}   covey/peer", "", "median", "p10", "p90", "worst");
-    for one in series {
-        let ratio = if std::ptr::eq(one, covey) {
-            format!("goal ≤ {} ms: {}", goal.as_millis(), verdict(met))
-        } else {
-            format!("{:.2}", covey.median().as_secs_f64() / one.median().as_secs_f64())
+impl Row {
+    pub(crate) fn new(what: impl Into<String>, value: f64, unit: Unit) -> Self {
+        Self { what: what.into(), value, unit, comparison: None, goal: None }
+    }
+
+    /// A row that counts something that must not happen.
+    pub(crate) fn expect_none(what: &str, count: usize) -> Self {
+        Self::new(what, count as f64, Unit::Count).at_most(0.0)
+    }
+
+    /// Adds the figure of a peer or baseline.
+    pub(crate) fn against(self, name: &str, value: f64) -> Self {
+        Self { comparison: Some(Comparison { name: name.to_owned(), value }), ..self }
+    }
+
+    pub(crate) fn at_most(self, goal: f64) -> Self {
+        Self { goal: Some(Goal::AtMost(goal)), ..self }
+    }
+
+    pub(crate) fn at_least(self, goal: f64) -> Self {
+        Self { goal: Some(Goal::AtLeast(goal)), ..self }
+    }
+
+    /// Sets a goal for covey's figure divided by that of the peer or baseline.
+    pub(crate) fn ratio_at_most(self, goal: f64) -> Self {
+        Self { goal: Some(Goal::RatioAtMost(goal)), ..self }
+    }
+
+    fn ratio(&self) -> Option<f64> {
+        self.comparison.as_ref().map(|other| self.value / other.value)
+    }
+
+    fn misses_goal(&self) -> bool {
+        let is_met = match self.goal {
+            None => true,
+            Some(Goal::AtMost(goal)) => self.value <= goal,
+            Some(Goal::AtLeast(goal)) => self.value >= goal,
+            Some(Goal::RatioAtMost(goal)) => self.ratio().is_some_and(|ratio| ratio <= goal),
         };
-        let [median, p10, p90, worst] = [0.5, 0.1, 0.9, 1.0].map(|share| millis(one.quantile(share)));
-        println!("  {:28} {median:>10} {p10:>10} {p90:>10} {worst:>10}   {ratio}", one.name);
+        !is_met
     }
-    met
+
+    fn figure(&self, value: f64) -> String {
+        if value.is_nan() { NOT_MEASURED.to_owned() } else { number(value) + self.unit.suffix() }
+    }
+
+    fn goal_text(&self) -> Option<String> {
+        self.goal.map(|goal| match goal {
+            Goal::AtMost(0.0) => "0".to_owned(),
+            Goal::AtMost(goal) => format!("≤ {}", self.figure(goal)),
+            Goal::AtLeast(goal) => format!("≥ {}", self.figure(goal)),
+            Goal::RatioAtMost(goal) => format!("≤ {} ×", number(goal)),
+        })
+    }
+
+    /// The cells of the row, for the columns after the benchmark's name.
+    fn cells(&self) -> [String; 7] {
+        let other = self.comparison.as_ref();
+        let met = self.goal.map(|_| if self.misses_goal() { "**no**" } else { "yes" });
+        [
+            self.what.clone(),
+            self.figure(self.value),
+            other.map(|other| other.name.clone()).unwrap_or_default(),
+            other.map(|other| self.figure(other.value)).unwrap_or_default(),
+            self.ratio().filter(|ratio| ratio.is_finite()).map(|ratio| number(ratio) + " ×").unwrap_or_default(),
+            self.goal_text().unwrap_or_default(),
+            met.unwrap_or_default().to_owned(),
+        ]
+    }
 }
 
-/// Like [`show`], with a second goal for covey's worst sample.
-pub(crate) fn show_with_worst(series: &[Series], [median, worst]: [Duration; 2]) -> bool {
-    let longest = series.first().map_or(Duration::MAX, Series::worst);
-    show(series, median)
-        & show_at_most("the worst", longest.as_secs_f64() * 1e3, worst.as_secs_f64() * 1e3, "ms")
+/// The row as a line of the progress output.
+impl fmt::Display for Row {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", self.what, self.figure(self.value))?;
+        if let Some(other) = &self.comparison {
+            write!(f, "; {}: {}", other.name, self.figure(other.value))?;
+        }
+        if let Some(goal) = self.goal_text() {
+            write!(f, " (goal {goal}: {})", if self.misses_goal() { "MISSED" } else { "met" })?;
+        }
+        Ok(())
+    }
 }
 
-/// Prints covey's series, which is the first, and the peers' series. Returns whether covey's median is at most `goal`
-/// times that of the first peer; false without a peer.
-pub(crate) fn show_ratio(series: &[Series], goal: f64) -> bool {
-    let Some(covey) = series.first() else { return false };
-    let mut met = false;
-    for (place, one) in series.iter().enumerate() {
-        let ratio = covey.median().as_secs_f64() / one.median().as_secs_f64();
-        let comparison = match place {
-            0 => String::new(),
-            1 => {
-                met = ratio <= goal;
-                format!("{ratio:.2}   goal ≤ {goal} ×: {}", verdict(met))
-            }
-            _ => format!("{ratio:.2}"),
+/// What one benchmark has returned.
+pub(crate) struct Outcome {
+    pub(crate) benchmark: &'static str,
+    /// `None` if the benchmark could not run.
+    pub(crate) rows: Option<Vec<Row>>,
+}
+
+impl Outcome {
+    /// Whether the benchmark has run and met all its goals.
+    pub(crate) fn is_success(&self) -> bool {
+        self.rows.as_ref().is_some_and(|rows| !rows.iter().any(Row::misses_goal))
+    }
+}
+
+const NOT_MEASURED: &str = "not measured";
+const HEADER: &str = "| benchmark | what is measured | covey | compared with | its figure | ratio | goal | met |\n\
+                      |---|---|--:|---|--:|--:|--:|---|\n";
+
+/// The Markdown table of a run.
+pub(crate) fn table(outcomes: &[Outcome]) -> String {
+    let mut text = HEADER.to_owned();
+    for Outcome { benchmark, rows } in outcomes {
+        let Some(rows) = rows else {
+            text += &format!("| `{benchmark}` | | {NOT_MEASURED} | | | | | **no** |\n");
+            continue;
         };
-        let [p10, p90] = [0.1, 0.9].map(|share| millis(one.quantile(share)));
-        println!("  {:28} {:>10} {p10:>10} {p90:>10}   {comparison}", one.name, millis(one.median()));
+        for row in rows {
+            text += &format!("| `{benchmark}` | {} |\n", row.cells().join(" | "));
+        }
     }
-    met
+    text
 }
 
-/// A duration in milliseconds with one decimal.
-pub(crate) fn millis(duration: Duration) -> String {
-    format!("{:.1} ms", duration.as_secs_f64() * 1e3)
+/// A duration as a figure in [`Unit::Milliseconds`].
+pub(crate) fn millis(duration: Duration) -> f64 {
+    duration.as_secs_f64() * 1e3
 }
 
-/// Prints a value with its upper limit; returns whether it is met.
-pub(crate) fn show_at_most(what: &str, value: f64, goal: f64, unit: &str) -> bool {
-    let met = value <= goal;
-    let places = if goal < 1.0 { 3 } else { 1 };
-    println!("  {what:28} {value:>7.places$} {unit}   goal ≤ {goal} {unit}: {}", verdict(met));
-    met
-}
-
-/// Prints a value with its lower limit; returns whether it is met.
-pub(crate) fn show_at_least(what: &str, value: f64, goal: f64, unit: &str) -> bool {
-    let met = value >= goal;
-    println!("  {what:28} {value:>7.1} {unit}   goal ≥ {goal} {unit}: {}", verdict(met));
-    met
-}
-
-/// Prints whether a condition holds, and returns it.
-pub(crate) fn show_check(what: &str, holds: bool, detail: &str) -> bool {
-    println!("  {what:44} {}   {detail}", if holds { "yes" } else { "NO" });
-    holds
-}
-
-/// Prints the number of things that should not be, and the first one; returns whether there is none.
-pub(crate) fn show_none(what: &str, found: &[impl ToString]) -> bool {
-    let detail = format!("{} {}", found.len(), found.first().map(ToString::to_string).unwrap_or_default());
-    show_check(what, found.is_empty(), &detail)
-}
-
-pub(crate) fn verdict(met: bool) -> &'static str {
-    if met { "met" } else { "MISSED" }
-}
-
-/// The quantile of sorted values.
-pub(crate) fn at_share<T: Copy>(sorted: &[T], share: f64) -> Option<T> {
-    sorted.get((share * sorted.len().saturating_sub(1) as f64).round() as usize).copied()
+/// Formats a number with three significant digits, but with all digits of its whole part and at most four decimals.
+pub(crate) fn number(value: f64) -> String {
+    let decimals = (2.0 - value.abs().log10().floor()).clamp(0.0, 4.0) as usize;
+    let mut text = format!("{value:.decimals$}");
+    if decimals > 0 {
+        return text.trim_end_matches('0').trim_end_matches('.').to_owned();
+    }
+    let first_digit = usize::from(value < 0.0);
+    for comma in (first_digit + 1..text.len().saturating_sub(2)).rev().step_by(3) {
+        text.insert(comma, ',');
+    }
+    text
 }
 
 #[cfg(test)]
@@ -133,13 +198,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_median_is_the_middle_one() {
-        let mut series = Series::new("x");
-        assert_eq!(series.median(), Duration::ZERO);
-        for millis in [9, 1, 5, 7, 3] {
-            series.push(Duration::from_millis(millis));
-        }
-        assert_eq!(series.median(), Duration::from_millis(5));
-        assert_eq!(series.quantile(0.9), Duration::from_millis(9));
+    fn numbers_have_three_significant_digits() {
+        let values = [0.0, 0.022_34, 1.5, 19.96, 100.0, 191.4, 8121.0, 1_298_000.0];
+        assert_eq!(values.map(number), ["0", "0.0223", "1.5", "20", "100", "191", "8,121", "1,298,000"]);
+    }
+
+    #[test]
+    fn the_table_shows_missed_goals_and_missing_results() {
+        let start = || Row::new("start", 20.0, Unit::Milliseconds).against("Docker", 200.0);
+        let rows = vec![
+            start().ratio_at_most(0.5),
+            start().at_most(15.0),
+            Row::new("placed", f64::NAN, Unit::Count).at_least(1.0),
+        ];
+        let outcomes = [Outcome { benchmark: "a", rows: Some(rows) }, Outcome { benchmark: "b", rows: None }];
+        assert_eq!(
+            table(&outcomes).lines().skip(2).collect::<Vec<_>>(),
+            [
+                "| `a` | start | 20 ms | Docker | 200 ms | 0.1 × | ≤ 0.5 × | yes |",
+                "| `a` | start | 20 ms | Docker | 200 ms | 0.1 × | ≤ 15 ms | **no** |",
+                "| `a` | placed | not measured |  |  |  | ≥ 1 | **no** |",
+                "| `b` | | not measured | | | | | **no** |",
+            ]
+        );
+        assert!(!outcomes.iter().any(Outcome::is_success));
     }
 }

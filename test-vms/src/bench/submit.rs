@@ -1,60 +1,48 @@
-//! Time from `covey run --wait` to the running container, with the image present, compared with the equivalent commands
-//! of the peers.
+//! Time from `covey run --wait` to the running container, with the image present, beside `docker run -d` and `crun run -d`.
+//!
+//! All containers have the host's network, new pid, mount, ipc and uts namespaces, and limits for memory and CPU. crun does less
+//! than the others: it has no daemon, no image, no user namespace and no seccomp filter.
 
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use test_vms::Result;
+use test_vms::jobs::server_job;
 use test_vms::node::Node;
 
-use crate::many::server_job;
-use crate::peers::{Docker, Runtime, available, run_silent};
-use crate::report::{Series, show};
+use crate::peers::{Crun, Docker, run_silent};
+use crate::report::{Row, Unit, millis};
+use crate::samples::Samples;
 
-const GOAL: Duration = Duration::from_millis(15);
-/// Docker's known result on this kind of machine, for where it cannot be measured.
-const DOCKER_MS: u64 = 127;
+const MAX_MS: f64 = 15.0;
 
-pub(crate) fn run(count: usize) -> Result<bool> {
+pub(crate) fn run(count: usize) -> Result<Vec<Row>> {
     let node = Node::start()?;
-    let docker = Docker::start();
-    let runtimes = ["crun", "runc"].map(|program| available(program, Runtime::new(program, node.scratch())));
-    let runtimes: Vec<Runtime> = runtimes.into_iter().flatten().collect();
-    let mut all = vec![Series::new("covey run --wait")];
-    match &docker {
-        Ok(docker) => all.push(Series::new(format!("{} run -d", docker.name))),
-        Err(why) => println!("  docker: not measured here ({why}); known result: {DOCKER_MS} ms"),
-    }
-    all.extend(runtimes.iter().map(|runtime| Series::new(format!("{} run -d", runtime.name))));
-
+    let docker = Docker::start()?;
+    let crun = Crun::new(node.scratch())?;
+    let mut covey_times = Samples::default();
+    let mut docker_times = Samples::default();
+    let mut crun_times = Samples::default();
     for round in 0..count {
         let name = format!("s{round}");
-        let mut takes = vec![covey(&node, &name)?];
-        if let Ok(docker) = &docker {
-            takes.push(timed(&mut docker.run(&name))?);
-            docker.remove(&name)?;
-        }
-        for runtime in &runtimes {
-            takes.push(timed(&mut runtime.run(&name)?)?);
-            runtime.delete(&name)?;
-        }
-        all.iter_mut().zip(takes).for_each(|(series, took)| series.push(took));
+        let file = node.job_file(&name, &server_job(&name, None))?.display().to_string();
+        covey_times.push(timed_ms(&mut node.covey(&["run", &file, "--wait"]))?);
+        node.stop(&name)?;
+        docker_times.push(timed_ms(&mut docker.run(&name))?);
+        docker.remove(&name)?;
+        crun_times.push(timed_ms(&mut crun.run(&name)?)?);
+        crun.delete(&name)?;
     }
-    println!("  (all: host network; new pid, mount, ipc and uts namespaces; memory and CPU limits;");
-    println!("   crun and runc only: no daemon, no image, no user namespace, no seccomp)");
-    Ok(show(&all, GOAL))
+    let row = || Row::new("from the command to a running container", covey_times.median(), Unit::Milliseconds);
+    Ok(vec![
+        row().against(&docker.name, docker_times.median()).at_most(MAX_MS),
+        row().against(&crun.name, crun_times.median()),
+    ])
 }
 
-fn covey(node: &Node, name: &str) -> Result<Duration> {
-    let file = node.job_file(name, &server_job(name, None))?.display().to_string();
-    let took = timed(&mut node.covey(&["run", &file, "--wait"]))?;
-    node.stop(name)?;
-    Ok(took)
-}
-
-/// Runs a command that must succeed; returns its duration.
-fn timed(command: &mut Command) -> Result<Duration> {
+/// Runs a command that must succeed, and returns its duration in milliseconds.
+fn timed_ms(command: &mut Command) -> Result<f64> {
     let begun = Instant::now();
     run_silent(command)?;
-    Ok(begun.elapsed())
+    Ok(millis(begun.elapsed()))
 }

@@ -1,5 +1,5 @@
-//! The site of `examples/` gets HTTPS on all public nodes, from a real ACME server and a real Caddy. The benchmark `domain` has
-//! the updates and the crash.
+//! The site of `examples/` gets HTTPS on all public nodes, from a real ACME server and a real Caddy. The scenario
+//! `long::domains` adds updates and a power loss.
 
 use std::io::{self, BufReader, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};

@@ -75,6 +75,16 @@ impl Cell {
         Self::create(kind, story, hosts, TIMEOUT)
     }
 
+    /// The same with hosts that are namespaces, and with any changes to the lab's configuration.
+    pub(crate) fn with_lab(story: &str, hosts: u32, adjust: impl Fn(&mut LabConfig)) -> Self {
+        let adjusted = |name: &str, hosts, binary| {
+            let mut config = LabConfig::new(name, hosts, binary);
+            adjust(&mut config);
+            config
+        };
+        Self::create(adjusted, story, hosts, TIMEOUT)
+    }
+
     /// The same with virtual machines.
     pub(crate) fn with_vms(story: &str, hosts: u32) -> Self {
         Self::create(LabConfig::with_vms, story, hosts, VM_TIMEOUT)

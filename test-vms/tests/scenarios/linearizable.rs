@@ -4,9 +4,6 @@
 mod checker;
 mod client;
 mod model;
-#[allow(dead_code)]
-#[path = "../../src/bench/random.rs"]
-mod random;
 
 use std::thread;
 

@@ -26,6 +26,7 @@ mod install;
 mod job_lifecycle;
 mod ledger_damaged;
 mod linearizable;
+mod long;
 mod memory_shrinks;
 mod metrics;
 mod names;

@@ -3,17 +3,18 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use serde_json::Value;
-use test_vms::lab::LabConfig;
+use test_vms::jobs::items;
 use test_vms::process::KillOnDrop;
 use test_vms::servers::postgres_image;
 use test_vms::{Error, Result, scratch};
 
 use super::{Cell, lab_config, timed, wait};
-use crate::report::{Series, show_at_most, show_check, show_ratio};
+use crate::peers::{output, unavailable};
+use crate::report::{Row, Unit};
+use crate::samples::{Paired, Samples};
 
 const MAX_RATIO: f64 = 1.2;
 const MAX_PAUSE_MS: f64 = 1000.0;
@@ -45,22 +46,25 @@ struct Site {
     password: String,
 }
 
-pub(crate) fn run(mib: usize) -> Result<bool> {
-    let mut config = LabConfig { hosts: 2, ..lab_config()? };
+pub(crate) fn run(mib: usize) -> Result<Vec<Row>> {
+let version = output(Command::new("restic").arg("version")).map_err(unavailable("restic"))?;
+let restic = version.split(' ').take(2).collect::<Vec<_>>().join(" ");
+    let mut config = lab_config(2)?;
     config.limits.disk_bytes = (2048 + 4 * mib as u64) << 20;
-    let cell = Cell::create(config, scratch()?)?.0;
+    let cell = Cell::create(&config, scratch()?)?;
     let site = Site { password: cell.file("password", "correct horse")?.display().to_string(), cell };
     let scale = (mib.saturating_sub(EMPTY_MIB) / SCALE_MIB).max(1);
     site.start_database(scale)?;
     let writer =
         site.cell.exec("h1", "covey")?.args(WRITER).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
     let _writer = KillOnDrop(writer.map_err(Error::context("run pgbench"))?);
-    site.measure(scale)
+    site.measure(scale, &restic)
 }
 
 impl Site {
     fn start_database(&self, scale: usize) -> Result<()> {
-        let (cell, image) = (&self.cell, postgres_image());
+        let cell = &self.cell;
+let image = postgres_image();
         cell.covey("h1", &["image", "load", &image.path().to_string_lossy(), "--name", &image.name])?;
         cell.submit("h1", "db.toml", JOB, &["--wait", "--timeout", "180s"])?;
         cell.covey(
@@ -92,39 +96,25 @@ impl Site {
         timed(self.cell.exec("h1", "covey")?.args(words))
     }
 
-    fn measure(&self, scale: usize) -> Result<bool> {
-        let version = self.cell.exec("h1", "restic")?.arg("version").output();
-        let version = String::from_utf8_lossy(&version.map(|it| it.stdout).unwrap_or_default()).into_owned();
-        let restic = version.split(' ').take(2).collect::<Vec<_>>().join(" ");
-        let pair = |what: &str| [Series::new(what), Series::new(restic.clone())];
-        let (mut first, mut second, mut restores) =
-            (pair("backup"), pair("backup, 1 % changed"), pair("restore on another node"));
-        let (store, mut backups) = (self.cell.files.path().join("store"), Vec::new());
-        let backup = format!("backup {}/data/volumes/root/db/0/data", self.cell.dir("h1").display());
+    /// `restic` is the name and version of the peer.
+    fn measure(&self, scale: usize, restic: &str) -> Result<Vec<Row>> {
+        let store = self.cell.files.path().join("store");
+        let restic_backup = format!("backup {}/data/volumes/root/db/0/data", self.cell.dir("h1").display());
+        let mut first = Paired::default();
+        let mut second = Paired::default();
+        let mut backups = Vec::new();
         for _ in 0..ROUNDS {
-            let _ = fs::remove_dir_all(&store);
-            fs::create_dir(&store).map_err(Error::file("create", &store))?;
-            self.covey(&[
-                "volume",
-                "store",
-                "set",
-                &store.to_string_lossy(),
-                "--password-file",
-                &self.password,
-            ])?;
-            self.restic("h1", &store, "init")?;
-            for [covey, restic] in [&mut first, &mut second] {
-                covey.push(self.covey(&["volume", "backup", "db/0"])?);
-                restic.push(self.restic("h1", &store, &backup)?);
+            self.create_store(&store)?;
+            for times in [&mut first, &mut second] {
+                times.covey.push(self.covey(&["volume", "backup", "db/0"])?.as_secs_f64());
+                times.other.push(self.restic("h1", &store, &restic_backup)?.as_secs_f64());
                 // Each unit of the scale has 100,000 rows.
                 self.sql(&format!(
                     "update pgbench_accounts set filler = md5(random()::text) where aid <= {scale}000"
                 ))?;
                 self.sql("checkpoint")?;
             }
-            backups.extend(
-                super::items(self.cell.json("h1", &["volume", "backups", "db/0"])?).into_iter().rev(),
-            );
+            backups.extend(items(self.cell.json("h1", &["volume", "backups", "db/0"])?).into_iter().rev());
         }
         let last = backups.last().cloned().unwrap_or_default();
         let time = last["time"].as_str().unwrap_or_default();
@@ -132,33 +122,52 @@ impl Site {
         let committed = self
             .sql(&format!("select count(*) - 1 from pgbench_history where mtime < timestamptz '{time}'"))?;
         self.cell.stop("h1", "db")?;
-        let (target, mut flushed) =
-            (self.cell.dir("h2").join("data/restic"), Series::new("restic, then sync"));
-        let shell = |script: &str| -> Result<Duration> {
-            timed(self.cell.exec("h2", "sh")?.args(["-c", script]).arg(&target))
+        let restores = self.restore(&store)?;
+        self.check_restored(&committed)?;
+
+        let pauses: Samples =
+            backups.iter().map(|backup| backup["pause_ms"].as_f64().unwrap_or(f64::NAN)).collect();
+        let mib = last["bytes"].as_u64().unwrap_or_default() >> 20;
+        let row = |what: &str, times: &Paired| {
+            Row::new(what, times.covey.median(), Unit::Seconds)
+                .against(restic, times.other.median())
+                .ratio_at_most(MAX_RATIO)
         };
-        for _ in 0..ROUNDS {
-            self.covey(&["volume", "rm", "db/0"])?;
-            let took = self.restic("h2", &store, &format!("restore latest --target {}", target.display()))?;
-            restores[1].push(took);
-            // covey returns when the data is on the disk, restic before.
-            flushed.push(took + shell(r#"sync -f "$0""#)?);
-            shell(r#"rm -r "$0" && sync -f "${0%/*}""#)?;
-            restores[0].push(self.covey(&["volume", "restore", "db/0", "--on", "h2", "--replace"])?);
-        }
-        let [covey, restic] = restores;
-        println!("  the volume has {} MiB", last["bytes"].as_u64().unwrap_or(0) >> 20);
-        let met = show_ratio(&first, MAX_RATIO)
-            & show_ratio(&second, MAX_RATIO)
-            & show_ratio(&[covey, restic, flushed], MAX_RATIO);
-        let pause = |backup: &Value| backup["pause_ms"].as_f64().unwrap_or(f64::INFINITY);
-        let longest = backups.iter().map(pause).fold(0.0, f64::max);
-        Ok(met
-            & show_at_most("the longest pause", longest, MAX_PAUSE_MS, "ms")
-            & self.check_restored(&committed)?)
+        Ok(vec![
+            row(&format!("backup of a busy PostgreSQL volume of {mib} MiB"), &first),
+            row("the next backup, after 1 % of the rows have changed", &second),
+            row("restore on another node", &restores),
+            Row::new("pause of the database during a backup, worst", pauses.max(), Unit::Milliseconds)
+                .at_most(MAX_PAUSE_MS),
+        ])
     }
 
-    fn check_restored(&self, committed: &str) -> Result<bool> {
+    /// Creates an empty store for covey, with an empty repository for restic in it.
+    fn create_store(&self, store: &Path) -> Result<()> {
+        if store.exists() {
+            fs::remove_dir_all(store).map_err(Error::file("remove", store))?;
+        }
+        fs::create_dir(store).map_err(Error::file("create", store))?;
+        self.covey(&["volume", "store", "set", &store.to_string_lossy(), "--password-file", &self.password])?;
+        self.restic("h1", store, "init").map(drop)
+    }
+
+    /// Restores the last backup on the second host. covey returns when the data is on the disk, restic before that.
+    fn restore(&self, store: &Path) -> Result<Paired> {
+        let target = self.cell.dir("h2").join("data/restic");
+        let restic_restore = format!("restore latest --target {}", target.display());
+        let mut times = Paired::default();
+        for _ in 0..ROUNDS {
+            self.covey(&["volume", "rm", "db/0"])?;
+            times.other.push(self.restic("h2", store, &restic_restore)?.as_secs_f64());
+            output(self.cell.exec("h2", "sh")?.args(["-c", r#"rm -r "$0" && sync -f "${0%/*}""#]).arg(&target))?;
+            times.covey.push(self.covey(&["volume", "restore", "db/0", "--on", "h2", "--replace"])?.as_secs_f64());
+        }
+        Ok(times)
+    }
+
+    /// Fails unless the database starts on the second host, is consistent, and has all committed rows.
+    fn check_restored(&self, committed: &str) -> Result<()> {
         self.cell.submit("h1", "db.toml", JOB, &["--wait", "--timeout", "180s"])?;
         let node = self.cell.json("h1", &["task", "db/0"])?["node"].take();
         let sums = "(select sum(delta) from pgbench_history) = (select sum(abalance) from pgbench_accounts)";
@@ -166,12 +175,11 @@ impl Site {
             "select count(*) >= {committed} and {committed} > 0 and {sums}, count(*) from pgbench_history"
         );
         let answer = wait("the database answers", || self.sql(&query).map_err(|why| why.to_string()))?;
-        let detail =
-            format!("{} rows on {node}; {committed} were committed", answer.get(2..).unwrap_or_default());
-        Ok(show_check(
-            "it starts there, with all committed rows",
-            node == "h2" && answer.starts_with("t|"),
-            &detail,
-        ))
+        if node == "h2" && answer.starts_with("t|") {
+            return Ok(());
+        }
+        Err(Error::Missing(format!(
+            "the restored database is wrong: on {node} its check returns {answer}; {committed} rows were committed"
+        )))
     }
 }

@@ -1,13 +1,11 @@
-//! Compose files: how soon one is healthy, beside `docker-compose`; and whether published ones run.
+//! Time from a Compose file until all its services are healthy: covey on three hosts, and Docker Compose on one.
 
-mod published;
+use test_vms::Result;
 
-use test_vms::lab::LabConfig;
-use test_vms::{Result, scratch};
-
-use super::{Cell, lab_config, timed, wait};
-use crate::peers::{Swarm, output};
-use crate::report::{Series, show_ratio};
+use super::{Cell, timed, wait};
+use crate::peers::{Swarm, output, upstream_version};
+use crate::report::{Row, Unit};
+use crate::samples::Paired;
 
 /// Three levels of dependencies. The short interval is for Docker, whose first check comes after it.
 const FILE: &str = r#"
@@ -27,33 +25,26 @@ services:
 volumes: { data: }
 "#;
 
-pub(crate) fn run(count: usize) -> Result<bool> {
-    let mut config = LabConfig { hosts: 3, ..lab_config()? };
-    // For the images of the published files.
-    config.limits.disk_bytes = 8 << 30;
-    let (cell, _) = Cell::create(config, scratch()?)?;
-    Ok(beside_docker(&cell, count)? & published::run(&cell)?)
-}
-
-fn beside_docker(cell: &Cell, count: usize) -> Result<bool> {
-    let file = cell.file("compose.yaml", FILE)?.display().to_string();
+pub(crate) fn run(count: usize) -> Result<Vec<Row>> {
     let engine = Swarm::engines(1)?;
     let version = output(engine.compose()?.args(["version", "--short"]))?;
-    let peer = format!("docker-compose {} with {}", version.trim(), engine.name.replace(" swarm", ""));
-    let mut series = [Series::new("covey"), Series::new(peer)];
-    // The first round is not counted: in it the images reach the hosts, and the volumes are made.
+    let cell = Cell::up(3)?;
+    let file = cell.file("compose.yaml", FILE)?.display().to_string();
+    let mut times = Paired::default();
     for round in 0..=count {
-        let own = timed(cell.exec("h1", "covey")?.args(["run", &file, "--wait", "--timeout", "1m"]))?;
-        remove(cell, "shop")?;
-        let theirs = timed(engine.compose()?.args(["-f", &file, "up", "--wait"]))?;
+        let covey = timed(cell.exec("h1", "covey")?.args(["run", &file, "--wait", "--timeout", "1m"]))?;
+        remove(&cell, "shop")?;
+        let docker = timed(engine.compose()?.args(["-f", &file, "up", "--wait"]))?;
         output(engine.compose()?.args(["-f", &file, "down"]))?;
-        series
-            .iter_mut()
-            .zip([own, theirs])
-            .filter(|_| round > 0)
-            .for_each(|(series, time)| series.push(time));
+        // The first round is not counted, because it brings the images to the hosts and creates the volumes.
+        if round > 0 {
+            times.covey.push(covey.as_secs_f64());
+            times.other.push(docker.as_secs_f64());
+        }
     }
-    Ok(show_ratio(&series, 1.0))
+    let row = Row::new("from a Compose file to four healthy services", times.covey.median(), Unit::Seconds);
+    let peer = format!("Docker Compose {}", upstream_version(&version));
+    Ok(vec![row.against(&peer, times.other.median()).ratio_at_most(1.0)])
 }
 
 /// Removes a stack, and waits until no node has a task.

@@ -7,52 +7,64 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 use test_vms::{Error, Result};
 
-use super::{Cell, HOSTS, POLL_INTERVAL, SWARM_CRASHES, TIMEOUT, swarm, swarm_series};
-use crate::report::{Series, show_with_worst};
+use super::{Cell, HOSTS, POLL_INTERVAL, TIMEOUT};
+use crate::peers::Swarm;
+use crate::report::{Row, Unit};
+use crate::samples::Samples;
 
-/// Median and worst; the same if the host was the placer.
-const GOALS: [[Duration; 2]; 2] =
-    [[Duration::from_secs(2), Duration::from_secs(3)], [Duration::from_secs(3), Duration::from_secs(4)]];
-const SWARM_RESULT: Duration = Duration::from_millis(12_100);
+const MAX_MEDIAN_SECONDS: f64 = 2.0;
+const MAX_WORST_SECONDS: f64 = 3.0;
+/// How much longer it may take if the lost host was the placer.
+const MAX_ELECTION_SECONDS: f64 = 1.0;
 const TASKS: usize = 50;
 
-pub(crate) fn run(count: usize) -> Result<bool> {
-    let (cell, _) = Cell::up()?;
-    let mut swarm = swarm();
-    let mut all = ["not the placer", "the placer"]
-        .map(|which| [Series::new(format!("covey, {which}")), swarm_series(swarm.as_ref(), SWARM_RESULT)]);
+pub(crate) fn run(count: usize) -> Result<Vec<Row>> {
+    let cell = Cell::up(HOSTS)?;
+    let mut node_lost = Samples::default();
+    let mut placer_lost = Samples::default();
     for round in 0..count {
-        for (which, [covey, docker]) in all.iter_mut().enumerate() {
-            let pick = |leader: &str, others: &[&str]| match which {
-                0 => others[round % others.len()].to_owned(),
-                _ => leader.to_owned(),
-            };
-            cell.run("h1", "web", TASKS)?;
-            let placer = cell.placer("h1")?;
-            let victim = pick(&placer, &cell.others(&placer));
-            covey.push(once(&cell, &victim, &placer)?);
-            cell.boot(&victim, None)?;
-            cell.wait_whole()?;
-            cell.stop("h1", "web")?;
-
-            if let Some(swarm) = swarm.as_mut().filter(|_| round < SWARM_CRASHES) {
-                swarm.run("h1", "web", TASKS)?;
-                let leader = swarm.leader()?;
-                let victim = pick(&leader, &swarm.others(&leader));
-                docker.push(swarm.crash_host(&victim, &leader, "web", TASKS)?);
-                swarm.restore_host(&victim)?;
-                swarm.remove("h1", "web")?;
-            }
-        }
+        node_lost.push(crash_and_restore(&cell, |placer| {
+            let others = cell.others(placer);
+            others[round % others.len()].to_owned()
+        })?);
+        placer_lost.push(crash_and_restore(&cell, str::to_owned)?);
     }
-    println!(
-        "  (from the power loss until all {TASKS} tasks run on other hosts; polled every {} ms)",
-        POLL_INTERVAL.as_millis()
-    );
-    Ok(all.iter().zip(GOALS).fold(true, |met, (series, goals)| met & show_with_worst(series, goals)))
+    drop(cell);
+
+    // Swarm's timers determine its time, and it is long, so it is measured once.
+    let swarm = Swarm::up(HOSTS)?;
+    swarm.run("h1", "web", TASKS)?;
+    let leader = swarm.leader()?;
+    let swarm_time = swarm.crash_host(swarm.others(&leader)[0], &leader, "web", TASKS)?;
+
+    let node = "a machine loses power, to its tasks running elsewhere";
+    let placer = "the placer's machine loses power, to its tasks running elsewhere";
+    Ok(vec![
+        Row::new(node, node_lost.median(), Unit::Seconds)
+            .against(&swarm.name, swarm_time.as_secs_f64())
+            .at_most(MAX_MEDIAN_SECONDS),
+        Row::new(format!("{node}, worst"), node_lost.max(), Unit::Seconds).at_most(MAX_WORST_SECONDS),
+        Row::new(placer, placer_lost.median(), Unit::Seconds)
+            .against("another machine", node_lost.median())
+            .at_most(MAX_MEDIAN_SECONDS + MAX_ELECTION_SECONDS),
+        Row::new(format!("{placer}, worst"), placer_lost.max(), Unit::Seconds)
+            .at_most(MAX_WORST_SECONDS + MAX_ELECTION_SECONDS),
+    ])
 }
 
-fn once(cell: &Cell, victim: &str, placer: &str) -> Result<Duration> {
+/// One round, which returns the measured seconds. `choose_victim` gets the name of the placer.
+fn crash_and_restore(cell: &Cell, choose_victim: impl Fn(&str) -> String) -> Result<f64> {
+    cell.run("h1", "web", TASKS)?;
+    let placer = cell.placer("h1")?;
+    let victim = choose_victim(&placer);
+    let took = time_to_move(cell, &victim, &placer)?;
+    cell.boot(&victim, None)?;
+    cell.wait_whole()?;
+    cell.stop("h1", "web")?;
+    Ok(took.as_secs_f64())
+}
+
+fn time_to_move(cell: &Cell, victim: &str, placer: &str) -> Result<Duration> {
     let watch = cell.others(victim).into_iter().find(|host| *host != placer).unwrap_or("h1");
     let there = cell.tasks(watch, "web")?.iter().filter(|task| task["node"] == victim).count();
     if there != TASKS / HOSTS as usize {

@@ -2,22 +2,21 @@
 
 use std::time::{Duration, Instant};
 
-use test_vms::{Error, Result};
+use test_vms::Result;
+use test_vms::wait::until;
 
-use super::{Cell, SWARM_CRASHES, TIMEOUT, swarm, swarm_series, timed};
-use crate::report::{Series, show_with_worst};
+use super::{Cell, HOSTS, TIMEOUT, timed};
+use crate::peers::Swarm;
+use crate::report::{Row, Unit};
+use crate::samples::Samples;
 
-/// Median and worst.
-const GOALS: [Duration; 2] = [Duration::from_millis(700), Duration::from_millis(1500)];
-const SWARM_RESULT: Duration = Duration::from_secs(22);
+const MAX_MEDIAN_SECONDS: f64 = 0.7;
+const MAX_WORST_SECONDS: f64 = 1.5;
 
-pub(crate) fn run(count: usize) -> Result<bool> {
-    let (cell, _) = Cell::up()?;
-    let mut swarm = swarm();
+pub(crate) fn run(count: usize) -> Result<Vec<Row>> {
+    let cell = Cell::up(HOSTS)?;
     cell.run("h1", "first", 1)?;
-    let mut series = Series::new("covey run");
-    let mut docker = swarm_series(swarm.as_ref(), SWARM_RESULT);
-    let mut refused = 0;
+    let mut times = Samples::default();
     for round in 0..count {
         let placer = cell.placer("h1")?;
         let others = cell.others(&placer);
@@ -25,28 +24,25 @@ pub(crate) fn run(count: usize) -> Result<bool> {
         let job = cell.job(&format!("p{round}"), 1)?;
         cell.crash(&placer)?;
         let begun = Instant::now();
-        loop {
-            let mut covey = cell.exec(through, "covey")?;
-            match timed(covey.arg("run").arg(&job)) {
-                Ok(_) => break,
-                Err(why) if begun.elapsed() > TIMEOUT => {
-                    return Err(Error::Missing(format!("no job was accepted within a minute: {why}")));
-                }
-                Err(_) => refused += 1,
-            }
-        }
-        series.push(begun.elapsed());
+        until("a job is accepted", TIMEOUT, Duration::ZERO, || {
+            Ok(timed(cell.exec(through, "covey")?.arg("run").arg(&job)).map_err(String::from))
+        })?;
+        times.push(begun.elapsed().as_secs_f64());
         cell.boot(&placer, None)?;
         cell.wait_whole()?;
-
-        if let Some(swarm) = swarm.as_mut().filter(|_| round < SWARM_CRASHES) {
-            let leader = swarm.leader()?;
-            let others = swarm.others(&leader);
-            let through = others[round % others.len()];
-            docker.push(swarm.crash_leader(&leader, through, &format!("p{round}"))?);
-            swarm.restore_host(&leader)?;
-        }
     }
-    println!("  ({refused} requests were refused before; 0 means that no retry was needed)");
-    Ok(show_with_worst(&[series, docker], GOALS))
+    drop(cell);
+
+    // Swarm's timers determine its time, and it is long, so it is measured once.
+    let swarm = Swarm::up(HOSTS)?;
+    let leader = swarm.leader()?;
+    let swarm_time = swarm.crash_leader(&leader, swarm.others(&leader)[0], "next")?;
+
+    let what = "the leader is lost, to the next job accepted";
+    Ok(vec![
+        Row::new(what, times.median(), Unit::Seconds)
+            .against(&swarm.name, swarm_time.as_secs_f64())
+            .at_most(MAX_MEDIAN_SECONDS),
+        Row::new(format!("{what}, worst"), times.max(), Unit::Seconds).at_most(MAX_WORST_SECONDS),
+    ])
 }

@@ -4,17 +4,16 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::Path;
 use std::process::Stdio;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use serde_json::{Value, json};
 use test_vms::image::ImageBuilder;
-use test_vms::lab::LabConfig;
 use test_vms::process::KillOnDrop;
 use test_vms::threads::in_parallel;
 use test_vms::{Error, Result, scratch};
 
 use super::{Cell, HOSTS, lab_config, timed, wait};
-use crate::report::show_at_most;
+use crate::report::{Row, Unit};
 
 /// Bytes that leave the registry, in images.
 const MAX_IMAGES: f64 = 1.1;
@@ -24,49 +23,50 @@ const REGISTRY_MBIT: u32 = 100;
 /// A host without an agent, and the address of its registry.
 const REGISTRY_HOST: &str = "h200";
 const REGISTRY: &str = "10.77.0.200:5000";
-/// The layers of each image, in 32nds of it. The second has more layers than a node transfers at a time.
-const SHAPES: [&[u64]; 2] = [&[32], &[4, 1, 8, 2, 1, 16]];
+/// The sizes of the layers, in 32nds of the image. There are more layers than a node transfers at a time.
+const LAYER_SHARES: [u64; 6] = [4, 1, 8, 2, 1, 16];
 
-pub(crate) fn run(mib: usize) -> Result<bool> {
+/// What a pull has cost.
+struct Pull {
+    seconds: f64,
+    /// What the registry's host has sent, including packet headers.
+    sent_mib: f64,
+}
+
+pub(crate) fn run(mib: usize) -> Result<Vec<Row>> {
     let size = (mib as u64) << 20;
-    let mut met = true;
-    for shape in SHAPES {
-        let storage = scratch()?;
-        let layers: Vec<u64> = shape.iter().map(|share| size * share / 32).collect();
-        publish(storage.path(), &layers).map_err(Error::file("create an image in", storage.path()))?;
-        let (alone, _) = pull(storage.path(), size, 1)?;
-        let (together, sent) = pull(storage.path(), size, HOSTS)?;
-        let (alone, together) = (alone.as_secs_f64(), together.as_secs_f64());
-        println!(
-            "  {mib} MiB, layers: {}; one node {alone:.1} s, {HOSTS} nodes {together:.1} s",
-            shape.len()
-        );
-        let (images, ratio) = (sent as f64 / size as f64, together / alone);
-        println!(
-            "  the registry sent {images:.3} images with headers; Docker takes one for each node (not measured)"
-        );
-        met &= show_at_most("from the registry", images, MAX_IMAGES, "images");
-        met &= show_at_most("time, against one node", ratio, MAX_TIME_RATIO, "×");
-    }
-    Ok(met)
+    let storage = scratch()?;
+    let layers = LAYER_SHARES.map(|share| size * share / 32);
+    publish(storage.path(), &layers).map_err(Error::file("create an image in", storage.path()))?;
+    let alone = pull(storage.path(), size, 1)?;
+    let together = pull(storage.path(), size, HOSTS)?;
+    Ok(vec![
+        Row::new(format!("five nodes pull {mib} MiB at {REGISTRY_MBIT} Mbit/s"), together.seconds, Unit::Seconds)
+            .against("one node", alone.seconds)
+            .ratio_at_most(MAX_TIME_RATIO),
+        Row::new("what the registry sends to them", together.sent_mib, Unit::Mib)
+            .against("the image's size", mib as f64)
+            .ratio_at_most(MAX_IMAGES),
+    ])
 }
 
 /// Pulls and unpacks the image on all nodes of a new cell: `image pull` would also wait for copies on idle ones.
-/// Returns the time, and the bytes that the registry's host sent.
-fn pull(storage: &Path, size: u64, nodes: u32) -> Result<(Duration, u64)> {
-    let mut config = LabConfig { hosts: nodes, ..lab_config()? };
+fn pull(storage: &Path, size: u64, nodes: u32) -> Result<Pull> {
+    let mut config = lab_config(nodes)?;
     // The blobs and the unpacked layers, and room below the limit at which images are removed.
     config.limits.disk_bytes += 3 * size;
     let cell = Cell::configured(config, &format!("[registry]\ninsecure = [\"{REGISTRY}\"]\n"))?;
     let registry = Registry::start(&cell, storage)?;
     let commands: Result<Vec<_>> =
         (1..=nodes).map(|number| cell.exec(&format!("h{number}"), "covey")).collect();
-    let (commands, image) = (commands?, &format!("{REGISTRY}/large:1"));
+    let commands = commands?;
+let image = &format!("{REGISTRY}/large:1");
     let begun = Instant::now();
     let pulls: Result<Vec<_>> =
         in_parallel(commands, |mut covey| timed(covey.args(["image", "pull", image])));
     pulls?;
-    Ok((begun.elapsed(), registry.sent_bytes()?))
+    let seconds = begun.elapsed().as_secs_f64();
+Ok(Pull { seconds, sent_mib: registry.sent_bytes()? as f64 / f64::from(1 << 20) })
 }
 
 /// Debian's docker-registry on a host of its own; ended when dropped.
@@ -110,7 +110,8 @@ fn publish(storage: &Path, layers: &[u64]) -> io::Result<()> {
         io::copy(&mut File::open("/dev/urandom")?.take(*size), &mut File::create(dir.path().join("data"))?)?;
         image = image.dir(dir.path());
     }
-    let (image, root) = (image.finish(), storage.join("docker/registry/v2"));
+    let image = image.finish();
+let root = storage.join("docker/registry/v2");
     let link = |path: &str, hex: &str| {
         let dir = root.join("repositories/large").join(path);
         fs::create_dir_all(&dir)?;

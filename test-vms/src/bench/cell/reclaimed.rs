@@ -2,21 +2,24 @@
 //! limits. Measures which share of all work ran in reclaimed resources, and the latency of the services.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
-use std::process::{Command, Stdio};
+use std::process::{Child, Stdio};
 use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use test_vms::jobs::{items, local_address};
+use test_vms::random::Random;
 use test_vms::threads::joined;
 use test_vms::{Error, Result};
 
-use super::{Cell, HOSTS, items, wait};
+use super::{Cell, HOSTS, lab_config, wait};
 use crate::affinity;
 use crate::http_load::{HttpRequest, poisson};
-use crate::paired_samples::quantile;
-use crate::random::Random;
-use crate::report::{show_at_least, show_at_most, show_check, show_none};
+use crate::peers::output;
+use crate::report::{Row, Unit};
+use crate::samples::Samples;
+use crate::service::job;
 
 /// The argument that makes `covey-bench` act as the clients of a service; its address and the number of seconds follow.
 pub(crate) const CLIENTS_FLAG: &str = "--users-of";
@@ -27,238 +30,183 @@ const CPU_MILLI: u64 = 200;
 const MEMORY_BYTES: u64 = 1 << 30;
 const CONFIG: &str =
     "capacity = { cpu = 0.2 }\nestimate = { preset = \"normal\", hold = \"10s\", horizon = \"600s\" }\n";
-/// CPU limit, memory limit, and allocated MiB of each service. There is one on each host, and its limits are nearly the
-/// whole node.
-const SERVICE: (&str, &str, u64) = ("170m", "800MiB", 160);
-/// The load of a service: between 0.013 and 0.053 CPUs, with a period of 100 seconds.
-const LOAD_PATH: &str = "/wave?low=0.013&high=0.053&period=100&seconds=86400";
-/// CPU limit, memory limit, allocated MiB and number of the batch tasks: more than can ever run.
-const BATCH: (&str, &str, u64, usize) = ("20m", "96MiB", 80, 60);
+/// The MiB that each service allocates, of its limit of 800.
+const SERVICE_MIB: u64 = 160;
+/// The MiB that each batch task allocates, of its limit of 96.
+const BATCH_MIB: u64 = 80;
+/// More batch tasks than can ever run.
+const BATCH_TASKS: usize = 60;
+/// The load of a service varies between 0.013 and 0.053 CPUs with this period.
+const PERIOD: Duration = Duration::from_secs(100);
 
 const MIN_RECLAIMED_PERCENT: f64 = 30.0;
 /// Maximum p99 latency of the services, relative to the services alone.
 const MAX_P99_RATIO: f64 = 1.5;
-/// Seconds of load without batch tasks, before and after the measurement: one period of the services' load each.
-const ALONE_SECONDS: u64 = 100;
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
 
-/// `count` is the duration in minutes.
-pub(crate) fn run(count: usize) -> Result<bool> {
-    let cell = Cell::up_with(MEMORY_BYTES, CONFIG)?;
+/// The services run alone for one period of their load, and then beside batch tasks for `count` periods.
+pub(crate) fn run(count: usize) -> Result<Vec<Row>> {
+    let mut config = lab_config(HOSTS)?;
+    config.limits.memory_bytes = MEMORY_BYTES;
+    let cell = Cell::configured(config, CONFIG)?;
     cell.production_first()?;
     affinity::pin_hosts(&cell)?;
-    let through = "h1";
-    submit(&cell, "web", "production", (SERVICE.0, SERVICE.1, HOSTS as usize))?;
-    let web = wait("all services run", || running(&cell, "web", HOSTS as usize))?;
-    let before = container_ids(&web);
-    for task in &web {
-        http_get(&cell, task, &format!("/alloc?mib={}", SERVICE.2))?;
-        http_get(&cell, task, LOAD_PATH)?;
+    // Each host gets one service, whose limits are nearly the whole node.
+    cell.submit("h1", "web.toml", &job("web", "production", HOSTS as usize, "170m", "800MiB"), &[])?;
+    let services = running_services(&cell)?;
+    for task in &services {
+        http_get(&cell, task, &format!("/alloc?mib={SERVICE_MIB}"))?;
+        http_get(&cell, task, &format!("/wave?low=0.013&high=0.053&period={}&seconds=86400", PERIOD.as_secs()))?;
     }
-    let alone = run_clients(&cell, &web, ALONE_SECONDS)?;
-    submit(&cell, "crunch", "batch", (BATCH.0, BATCH.1, BATCH.3))?;
-    let length = Duration::from_secs(60 * count as u64);
-    let mut work = UsedResources::default();
+    let alone = run_clients(&cell, &services, PERIOD)?;
+
+    cell.submit("h1", "crunch.toml", &job("crunch", "batch", BATCH_TASKS, "20m", "96MiB"), &[])?;
+    let length = PERIOD * count as u32;
+    let mut cpu = Work::new("cpu_milli", CPU_MILLI);
+    let mut memory = Work::new("memory_bytes", MEMORY_BYTES);
     let beside = thread::scope(|scope| {
-        let users = scope.spawn(|| run_clients(&cell, &web, length.as_secs()));
-        let (begun, mut requested) = (Instant::now(), BTreeSet::new());
+        let cell = &cell;
+        let clients = scope.spawn(|| run_clients(cell, &services, length));
+        let begun = Instant::now();
+        let mut loaded = BTreeSet::new();
         while begun.elapsed() < length {
-            let tasks = items(cell.json(through, &["tasks"])?);
-            for task in tasks.iter().filter(|task| task["job"] == "crunch" && task["state"] == "running") {
-                // Each container gets the requests once.
-                let run = (task["node"].to_string(), task["pid"].as_u64());
-                if requested.insert(run) {
-                    let (cell, task) = (&cell, task.clone());
+            let mut tasks = items(cell.json("h1", &["tasks"])?);
+            tasks.retain(|task| task["state"] == "running");
+            for task in tasks.iter().filter(|task| task["job"] == "crunch") {
+                if loaded.insert(task["pid"].as_u64()) {
+                    let task = task.clone();
                     // Errors are ignored: the task may have been evicted.
                     scope.spawn(move || {
-                        http_get(cell, &task, &format!("/alloc?mib={}", BATCH.2))?;
+                        http_get(cell, &task, &format!("/alloc?mib={BATCH_MIB}"))?;
                         http_get(cell, &task, "/burn?cpu=1&seconds=86400")
                     });
                 }
             }
-            work.add(&tasks);
+            cpu.add(&tasks);
+            memory.add(&tasks);
             sleep(SAMPLE_INTERVAL);
         }
-        joined(users.join())
+        joined(clients.join())
     })?;
-    let after = container_ids(&wait("all services run", || running(&cell, "web", HOSTS as usize))?);
-    let events = items(cell.json(through, &["events"])?);
-    cell.stop(through, "crunch")?;
-    let again = run_clients(&cell, &web, ALONE_SECONDS)?;
-    let of = |kind: &str| events.iter().filter(|event| event["kind"] == kind).count();
-    println!(
-        "  {} minutes; {} batch tasks at a time on average; {} evictions",
-        count,
-        work.tasks / work.samples.max(1),
-        of("reclaimed")
-    );
-    for (when, users) in [("alone", &alone), ("beside batch work", &beside), ("alone again", &again)] {
-        println!(
-            "  the services' p99 {when}: {:.2} ms ({:.2} to {:.2}), worst {:.1} ms; p99 of the client's own delay {:.2} ms",
-            users.p99(),
-            quantile(&users.p99, 0.0),
-            quantile(&users.p99, 1.0),
-            users.worst,
-            users.late
-        );
-    }
-    println!("  the services' p99, alone again / alone: {:.2}", again.p99() / alone.p99());
-    let failed = [&alone, &beside, &again].map(|users| users.failed.clone()).concat();
-    Ok(show_at_least("CPU, reclaimed", work.reclaimed_percent(0), MIN_RECLAIMED_PERCENT, "% of all work")
-        & show_at_least(
-            "memory, reclaimed",
-            work.reclaimed_percent(1),
-            MIN_RECLAIMED_PERCENT,
-            "% of all work",
-        )
-        & show_at_most("the services' p99 / alone", beside.p99() / alone.p99(), MAX_P99_RATIO, "×")
-        & show_none("no request failed", &failed)
-        & show_check("no service was moved or restarted", before == after, &format!("{before:?} {after:?}")))
+
+    let after = running_services(&cell)?;
+    let restarted = services.iter().filter(|old| after.iter().all(|new| new["pid"] != old["pid"])).count();
+    let failed: usize = alone.iter().chain(&beside).map(|result| result.failed).sum();
+    let p99 = |results: &[ClientResult]| results.iter().map(|result| result.p99_ms).collect::<Samples>().median();
+    Ok(vec![
+        Row::new("share of all work that runs in reclaimed CPU", cpu.reclaimed_percent(), Unit::Percent)
+            .at_least(MIN_RECLAIMED_PERCENT),
+        Row::new("share of all work that runs in reclaimed memory", memory.reclaimed_percent(), Unit::Percent)
+            .at_least(MIN_RECLAIMED_PERCENT),
+        Row::new("p99 of the services beside that work", p99(&beside), Unit::Milliseconds)
+            .against("the services alone", p99(&alone))
+            .ratio_at_most(MAX_P99_RATIO),
+        Row::expect_none("failed requests and restarts of the services", failed + restarted),
+    ])
 }
 
-/// Sums over all samples of CPU in thousandths and memory in bytes.
+/// The usage of one resource, summed over all samples.
+struct Work {
+    /// The name of the resource in the fields `limit` and `usage` of a task.
+    resource: &'static str,
+    node_capacity: f64,
+    all: f64,
+    reclaimed: f64,
+}
+
+/// One resource of one node, in one sample.
 #[derive(Default)]
-struct UsedResources {
-    all: [f64; 2],
-    reclaimed: [f64; 2],
-    samples: usize,
-    tasks: usize,
+struct NodeSums {
+    service_limits: f64,
+    batch_limits: f64,
+    batch_usage: f64,
 }
 
-impl UsedResources {
-    /// Adds a sample. A batch task's usage counts as reclaimed to the extent that the limits of all batch tasks exceed
+impl Work {
+    fn new(resource: &'static str, node_capacity: u64) -> Self {
+        Self { resource, node_capacity: node_capacity as f64, all: 0.0, reclaimed: 0.0 }
+    }
+
+    /// Adds a sample of the running tasks. The usage of batch tasks counts as reclaimed to the extent that their limits exceed
     /// what the limits of the services leave.
     fn add(&mut self, tasks: &[Value]) {
-        let mut nodes: BTreeMap<&str, [[[f64; 2]; 2]; 2]> = BTreeMap::new();
-        for task in tasks.iter().filter(|task| task["state"] == "running") {
-            let batch = usize::from(task["job"] == "crunch");
-            let sums = &mut nodes.entry(task["node"].as_str().unwrap_or_default()).or_default()[batch];
-            for (place, name) in ["cpu_milli", "memory_bytes"].iter().enumerate() {
-                sums[0][place] += task["limit"][name].as_f64().unwrap_or_default();
-                sums[1][place] += task["usage"][name].as_f64().unwrap_or_default();
-            }
-            self.tasks += batch;
-        }
-        for [[prod, served], [limits, done]] in nodes.into_values() {
-            for (place, capacity) in [CPU_MILLI as f64, MEMORY_BYTES as f64].into_iter().enumerate() {
-                self.all[place] += served[place] + done[place];
-                let beyond = (limits[place] - (capacity - prod[place]).max(0.0)).max(0.0);
-                if limits[place] > 0.0 {
-                    self.reclaimed[place] += done[place] * beyond / limits[place];
-                }
+        let mut nodes: BTreeMap<&str, NodeSums> = BTreeMap::new();
+        for task in tasks {
+            let limit = task["limit"][self.resource].as_f64().unwrap_or_default();
+            let usage = task["usage"][self.resource].as_f64().unwrap_or_default();
+            let sums = nodes.entry(node_of(task)).or_default();
+            self.all += usage;
+            if task["job"] == "crunch" {
+                sums.batch_limits += limit;
+                sums.batch_usage += usage;
+            } else {
+                sums.service_limits += limit;
             }
         }
-        self.samples += 1;
+        for sums in nodes.values().filter(|sums| sums.batch_limits > 0.0) {
+            let unreserved = (self.node_capacity - sums.service_limits).max(0.0);
+            let beyond = (sums.batch_limits - unreserved).max(0.0);
+            self.reclaimed += sums.batch_usage * beyond / sums.batch_limits;
+        }
     }
 
-    /// The share of reclaimed resources in percent.
-    fn reclaimed_percent(&self, place: usize) -> f64 {
-        self.reclaimed[place] * 100.0 / self.all[place]
+    fn reclaimed_percent(&self) -> f64 {
+        100.0 * self.reclaimed / self.all
     }
 }
 
-fn submit(cell: &Cell, name: &str, band: &str, (cpu, memory, count): (&str, &str, usize)) -> Result<()> {
-    cell.submit("h1", &format!("{name}.toml"), &crate::service::job(name, band, count, cpu, memory), &[])
+fn running_services(cell: &Cell) -> Result<Vec<Value>> {
+    wait("all services run", || {
+        let mut tasks = cell.tasks("h1", "web")?;
+        tasks.retain(|task| task["state"] == "running");
+        if tasks.len() == HOSTS as usize { Ok(tasks) } else { Err(format!("{} run", tasks.len())) }
+    })
 }
 
-fn running(cell: &Cell, job: &str, count: usize) -> std::result::Result<Vec<Value>, String> {
-    let mut tasks = cell.tasks("h1", job)?;
-    tasks.retain(|task| task["state"] == "running");
-    if tasks.len() == count { Ok(tasks) } else { Err(format!("{} tasks of {job} run", tasks.len())) }
-}
-
-/// The identity of each task's container, to detect restarts.
-fn container_ids(tasks: &[Value]) -> Vec<String> {
-    tasks.iter().map(|task| format!("{} {} {}", task["index"], task["pid"], task["restarts"])).collect()
-}
-
-fn port(task: &Value) -> u64 {
-    task["ports"]["http"].as_u64().unwrap_or_default()
+fn node_of(task: &Value) -> &str {
+    task["node"].as_str().unwrap_or_default()
 }
 
 fn http_get(cell: &Cell, task: &Value, path: &str) -> Result<()> {
-    let node = task["node"].as_str().unwrap_or_default();
-    let url = format!("http://127.0.0.1:{}{path}", port(task));
-    let mut curl = cell.exec(node, "curl")?;
-    let done = curl
-        .args(["-sS", "--max-time", "10", "--retry", "20", "--retry-delay", "1", "--retry-connrefused", &url])
-        .stdin(Stdio::null())
-        .output();
-    let done = done.map_err(Error::context("run curl"))?;
-    match done.status.success() {
-        true => Ok(()),
-        false => Err(Error::Missing(format!("{url}: {}", String::from_utf8_lossy(&done.stderr)))),
-    }
+    let mut curl = cell.exec(node_of(task), "curl")?;
+    curl.args(["-sS", "--noproxy", "*", "--max-time", "10"]);
+    curl.args(["--retry", "20", "--retry-delay", "1", "--retry-connrefused"]);
+    output(curl.arg(format!("http://{}{path}", local_address(task)?))).map(drop)
 }
 
-/// The results of the clients of all services.
-#[derive(Debug, Default)]
-struct ClientResults {
-    /// The p99 latency of each service in milliseconds, sorted.
-    p99: Vec<f64>,
-    /// The longest latency in milliseconds.
-    worst: f64,
-    /// The highest p99 of the clients' own delays in milliseconds.
-    late: f64,
-    failed: Vec<String>,
+/// What the clients of one service have seen.
+#[derive(Deserialize, Serialize)]
+struct ClientResult {
+    p99_ms: f64,
+    failed: usize,
 }
 
-impl ClientResults {
-    /// The median of the services' p99 latencies.
-    fn p99(&self) -> f64 {
-        quantile(&self.p99, 0.5)
-    }
-
-    /// Adds the output of the clients of one service.
-    fn add(&mut self, node: &str, output: &str) -> Option<()> {
-        let (numbers, failed) = output.split_once('\n')?;
-        let numbers: Vec<f64> =
-            numbers.split(' ').map(str::parse).collect::<std::result::Result<_, _>>().ok()?;
-        let [p99, worst, late] = numbers[..] else { return None };
-        self.p99.push(p99);
-        self.p99.sort_by(f64::total_cmp);
-        (self.worst, self.late) = (self.worst.max(worst), self.late.max(late));
-        self.failed.extend(failed.lines().map(|why| format!("on {node} {why}")));
-        Some(())
-    }
-}
-
-/// Runs clients beside each service for `seconds`. They use the host's network, but not its CPU and memory, so they are
-/// not part of its load.
-fn run_clients(cell: &Cell, web: &[Value], seconds: u64) -> Result<ClientResults> {
-    let me = std::env::current_exe().map_err(Error::context("find the path of this program"))?;
-    let node = |task: &Value| task["node"].as_str().unwrap_or_default().to_owned();
-    let start = |task: &Value| -> Result<std::process::Child> {
-        let mut users: Command = cell.exec_unlimited(&node(task), &me.display().to_string())?;
-        users.args([CLIENTS_FLAG, &format!("127.0.0.1:{}", port(task)), &seconds.to_string()]);
-        let users = users.stdin(Stdio::null()).stdout(Stdio::piped()).spawn();
-        users.map_err(Error::file("run", &me))
+/// Runs clients beside each service. They use the host's network, but not its CPU and memory, so they are not part of its load.
+fn run_clients(cell: &Cell, services: &[Value], length: Duration) -> Result<Vec<ClientResult>> {
+    let this_program = std::env::current_exe().map_err(Error::context("find the path of this program"))?;
+    let start = |task: &Value| -> Result<Child> {
+        let mut clients = cell.exec_unlimited(node_of(task), &this_program.display().to_string())?;
+        clients.args([CLIENTS_FLAG, &local_address(task)?.to_string(), &length.as_secs().to_string()]);
+        clients.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().map_err(Error::file("run", &this_program))
     };
-    let started: Vec<_> = web.iter().map(start).collect::<Result<_>>()?;
-    let mut all = ClientResults::default();
-    for (task, users) in web.iter().zip(started) {
-        let said = users.wait_with_output().map_err(Error::context("wait for the clients of a service"))?;
-        let text = String::from_utf8_lossy(&said.stdout);
-        all.add(&node(task), &text).ok_or_else(|| {
-            Error::Missing(format!("unexpected output of the clients of a service: {text:?}"))
-        })?;
-    }
-    Ok(all)
+    let finish = |clients: Child| {
+        let output = clients.wait_with_output().map_err(Error::context("wait for the clients of a service"))?;
+        serde_json::from_slice(&output.stdout).map_err(Error::context("parse the result of the clients"))
+    };
+    let started: Vec<Child> = services.iter().map(start).collect::<Result<_>>()?;
+    started.into_iter().map(finish).collect()
 }
 
-/// The program of the clients. Prints p99 latency, longest latency and p99 of the client's own delay in milliseconds,
-/// then a line for each failed request.
-pub(crate) fn client(at: &str, seconds: &str) -> Result<()> {
-    let wrong = |what: &str| Error::Missing(format!("invalid argument {what:?}"));
-    let at: SocketAddr = at.parse().map_err(|_| wrong(at))?;
-    let length = Duration::from_secs(seconds.parse().map_err(|_| wrong(seconds))?);
+/// The program of the clients, which prints a [`ClientResult`] as JSON.
+pub(crate) fn client(address: &str, seconds: &str) -> Result<()> {
+    let at = address.parse().map_err(Error::context("parse the address"))?;
+    let length = Duration::from_secs(seconds.parse().map_err(Error::context("parse the duration"))?);
     let request = HttpRequest { at, path: "/work?us=1000".to_owned() };
-    // Different seeds, so that the clients of different services do not send at the same times.
-    let answered =
-        poisson(&request, |_| REQUESTS_PER_SECOND, length, &mut Random(0x5eed ^ u64::from(at.port())))?;
-    let numbers = [answered.p99(), answered.quantile(1.0), answered.p99_delay()];
-    let numbers = numbers.map(|time| (time.as_secs_f64() * 1e3).to_string());
-    println!("{}", numbers.join(" "));
-    answered.failed.iter().for_each(|why| println!("{why}"));
+    // Each service has its own seed, so that the clients of different services do not send at the same times.
+    let mut random = Random(0x5eed ^ u64::from(request.at.port()));
+    let answered = poisson(&request, REQUESTS_PER_SECOND, length, &mut random)?;
+    answered.failed.iter().for_each(|why| eprintln!("  a request to {address} failed {why}"));
+    let result = ClientResult { p99_ms: answered.p99_ms(), failed: answered.failed.len() };
+    println!("{}", serde_json::to_string(&result).map_err(Error::context("print the result"))?);
     Ok(())
 }

@@ -1,37 +1,39 @@
-//! Time from `covey run --wait` until all tasks are running and healthy, through one node after another.
-
-use std::time::Duration;
+//! Time from `covey run --wait` until all tasks are healthy, through one node after another. Swarm's tasks only have to run.
 
 use test_vms::Result;
 
-use super::{Cell, HOSTS, swarm, swarm_series};
-use crate::report::{Series, show};
+use super::{Cell, HOSTS};
+use crate::peers::Swarm;
+use crate::report::{Row, Unit};
+use crate::samples::Paired;
 
-/// Number of tasks, goal, and the known result of Docker Swarm on five hosts.
-const SIZES: [(usize, Duration, Duration); 2] = [
-    (1, Duration::from_millis(370), Duration::from_millis(370)),
-    (50, Duration::from_millis(500), Duration::from_secs(3)),
+/// The number of tasks, what is measured, and the goal in seconds.
+const SIZES: [(usize, &str, f64); 2] = [
+    (1, "from the command to one healthy task in a cell", 0.37),
+    (50, "from the command to 50 healthy tasks in a cell", 0.5),
 ];
+/// A round with Swarm takes ten times as long as one with covey, so Swarm takes part only in every third round.
+const ROUNDS_PER_SWARM_ROUND: usize = 3;
 
-pub(crate) fn run(count: usize) -> Result<bool> {
-    let (cell, _) = Cell::up()?;
-    let swarm = swarm();
+pub(crate) fn run(count: usize) -> Result<Vec<Row>> {
+    let swarm = Swarm::up(HOSTS)?;
+    let cell = Cell::up(HOSTS)?;
     cell.spread_image()?;
-    let mut takes = SIZES.map(|(tasks, _, known)| {
-        [Series::new(format!("covey run --wait, {tasks}")), swarm_series(swarm.as_ref(), known)]
-    });
-    for round in 0..count {
-        for ((tasks, ..), [covey, docker]) in SIZES.iter().zip(&mut takes) {
-            let through = format!("h{}", round % HOSTS as usize + 1);
+    let mut rows = Vec::new();
+    for (tasks, what, goal) in SIZES {
+        let mut times = Paired::default();
+        for round in 0..count {
+            let through = &cell.hosts[round % cell.hosts.len()];
             let name = format!("s{tasks}-{round}");
-            covey.push(cell.run(&through, &name, *tasks)?);
-            cell.stop(&through, &name)?;
-            if let Some(swarm) = &swarm {
-                docker.push(swarm.run(&through, &name, *tasks)?);
-                swarm.remove(&through, &name)?;
+            times.covey.push(cell.run(through, &name, tasks)?.as_secs_f64());
+            cell.stop(through, &name)?;
+            if round % ROUNDS_PER_SWARM_ROUND == 0 {
+                times.other.push(swarm.run(through, &name, tasks)?.as_secs_f64());
+                swarm.remove(through, &name)?;
             }
         }
+        let row = Row::new(what, times.covey.median(), Unit::Seconds);
+        rows.push(row.against(&swarm.name, times.other.median()).at_most(goal));
     }
-    println!("  (covey also waits until the tasks are healthy)");
-    Ok(SIZES.iter().zip(&takes).fold(true, |met, ((_, goal, _), series)| met & show(series, *goal)))
+    Ok(rows)
 }

@@ -15,8 +15,8 @@ use test_vms::debian::{PackageSet, with_dependencies};
 use test_vms::threads::in_parallel;
 use test_vms::{Error, Result, binary};
 
-use super::{output, run_silent};
-use crate::usage;
+use super::{output, run_silent, unavailable, upstream_version};
+use crate::idle::Processes;
 
 /// The same name as covey's image.
 pub(super) const IMAGE: &str = "hello:1";
@@ -34,7 +34,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Debian's packages of the engine, from the cache or downloaded.
 pub(super) fn packages() -> Result<PackageSet> {
-    PackageSet::get("docker-1", &PROGRAMS, &|| with_dependencies("docker.io"))
+    PackageSet::get("docker-1", &PROGRAMS, &|| with_dependencies("docker.io")).map_err(unavailable("Docker"))
 }
 
 /// A running Docker engine with the image `hello:1`.
@@ -70,9 +70,9 @@ impl Docker {
             .spawn()
             .map_err(Error::context("start dockerd"))?;
         let mut docker = Self { name: String::new(), unpacked, daemon, scratch };
-        docker.wait_ready()?;
+        docker.wait_ready().map_err(unavailable("Docker"))?;
         let version = output(docker.client().args(["version", "--format", "{{.Server.Version}}"]))?;
-        docker.name = format!("docker {}", version.trim());
+        docker.name = format!("Docker {}", upstream_version(&version));
         docker.load()?;
         Ok(docker)
     }
@@ -119,39 +119,21 @@ impl Docker {
         in_parallel(0..4, |thread| (thread..count).step_by(4).try_for_each(start))
     }
 
-    /// The CPU time so far of dockerd, containerd and all its shims.
-    pub(crate) fn cpu(&self) -> Result<[Duration; 3]> {
-        let mut used = [Duration::ZERO; 3];
-        for (sum, daemon) in used.iter_mut().zip(self.daemons()) {
-            *sum = usage::process_cpu(daemon)?;
-        }
+    /// dockerd, containerd and its shims.
+    pub(crate) fn processes(&self) -> Result<Processes> {
+        let pid_file = self.scratch.path().join("run/containerd/containerd.pid");
+        let containerd = fs::read_to_string(&pid_file).map_err(Error::file("read", &pid_file))?;
+        let containerd = containerd.trim().parse().map_err(Error::context("parse the PID of containerd"))?;
         // The arguments of a shim contain the path of the engine's socket.
-        let mine = self.scratch.path().display().to_string();
-        let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
-        for pid in processes.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok()) {
-            let command = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-            let command = String::from_utf8_lossy(&command).into_owned();
-            if command.split('\0').next().is_some_and(|name| name.contains("containerd-shim"))
-                && command.contains(&mine)
-            {
-                used[2] += usage::process_cpu(pid)?;
-            }
-        }
-        Ok(used)
-    }
-
-    /// The resident memory of both daemons.
-    pub(crate) fn rss_mib(&self) -> Result<f64> {
-        self.daemons().into_iter().map(usage::rss_mib).sum()
-    }
-
-    /// The PIDs of dockerd and containerd.
-    fn daemons(&self) -> Vec<u32> {
-        let containerd: Option<u32> =
-            fs::read_to_string(self.scratch.path().join("run/containerd/containerd.pid"))
-                .ok()
-                .and_then(|pid| pid.trim().parse().ok());
-        std::iter::once(self.daemon.id()).chain(containerd).collect()
+        let own_directory = self.scratch.path().display().to_string();
+        let is_shim = |pid: &u32| {
+            let command = fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+            let program = command.split('\0').next().unwrap_or_default();
+            program.contains("containerd-shim") && command.contains(&own_directory)
+        };
+        let entries = fs::read_dir("/proc").map_err(Error::file("list", "/proc"))?.flatten();
+        let shims = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).filter(is_shim);
+        Ok(Processes { daemons: vec![self.daemon.id(), containerd], shims: shims.collect() })
     }
 }
 

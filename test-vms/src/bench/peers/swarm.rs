@@ -11,8 +11,7 @@ use test_vms::lab::{Lab, LabConfig};
 use test_vms::wait::Polled;
 use test_vms::{Error, Result, binary, scratch};
 
-use super::docker;
-use super::output;
+use super::{docker, output, unavailable, upstream_version};
 
 /// Far longer than needed, for a busy machine; `docker` has even longer timeouts.
 const TIMEOUT: Duration = Duration::from_secs(180);
@@ -48,10 +47,10 @@ impl Swarm {
         let mut swarm =
             Self { name: String::new(), hosts: lab.hosts()?, lab, unpacked, engines: Vec::new(), files };
         for host in swarm.hosts.clone() {
-            swarm.start(&host)?;
+            swarm.start(&host).map_err(unavailable("Docker"))?;
         }
         let version = swarm.docker("h1", &["version", "--format", "{{.Server.Version}}"])?;
-        swarm.name = format!("docker swarm {}", version.trim());
+        swarm.name = format!("Swarm {}", upstream_version(&version));
         let archive = docker::archive(swarm.files.path())?.display().to_string();
         for host in &swarm.hosts {
             swarm.docker(host, &["import", "-c", docker::ENTRYPOINT, &archive, docker::IMAGE])?;
@@ -112,12 +111,13 @@ impl Swarm {
     /// A command that runs `docker-compose` of Debian 13 on the first host.
     pub(crate) fn compose(&self) -> Result<Command> {
         const PROGRAM: &str = "usr/libexec/docker/cli-plugins/docker-compose";
-        let set = PackageSet::of_suite("compose-1", &[(PROGRAM, "version")], "trixie", &["docker-compose"])?;
+        let set = PackageSet::of_suite("compose-1", &[(PROGRAM, "version")], "trixie", &["docker-compose"]);
+        let set = set.map_err(unavailable("Docker Compose"))?;
         self.program("h1", &set.root.join(PROGRAM).to_string_lossy())
     }
 
     /// Creates a service whose tasks have the limits of covey's; returns when it is accepted.
-    pub(crate) fn create(&self, through: &str, name: &str, tasks: usize) -> Result<()> {
+    fn create(&self, through: &str, name: &str, tasks: usize) -> Result<()> {
         let mut create = self.program(through, "docker")?;
         create.args(["service", "create", "--detach", "--no-resolve-image", "--network", "host"]);
         create.args(["--limit-cpu", "0.1", "--limit-memory", "128m", "--name", name]);
@@ -192,13 +192,6 @@ impl Swarm {
         let begun = Instant::now();
         self.wait("a service is accepted", || self.create(through, name, 1).map_err(|why| why.to_string()))?;
         Ok(begun.elapsed())
-    }
-
-    /// Powers a host on and waits until it is a reachable manager.
-    pub(crate) fn restore_host(&mut self, host: &str) -> Result<()> {
-        self.lab.power_on(host, None)?;
-        self.start(host)?;
-        self.wait_whole()
     }
 
     fn wait_whole(&self) -> Result<()> {

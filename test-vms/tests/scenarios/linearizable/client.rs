@@ -9,11 +9,11 @@ use std::thread::{Scope, sleep};
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
+use test_vms::random::Random;
 use test_vms::lab::Lab;
 
 use super::checker::Operation;
 use super::model::{Answer, Job, Request};
-use super::random::Random;
 
 /// Few, so that clients often change the same one.
 pub(super) const JOBS: [&str; 2] = ["api", "web"];

@@ -1,11 +1,12 @@
 //! Reproducible random numbers.
 
 /// A generator with a fixed sequence for each seed (splitmix64, Steele et al. 2014).
-pub(crate) struct Random(pub(crate) u64);
+#[derive(Debug)]
+pub struct Random(pub u64);
 
 impl Random {
     /// A random number less than `limit`.
-    pub(crate) fn below(&mut self, limit: u64) -> u64 {
+    pub fn below(&mut self, limit: u64) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;
         z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -14,12 +15,12 @@ impl Random {
     }
 
     /// One of several things; there must be at least one.
-    pub(crate) fn pick<'a, T>(&mut self, all: &'a [T]) -> &'a T {
+    pub fn pick<'a, T>(&mut self, all: &'a [T]) -> &'a T {
         &all[self.below(all.len() as u64) as usize]
     }
 
     /// A random number greater than 0 and at most 1.
-    pub(crate) fn fraction(&mut self) -> f64 {
+    pub fn fraction(&mut self) -> f64 {
         const STEPS: u64 = 1 << 53;
         (self.below(STEPS) + 1) as f64 / STEPS as f64
     }

@@ -1,4 +1,4 @@
-//! A container runtime, `crun` or `runc`, with a bundle similar to that of a covey task.
+//! The container runtime crun, with a bundle similar to that of a covey task.
 
 use std::fs;
 use std::os::unix::process::CommandExt;
@@ -11,34 +11,32 @@ use nix::sched::{CloneFlags, unshare};
 use serde_json::json;
 use test_vms::{Error, Result, binary};
 
-use super::{output, run_silent};
+use super::{output, run_silent, unavailable};
 
 /// The cgroup v2 tree of a host in hybrid mode.
 const UNIFIED: &str = "/sys/fs/cgroup/unified";
 
-/// A runtime and its bundle.
-pub(crate) struct Runtime {
+/// crun and its bundle.
+pub(crate) struct Crun {
     /// Name and version.
     pub(crate) name: String,
-    program: &'static str,
     bundle: PathBuf,
 }
 
-impl Runtime {
+impl Crun {
     /// Creates a bundle in `scratch`.
-    pub(crate) fn new(program: &'static str, scratch: &Path) -> Result<Self> {
-        let stdout = output(Command::new(program).arg("--version"))?;
-        let version = stdout.split_whitespace().nth(2).unwrap_or("?").to_owned();
-        let bundle = scratch.join(format!("bundle-{program}"));
+    pub(crate) fn new(scratch: &Path) -> Result<Self> {
+        let stdout = output(Command::new("crun").arg("--version")).map_err(unavailable("crun"))?;
+        let version = stdout.split_whitespace().nth(2).unwrap_or("?");
+        let bundle = scratch.join("crun-bundle");
         let rootfs = bundle.join("rootfs");
-        let failed = |why| Error::Missing(format!("cannot create a bundle for {program}: {why}"));
-        fs::create_dir_all(&rootfs).map_err(failed)?;
-        fs::copy(binary::covey()?, rootfs.join("hello")).map_err(failed)?;
-        let runtime = Self { name: format!("{program} {version}"), program, bundle };
-        // A test run, so that a runtime that does not work fails before the measurement.
-        run_silent(&mut runtime.run("probe")?)?;
-        runtime.delete("probe")?;
-        Ok(runtime)
+        fs::create_dir_all(&rootfs).map_err(Error::file("create", &rootfs))?;
+        fs::copy(binary::covey()?, rootfs.join("hello")).map_err(Error::file("copy covey to", &rootfs))?;
+        let crun = Self { name: format!("crun {version}"), bundle };
+        // A test run, so that a crun that does not work fails before the measurement.
+        run_silent(&mut crun.run("probe")?).map_err(unavailable("crun"))?;
+        crun.delete("probe")?;
+        Ok(crun)
     }
 
     /// A command that starts one container.
@@ -59,8 +57,8 @@ impl Runtime {
     }
 
     fn command(&self) -> Command {
-        let mut command = Command::new(self.program);
-        if self.program == "crun" && Path::new(UNIFIED).exists() {
+        let mut command = Command::new("crun");
+        if Path::new(UNIFIED).exists() {
             // Debian's crun does not support hybrid mode, so it runs in a mount namespace without the v2 tree.
             // SAFETY: only system calls with constant arguments; nothing is allocated, and the parent's memory is not
             // changed.
@@ -70,14 +68,6 @@ impl Runtime {
         }
         command
     }
-}
-
-/// Hides the v2 tree from this process and its children, if `program` needs that.
-pub(super) fn hide_unified(program: &str) -> Result<()> {
-    if program != "crun" || !Path::new(UNIFIED).exists() {
-        return Ok(());
-    }
-    unmount_unified().map_err(Error::context(format!("hide {UNIFIED} from crun")))
 }
 
 fn unmount_unified() -> std::result::Result<(), Errno> {

@@ -1,0 +1,30 @@
+//! Runs the example programs of other crates that measure a part of covey in isolation. `make bench` builds them.
+
+use std::collections::BTreeMap;
+use std::process::Command;
+
+use test_vms::{Error, Result};
+
+use crate::peers::output;
+
+/// The figures that an example has printed, one on each line as a name and a value.
+pub(crate) struct Figures(BTreeMap<String, f64>);
+
+impl Figures {
+    /// Runs an example and parses its output.
+    pub(crate) fn of(example: &str, args: &[&str]) -> Result<Self> {
+        let this_program = std::env::current_exe().map_err(Error::context("find the path of this program"))?;
+        let path = this_program.with_file_name("examples").join(example);
+        if !path.exists() {
+            return Err(Error::Missing(format!("the example `{example}` is not built: run `make bench`")));
+        }
+        let stdout = output(Command::new(path).args(args))?;
+        let lines = stdout.lines().filter_map(|line| line.split_once(' '));
+        Ok(Self(lines.filter_map(|(name, value)| Some((name.to_owned(), value.parse().ok()?))).collect()))
+    }
+
+    /// The figure with this name; NaN if the example has not printed it.
+    pub(crate) fn get(&self, name: &str) -> f64 {
+        self.0.get(name).copied().unwrap_or(f64::NAN)
+    }
+}

@@ -1,0 +1,41 @@
+//! Job files that both scenarios and benchmarks run, and the fields of tasks that both read.
+
+use std::net::{Ipv4Addr, SocketAddr};
+
+use serde_json::Value;
+
+use crate::{Error, Result};
+
+/// A job with one web server and the default limits. Further keys of the task can be appended.
+///
+/// With `tick_ms`, the server logs a numbered line at that interval.
+pub fn server_job(name: &str, tick_ms: Option<u32>) -> String {
+    let tick = tick_ms.map(|ms| format!(", '--tick', '{ms}'")).unwrap_or_default();
+    format!(
+        "name = '{name}'\n[task]\nimage = 'hello:1'\nsettle = '0s'\nports = ['http']\n\
+         command = ['/hello', '--listen', ':${{PORT_http}}'{tick}]\n"
+    )
+}
+
+/// A job with `count` silent web servers that are small enough for hundreds to fit on a node.
+pub fn idle_job(name: &str, count: usize) -> String {
+    format!("count = {count}\n{}cpu = '3m'\nmemory = '16MiB'\n", server_job(name, None))
+}
+
+/// The address of a task's port `http` on its own node.
+///
+/// # Errors
+/// When the task has no such port.
+pub fn local_address(task: &Value) -> Result<SocketAddr> {
+    let port = task["ports"]["http"].as_u64().and_then(|port| u16::try_from(port).ok());
+    let port = port.ok_or_else(|| Error::Missing(format!("the task has no port `http`: {task}")))?;
+    Ok(SocketAddr::from((Ipv4Addr::LOCALHOST, port)))
+}
+
+/// The items of a list that `covey` has printed as JSON.
+pub fn items(mut list: Value) -> Vec<Value> {
+    match list["items"].take() {
+        Value::Array(items) => items,
+        _ => Vec::new(),
+    }
+}
