@@ -27,7 +27,8 @@ pub(crate) fn run(count: usize) -> Result<Vec<Row>> {
     let mut service = Service::start(&node, "64MiB")?;
     node.run("burn", &job("burn", "batch", TASKS, "100m", "16MiB"))?;
     for task in running_tasks(&node, "burn")? {
-        HttpRequest { at: local_address(&task)?, path: "/burn?cpu=1&seconds=86400".to_owned() }.send_once()?;
+        HttpRequest { at: local_address(&task)?, path: "/burn?cpu=1&seconds=86400".to_owned() }
+            .send_once()?;
     }
     affinity::pin_tasks(&node)?;
 
@@ -46,7 +47,8 @@ pub(crate) fn run(count: usize) -> Result<Vec<Row>> {
             let answered = service.load(WINDOW)?;
             failed += answered.failed.len();
             if batch_runs {
-                let left = begun.elapsed().saturating_sub(band::cpu_time(&node, "production")? - service_before);
+                let left =
+                    begun.elapsed().saturating_sub(band::cpu_time(&node, "production")? - service_before);
                 let used = band::cpu_time(&node, "batch")? - batch_before;
                 batch_percent.push(100.0 * used.div_duration_f64(left));
                 p99_beside.push(answered.p99_ms());
@@ -58,11 +60,19 @@ pub(crate) fn run(count: usize) -> Result<Vec<Row>> {
     // Frozen tasks would not react to SIGTERM when the node is removed.
     band::set_running(&node, "batch", true)?;
     Ok(vec![
-        Row::new("p99 of a service that shares its core with batch tasks", p99_beside.median(), Unit::Milliseconds)
-            .against("the service alone", p99_alone.median())
-            .ratio_at_most(MAX_P99_RATIO),
-        Row::new("share of the remaining CPU that the batch tasks get", batch_percent.median(), Unit::Percent)
-            .at_least(MIN_CPU_PERCENT),
+        Row::new(
+            "p99 of a service that shares its core with batch tasks",
+            p99_beside.median(),
+            Unit::Milliseconds,
+        )
+        .against("the service alone", p99_alone.median())
+        .ratio_at_most(MAX_P99_RATIO),
+        Row::new(
+            "share of the remaining CPU that the batch tasks get",
+            batch_percent.median(),
+            Unit::Percent,
+        )
+        .at_least(MIN_CPU_PERCENT),
         Row::expect_none("failed requests", failed),
     ])
 }

@@ -13,7 +13,8 @@ pub(crate) struct Figures(BTreeMap<String, f64>);
 impl Figures {
     /// Runs an example and parses its output.
     pub(crate) fn of(example: &str, args: &[&str]) -> Result<Self> {
-        let this_program = std::env::current_exe().map_err(Error::context("find the path of this program"))?;
+        let this_program =
+            std::env::current_exe().map_err(Error::context("find the path of this program"))?;
         let path = this_program.with_file_name("examples").join(example);
         if !path.exists() {
             return Err(Error::Missing(format!("the example `{example}` is not built: run `make bench`")));

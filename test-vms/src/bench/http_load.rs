@@ -100,7 +100,7 @@ pub(crate) fn poisson(
 pub(crate) fn closed_loop(request: &HttpRequest, clients: usize, length: Duration) -> Result<LoadResult> {
     run_pinned(|| {
         let begun = Instant::now();
-let mut all = LoadResult::default();
+        let mut all = LoadResult::default();
         let mut busy = Vec::new();
         for _ in 0..clients {
             busy.push(Connection::open(request)?.send(request, Instant::now())?);
@@ -121,8 +121,8 @@ fn run_pinned(run: impl FnOnce() -> io::Result<LoadResult> + Send) -> Result<Loa
 fn open_loop(request: &HttpRequest, moments: &[Duration], length: Duration) -> io::Result<LoadResult> {
     let begun = Instant::now();
     let mut all = LoadResult::default();
-let mut idle = Vec::new();
-let mut busy = Vec::new();
+    let mut idle = Vec::new();
+    let mut busy = Vec::new();
     let mut moments = moments.iter().map(|due| begun + *due).peekable();
     loop {
         let now = Instant::now();

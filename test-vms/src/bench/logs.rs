@@ -41,7 +41,7 @@ pub(crate) fn run(gib: usize) -> Result<Vec<Row>> {
     let file = node.job_file("loud", &job)?.display().to_string();
     node.json(&["run", &file])?;
     let until = Instant::now() + TIMEOUT;
-let mut most = 0;
+    let mut most = 0;
     loop {
         let task = node.json(&["task", "loud/0"])?;
         match task["state"].as_str() {
@@ -89,7 +89,7 @@ pub(crate) fn write(gib: &str) -> io::Result<()> {
     let begun = Instant::now();
     let mut out = io::stdout().lock();
     let mut block = Vec::new();
-let mut number = 0;
+    let mut number = 0;
     while number < line_count(gib) {
         block.clear();
         for _ in 0..LINES_PER_WRITE {
@@ -127,7 +127,7 @@ fn check_log(text: &[u8], last: u64) -> Option<String> {
     let mut before = None;
     let broken = lines.find_map(|line| {
         let now = number(line);
-let expected = before.map(|before: u64| before + 1);
+        let expected = before.map(|before: u64| before + 1);
         before = now;
         (now.is_none()
             || expected.is_some_and(|expected| now != Some(expected))

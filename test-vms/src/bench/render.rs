@@ -36,7 +36,7 @@ pub(crate) fn run(count: usize) -> Result<Vec<Row>> {
     }
     for job in 0..JOBS {
         let file = job % (FILES - 1) + 1;
-let n = job / (FILES - 1);
+        let n = job / (FILES - 1);
         let _ =
             writeln!(first, "job(service_{file}_{n}(\"7\"), name = \"job-{job}\", count = {})", job % 5 + 1);
     }

@@ -120,7 +120,10 @@ impl Row {
             self.figure(self.value),
             other.map(|other| other.name.clone()).unwrap_or_default(),
             other.map(|other| self.figure(other.value)).unwrap_or_default(),
-            self.ratio().filter(|ratio| ratio.is_finite()).map(|ratio| number(ratio) + " ×").unwrap_or_default(),
+            self.ratio()
+                .filter(|ratio| ratio.is_finite())
+                .map(|ratio| number(ratio) + " ×")
+                .unwrap_or_default(),
             self.goal_text().unwrap_or_default(),
             met.unwrap_or_default().to_owned(),
         ]

@@ -78,4 +78,3 @@ pub(crate) fn running_tasks(node: &Node, job: &str) -> Result<Vec<Value>> {
 pub(crate) fn running_task(node: &Node, job: &str) -> Result<Value> {
     running_tasks(node, job)?.pop().ok_or_else(|| Error::Missing(format!("no task of {job} runs")))
 }
-

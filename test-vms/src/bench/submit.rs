@@ -33,7 +33,8 @@ pub(crate) fn run(count: usize) -> Result<Vec<Row>> {
         crun_times.push(timed_ms(&mut crun.run(&name)?)?);
         crun.delete(&name)?;
     }
-    let row = || Row::new("from the command to a running container", covey_times.median(), Unit::Milliseconds);
+    let row =
+        || Row::new("from the command to a running container", covey_times.median(), Unit::Milliseconds);
     Ok(vec![
         row().against(&docker.name, docker_times.median()).at_most(MAX_MS),
         row().against(&crun.name, crun_times.median()),

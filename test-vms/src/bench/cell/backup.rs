@@ -47,8 +47,8 @@ struct Site {
 }
 
 pub(crate) fn run(mib: usize) -> Result<Vec<Row>> {
-let version = output(Command::new("restic").arg("version")).map_err(unavailable("restic"))?;
-let restic = version.split(' ').take(2).collect::<Vec<_>>().join(" ");
+    let version = output(Command::new("restic").arg("version")).map_err(unavailable("restic"))?;
+    let restic = version.split(' ').take(2).collect::<Vec<_>>().join(" ");
     let mut config = lab_config(2)?;
     config.limits.disk_bytes = (2048 + 4 * mib as u64) << 20;
     let cell = Cell::create(&config, scratch()?)?;
@@ -64,7 +64,7 @@ let restic = version.split(' ').take(2).collect::<Vec<_>>().join(" ");
 impl Site {
     fn start_database(&self, scale: usize) -> Result<()> {
         let cell = &self.cell;
-let image = postgres_image();
+        let image = postgres_image();
         cell.covey("h1", &["image", "load", &image.path().to_string_lossy(), "--name", &image.name])?;
         cell.submit("h1", "db.toml", JOB, &["--wait", "--timeout", "180s"])?;
         cell.covey(
@@ -160,8 +160,12 @@ let image = postgres_image();
         for _ in 0..ROUNDS {
             self.covey(&["volume", "rm", "db/0"])?;
             times.other.push(self.restic("h2", store, &restic_restore)?.as_secs_f64());
-            output(self.cell.exec("h2", "sh")?.args(["-c", r#"rm -r "$0" && sync -f "${0%/*}""#]).arg(&target))?;
-            times.covey.push(self.covey(&["volume", "restore", "db/0", "--on", "h2", "--replace"])?.as_secs_f64());
+            output(
+                self.cell.exec("h2", "sh")?.args(["-c", r#"rm -r "$0" && sync -f "${0%/*}""#]).arg(&target),
+            )?;
+            times
+                .covey
+                .push(self.covey(&["volume", "restore", "db/0", "--on", "h2", "--replace"])?.as_secs_f64());
         }
         Ok(times)
     }

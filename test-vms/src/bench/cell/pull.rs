@@ -41,9 +41,13 @@ pub(crate) fn run(mib: usize) -> Result<Vec<Row>> {
     let alone = pull(storage.path(), size, 1)?;
     let together = pull(storage.path(), size, HOSTS)?;
     Ok(vec![
-        Row::new(format!("five nodes pull {mib} MiB at {REGISTRY_MBIT} Mbit/s"), together.seconds, Unit::Seconds)
-            .against("one node", alone.seconds)
-            .ratio_at_most(MAX_TIME_RATIO),
+        Row::new(
+            format!("five nodes pull {mib} MiB at {REGISTRY_MBIT} Mbit/s"),
+            together.seconds,
+            Unit::Seconds,
+        )
+        .against("one node", alone.seconds)
+        .ratio_at_most(MAX_TIME_RATIO),
         Row::new("what the registry sends to them", together.sent_mib, Unit::Mib)
             .against("the image's size", mib as f64)
             .ratio_at_most(MAX_IMAGES),
@@ -60,13 +64,13 @@ fn pull(storage: &Path, size: u64, nodes: u32) -> Result<Pull> {
     let commands: Result<Vec<_>> =
         (1..=nodes).map(|number| cell.exec(&format!("h{number}"), "covey")).collect();
     let commands = commands?;
-let image = &format!("{REGISTRY}/large:1");
+    let image = &format!("{REGISTRY}/large:1");
     let begun = Instant::now();
     let pulls: Result<Vec<_>> =
         in_parallel(commands, |mut covey| timed(covey.args(["image", "pull", image])));
     pulls?;
     let seconds = begun.elapsed().as_secs_f64();
-Ok(Pull { seconds, sent_mib: registry.sent_bytes()? as f64 / f64::from(1 << 20) })
+    Ok(Pull { seconds, sent_mib: registry.sent_bytes()? as f64 / f64::from(1 << 20) })
 }
 
 /// Debian's docker-registry on a host of its own; ended when dropped.
@@ -111,7 +115,7 @@ fn publish(storage: &Path, layers: &[u64]) -> io::Result<()> {
         image = image.dir(dir.path());
     }
     let image = image.finish();
-let root = storage.join("docker/registry/v2");
+    let root = storage.join("docker/registry/v2");
     let link = |path: &str, hex: &str| {
         let dir = root.join("repositories/large").join(path);
         fs::create_dir_all(&dir)?;

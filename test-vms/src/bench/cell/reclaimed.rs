@@ -56,7 +56,11 @@ pub(crate) fn run(count: usize) -> Result<Vec<Row>> {
     let services = running_services(&cell)?;
     for task in &services {
         http_get(&cell, task, &format!("/alloc?mib={SERVICE_MIB}"))?;
-        http_get(&cell, task, &format!("/wave?low=0.013&high=0.053&period={}&seconds=86400", PERIOD.as_secs()))?;
+        http_get(
+            &cell,
+            task,
+            &format!("/wave?low=0.013&high=0.053&period={}&seconds=86400", PERIOD.as_secs()),
+        )?;
     }
     let alone = run_clients(&cell, &services, PERIOD)?;
 
@@ -92,12 +96,17 @@ pub(crate) fn run(count: usize) -> Result<Vec<Row>> {
     let after = running_services(&cell)?;
     let restarted = services.iter().filter(|old| after.iter().all(|new| new["pid"] != old["pid"])).count();
     let failed: usize = alone.iter().chain(&beside).map(|result| result.failed).sum();
-    let p99 = |results: &[ClientResult]| results.iter().map(|result| result.p99_ms).collect::<Samples>().median();
+    let p99 =
+        |results: &[ClientResult]| results.iter().map(|result| result.p99_ms).collect::<Samples>().median();
     Ok(vec![
         Row::new("share of all work that runs in reclaimed CPU", cpu.reclaimed_percent(), Unit::Percent)
             .at_least(MIN_RECLAIMED_PERCENT),
-        Row::new("share of all work that runs in reclaimed memory", memory.reclaimed_percent(), Unit::Percent)
-            .at_least(MIN_RECLAIMED_PERCENT),
+        Row::new(
+            "share of all work that runs in reclaimed memory",
+            memory.reclaimed_percent(),
+            Unit::Percent,
+        )
+        .at_least(MIN_RECLAIMED_PERCENT),
         Row::new("p99 of the services beside that work", p99(&beside), Unit::Milliseconds)
             .against("the services alone", p99(&alone))
             .ratio_at_most(MAX_P99_RATIO),
@@ -190,7 +199,8 @@ fn run_clients(cell: &Cell, services: &[Value], length: Duration) -> Result<Vec<
         clients.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().map_err(Error::file("run", &this_program))
     };
     let finish = |clients: Child| {
-        let output = clients.wait_with_output().map_err(Error::context("wait for the clients of a service"))?;
+        let output =
+            clients.wait_with_output().map_err(Error::context("wait for the clients of a service"))?;
         serde_json::from_slice(&output.stdout).map_err(Error::context("parse the result of the clients"))
     };
     let started: Vec<Child> = services.iter().map(start).collect::<Result<_>>()?;

@@ -72,8 +72,8 @@ fn submission(kind: &Kind, number: usize) -> Value {
 /// Sends a request, and checks that it has changed something. A frame is its length and JSON.
 fn request(socket: &str, request: &Value) -> io::Result<()> {
     let mut stream = UnixStream::connect(socket)?;
-let text = request.to_string();
-let mut answer = Vec::new();
+    let text = request.to_string();
+    let mut answer = Vec::new();
     stream.write_all(&[&(text.len() as u32).to_be_bytes(), text.as_bytes()].concat())?;
     stream.read_to_end(&mut answer)?;
     let answer = String::from_utf8_lossy(&answer);

@@ -9,8 +9,8 @@ use std::thread::{Scope, sleep};
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
-use test_vms::random::Random;
 use test_vms::lab::Lab;
+use test_vms::random::Random;
 
 use super::checker::Operation;
 use super::model::{Answer, Job, Request};

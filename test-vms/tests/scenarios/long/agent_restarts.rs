@@ -1,119 +1,107 @@
-//! Repeated kills of the agent while tasks run: no container may be restarted, and no log line may be lost.
+//! The agent is killed or upgraded many times while its tasks run. No container may be restarted, and no log line may be lost.
 
 use std::collections::BTreeMap;
 use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use serde_json::Value;
+use test_vms::jobs::{local_address, server_job};
 use test_vms::node::Node;
-use test_vms::{Error, Result};
+use test_vms::random::Random;
+use test_vms::steady_load::{Connections, Load, SteadyLoad};
+use test_vms::wait::until;
 
-use crate::many::small_job;
-use crate::random::Random;
-use crate::report::{millis, show_check};
+use super::{assert_nothing_lost, rounds};
+use crate::fixture::stdout_of;
 
-const TASKS: usize = 20;
 const TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-/// PID and number of restarts of each task, by index; both must stay the same.
-pub(crate) type ContainerIds = BTreeMap<String, (u64, u64)>;
+/// What identifies a run of a task.
+#[derive(Debug, PartialEq, Eq)]
+struct Run {
+    pid: u64,
+    restarts: u64,
+}
 
-pub(crate) fn run(count: usize) -> Result<bool> {
-    let mut node = Node::start()?;
-    node.run("many", &small_job("many", TASKS, "20m", Some(50)))?;
-    let before = container_ids(&node, "many")?;
+#[test]
+#[ignore = "slow: run by make long"]
+fn kills_of_the_agent_cost_no_container_and_no_log_line() {
+    const TASKS: usize = 20;
+    let mut node = Node::start().unwrap();
+    let job = format!("count = {TASKS}\n{}cpu = '20m'\nmemory = '16MiB'\n", server_job("many", Some(50)));
+    node.run("many", &job).unwrap();
+    let before = running(&node, TASKS);
     let mut random = Random(0x5eed);
-    let mut slowest = Duration::ZERO;
-    let mut adopted = 0;
-    for round in 0..count {
+    for _ in 0..rounds(100) {
+        // The first new agent is killed at a random point of its start, which may be while it adopts the containers.
         node.kill_agent();
-        let begun = Instant::now();
-        node.spawn_agent()?;
-        if round % 2 == 0 {
-            // In every other round the agent is killed again at a random point of its start, which may be during
-            // re-adoption.
-            sleep(Duration::from_micros(random.below(60_000)));
-            continue;
-        }
-        node.wait_ready()?;
-        wait_all_running(&node, "many", &before)?;
-        adopted += 1;
-        slowest = slowest.max(begun.elapsed());
+        node.spawn_agent().unwrap();
+        sleep(Duration::from_micros(random.below(60_000)));
+        node.kill_agent();
+        node.start_agent().unwrap();
+        assert_eq!(running(&node, TASKS), before);
     }
-    node.kill_agent();
-    node.start_agent()?;
-    let after = wait_all_running(&node, "many", &before)?;
-    println!(
-        "  {count} kills, {adopted} of them after full re-adoption; slowest start to all adopted {}",
-        millis(slowest)
-    );
-    let changed: Vec<_> = before.iter().filter(|(task, was)| after.get(*task) != Some(was)).collect();
-    let held = show_check("no container restarted or lost", changed.is_empty(), &format!("{changed:?}"));
-    for (task, _) in &changed {
-        for event in node.items(&["events", "--job", "many"])? {
-            if event["index"].as_u64() == task.parse().ok() && event["kind"] != "readopted" {
-                println!("    {} {} {}", event["time"], event["kind"], event["text"]);
-            }
-        }
-    }
-    Ok(held & show_logs_whole("no log line lost", &node, &["many"], TASKS)?)
+    before.keys().for_each(|task| assert_log_is_complete(&node, task));
 }
 
-/// Prints and returns whether all tasks of these jobs have logged their ticks without a gap.
-pub(crate) fn show_logs_whole(what: &str, node: &Node, jobs: &[&str], tasks: usize) -> Result<bool> {
-    let (mut lines, mut gaps) = (0, Vec::new());
-    for task in jobs.iter().flat_map(|job| (0..tasks).map(move |index| format!("{job}/{index}"))) {
-        match count_ticks(node, &task)? {
-            Ok(number) => lines += number,
-            Err(gap) => gaps.push(format!("{task}: {gap}")),
-        }
+#[test]
+#[ignore = "slow: run by make long"]
+fn upgrades_of_the_agent_cost_no_container_no_request_and_no_log_line() {
+    const TASKS_PER_NETWORK: usize = 5;
+    const REQUESTS_PER_SECOND: u32 = 250;
+    let mut node = Node::start().unwrap();
+    node.upgrade(0).unwrap();
+    for network in ["host", "private"] {
+        let name = format!("web-{network}");
+        let keys = format!("cpu = '100m'\nmemory = '32MiB'\nnetwork = '{network}'\n");
+        node.run(&name, &format!("count = {TASKS_PER_NETWORK}\n{}{keys}", server_job(&name, Some(20))))
+            .unwrap();
     }
-    Ok(show_check(what, gaps.is_empty() && lines > 0, &format!("{lines} lines {}", gaps.join("; "))))
-}
-
-/// The running tasks of a job.
-pub(crate) fn container_ids(node: &Node, job: &str) -> Result<ContainerIds> {
-    let number = |task: &Value, field: &str| {
-        task[field].as_u64().ok_or_else(|| Error::Missing(format!("a task without {field}: {task}")))
-    };
-    node.items(&["tasks", job])?
-        .iter()
-        .filter(|task| task["state"] == "running")
-        .map(|task| {
-            Ok((number(task, "index")?.to_string(), (number(task, "pid")?, number(task, "restarts")?)))
+    let before = running(&node, 2 * TASKS_PER_NETWORK);
+    let servers: Vec<_> =
+        node.items(&["tasks"]).unwrap().iter().map(|task| local_address(task).unwrap()).collect();
+    let loads = [Connections::New, Connections::Kept].map(|connections| {
+        SteadyLoad::start(&Load {
+            inside: None,
+            servers: servers.clone(),
+            per_second: REQUESTS_PER_SECOND,
+            connections,
         })
-        .collect()
-}
-
-/// Waits until as many tasks run as before, and returns them.
-pub(crate) fn wait_all_running(node: &Node, job: &str, before: &ContainerIds) -> Result<ContainerIds> {
-    let until = Instant::now() + TIMEOUT;
-    loop {
-        // Right after its start an agent may not know a placer, and refuse the request.
-        if let Ok(now) = container_ids(node, job)
-            && (now.len() >= before.len() || Instant::now() > until)
-        {
-            return Ok(now);
-        }
-        if Instant::now() > until {
-            return Err(Error::Missing(
-                "the agent does not list the tasks within a minute after its start".to_owned(),
-            ));
-        }
-        sleep(Duration::from_millis(2));
+    });
+    for version in 1..=rounds(30) {
+        node.upgrade(version).unwrap();
+        assert_eq!(running(&node, before.len()), before, "after upgrade {version}");
     }
+    for load in loads.map(SteadyLoad::stop) {
+        assert_nothing_lost(&load, REQUESTS_PER_SECOND);
+        assert_eq!(load.repeated, 0, "a kept connection was closed");
+    }
+    before.keys().for_each(|task| assert_log_is_complete(&node, task));
 }
 
-/// The number of `tick` lines in a task's log, or a description of the first gap.
-fn count_ticks(node: &Node, task: &str) -> Result<std::result::Result<u64, String>> {
-    let output = node.covey(&["logs", task]).output().map_err(Error::context("run covey logs"))?;
-    let text = String::from_utf8_lossy(&output.stdout);
-    let mut last = 0;
-    for number in text.lines().filter_map(|line| line.rsplit_once("tick ")?.1.parse::<u64>().ok()) {
-        if number != last + 1 {
-            return Ok(Err(format!("tick {number} comes after {last}")));
+/// Waits until `count` tasks are running, and returns them by `JOB/INDEX`.
+fn running(node: &Node, count: usize) -> BTreeMap<String, Run> {
+    let look = || {
+        // Right after its start, an agent may not know a placer and reject the request.
+        let tasks = node.items(&["tasks"])?;
+        let mut runs = BTreeMap::new();
+        for task in tasks.iter().filter(|task| task["state"] == "running") {
+            let run =
+                Run { pid: task["pid"].as_u64().unwrap(), restarts: task["restarts"].as_u64().unwrap() };
+            runs.insert(format!("{}/{}", task["job"].as_str().unwrap(), task["index"]), run);
         }
+        if runs.len() == count { Ok(runs) } else { Err(format!("{tasks:?}")) }
+    };
+    until(format!("{count} tasks are running"), TIMEOUT, POLL_INTERVAL, || Ok(look())).unwrap()
+}
+
+/// Asserts that the numbered lines in a task's log have neither a gap nor a repetition.
+fn assert_log_is_complete(node: &Node, task: &str) {
+    let log = stdout_of(&mut node.covey(&["logs", task]));
+    let mut last = 0;
+    for number in log.lines().filter_map(|line| line.rsplit_once("tick ")?.1.parse::<u64>().ok()) {
+        assert_eq!(number, last + 1, "in the log of {task}");
         last = number;
     }
-    Ok(if last == 0 { Err("no ticks at all".to_owned()) } else { Ok(last) })
+    assert!(last > 0, "{task} has logged nothing");
 }

@@ -5,12 +5,12 @@ use std::path::Path;
 
 use serde_json::{Map, Value, json};
 use test_vms::image::{ImageBuilder, ImageLayout};
+use test_vms::jobs::items;
 use test_vms::packages::{base, layer};
 use test_vms::servers::{mariadb_image, postgres_image, prometheus_image, redis_image, script, write};
 use test_vms::{Error, Result, lab, scratch};
 
-use super::super::{Cell, wait};
-use crate::report::show_check;
+use crate::fixture::Cell;
 
 /// The name of a file; a published port, or 0; and which service connects to which name and port.
 type Case = (&'static str, u16, &'static [(&'static str, &'static str)]);
@@ -54,31 +54,33 @@ const MOUNTED: [(&str, &str); 4] = [
     ("grafana/datasource.yml", "apiVersion: 1\n"),
 ];
 
-pub(super) fn run(cell: &Cell) -> Result<bool> {
-    load_images(cell)?;
-    let mut all = true;
+#[test]
+#[ignore = "slow: run by make long"]
+fn published_compose_files_run_or_are_rejected_with_their_line() {
+    let cell = Cell::new("long-compose", 3);
+    load_images(&cell).unwrap();
     for case in CASES {
         let (name, ..) = case;
-        let outcome = run_file(cell, case).map_err(|why| why.to_string());
-        let refusal = outcome.as_ref().err().and_then(|why| {
-            why.lines().find(|line| line.contains("compose.yaml:") && line.contains("covey "))
-        });
-        all &= match (&outcome, refusal.filter(|_| MAY_BE_REFUSED.contains(&name))) {
-            (_, Some(line)) => show_check(
-                &format!("{name} is refused with its line"),
-                true,
-                line.split_once(&format!("/{name}/")).map_or(line, |(_, rest)| rest),
-            ),
-            _ => show_check(
-                &format!("{name} runs"),
-                outcome.is_ok(),
-                outcome.as_ref().err().map_or("", String::as_str),
-            ),
+        println!("{name}");
+        let Err(why) = run_file(&cell, case) else {
+            stop_project(&cell, &name.to_lowercase());
+            continue;
         };
-        // There is none after a refusal.
-        let _ = super::remove(cell, &name.to_lowercase());
+        let why = why.to_string();
+        let names_its_line =
+            why.lines().any(|line| line.contains("compose.yaml:") && line.contains("covey "));
+        assert!(MAY_BE_REFUSED.contains(&name) && names_its_line, "{name}: {why}");
     }
-    Ok(all)
+}
+
+/// Stops the jobs of a Compose project, so that the next project can publish the same ports.
+fn stop_project(cell: &Cell, project: &str) {
+    for job in items(cell.json("h1", &["jobs"]).unwrap()) {
+        let name = job["name"].as_str().unwrap();
+        if name.starts_with(project) {
+            cell.stop(name);
+        }
+    }
 }
 
 fn run_file(cell: &Cell, (name, port, connections): Case) -> Result<()> {
@@ -95,14 +97,21 @@ fn run_file(cell: &Cell, (name, port, connections): Case) -> Result<()> {
     }
     let mut covey = cell.exec("h1", "env")?;
     covey.arg(format!("HOME={}", dir.display())).args(["covey", "run", "--wait", "--timeout", "2m"]);
-    crate::peers::output(covey.arg(dir.join("compose.yaml")))?;
+    let output = covey.arg(dir.join("compose.yaml")).output().unwrap();
+    if !output.status.success() {
+        return Err(Error::Missing(String::from_utf8_lossy(&output.stderr).into_owned()));
+    }
     for host in cell.state()?.hosts.values().filter(|_| port != 0) {
         let connect = format!(": </dev/tcp/{}/{port}", host.addr);
-        wait(&connect, || Ok(crate::peers::output(cell.exec("h2", "bash")?.args(["-c", &connect]))?))?;
+        cell.wait(&connect, || {
+            let output = cell.exec("h2", "bash")?.args(["-c", &connect]).output().unwrap();
+            if output.status.success() { Ok(()) } else { Err(format!("{output:?}")) }
+        });
     }
     for (service, to) in connections {
-        let (task, connect) = (format!("{}-{service}/0", name.to_lowercase()), format!(": </dev/tcp/{to}"));
-        wait(&connect, || Ok(cell.covey("h1", &["exec", &task, "--", "bash", "-c", &connect])?))?;
+        let task = format!("{}-{service}/0", name.to_lowercase());
+        let connect = format!(": </dev/tcp/{to}");
+        cell.wait(&connect, || Ok(cell.covey("h1", &["exec", &task, "--", "bash", "-c", &connect])?));
     }
     Ok(())
 }

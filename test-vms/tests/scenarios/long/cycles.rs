@@ -4,15 +4,14 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
-use std::time::Instant;
+use std::time::Duration;
 
-use test_vms::Result;
+use test_vms::jobs::server_job;
 use test_vms::node::Node;
+use test_vms::usage::private_mib;
+use test_vms::wait::within;
 
-use crate::cell::wait;
-use crate::many::server_job;
-use crate::report::{show_at_most, show_check};
-use crate::usage::{anon_rss_mib, rss_mib};
+use super::rounds;
 
 /// Cycles before the first measurement, which create everything that is kept permanently.
 const WARM_UP: usize = 10;
@@ -24,56 +23,63 @@ const KEPT_RUNS: [(&str, usize); 2] = [("logs", 200), ("left", 20)];
 const FIRST_MEASUREMENT: usize = 3000;
 const MAX_GROWTH_MIB: f64 = 4.0;
 
-pub(crate) fn run(count: usize) -> Result<bool> {
-    let node = Node::start()?;
+/// The agent's memory is only checked with more than [`FIRST_MEASUREMENT`] rounds.
+#[test]
+#[ignore = "slow: run by make long"]
+fn starts_and_stops_leave_nothing_behind() {
+    let node = Node::start().unwrap();
     for _ in 0..WARM_UP {
-        cycle(&node)?;
+        cycle(&node);
     }
     // The history opens its database at the first write, which it delays.
-    wait("the history has opened its database", || {
-        let is_open = |path: &String| path.contains("/history/") && path.ends_with(".db-shm");
-        NodeResources::of(&node).files.iter().any(is_open).then_some(()).ok_or_else(|| "no file".to_owned())
-    })?;
+    let is_open = |path: &String| path.contains("/history/") && path.ends_with(".db-shm");
+    let has_opened = || NodeResources::of(&node).files.iter().any(is_open);
+    assert!(
+        within(Duration::from_secs(60), Duration::from_millis(50), has_opened),
+        "the history has no database"
+    );
     let before = NodeResources::of(&node);
-    node.run("cycle", &server_job("cycle", None))?;
+    node.run("cycle", &server_job("cycle", None)).unwrap();
     let running = NodeResources::of(&node);
-    node.stop("cycle")?;
-    let begun = Instant::now();
-    let mut early = None;
-    for done in 1..count {
+    // Otherwise the comparisons below would prove nothing.
+    assert!(running.processes > before.processes && running.cgroups.len() > before.cgroups.len());
+    node.stop("cycle").unwrap();
+
+    let mut early_mib = None;
+    for done in 1..rounds(500) {
         if done == FIRST_MEASUREMENT {
-            early = Some(anon_rss_mib(node.agent_pid())?);
+            early_mib = Some(private_mib(node.agent_pid()).unwrap());
         }
-        cycle(&node)?;
+        cycle(&node);
     }
-    let late = anon_rss_mib(node.agent_pid())?;
-    println!("  {:28} {:>7.1} MiB", "VmRSS of the agent", rss_mib(node.agent_pid())?);
-    let each = begun.elapsed() / u32::try_from(count.max(2) - 1).unwrap_or(1);
     let after = NodeResources::of(&node);
-    println!("  {} per cycle, including the commands", crate::report::millis(each));
-    // Otherwise the comparison below would prove nothing.
-    let sees = running.processes > before.processes && running.cgroups.len() > before.cgroups.len();
-    let no_more = |what, was: usize, is: usize| show_check(what, is <= was, &format!("{was} → {is}"));
-    let holds = show_check("a running task is seen in the cgroups", sees, "")
-        & show_same("mounts", &before.mounts, &after.mounts)
-        & show_same("cgroups", &before.cgroups, &after.cgroups)
-        & no_more("no process remains", before.processes, after.processes)
-        & no_more("no descriptor of the agent remains", before.descriptors, after.descriptors)
-        & show_same("files in the data directory", &before.files, &after.files)
-        & KEPT_RUNS.iter().enumerate().fold(true, |so_far, (n, (what, most))| {
-            let detail = format!("{} → {}, at most {most}", before.kept[n], after.kept[n]);
-            so_far & show_check(&format!("{what} of ended runs are bounded"), after.kept[n] <= *most, &detail)
-        });
-    let Some(early) = early else {
-        return Ok(holds);
-    };
-    println!("  {:28} {early:>7.1} MiB   after {FIRST_MEASUREMENT} cycles", "RssAnon of the agent");
-    Ok(holds & show_at_most(&format!("after {count}"), late, early + MAX_GROWTH_MIB, "MiB"))
+    assert_no_more("mounts", &before.mounts, &after.mounts);
+    assert_no_more("cgroups", &before.cgroups, &after.cgroups);
+    assert_no_more("files", &before.files, &after.files);
+    assert!(
+        after.processes <= before.processes,
+        "{} processes, before {}",
+        after.processes,
+        before.processes
+    );
+    assert!(
+        after.descriptors <= before.descriptors,
+        "{} descriptors, before {}",
+        after.descriptors,
+        before.descriptors
+    );
+    for ((directory, most), kept) in KEPT_RUNS.into_iter().zip(after.kept) {
+        assert!(kept <= most, "`{directory}` keeps {kept} runs");
+    }
+    if let Some(early_mib) = early_mib {
+        let late_mib = private_mib(node.agent_pid()).unwrap();
+        assert!(late_mib <= early_mib + MAX_GROWTH_MIB, "the agent grew from {early_mib} to {late_mib} MiB");
+    }
 }
 
-fn cycle(node: &Node) -> Result<()> {
-    node.run("cycle", &server_job("cycle", None))?;
-    node.stop("cycle")
+fn cycle(node: &Node) {
+    node.run("cycle", &server_job("cycle", None)).unwrap();
+    node.stop("cycle").unwrap();
 }
 
 /// Everything that a container could leave behind.
@@ -113,10 +119,9 @@ fn mounts(path: &str, node: &Node) -> BTreeSet<String> {
     text.lines().filter(|line| line.contains(&mine)).map(str::to_owned).collect()
 }
 
-fn show_same(what: &str, before: &BTreeSet<String>, after: &BTreeSet<String>) -> bool {
-    let new: Vec<_> = after.difference(before).take(3).cloned().collect();
-    let detail = format!("{} → {} {}", before.len(), after.len(), new.join(" "));
-    show_check(&format!("no more {what} than before"), after.len() <= before.len(), detail.trim_end())
+fn assert_no_more(what: &str, before: &BTreeSet<String>, after: &BTreeSet<String>) {
+    let new: Vec<_> = after.difference(before).collect();
+    assert!(after.len() <= before.len(), "new {what}: {new:?}");
 }
 
 fn walk(directory: &Path, found: &mut BTreeSet<String>) {

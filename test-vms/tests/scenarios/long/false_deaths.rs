@@ -1,15 +1,14 @@
-//! Counts the verdicts about live nodes in a cell whose CPUs are overcommitted, and whose network loses packets.
+//! No live node may be declared dead in a cell whose CPUs are overcommitted and whose network loses packets.
 
 use std::collections::BTreeSet;
 use std::process::{Child, Stdio};
 use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use test_vms::lab::LabConfig;
-use test_vms::{Error, Result, scratch};
+use test_vms::jobs::items;
 
-use super::{Cell, items, lab_config, wait};
-use crate::report::show_check;
+use super::rounds;
+use crate::fixture::Cell;
 
 const HOSTS: u32 = 20;
 /// Busy processes on each host, which has one CPU. They are not tasks, so covey cannot throttle them.
@@ -28,46 +27,39 @@ impl Drop for Load {
     }
 }
 
-pub(crate) fn run(minutes: usize) -> Result<bool> {
-    let mut config = LabConfig { hosts: HOSTS, ..lab_config()? };
-    config.limits.cpu_milli = 1000;
-    let (cell, _) = Cell::create(config, scratch()?)?;
-    let before = verdicts(&cell, 0)?;
-    cell.hosts.iter().try_for_each(|host| cell.set_packet_loss(host, LOSS_PERCENT / 2.0))?;
+/// A round is one minute.
+#[test]
+#[ignore = "slow: run by make long"]
+fn no_live_node_is_declared_dead_under_overload_and_packet_loss() {
+    let cell = Cell::with_lab("long-false-deaths", HOSTS, |config| config.limits.cpu_milli = 1000);
+    let before = verdicts(&cell, 0);
+    for host in cell.others(&[]) {
+        cell.set_packet_loss(&host, LOSS_PERCENT / 2.0).unwrap();
+    }
     let script = format!(
         "for i in $(seq {OVERCOMMIT}); do while :; do :; done & loops=\"$loops $!\"; done; read -r line; kill $loops"
     );
     let mut load = Load(Vec::new());
-    for host in &cell.hosts {
-        let started = cell.exec(host, "sh")?.args(["-c", &script]).stdin(Stdio::piped()).spawn();
-        load.0.push(started.map_err(Error::context(format!("start the load on {host}")))?);
+    for host in &cell.others(&[]) {
+        let started = cell.exec(host, "sh").unwrap().args(["-c", &script]).stdin(Stdio::piped()).spawn();
+        load.0.push(started.unwrap());
     }
-    sleep(Duration::from_secs(60 * minutes as u64));
-    let wrong: Vec<String> = verdicts(&cell, 0)?.difference(&before).cloned().collect();
-    let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    println!("  ({} busy processes on the {cores} cores of this machine)", HOSTS as usize * OVERCOMMIT);
-    let detail = format!("{} verdicts {}", wrong.len(), wrong.first().map_or("", String::as_str));
-    let met = show_check("no live node was declared dead", wrong.is_empty(), &detail);
+    sleep(Duration::from_secs(60 * rounds(2) as u64));
+    assert_eq!(verdicts(&cell, 0), before);
 
-    // Under the same load. It also shows that this benchmark sees verdicts.
+    // A real death is noticed under the same load. This also shows that the test sees such events.
     let victim = format!("h{HOSTS}");
-    let known = verdicts(&cell, 0)?;
-    cell.crash(&victim)?;
-    let begun = Instant::now();
-    wait(&format!("an event says that {victim} is gone"), || {
-        let now = verdicts(&cell, 1)?;
-        now.difference(&known)
-            .find(|event| event.contains(&format!("{victim} at")))
-            .map(drop)
-            .ok_or("none".to_owned())
-    })?;
-    println!("  a real death was listed after {:.1} s", begun.elapsed().as_secs_f64());
-    Ok(met)
+    cell.crash(&victim).unwrap();
+    cell.wait(&format!("an event says that {victim} is gone"), || {
+        let events = verdicts(&cell, 1);
+        let is_listed = events.difference(&before).any(|event| event.contains(&format!("{victim} at")));
+        if is_listed { Ok(()) } else { Err(format!("{events:?}")) }
+    });
 }
 
 /// The events that say that a node is dead. Waits until all hosts but `absent` many have answered.
-fn verdicts(cell: &Cell, absent: usize) -> Result<BTreeSet<String>> {
-    wait("the hosts list their events", || {
+fn verdicts(cell: &Cell, absent: usize) -> BTreeSet<String> {
+    cell.wait("the hosts list their events", || {
         let list = cell.json("h1", &["events", "--kind", "node_gone", "-n", "1000"])?;
         if list["missing"].as_array().map_or(0, Vec::len) > absent {
             return Err(format!("missing: {}", list["missing"]));

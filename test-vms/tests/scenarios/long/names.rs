@@ -1,72 +1,65 @@
-//! Requests while the tasks of a job are replaced.
+//! Requests to a job's name while its tasks are replaced many times.
 
-use std::time::{Duration, Instant};
+mod nginx;
 
-use test_vms::Result;
-use test_vms::steady_load::Connections;
+use std::time::Duration;
 
-use super::nginx::Nginx;
-use super::{address, release, show_lost, start_load};
-use crate::cell::Cell;
-use crate::report::{millis, show_check};
+use test_vms::steady_load::{Connections, SteadyLoad};
 
-/// Tasks of the replicated job.
-const TASKS: usize = 3;
-/// One drain for so many rolling replacements.
+use super::{assert_nothing_lost, rounds};
+use crate::fixture::Cell;
+use nginx::Nginx;
+
+/// The rate of each kind of client.
+const REQUESTS_PER_SECOND: u32 = 500;
 const REPLACEMENTS_PER_DRAIN: usize = 5;
-/// A job of one task: the longest pause of its clients. The kernel repeats a SYN after 1 s.
+/// The longest pause for the clients of a job with one task. The kernel repeats a SYN after 1 s.
 const MAX_PAUSE: Duration = Duration::from_secs(2);
+/// A short watch only makes the updates follow each other faster.
+const SHORT_WATCH: &str = "update.watch = '1s'";
 
-/// `count` rolling replacements and a fifth as many drains, with three kinds of clients on different hosts.
-pub(super) fn of_three(cell: &Cell, count: usize) -> Result<bool> {
-    release(cell, "web", TASKS, 0)?;
-    let web = address(cell, "web")?;
-    let nginx = Nginx::start(cell, "h3", web).map_err(|why| println!("  nginx: not measured here ({why})"));
-    let mut loads = vec![
-        ("a connection for each request", start_load(cell, "h1", web, Connections::New)?),
-        ("kept connections, GET repeated", start_load(cell, "h2", web, Connections::Kept)?),
+/// The clients open a connection for each request, keep their connections, or go through nginx.
+#[test]
+#[ignore = "slow: run by make long"]
+fn rolling_replacements_and_drains_cost_no_request() {
+    let cell = Cell::new("long-names", 5);
+    let keys = format!("count = 3\n{SHORT_WATCH}");
+    cell.release("web", &keys, 0);
+    let web = cell.http_address("web");
+    let (_nginx, proxy) = Nginx::start(&cell, "h3", web).unwrap();
+    cell.wait("nginx listens", || {
+        let connect = format!(": </dev/tcp/{}/{}", proxy.ip(), proxy.port());
+        let output = cell.exec("h3", "bash")?.args(["-c", &connect]).output().unwrap();
+        if output.status.success() { Ok(()) } else { Err(format!("{output:?}")) }
+    });
+    let loads = [
+        cell.clients("h1", &[web], REQUESTS_PER_SECOND, Connections::New),
+        cell.clients("h2", &[web], REQUESTS_PER_SECOND, Connections::Kept),
+        cell.clients("h3", &[proxy], REQUESTS_PER_SECOND, Connections::New),
     ];
-    if let Ok((_, proxy)) = &nginx {
-        loads.push(("nginx in front", start_load(cell, "h3", *proxy, Connections::New)?));
-    }
-    let (begun, mut drains) = (Instant::now(), 0);
-    for version in 1..=count {
-        release(cell, "web", TASKS, version)?;
+    for version in 1..=rounds(30) {
+        cell.release("web", &keys, version);
         if version % REPLACEMENTS_PER_DRAIN == 0 {
-            drain(cell, "web")?;
-            drains += 1;
+            let node = &cell.tasks("h1", "web").unwrap()[0].node;
+            cell.covey("h1", &["drain", node]).unwrap();
+            cell.covey("h1", &["undrain", node]).unwrap();
         }
     }
-    println!(
-        "  {count} rolling replacements of {TASKS} tasks and {drains} drains in {:.0?}:",
-        begun.elapsed()
-    );
-    let ended: Vec<_> = loads.into_iter().map(|(who, load)| (who, load.stop())).collect();
-    cell.stop("h1", "web")?;
-    Ok(ended.iter().fold(nginx.is_ok(), |met, (who, load)| met & show_lost(who, load)))
+    for load in loads.map(SteadyLoad::stop) {
+        assert_nothing_lost(&load, REQUESTS_PER_SECOND);
+    }
 }
 
-/// A job of one task: its clients wait until the next one is ready.
-pub(super) fn of_one(cell: &Cell, count: usize) -> Result<bool> {
-    release(cell, "one", 1, 0)?;
-    let load = start_load(cell, "h1", address(cell, "one")?, Connections::New)?;
-    for version in 1..=count {
-        release(cell, "one", 1, version)?;
+#[test]
+#[ignore = "slow: run by make long"]
+fn the_clients_of_a_single_task_wait_briefly_for_its_replacement() {
+    let cell = Cell::new("long-names-single", 5);
+    cell.release("one", SHORT_WATCH, 0);
+    let load = cell.clients("h1", &[cell.http_address("one")], REQUESTS_PER_SECOND, Connections::New);
+    for version in 1..=rounds(10) {
+        cell.release("one", SHORT_WATCH, version);
     }
     let load = load.stop();
-    cell.stop("h1", "one")?;
-    println!("  {count} replacements of a job of one task:");
-    let pause = format!("{}, goal ≤ {}", millis(load.slowest), millis(MAX_PAUSE));
-    let lost = format!("{} of {} {}", load.failed.len(), load.requests, load.first_failure());
-    Ok(show_check("no request refused", load.failed.is_empty(), &lost)
-        & show_check("the longest pause is short", load.slowest <= MAX_PAUSE, &pause))
-}
-
-/// Drains the node of the first task.
-fn drain(cell: &Cell, job: &str) -> Result<()> {
-    let tasks = cell.tasks("h1", job)?;
-    let node = tasks.first().and_then(|task| task["node"].as_str()).unwrap_or("h1").to_owned();
-    cell.covey("h1", &["drain", &node])?;
-    cell.covey("h1", &["undrain", &node])?;
-    Ok(())
+    assert!(load.failed.is_empty() && load.requests > 0, "{load:?}");
+    assert!(load.slowest <= MAX_PAUSE, "{load:?}");
 }

@@ -9,11 +9,12 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 use test_vms::Result;
+use test_vms::jobs::items;
+use test_vms::random::Random;
 use test_vms::threads::in_background;
 
-use super::{Cell, items, wait};
-use crate::random::Random;
-use crate::report::{Series, millis, show_check};
+use super::rounds;
+use crate::fixture::Cell;
 
 /// Interval between two submissions of one client.
 const SUBMIT_INTERVAL: Duration = Duration::from_millis(1000);
@@ -22,33 +23,52 @@ const MAX_RUNNING_JOBS: usize = 4;
 /// One in this many kills is a power loss of the host instead.
 const KILLS_PER_POWER_LOSS: usize = 20;
 
-pub(crate) fn run(count: usize) -> Result<bool> {
-    let (cell, _) = Cell::up()?;
-    cell.run("h1", "first", cell.hosts.len())?;
+#[test]
+#[ignore = "slow: run by make long"]
+fn kills_of_the_placer_lose_no_acknowledged_job() {
+    let cell = Cell::new("long-placer-kills", 5);
+    // This puts the image on each host.
+    cell.run("h1", &cell.web_job("first", 5));
     let submit = |host, over: &AtomicBool| Client { host, ..Client::default() }.submit_jobs(&cell, over);
-    let (clients, killed) = in_background(cell.hosts.clone(), submit, || kill_placers(&cell, count));
-    let longest = killed?;
-    cell.wait_whole()?;
-    report(&clients, count, longest);
-    check(&cell, &clients)
+    let (clients, killed) = in_background(cell.others(&[]), submit, || kill_placers(&cell, rounds(60)));
+    killed.unwrap();
+    cell.wait_whole();
+
+    let jobs = items(cell.json("h1", &["jobs"]).unwrap());
+    for client in &clients {
+        println!(
+            "{}: {} acknowledged; rejected: {:?}",
+            client.host,
+            client.acknowledged.len(),
+            client.refused
+        );
+        assert!(!client.acknowledged.is_empty());
+        for name in &client.acknowledged {
+            assert!(jobs.iter().any(|job| job["name"] == *name), "the job {name} is lost");
+        }
+    }
+    let wanted: Vec<&String> = clients
+        .iter()
+        .flat_map(|client| client.acknowledged.iter().filter(|name| !client.stopped.contains(*name)))
+        .collect();
+    cell.wait("each job has exactly one running container", || {
+        let copies = cell.running_containers();
+        let wrong: Vec<_> =
+            wanted.iter().filter(|name| copies.get(**name).map_or(0, Vec::len) != 1).collect();
+        if wrong.is_empty() { Ok(()) } else { Err(format!("{wrong:?} in {copies:?}")) }
+    });
 }
 
-/// Kills the current placer `count` times. Returns the longest time until another node named a placer.
-fn kill_placers(cell: &Cell, count: usize) -> Result<Duration> {
+/// Kills the current placer `count` times.
+fn kill_placers(cell: &Cell, count: usize) -> Result<()> {
     let mut random = Random(0x5eed);
-    let mut longest = Duration::ZERO;
     let mut seen_by = "h1".to_owned();
-    let mut gone = Instant::now();
     for round in 0..count {
-        let placer = cell.placer(&seen_by)?;
-        if round > 0 {
-            longest = longest.max(gone.elapsed());
-        }
-        let others = cell.others(&placer);
-        (*random.pick(&others)).clone_into(&mut seen_by);
+        let placer = cell.placer(&seen_by);
+        let others = cell.others(&[&placer]);
+        seen_by.clone_from(random.pick(&others));
         // After a random time, so that the placer is killed in different phases of its work.
         sleep(Duration::from_millis(random.below(1000)));
-        gone = Instant::now();
         let off = Duration::from_millis(random.below(1500));
         if round % KILLS_PER_POWER_LOSS == KILLS_PER_POWER_LOSS - 1 {
             cell.crash(&placer)?;
@@ -60,7 +80,7 @@ fn kill_placers(cell: &Cell, count: usize) -> Result<Duration> {
             cell.start_agent(&placer)?;
         }
     }
-    Ok(longest)
+    Ok(())
 }
 
 /// A client that uses the agent of its own host.
@@ -68,7 +88,6 @@ fn kill_placers(cell: &Cell, count: usize) -> Result<Duration> {
 struct Client {
     host: String,
     acknowledged: Vec<String>,
-    took: Series,
     /// Jobs that the client has tried to stop. They may run or not, but they must exist.
     stopped: BTreeSet<String>,
     refused: BTreeMap<String, usize>,
@@ -81,12 +100,9 @@ impl Client {
             let begun = Instant::now();
             let name = format!("{}-{number}", self.host);
             number += 1;
-            let file = cell.job(&name, 1).map(|file| file.display().to_string());
-            match file.map_err(String::from).and_then(|file| self.covey(cell, &["run", "--create", &file])) {
-                Ok(()) => {
-                    self.acknowledged.push(name);
-                    self.took.push(begun.elapsed());
-                }
+            let file = cell.web_job(&name, 1);
+            match self.covey(cell, &["run", "--create", &file]) {
+                Ok(()) => self.acknowledged.push(name),
                 Err(why) => *self.refused.entry(why).or_default() += 1,
             }
             if let Some(old) = self.acknowledged.iter().nth_back(MAX_RUNNING_JOBS).cloned() {
@@ -115,57 +131,4 @@ impl Client {
             None => Err(String::from_utf8_lossy(&output.stderr).trim().to_owned()),
         }
     }
-}
-
-fn report(clients: &[Client], kills: usize, longest: Duration) {
-    let acknowledged: usize = clients.iter().map(|client| client.acknowledged.len()).sum();
-    let mut refused: BTreeMap<&str, usize> = BTreeMap::new();
-    for (why, times) in clients.iter().flat_map(|client| &client.refused) {
-        *refused.entry(why).or_default() += times;
-    }
-    let slowest = clients.iter().map(|client| client.took.worst()).max().unwrap_or_default();
-    let all: usize = refused.values().sum();
-    println!("  {kills} kills, {acknowledged} submissions acknowledged, {all} refused");
-    println!(
-        "  slowest acknowledgement {}; longest time without a placer, including its restart, {}",
-        millis(slowest),
-        millis(longest)
-    );
-    for (why, times) in refused {
-        println!("    refused {times} ×: {why}");
-    }
-}
-
-fn check(cell: &Cell, clients: &[Client]) -> Result<bool> {
-    let known: BTreeSet<String> = items(cell.json("h1", &["jobs"])?)
-        .iter()
-        .filter_map(|job| job["name"].as_str().map(str::to_owned))
-        .collect();
-    let lost: Vec<&String> = clients
-        .iter()
-        .flat_map(|client| &client.acknowledged)
-        .filter(|name| !known.contains(*name))
-        .collect();
-    let none_lost = show_check("no acknowledged submission lost", lost.is_empty(), &format!("{lost:?}"));
-
-    let wanted: BTreeSet<&String> = clients
-        .iter()
-        .flat_map(|client| client.acknowledged.iter().filter(|name| !client.stopped.contains(*name)))
-        .collect();
-    let wrong = wait("each job has one running container", || {
-        let copies = cell.running_containers()?;
-        let wrong: BTreeMap<_, _> = wanted
-            .iter()
-            .map(|name| (name, copies.get(*name).map_or(0, Vec::len)))
-            .filter(|(_, copies)| *copies != 1)
-            .collect();
-        if wrong.is_empty() { Ok(()) } else { Err(format!("{wrong:?}")) }
-    });
-    let why = wrong.as_ref().err().map(ToString::to_string).unwrap_or_default();
-    let one_each = show_check(
-        "each job has exactly one running container",
-        wrong.is_ok(),
-        &format!("{} jobs {why}", wanted.len()),
-    );
-    Ok(none_lost & one_each)
 }

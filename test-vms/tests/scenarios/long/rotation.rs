@@ -3,80 +3,71 @@
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread::sleep;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use test_vms::lab::LabConfig;
+use test_vms::lab;
+use test_vms::steady_load::Connections;
 use test_vms::threads::in_background;
-use test_vms::{Result, scratch};
 
-use super::upgrade::{REQUESTS_PER_SECOND, runs, show_lost};
-use super::{Cell, lab_config, timed};
-use crate::names::{address, steady_load};
-use crate::report::{Series, show, show_check};
+use super::{assert_nothing_lost, rounds};
+use crate::fixture::{Cell, stdout_of};
 
-const TASKS: usize = 50;
+const TASKS: u32 = 50;
+const REQUESTS_PER_SECOND: u32 = 500;
 /// With the default grace period of 10 s.
 const MAX_ROTATION: Duration = Duration::from_secs(15);
 /// Between two commands on one host.
 const COMMAND_PAUSE: Duration = Duration::from_millis(100);
 
-/// `count`: the number of rotations.
-pub(crate) fn run(count: usize) -> Result<bool> {
-    let (cell, _) = Cell::create(LabConfig { racks: 3, ..lab_config()? }, scratch()?)?;
-    cell.run("h1", "web", TASKS)?;
-    let before = runs(&cell)?;
-    let nodes = cell.nodes("h1")?;
-    let node = nodes.first().and_then(|node| node["addr"].as_str()).unwrap_or_default();
-    for host in &cell.hosts {
-        let token = cell.covey("h1", &["token", "--role", "user", "--name", &format!("user-{host}")])?;
-        timed(&mut as_user(&cell, host, &format!("covey login --node {node} --token {}", token.trim()))?)?;
+#[test]
+#[ignore = "slow: run by make long"]
+fn rotations_under_load_cost_no_container_no_request_and_no_command() {
+    let cell = Cell::new("long-rotation", 5);
+    let hosts = cell.others(&[]);
+    cell.run("h1", &cell.web_job("web", TASKS));
+    let before = cell.wait_running("h1", "web", TASKS as usize, &hosts);
+    let nodes = cell.nodes("h1").unwrap();
+    let node = nodes[0]["addr"].as_str().unwrap();
+    for host in &hosts {
+        let token =
+            cell.covey("h1", &["token", "--role", "user", "--name", &format!("user-{host}")]).unwrap();
+        stdout_of(&mut as_user(&cell, host, &format!("covey login --node {node} --token {}", token.trim())));
     }
-    let load = steady_load(&cell, "h1", &[address(&cell, "web")?], REQUESTS_PER_SECOND)?;
-    let mut times = Series::new("covey cell rotate");
-    let rotate = |_| timed(cell.exec("h1", "covey")?.args(["cell", "rotate"])).map(|took| times.push(took));
-    let user = |host: &String, is_over: &AtomicBool| commands(&cell, host, is_over);
-    let (commands, rotated) = in_background(&cell.hosts, user, || (0..count).try_for_each(rotate));
-    let commands = commands.concat();
-    let (load, after) = (load.stop(), runs(&cell)?);
-    rotated?;
-    let mut met = show(&[times], MAX_ROTATION);
-    let touched = before.iter().filter(|run| !after.contains(run)).count();
-    met &= show_check("no container touched", touched == 0, &format!("{touched} of {}", before.len()));
-    let failed: Vec<&String> = commands.iter().filter_map(|result| result.as_ref().err()).collect();
-    let detail =
-        format!("{} of {} failed {}", failed.len(), commands.len(), failed.first().map_or("", |why| why));
-    met &= show_check("no command lost", failed.is_empty(), &detail);
-    Ok(met & show_lost(&load))
+    let load = cell.clients("h1", &[cell.http_address("web")], REQUESTS_PER_SECOND, Connections::New);
+    let user = |host: &String, is_over: &AtomicBool| give_commands(&cell, host, is_over);
+    in_background(&hosts, user, || {
+        for _ in 0..rounds(3) {
+            let begun = Instant::now();
+            cell.covey("h1", &["cell", "rotate"]).unwrap();
+            assert!(begun.elapsed() <= MAX_ROTATION, "the rotation took {:?}", begun.elapsed());
+        }
+    });
+    assert_nothing_lost(&load.stop(), REQUESTS_PER_SECOND);
+    assert_eq!(cell.wait_running("h1", "web", TASKS as usize, &hosts), before);
 }
 
-/// The results of commands on one host: reads and changes of a user over the network, and of root on the socket. The last round begins
-/// after the last rotation.
-fn commands(cell: &Cell, host: &str, is_over: &AtomicBool) -> Vec<std::result::Result<(), String>> {
-    let mut results = Vec::new();
+/// Reads and changes the cell from one host, as a user over the network and as root on the socket. Each command must succeed. The
+/// last round begins after the last rotation.
+fn give_commands(cell: &Cell, host: &str, is_over: &AtomicBool) {
     for round in 0.. {
         let is_last = is_over.load(Relaxed);
         let set = format!("printf {round} | covey secret set of-{host}");
         for script in ["covey jobs", &set] {
-            let by_root = cell.exec(host, "/bin/sh").map(|mut shell| {
-                shell.args(["-ec", script]);
-                shell
-            });
-            for command in [as_user(cell, host, script), by_root] {
-                results.push(command.and_then(|mut it| timed(&mut it)).map(drop).map_err(String::from));
-                sleep(COMMAND_PAUSE);
-            }
+            stdout_of(&mut as_user(cell, host, script));
+            sleep(COMMAND_PAUSE);
+            cell.run_script(host, script);
+            sleep(COMMAND_PAUSE);
         }
         if is_last {
             break;
         }
     }
-    results
 }
 
 /// A shell on a host, with the contexts of that host's user.
-fn as_user(cell: &Cell, host: &str, script: &str) -> Result<Command> {
-    let mut shell = cell.exec(host, "/bin/sh")?;
-    let home = cell.files.path().join(host);
+fn as_user(cell: &Cell, host: &str, script: &str) -> Command {
+    let mut shell = cell.exec(host, "/bin/sh").unwrap();
+    let home = lab::directory(cell.name()).join(format!("user-{host}"));
     shell.args(["-ec", &format!("export XDG_CONFIG_HOME={}; {script}", home.display())]);
-    Ok(shell)
+    shell
 }

@@ -1,15 +1,14 @@
-//! Time from `covey secret set` until 50 running tasks have read the new value after their signal; and where a value can be found.
+//! A secret is changed many times under 50 running tasks. Its value must reach them quickly, and be nowhere else.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
 use std::time::{Duration, Instant, SystemTime};
 
-use test_vms::{Error, Result};
+use super::rounds;
+use crate::fixture::{Cell, stdout_of};
 
-use super::{Cell, wait};
-use crate::report::{Series, show_check, show_with_worst};
-
-const GOAL: Duration = Duration::from_secs(2);
+/// The longest time from `covey secret set` until all tasks have read the new value.
+const MAX_DELAY: Duration = Duration::from_secs(2);
 const TASKS: usize = 50;
 /// Each task copies the secret to `/seen` at its start and after each SIGHUP.
 const JOB: &str = r#"
@@ -28,54 +27,50 @@ command = ["/busybox", "sh", "-c", """
 /// All values begin with it. Its length is a multiple of 3, so their base64 begins with the second text.
 const MARKS: [&str; 2] = ["hunter2-bench-secret-", "aHVudGVyMi1iZW5jaC1zZWNyZXQt"];
 
-pub(crate) fn run(count: usize) -> Result<bool> {
-    let cell = &Cell::up_with_hosts(6)?;
-    let nodes = cell.nodes("h1")?;
-    let name = |voter: bool| {
-        let name = nodes.iter().find(|node| node["voter"] == voter).and_then(|node| node["name"].as_str());
-        name.ok_or_else(|| Error::Missing(format!("the cell lacks a node with or without a vote: {nodes:?}")))
-    };
-    let (voter, other) = (name(true)?, name(false)?);
+#[test]
+#[ignore = "slow: run by make long"]
+fn a_changed_secret_reaches_its_tasks_and_is_on_no_disk_and_no_other_node() {
+    let cell = &Cell::new("long-secrets", 6);
+    let nodes = cell.nodes("h1").unwrap();
+    let other = nodes.iter().find(|node| node["voter"] == false).unwrap()["name"].as_str().unwrap();
     // The second node of a cell has the authority while there is one voter.
-    wait("the node without a vote has no authority", || {
-        let files = script(cell, other, &format!("ls {}/data", cell.dir(other).display()))?;
+    cell.wait("the node without a vote has no authority", || {
+        let files = script(cell, other, &format!("ls {}/data", cell.dir(other).display()));
         if files.contains("authority") { Err(files) } else { Ok(()) }
-    })?;
-    cell.others(other)
-        .into_iter()
-        .try_for_each(|host| cell.covey(voter, &["label", host, "reader=yes"]).map(drop))?;
-    let without = rotate(cell, voter, ("first", "five voters"), count)?;
-    let found = places(cell, other)?;
-    let mut met = show_check("not on a node without a vote or a task", found.is_empty(), &found.join(" "));
-
-    cell.stop(voter, "first")?;
-    cell.covey(voter, &["label", other, "reader=yes"])?;
-    let with = rotate(cell, voter, ("second", "six hosts"), count)?;
-    let found = places(cell, other)?;
-    let is_found = |place: &str| found.iter().any(|at| at.starts_with(place));
-    met &= show_check("the search finds it there beside a task", is_found("/run/") && is_found("memory"), "");
-    let mut on_disks = Vec::new();
-    for host in &cell.hosts {
-        on_disks.extend(files_with_value(cell, host, &cell.dir(host).join("data").to_string_lossy())?);
+    });
+    let voters = cell.others(&[other]);
+    for host in &voters {
+        cell.covey("h1", &["label", host, "reader=yes"]).unwrap();
     }
-    met &= show_check("on no disk", on_disks.is_empty(), &on_disks.join(" "));
-    Ok(show_with_worst(&[without], [GOAL; 2]) & show_with_worst(&[with], [GOAL; 2]) & met)
+    rotate(cell, &voters[0], "first");
+    assert_eq!(places(cell, other), Vec::<String>::new(), "{other} has neither a vote nor a task");
+
+    // With a task on that node, the same search finds the value.
+    cell.stop("first");
+    cell.covey("h1", &["label", other, "reader=yes"]).unwrap();
+    rotate(cell, &voters[0], "second");
+    let found = places(cell, other);
+    let is_found = |place: &str| found.iter().any(|at| at.starts_with(place));
+    assert!(is_found("/run/") && is_found("memory"), "{found:?}");
+    for host in cell.others(&[]) {
+        let data = cell.dir(&host).join("data");
+        assert_eq!(files_with_value(cell, &host, &data.to_string_lossy()), Vec::<String>::new());
+    }
 }
 
-/// Runs a job, and sets its secret `count` times.
-fn rotate(cell: &Cell, through: &str, (job, title): (&str, &str), count: usize) -> Result<Series> {
-    let set = || -> Result<String> {
-        let value =
-            format!("{}{}", MARKS[0], SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos());
-        script(cell, through, &format!("echo {value} | covey secret set pw")).map(|_| value)
+/// Runs a job, and changes its secret many times.
+fn rotate(cell: &Cell, through: &str, job: &str) {
+    let set = || {
+        let value = format!("{}{}", MARKS[0], SystemTime::UNIX_EPOCH.elapsed().unwrap().as_nanos());
+        script(cell, through, &format!("echo {value} | covey secret set pw"));
+        value
     };
-    let first = set()?;
-    let text = format!("name = '{job}'\ncount = {TASKS}{JOB}");
-    cell.submit(through, "readers.toml", &text, &["--wait", "--timeout", "120s"])?;
-    let tasks = cell.tasks(through, job)?;
+    let first = set();
+    cell.run(through, &cell.file("readers.toml", &format!("name = '{job}'\ncount = {TASKS}{JOB}")));
+    let tasks = cell.task_rows(job).unwrap();
     // By their first pids: a task that was restarted does not count.
     let all_have = |value: &str| {
-        wait("all tasks have read the new value", || {
+        cell.wait("all tasks have read the new value", || {
             let seen = tasks
                 .iter()
                 .filter_map(|task| fs::read_to_string(format!("/proc/{}/root/seen", task["pid"])).ok());
@@ -83,30 +78,28 @@ fn rotate(cell: &Cell, through: &str, (job, title): (&str, &str), count: usize) 
             if have == TASKS { Ok(()) } else { Err(format!("{have} have")) }
         })
     };
-    all_have(&first)?;
-    let mut times = Series::new(format!("{TASKS} tasks, {title}"));
-    for _ in 0..count {
+    all_have(&first);
+    for _ in 0..rounds(10) {
         let begun = Instant::now();
-        all_have(&set()?)?;
-        times.push(begun.elapsed());
+        all_have(&set());
+        assert!(begun.elapsed() <= MAX_DELAY, "the new value took {:?}", begun.elapsed());
     }
-    Ok(times)
 }
 
 /// The files and the processes of a host that have a value.
-fn places(cell: &Cell, host: &str) -> Result<Vec<String>> {
+fn places(cell: &Cell, host: &str) -> Vec<String> {
     let dir = cell.dir(host);
-    let mut found = files_with_value(cell, host, &format!("/run {0}/data {0}/agent.log", dir.display()))?;
-    let processes = cell.processes(host)?.into_iter().filter(|pid| memory_has_value(*pid));
+    let mut found = files_with_value(cell, host, &format!("/run {0}/data {0}/agent.log", dir.display()));
+    let processes = cell.processes(host).unwrap().into_iter().filter(|pid| memory_has_value(*pid));
     found.extend(processes.map(|pid| format!("memory:{pid}")));
-    Ok(found)
+    found
 }
 
-fn files_with_value(cell: &Cell, host: &str, paths: &str) -> Result<Vec<String>> {
+fn files_with_value(cell: &Cell, host: &str, paths: &str) -> Vec<String> {
     // Tasks write `seen` themselves.
     let grep =
         format!("grep -rlaF -D skip --exclude=seen -e {} -e {} {paths}; test $? -le 1", MARKS[0], MARKS[1]);
-    Ok(script(cell, host, &grep)?.lines().map(String::from).collect())
+    script(cell, host, &grep).lines().map(String::from).collect()
 }
 
 fn memory_has_value(pid: i32) -> bool {
@@ -123,10 +116,7 @@ fn memory_has_value(pid: i32) -> bool {
     })
 }
 
-/// Runs a shell script on a host, and returns its output if it succeeds.
-fn script(cell: &Cell, host: &str, script: &str) -> Result<String> {
-    match cell.exec_unlimited(host, "sh")?.args(["-c", script]).output() {
-        Ok(output) if output.status.success() => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
-        other => Err(Error::Missing(format!("`{script}` has failed on {host}: {other:?}"))),
-    }
+/// Runs a shell script on a host, outside its resource limits, and returns its output.
+fn script(cell: &Cell, host: &str, script: &str) -> String {
+    stdout_of(cell.exec_unlimited(host, "sh").unwrap().args(["-c", script]))
 }

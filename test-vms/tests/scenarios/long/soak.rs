@@ -7,15 +7,17 @@ mod promises;
 mod work;
 
 use std::net::SocketAddr;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::thread::{scope, sleep};
 use std::time::{Duration, Instant};
 
 use test_vms::Result;
+use test_vms::random::Random;
+use test_vms::steady_load::Connections;
+use test_vms::threads::joined;
 
-use crate::cell::Cell;
-use crate::names::{address, steady_load};
-use crate::random::Random;
-use crate::report::{millis, show_check};
+use super::{agent_config, setting};
+use crate::fixture::Cell;
 use fault::Fault;
 use growth::Growth;
 use work::{SERVICES, Work};
@@ -25,6 +27,8 @@ const SURVIVOR: &str = "h1";
 const MEMORY_BYTES: u64 = 4 << 30;
 /// All services together ask for 6.3 cores. So no node is ever full, where an update with `start_first = true` would wait.
 const CONFIG: &str = "capacity = { cpu = 8 }\n";
+/// `make long` runs this many minutes; `make soak` sets the variable `MINUTES`.
+const DEFAULT_MINUTES: u32 = 4;
 const MINUTE: Duration = Duration::from_secs(60);
 /// Requests in a second from each host that the fault leaves connected.
 const REQUESTS_PER_SECOND: u32 = 25;
@@ -41,28 +45,39 @@ struct Requests {
     slowest: Duration,
 }
 
-/// `minutes`: the number of faults. The variable `SEED` selects them.
-pub(crate) fn run(minutes: usize) -> Result<bool> {
-    let seed = std::env::var("SEED").ok().and_then(|seed| seed.parse().ok());
-    let seed = seed.unwrap_or_else(|| std::process::id().into());
-    let cell = Cell::up_with(MEMORY_BYTES, CONFIG)?;
+/// The variable `MINUTES` sets the number of faults, and `SEED` selects them.
+#[test]
+#[ignore = "slow: run by make long"]
+fn random_faults_lose_no_change_and_no_request() {
+    let minutes = setting("MINUTES").unwrap_or(DEFAULT_MINUTES);
+    let seed = setting("SEED").unwrap_or_else(|| std::process::id().into());
+    let agent_config = agent_config(CONFIG);
+    let cell = Cell::with_lab("long-soak", 5, |config| {
+        config.limits.memory_bytes = MEMORY_BYTES;
+        config.agent_config = Some(agent_config.path().to_owned());
+    });
     println!(
         "  SEED={seed}; the logs of the agents are in {}",
         test_vms::lab::directory(cell.name()).display()
     );
-    let work = Work::prepare(&cell)?;
-    let servers = SERVICES.iter().map(|service| address(&cell, service.name)).collect::<Result<Vec<_>>>()?;
-    let (mut random, mut requests, mut growth) = (Random(seed), Requests::default(), Growth::default());
+    let work = Work::prepare(&cell);
+    let servers = SERVICES.map(|service| cell.http_address(service.name));
+    let mut random = Random(seed);
+    let mut requests = Requests::default();
+    let mut growth = Growth::default();
     let begun = Instant::now();
     let ended = scope(|threads| {
         work.start(threads, seed);
-        let ended = (1..=minutes).try_for_each(|number| {
-            let fault = Fault::random(&mut random, &cell.hosts()?, &cell.placer(SURVIVOR)?);
-            println!("  {number:3}: {fault}");
-            minute(&cell, &fault, &servers, begun + MINUTE * number as u32, &mut requests)?;
-            work.check()?;
-            growth.sample(&cell)
-        });
+        // The scope waits for the users, so they must also be stopped after a panic.
+        let ended = catch_unwind(AssertUnwindSafe(|| {
+            for number in 1..=minutes {
+                let fault = Fault::random(&mut random, &cell.others(&[]), &cell.placer(SURVIVOR));
+                println!("  {number:3}: {fault}");
+                minute(&cell, &fault, &servers, begun + MINUTE * number, &mut requests).unwrap();
+                work.check();
+                growth.sample(&cell);
+            }
+        }));
         work.stop();
         if ended.is_err() || requests.lost > 0 {
             save_state(&cell);
@@ -70,11 +85,14 @@ pub(crate) fn run(minutes: usize) -> Result<bool> {
         ended
     });
     let Requests { sent, interrupted, lost, slowest } = requests;
-    let detail =
-        format!("{lost} of {sent}, slowest {}; {interrupted} more on failing machines", millis(slowest));
-    let met = show_check("no request lost", lost == 0 && sent > 0, &detail) & growth.show();
-    ended?;
-    Ok(work.finish()? & met)
+    println!(
+        "  {lost} of {sent} requests lost, and {interrupted} on failing machines; the slowest took {slowest:?}"
+    );
+    let growing = growth.growing();
+    joined(ended);
+    work.finish();
+    assert!(lost == 0 && sent > 0, "{lost} of {sent} requests were lost");
+    assert!(growing.is_empty(), "these processes grow: {growing:?}");
 }
 
 /// Writes what each host knows into a file, since the lab is removed with its logs.
@@ -104,7 +122,7 @@ fn minute(
 ) -> Result<()> {
     let mut clients = Vec::new();
     for host in cell.hosts()?.into_iter().filter(|host| !fault.disconnects(host)) {
-        clients.push((steady_load(cell, &host, servers, REQUESTS_PER_SECOND)?, host));
+        clients.push((cell.clients(&host, servers, REQUESTS_PER_SECOND, Connections::New), host));
     }
     sleep(Duration::from_secs(2));
     let from = Instant::now() - IN_FLIGHT;
@@ -112,7 +130,7 @@ fn minute(
     let failing = from..Instant::now() + IN_FLIGHT;
     sleep(fault.lasts);
     fault.end(cell)?;
-    cell.wait_whole()?;
+    cell.wait_whole();
     sleep(end.saturating_duration_since(Instant::now()));
     for (load, host) in clients {
         let outcome = load.stop();

@@ -8,20 +8,20 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use test_vms::random::Random;
 use test_vms::threads::in_background;
 use test_vms::{Error, Result};
 
-use super::{Cell, is_hello, variable, wait};
-use crate::random::Random;
-use crate::report::{show_at_most, show_none};
+use super::{is_hello, rounds, variable};
+use crate::fixture::Cell;
 
 const LEASE: Duration = Duration::from_secs(2);
-/// The goal for the longest time with none, beyond the lease.
+/// How much longer than its lease a singleton may be without a running copy.
 const MAX_EXTRA: Duration = Duration::from_secs(3);
 const SINGLETONS: u32 = 3;
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(20);
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fault {
     PowerLoss,
     AgentKilled,
@@ -56,10 +56,9 @@ struct Writer {
 struct Observed {
     /// The newest program of each index.
     writers: BTreeMap<u64, Writer>,
-    starts: usize,
     twice: Vec<String>,
     old_tokens: Vec<String>,
-    /// The longest time with none since it was last taken.
+    /// The longest time in which an index had no running copy.
     longest: Duration,
 }
 
@@ -73,7 +72,6 @@ impl Observed {
                 self.old_tokens.push(format!("{new:?} after {old:?}"));
             }
             self.longest = self.longest.max(new.seen - old.seen);
-            self.starts += 1;
         }
         self.writers.insert(index, new);
     }
@@ -88,7 +86,7 @@ fn lock(observed: &Mutex<Observed>) -> MutexGuard<'_, Observed> {
 }
 
 fn sample(cell: &Cell, observed: &Mutex<Observed>) {
-    for host in &cell.hosts {
+    for host in &cell.others(&[]) {
         // A host without power has no processes.
         for pid in cell.processes(host).unwrap_or_default().into_iter().filter(|pid| is_hello(*pid)) {
             let number = |name| variable(pid, name)?.parse::<u64>().ok();
@@ -99,14 +97,16 @@ fn sample(cell: &Cell, observed: &Mutex<Observed>) {
     }
 }
 
-pub(crate) fn run(count: usize) -> Result<bool> {
-    let (cell, _) = Cell::up()?;
+#[test]
+#[ignore = "slow: run by make long"]
+fn a_strict_singleton_never_runs_twice_under_random_faults() {
+    let cell = Cell::new("long-strict", 5);
     let job = format!(
         "name = \"db\"\ncount = {SINGLETONS}\nsingleton = \"strict\"\nlease = \"{}s\"\n[task]\nimage = \"hello:1\"\n\
          ports = [\"http\"]\ncommand = [\"/hello\", \"--listen\", \":${{PORT_http}}\"]\n",
         LEASE.as_secs()
     );
-    cell.submit("h1", "db.toml", &job, &[])?;
+    cell.submit("h1", &cell.file("db.toml", &job));
     let observed = Mutex::default();
     let watch = |cell, is_over: &AtomicBool| {
         while !is_over.load(Ordering::Relaxed) {
@@ -114,62 +114,48 @@ pub(crate) fn run(count: usize) -> Result<bool> {
             sleep(SAMPLE_INTERVAL);
         }
     };
-    let longest = in_background([&cell], watch, || faults(&cell, &observed, count)).1?;
+    in_background([&cell], watch, || faults(&cell, &observed, rounds(30))).1.unwrap();
     let observed = lock(&observed);
-    println!(
-        "  ({SINGLETONS} singletons with a lease of {LEASE:?}, {} new starts; processes sampled every {SAMPLE_INTERVAL:?})",
-        observed.starts
-    );
-    for (fault, (times, none)) in &longest {
-        println!(
-            "  {:28} {:>7.1} s   at most with none, in {times} faults",
-            format!("{fault:?}"),
-            none.as_secs_f64()
-        );
-    }
-    let worst = longest.values().map(|(_, none)| *none).max().unwrap_or_default();
-    Ok(show_none("never two writers at once", &observed.twice)
-        & show_none("each start has a higher token", &observed.old_tokens)
-        & show_at_most("longest time with none", worst.as_secs_f64(), (LEASE + MAX_EXTRA).as_secs_f64(), "s"))
+    assert!(observed.twice.is_empty(), "two copies ran at once: {:#?}", observed.twice);
+    assert!(observed.old_tokens.is_empty(), "a token did not increase: {:#?}", observed.old_tokens);
+    assert!(observed.longest <= LEASE + MAX_EXTRA, "no copy ran for {:?}", observed.longest);
 }
 
-/// One fault after the other. Returns for each kind how often it happened, and the longest time with none.
-fn faults(
-    cell: &Cell,
-    observed: &Mutex<Observed>,
-    count: usize,
-) -> Result<BTreeMap<Fault, (usize, Duration)>> {
+/// Causes `count` faults, one after the other.
+fn faults(cell: &Cell, observed: &Mutex<Observed>, count: usize) -> Result<()> {
     let all_run = || {
-        wait("all singletons run", || {
+        cell.wait("all singletons run", || {
             let observed = lock(observed);
             if observed.all_run() { Ok(()) } else { Err(format!("{:?}", observed.writers)) }
         })
     };
-    let (mut random, mut longest) = (Random(count as u64), BTreeMap::new());
-    all_run()?;
+    let mut random = Random(count as u64);
+
+    all_run();
     for _ in 0..count {
-        let (placer, index) = (cell.placer("h1")?, random.below(u64::from(SINGLETONS)));
+        let placer = cell.placer("h1");
+        let index = random.below(u64::from(SINGLETONS));
         let Some(writer) = lock(observed).writers.get(&index).cloned() else { continue };
-        let (fault, is_for_placer) = (*random.pick(&FAULTS), random.below(4) == 0);
+        let fault = *random.pick(&FAULTS);
+        let is_for_placer = random.below(4) == 0;
         let host = if is_for_placer { &placer } else { &writer.host };
         let fault = if fault == Fault::CutFromPlacer && *host == placer { Fault::Cut } else { fault };
+        println!("{fault:?} of {host}");
         begin(cell, fault, host, &placer)?;
         // Half of the faults last until the singleton runs elsewhere. The others end at any moment before.
         if *host == writer.host && random.below(2) == 0 {
-            wait(&format!("db/{index} starts again after {fault:?} of {host}"), || {
+            cell.wait(&format!("db/{index} starts again after {fault:?} of {host}"), || {
                 let is_new = lock(observed).writers.get(&index).is_some_and(|new| new.pid != writer.pid);
                 if is_new { Ok(()) } else { Err(format!("{writer:?}")) }
-            })?;
+            });
         } else {
             sleep(LEASE.mul_f64(random.fraction()));
         }
         end(cell, fault, host)?;
-        cell.wait_whole()?;
-        all_run()?;
-        let (times, none) = longest.entry(fault).or_insert((0, Duration::ZERO));
-        (*times, *none) = (*times + 1, std::mem::take(&mut lock(observed).longest).max(*none));
+        cell.wait_whole();
+        all_run();
     }
-    Ok(longest)
+    Ok(())
 }
 
 fn begin(cell: &Cell, fault: Fault, host: &str, placer: &str) -> Result<()> {
@@ -177,7 +163,7 @@ fn begin(cell: &Cell, fault: Fault, host: &str, placer: &str) -> Result<()> {
         Fault::PowerLoss => cell.crash(host),
         Fault::AgentKilled => cell.kill_agent(host),
         Fault::AgentFrozen => signal_agent(cell, host, Signal::SIGSTOP),
-        Fault::Cut | Fault::NotHeard => cell.cut(&[host], &cell.others(host), fault == Fault::NotHeard),
+        Fault::Cut | Fault::NotHeard => cell.isolate(host, fault == Fault::NotHeard),
         Fault::CutFromPlacer => cell.cut(&[host], &[placer], false),
     }
 }

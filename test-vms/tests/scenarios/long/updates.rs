@@ -6,23 +6,17 @@ mod gate;
 mod limit;
 
 use std::process::Stdio;
-use std::thread::sleep;
-use std::time::{Duration, Instant};
 
-use test_vms::steady_load::Outcome;
+use test_vms::steady_load::Connections;
 use test_vms::threads::in_parallel;
-use test_vms::{Error, Result};
 
-use crate::cell::Cell;
-use crate::names::{address, steady_load};
-use crate::report::{millis, show_check};
+use super::{assert_nothing_lost, rounds};
+use crate::fixture::Cell;
 
 const JOBS: usize = 10;
 const TASKS: usize = 10;
 /// Requests to each job in a second.
 const REQUESTS_PER_SECOND: u32 = 50;
-/// The minimum rate, as a share of the intended one. A lower rate means that the machine is too busy for a valid result.
-const MIN_RATE_SHARE: f64 = 0.9;
 
 /// What is wrong with a version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,77 +54,54 @@ impl Version {
     }
 }
 
-/// `count`: the number of updates of each job, and of the minutes with faults.
-pub(crate) fn run(count: usize) -> Result<bool> {
-    let (cell, _) = Cell::up()?;
-    Ok(releases(&cell, count)? & abort::run(&cell)? & gate::run(&cell)? & limit::run(&cell, count)?)
-}
-
 /// A job of web servers with a health check and nothing else, in its version `number`.
-fn file(cell: &Cell, job: &str, number: usize, version: Version, update: &str) -> Result<String> {
+fn file(cell: &Cell, job: &str, number: usize, version: Version, update: &str) -> String {
     let text = format!(
         "name = \"{job}\"\ncount = {TASKS}\n{update}[task]\nimage = \"hello:1\"\ncpu = \"20m\"\nmemory = \"16MiB\"\nports = [\"http\"]\n\
          grace = \"2s\"\ncommand = [\"/hello\", \"--listen\", \":${{PORT_http}}\"{}]\nenv = {{ RELEASE = \"{number}\" }}\n\
          health = {{ http = \"/healthz\", port = \"http\", interval = \"1s\", start = \"3s\" }}\n",
         version.argument()
     );
-    Ok(cell.file(&format!("{job}-{number}.toml"), &text)?.display().to_string())
+    cell.file(&format!("{job}-{number}.toml"), &text)
 }
 
 /// Ten jobs are updated again and again, all at the same time.
-fn releases(cell: &Cell, count: usize) -> Result<bool> {
+#[test]
+#[ignore = "slow: run by make long"]
+fn updates_cost_no_request_although_half_of_the_versions_are_broken() {
+    let cell = &Cell::new("long-updates", 5);
     let name = |job: usize| format!("web{job}");
-    for job in 0..JOBS {
-        cell.covey("h1", &["run", &file(cell, &name(job), 0, Version::Good, "")?])?;
-    }
-    for job in 0..JOBS {
-        cell.covey("h1", &["run", &file(cell, &name(job), 0, Version::Good, "")?, "--wait"])?;
-    }
-    // Only a version that was watched can be gone back to.
-    sleep(Duration::from_secs(12));
-    let servers = (0..JOBS).map(|job| address(cell, &name(job))).collect::<Result<Vec<_>>>()?;
+    let files: Vec<String> = (0..JOBS).map(|job| file(cell, &name(job), 0, Version::Good, "")).collect();
+    files.iter().for_each(|file| cell.submit("h1", file));
+    files.iter().for_each(|file| cell.run("h1", file));
+    (0..JOBS).for_each(|job| wait_passed(cell, &name(job)));
+    let servers: Vec<_> = (0..JOBS).map(|job| cell.http_address(&name(job))).collect();
     let per_second = REQUESTS_PER_SECOND * JOBS as u32;
-    let load = steady_load(cell, "h1", &servers, per_second)?;
-    let begun = Instant::now();
-    let updated: Result<()> =
-        in_parallel(0..JOBS, |job| (1..=count).try_for_each(|number| update(cell, &name(job), job, number)));
-    let load = load.stop();
-    println!("  {count} updates of each of {JOBS} jobs with {TASKS} tasks in {:.0?}:", begun.elapsed());
-    updated?;
-    let met = show_lost(&load, per_second);
-    for job in 0..JOBS {
-        cell.stop("h1", &name(job))?;
-    }
-    Ok(met)
+    let load = cell.clients("h1", &servers, per_second, Connections::New);
+    let () =
+        in_parallel(0..JOBS, |job| (1..=rounds(6)).for_each(|number| update(cell, &name(job), job, number)));
+    assert_nothing_lost(&load.stop(), per_second);
+}
+
+/// Waits until the newest version of a job has passed its watch. Only such a version can be the target of a rollback.
+fn wait_passed(cell: &Cell, job: &str) {
+    cell.wait(&format!("the version of {job} has passed its watch"), || {
+        let history = cell.json("h1", &["history", job])?;
+        if history["items"][0]["passed"] == true { Ok(()) } else { Err(history.to_string()) }
+    });
 }
 
 /// Submits a version and waits for the end of its update, whichever it is.
-fn update(cell: &Cell, name: &str, job: usize, number: usize) -> Result<()> {
+fn update(cell: &Cell, name: &str, job: usize, number: usize) {
     let version = Version::of(job, number);
-    let file = file(cell, name, number, version, "")?;
-    let mut covey = cell.exec("h1", "covey")?;
+    let file = file(cell, name, number, version, "");
+    let mut covey = cell.exec("h1", "covey").unwrap();
     covey.args(["run", &file, "--wait", "--timeout", "5m"]).stdin(Stdio::null());
-    let output = covey.output().map_err(Error::context("run covey"))?;
+    let output = covey.output().unwrap();
     let text = String::from_utf8_lossy(&output.stderr);
     let expected = match version {
         Version::Good => output.status.success(),
         _ => !output.status.success() && text.contains("was taken back"),
     };
-    match expected {
-        true => Ok(()),
-        false => Err(Error::Missing(format!("{name}, version {number} ({version:?}): {text}"))),
-    }
-}
-
-fn show_lost(load: &Outcome, per_second: u32) -> bool {
-    let detail = format!(
-        "{} of {} lost, {:.0} a second, slowest {} {}",
-        load.failed.len(),
-        load.requests,
-        load.per_second,
-        millis(load.slowest),
-        load.first_failure()
-    );
-    let fast = load.per_second >= f64::from(per_second) * MIN_RATE_SHARE;
-    show_check("no request lost", load.failed.is_empty() && fast, &detail)
+    assert!(expected, "{name}, version {number} ({version:?}): {text}");
 }

@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
-use test_vms::Result;
+use test_vms::jobs::items;
+use test_vms::random::Random;
 
-use super::{Cell, items, wait};
-use crate::random::Random;
-use crate::report::show_at_least;
+use super::{agent_config, rounds};
+use crate::fixture::Cell;
 
-const GOAL_PERCENT: f64 = 95.0;
+const MIN_PERCENT: usize = 95;
 const MEMORY_BYTES: u64 = 1 << 30;
 /// Without overcommit: an answer is for the usage at the time of the question.
 const CONFIG: &str = "capacity = { cpu = 1, memory = \"512MiB\" }\nestimate = { preset = \"off\" }\n";
@@ -36,25 +36,32 @@ struct Tally {
     /// Tasks that were predicted to change or did change, and those of them that were predicted correctly.
     tasks: usize,
     right_tasks: usize,
-    evictions: usize,
 }
 
-pub(crate) fn run(count: usize) -> Result<bool> {
-    let cell = Cell::up_with(MEMORY_BYTES, CONFIG)?;
+#[test]
+#[ignore = "slow: run by make long"]
+fn nearly_all_predictions_come_true() {
+    let count = rounds(50);
+    let agent_config = agent_config(CONFIG);
+    let cell = Cell::with_lab("long-whatif", 5, |config| {
+        config.limits.memory_bytes = MEMORY_BYTES;
+        config.agent_config = Some(agent_config.path().to_owned());
+    });
     // The moves that follow the return of a node are then over when the cell is at rest. After the default of 30 s they would count as
     // effects of whichever action is done at that time.
-    cell.covey("h1", &["cell", "set", "rebalance-after=500ms"])?;
-    let (mut random, mut tally) = (Random(24), Tally::default());
+    cell.covey("h1", &["cell", "set", "rebalance-after=500ms"]).unwrap();
+    let mut random = Random(24);
+    let mut tally = Tally::default();
     let mut before = Places::new();
     for round in 1..=count {
-        let mut hosts = cell.hosts()?;
+        let mut hosts = cell.hosts().unwrap();
         let asked = hosts.swap_remove(random.below(hosts.len() as u64) as usize);
         let other = hosts[random.below(hosts.len() as u64) as usize].clone();
         let action = match random.below(10) {
             0 | 1 if round > 3 => Action::Drain(other),
             2 | 3 if round > 3 => Action::Crash(other),
             4 if round > 15 && hosts.len() + 1 < MAX_HOSTS => Action::Add(format!("h{}", hosts.len() + 2)),
-            _ => Action::Run(random_job(&cell, &mut random)?),
+            _ => Action::Run(random_job(&cell, &mut random)),
         };
         let question = match &action {
             Action::Run(file) => ["whatif", "run", file],
@@ -62,47 +69,47 @@ pub(crate) fn run(count: usize) -> Result<bool> {
             Action::Crash(host) => ["whatif", "crash", host],
             Action::Add(_) => ["whatif", "add", "1"],
         };
-        let answer = cell.json(&asked, &question)?;
+        let answer = cell.json(&asked, &question).unwrap();
         match &action {
-            Action::Run(_) | Action::Drain(_) => drop(cell.covey(&asked, &question[1..])?),
-            Action::Add(host) => cell.add(host)?,
-            Action::Crash(host) => cell.crash(host)?,
+            Action::Run(_) | Action::Drain(_) => drop(cell.covey(&asked, &question[1..]).unwrap()),
+            Action::Add(host) => cell.add(host).unwrap(),
+            Action::Crash(host) => cell.crash(host).unwrap(),
         }
         let gone = if let Action::Crash(host) = &action { host.as_str() } else { "" };
-        let after = at_rest(&cell, &asked, gone)?;
+        let after = at_rest(&cell, &asked, gone);
         for wrong in tally.add(&answer, &before, &after, &action) {
             println!("  action {round}, {}: {wrong}", question[1..].join(" "));
         }
         match &action {
-            Action::Drain(host) => drop(cell.covey(&asked, &["undrain", host])?),
-            Action::Crash(host) => cell.boot(host, None)?,
+            Action::Drain(host) => drop(cell.covey(&asked, &["undrain", host]).unwrap()),
+            Action::Crash(host) => cell.boot(host, None).unwrap(),
             Action::Run(_) | Action::Add(_) => {}
         }
-        cell.wait_tolerance(&cell.host_with_agent()?)?;
-        before = if matches!(action, Action::Run(_)) { after } else { at_rest(&cell, &asked, "")? };
+        cell.wait_tolerance(&cell.host_with_agent().unwrap()).unwrap();
+        before = if matches!(action, Action::Run(_)) { after } else { at_rest(&cell, &asked, "") };
     }
-    let Tally { actions, tasks, right_tasks, evictions } = tally;
-    println!(
-        "  {actions} of {count} actions and {right_tasks} of {tasks} changed tasks as predicted; {evictions} evictions"
+    let Tally { actions, tasks, right_tasks } = tally;
+    assert!(100 * actions >= MIN_PERCENT * count, "{actions} of {count} actions were as predicted");
+    assert!(
+        100 * right_tasks >= MIN_PERCENT * tasks,
+        "{right_tasks} of {tasks} changed tasks were as predicted"
     );
-    let show = |what, part: usize, all: usize| {
-        show_at_least(what, 100.0 * part as f64 / all.max(1) as f64, GOAL_PERCENT, "%")
-    };
-    Ok(show("actions with every task as predicted", actions, count)
-        & show("placements and evictions as predicted", right_tasks, tasks))
+    assert!(tasks > 0, "no task has changed");
 }
 
-fn random_job(cell: &Cell, random: &mut Random) -> Result<String> {
+fn random_job(cell: &Cell, random: &mut Random) -> String {
     let number = random.below(JOBS);
     let priority = 20 + 25 * number;
     let band = ["free", "batch", "production"][priority as usize / 100];
-    let (count, cpu, memory) = (1 + random.below(5), 100 + 50 * random.below(7), 32 * (1 + random.below(6)));
+    let count = 1 + random.below(5);
+    let cpu = 100 + 50 * random.below(7);
+    let memory = 32 * (1 + random.below(6));
     let text = format!(
         "name = \"j{number}\"\nband = \"{band}\"\npriority = {priority}\ncount = {count}\n\
          update = {{ watch = \"200ms\", deadline = \"2h\" }}\n[task]\nimage = \"hello:1\"\ncpu = \"{cpu}m\"\nmemory = \"{memory}MiB\"\n\
          ports = [\"http\"]\ncommand = [\"/hello\", \"--listen\", \":${{PORT_http}}\"]\nsettle = \"200ms\"\ngrace = \"1s\"\n"
     );
-    Ok(cell.file(&format!("j{number}.toml"), &text)?.display().to_string())
+    cell.file(&format!("j{number}.toml"), &text)
 }
 
 fn name(task: &Value) -> String {
@@ -110,9 +117,9 @@ fn name(task: &Value) -> String {
 }
 
 /// Waits until all nodes but `gone` are alive, and all tasks run or wait without a change.
-fn at_rest(cell: &Cell, asked: &str, gone: &str) -> Result<Places> {
+fn at_rest(cell: &Cell, asked: &str, gone: &str) -> Places {
     let mut last = (Places::new(), Instant::now());
-    wait("the cell is at rest", || {
+    cell.wait("the cell is at rest", || {
         let nodes = cell.nodes(asked)?;
         let list = cell.json(asked, &["tasks"])?;
         let is_known = list["stale"] == false
@@ -144,8 +151,9 @@ impl Tally {
         let tasks: BTreeSet<&String> = changed.chain(said.keys()).collect();
         let mut wrong = Vec::new();
         for task in &tasks {
-            let (old, new, said) =
-                (before.get(*task), after.get(*task), said.get(*task).copied().unwrap_or(&Value::Null));
+            let old = before.get(*task);
+            let new = after.get(*task);
+            let said = said.get(*task).copied().unwrap_or(&Value::Null);
             let to = match (said["to"].as_str(), action) {
                 (Some("new#1"), Action::Add(host)) => Some(host.as_str()),
                 (to, _) => to,
@@ -158,7 +166,6 @@ impl Tally {
                     said["change"]
                 ));
             }
-            self.evictions += usize::from(said["evicted_by"].is_string());
         }
         self.actions += usize::from(wrong.is_empty());
         self.tasks += tasks.len();

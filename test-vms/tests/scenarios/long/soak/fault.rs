@@ -4,10 +4,10 @@ use std::fmt;
 use std::time::Duration;
 
 use test_vms::Result;
+use test_vms::random::Random;
 
 use super::SURVIVOR;
-use crate::cell::Cell;
-use crate::random::Random;
+use crate::fixture::Cell;
 
 /// From less than the time to detect a failure, to long enough for several updates.
 const MAX_SECONDS: u64 = 30;
@@ -47,7 +47,7 @@ impl Fault {
 
     pub(super) fn begin(&self, cell: &Cell) -> Result<()> {
         match self.kind {
-            Kind::Cut => cell.cut(&[&self.host], &cell.others(&self.host), false),
+            Kind::Cut => cell.isolate(&self.host, false),
             Kind::FullDisk => cell.fill_disk(&self.host),
             Kind::AgentKilled => cell.kill_agent(&self.host),
             Kind::PowerLoss => cell.crash(&self.host),

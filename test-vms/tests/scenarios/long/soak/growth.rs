@@ -3,11 +3,9 @@
 use std::collections::BTreeMap;
 use std::fs;
 
-use test_vms::Result;
+use test_vms::usage::private_mib;
 
-use crate::cell::Cell;
-use crate::report::show_check;
-use crate::usage::anon_rss_mib;
+use crate::fixture::Cell;
 
 /// A younger process is still filling its bounded lists and caches, and is not judged.
 const MIN_MINUTES: usize = 40;
@@ -21,29 +19,31 @@ const FIGURES: [(&str, f64); 3] = [("MiB", 0.5), ("descriptors", 8.0), ("threads
 pub(super) struct Growth(BTreeMap<(String, String, i32), Vec<[f64; 3]>>);
 
 impl Growth {
-    pub(super) fn sample(&mut self, cell: &Cell) -> Result<()> {
-        for host in cell.hosts()? {
-            for pid in cell.processes(&host)? {
+    pub(super) fn sample(&mut self, cell: &Cell) {
+        for host in cell.others(&[]) {
+            for pid in cell.processes(&host).unwrap() {
                 // A process may end at any time.
                 if let Some((name, figures)) = measure(pid) {
                     self.0.entry((host.clone(), name, pid)).or_default().push(figures);
                 }
             }
         }
-        Ok(())
     }
 
-    /// Prints the processes that lived longest, and those that grow. Returns whether none grows.
-    pub(super) fn show(&self) -> bool {
+    /// Prints the processes that lived longest, and those that grow. Returns the latter.
+    pub(super) fn growing(&self) -> Vec<String> {
         let longest = self.0.values().map(Vec::len).max().unwrap_or_default();
-        let (mut judged, mut growing) = (0, 0);
+        let mut judged = 0;
+        let mut growing = Vec::new();
         println!("  medians of the four quarters of a process's life:");
         for ((host, name, _), samples) in &self.0 {
             let quarters = [0, 1, 2].map(|figure| quarters(samples.iter().map(|one| one[figure]).collect()));
             let is_judged = samples.len() >= MIN_MINUTES;
             let grown = is_judged && quarters.iter().zip(FIGURES).any(|(all, (_, slack))| grows(*all, slack));
             judged += usize::from(is_judged);
-            growing += usize::from(grown);
+            if grown {
+                growing.push(format!("{name} on {host}"));
+            }
             if grown || samples.len() == longest {
                 let [mib, descriptors, threads] = quarters;
                 let [(a, _), (b, _), (c, _)] = FIGURES;
@@ -55,9 +55,8 @@ impl Growth {
         }
         if judged == 0 {
             println!("  growth is not judged in less than {MIN_MINUTES} minutes");
-            return true;
         }
-        show_check("no process grows", growing == 0, &format!("{growing} of {judged}"))
+        growing
     }
 }
 
@@ -66,7 +65,7 @@ fn measure(pid: i32) -> Option<(String, [f64; 3])> {
     let name =
         fs::read_to_string(format!("/proc/{pid}/comm")).ok().filter(|name| name.starts_with("covey"))?;
     let count = |dir: &str| Some(fs::read_dir(format!("/proc/{pid}/{dir}")).ok()?.count() as f64);
-    Some((name.trim().to_owned(), [anon_rss_mib(pid.unsigned_abs()).ok()?, count("fd")?, count("task")?]))
+    Some((name.trim().to_owned(), [private_mib(pid.unsigned_abs()).ok()?, count("fd")?, count("task")?]))
 }
 
 /// The median of each quarter.

@@ -9,12 +9,12 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 use test_vms::Result;
+use test_vms::jobs::items;
+use test_vms::random::Random;
 
 use super::SURVIVOR;
 use super::promises::{Promise, Verdict};
-use crate::cell::{Cell, items, wait};
-use crate::random::Random;
-use crate::report::show_check;
+use crate::fixture::Cell;
 
 /// A job of web servers.
 pub(super) struct Service {
@@ -53,19 +53,20 @@ struct Record {
 
 impl<'a> Work<'a> {
     /// Starts the services.
-    pub(super) fn prepare(cell: &'a Cell) -> Result<Self> {
-        let work = Work { cell, hosts: cell.hosts()?, end: AtomicBool::new(false), record: Mutex::default() };
+    pub(super) fn prepare(cell: &'a Cell) -> Self {
+        let work =
+            Work { cell, hosts: cell.others(&[]), end: AtomicBool::new(false), record: Mutex::default() };
         for service in &SERVICES {
-            cell.covey(SURVIVOR, &["run", &work.service_file(service, 0, "")?, "--wait"])?;
+            cell.run(SURVIVOR, &work.service_file(service, 0, ""));
         }
         for number in 1..=IDLE_SERVICES {
             let text = format!(
                 "name = 'idle-{number}'\nband = 'production'\ncount = {TASKS}\n\
                  task = {{ image = 'hello:1', cpu = '20m', memory = '16MiB', ports = ['http'] }}\n"
             );
-            cell.submit(SURVIVOR, "idle.toml", &text, &["--wait"])?;
+            cell.run(SURVIVOR, &cell.file("idle.toml", &text));
         }
-        Ok(work)
+        work
     }
 
     /// Starts the users, who go on until [`Work::stop`].
@@ -94,7 +95,7 @@ impl<'a> Work<'a> {
         }
     }
 
-    fn service_file(&self, service: &Service, release: usize, arguments: &str) -> Result<String> {
+    fn service_file(&self, service: &Service, release: usize, arguments: &str) -> String {
         let Service { name, network, start_first } = service;
         let text = format!(
             "name = '{name}'\nband = 'production'\ncount = {TASKS}\nupdate = {{ watch = '2s', start_first = {start_first} }}\n\
@@ -102,13 +103,14 @@ impl<'a> Work<'a> {
              command = ['/hello', '--listen', ':${{PORT_http}}', {arguments}]\nenv = {{ RELEASE = '{release}' }}\n\
              health = {{ http = '/healthz', port = 'http', interval = '1s', start = '3s' }}\n"
         );
-        Ok(self.cell.file(&format!("{name}.toml"), &text)?.display().to_string())
+        self.cell.file(&format!("{name}.toml"), &text)
     }
 
     /// Every fourth version exits at its start. `newest`: the highest acknowledged number of a version.
     fn update(&self, service: &Service, round: usize, host: &str, newest: &mut u64) -> Result<()> {
-        let (job, is_broken) = (service.name, round.is_multiple_of(4));
-        let file = self.service_file(service, round, if is_broken { "'--broken', 'exit'" } else { "" })?;
+        let job = service.name;
+        let is_broken = round.is_multiple_of(4);
+        let file = self.service_file(service, round, if is_broken { "'--broken', 'exit'" } else { "" });
         let number = self.cell.json(host, &["run", &file])?["version"].as_u64().unwrap_or_default();
         if number <= std::mem::replace(newest, number) {
             self.broken(&format!("version {number} of {job} was acknowledged before"));
@@ -137,7 +139,7 @@ impl<'a> Work<'a> {
             "name = '{job}'\nkind = 'batch'\ncount = 3\n[task]\nimage = 'hello:1'\nmemory = '16MiB'\n\
              command = ['/hello', '--tick', '500', '--exit-after', '6000']\n"
         );
-        self.cell.submit(host, "batch.toml", &text, &[])?;
+        self.cell.covey(host, &["run", &self.cell.file("batch.toml", &text)])?;
         self.record().open.push(Promise::Batch { job, since: Instant::now() });
         Ok(())
     }
@@ -161,12 +163,14 @@ impl<'a> Work<'a> {
     }
 
     /// Judges the open promises, and removes the batch jobs that have succeeded.
-    pub(super) fn check(&self) -> Result<()> {
+    pub(super) fn check(&self) {
         let promises = std::mem::take(&mut self.record().open);
-        let list = |args: &[&str]| wait("the placer answers", || self.list(args).ok_or(args.join(" ")));
-        let (jobs, mut versions) = (list(&["jobs", "--all"])?, Vec::new());
+        let list =
+            |args: &[&str]| self.cell.wait("the placer answers", || self.list(args).ok_or(args.join(" ")));
+        let jobs = list(&["jobs", "--all"]);
+        let mut versions = Vec::new();
         for Service { name, .. } in SERVICES {
-            let history = list(&["history", name])?;
+            let history = list(&["history", name]);
             versions.extend(history.iter().filter_map(|row| Some((name, row["version"].as_u64()?))));
         }
         for promise in promises {
@@ -182,29 +186,23 @@ impl<'a> Work<'a> {
                 (Verdict::Kept, _) => {}
             }
         }
-        Ok(())
     }
 
-    /// Waits for the last promises, and prints the results. Returns whether all were kept.
-    pub(super) fn finish(&self) -> Result<bool> {
+    /// Waits for the last promises, and asserts that all were kept.
+    pub(super) fn finish(&self) {
         while !self.record().open.is_empty() {
             sleep(PAUSE);
-            self.check()?;
+            self.check();
         }
-        let exact = wait("the services have their containers, and nothing else runs", || {
-            let running = self.cell.running_containers()?;
+        self.cell.wait("the services have their containers, and nothing else runs", || {
+            let running = self.cell.running_containers();
             let exact = running.len() == SERVICES.len() + IDLE_SERVICES
                 && running.values().all(|hosts| hosts.len() == TASKS);
             if exact { Ok(()) } else { Err(format!("{running:?}")) }
         });
         let record = self.record();
         record.done.iter().for_each(|(what, times)| println!("  {times:6} {what}"));
-        let why = exact.as_ref().err().map(ToString::to_string).unwrap_or_default();
-        Ok(show_check(
-            "nothing acknowledged is lost or stuck",
-            record.broken == 0,
-            &record.broken.to_string(),
-        ) & show_check("one container for each task at the end", exact.is_ok(), &why))
+        assert_eq!(record.broken, 0, "acknowledged changes were lost or stuck");
     }
 
     /// The items of a list, if the placer has answered.

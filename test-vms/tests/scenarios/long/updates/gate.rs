@@ -3,12 +3,10 @@
 use std::thread::sleep;
 use std::time::Duration;
 
-use test_vms::{Error, Result};
+use test_vms::steady_load::Connections;
 
-use super::{TASKS, Version, file};
-use crate::cell::{Cell, wait};
-use crate::names::{address, steady_load};
-use crate::report::{show_at_most, show_check};
+use super::{TASKS, Version, file, wait_passed};
+use crate::fixture::Cell;
 
 /// Of the 5,000 requests in twelve seconds one task of ten gets 10 ± 0.4 %. With 50 a second, chance missed the goal in one run of five.
 const REQUESTS_PER_SECOND: u32 = 400;
@@ -18,42 +16,40 @@ const MAX_SECONDS: f64 = 30.0;
 /// With another placer in between.
 const MAX_SECONDS_PLACER: f64 = 35.0;
 
-pub(super) fn run(cell: &Cell) -> Result<bool> {
+#[test]
+#[ignore = "slow: run by make long"]
+fn a_gate_rolls_back_a_version_that_responds_with_errors() {
+    let cell = &Cell::new("long-gate", 5);
     let gate = "gate = { http = \"/metrics\", port = \"http\", metric = 'http_requests_total{code=~\"5..\"}', \
                 of = \"http_requests_total\", above = \"5%\", for = \"10s\" }\n";
     let update = format!("[update]\nwatch = \"30s\"\n{gate}");
-    let begin = |number, version| cell.covey("h1", &["run", &file(cell, "web", number, version, &update)?]);
-    begin(0, Version::Good)?;
-    wait("the first version has passed", || {
-        let history = cell.json("h1", &["history", "web"])?;
-        if history["items"][0]["passed"] == true { Ok(()) } else { Err(history.to_string()) }
-    })?;
-    begin(1, Version::Errors)?;
-    let met = errors(cell, "gate", false)?;
-    begin(2, Version::Errors)?;
-    let met = met & errors(cell, "gate, placer killed", true)?;
-    cell.stop("h1", "web")?;
-    Ok(met)
+    let begin = |number, version| cell.submit("h1", &file(cell, "web", number, version, &update));
+    begin(0, Version::Good);
+    wait_passed(cell, "web");
+    begin(1, Version::Errors);
+    assert_errors_end(cell, false);
+    begin(2, Version::Errors);
+    assert_errors_end(cell, true);
 }
 
-/// From the first to the last request that was answered with an error.
-fn errors(cell: &Cell, what: &str, kill_placer: bool) -> Result<bool> {
-    let load = steady_load(cell, "h1", &[address(cell, "web")?], REQUESTS_PER_SECOND)?;
-    wait("a task of the new version is ready", || {
-        let tasks = cell.tasks("h1", "web")?;
+/// Asserts that only one task's share of the requests gets errors, and not for long.
+fn assert_errors_end(cell: &Cell, kill_placer: bool) {
+    let load = cell.clients("h1", &[cell.http_address("web")], REQUESTS_PER_SECOND, Connections::New);
+    cell.wait("a task of the new version is ready", || {
+        let tasks = cell.task_rows("web")?;
         let old = tasks.iter().filter(|task| task["version"] == 1).count();
         if old < TASKS { Ok(()) } else { Err(format!("{old} tasks of version 1")) }
-    })?;
+    });
     if kill_placer {
         sleep(Duration::from_secs(2));
-        let placer = cell.placer("h1")?;
-        cell.kill_agent(&placer)?;
+        let placer = cell.placer("h1");
+        cell.kill_agent(&placer).unwrap();
         // As systemd does.
-        cell.start_agent(&placer)?;
+        cell.start_agent(&placer).unwrap();
     }
-    let back = wait("the update went back", || {
+    cell.wait("the update went back", || {
         let job = cell.json("h1", &["job", "web"])?;
-        let tasks = cell.tasks("h1", "web")?;
+        let tasks = cell.task_rows("web")?;
         let old = tasks.iter().filter(|task| task["version"] == 1 && task["ready"] == true).count();
         if old == TASKS && job["update"]["state"] != "moving" {
             Ok(())
@@ -62,18 +58,12 @@ fn errors(cell: &Cell, what: &str, kill_placer: bool) -> Result<bool> {
         }
     });
     let load = load.stop();
-    back?;
-    let (Some(first), Some(last)) = (load.failed.first(), load.failed.last()) else {
-        return Err(Error::Missing("no request reached the new version".to_owned()));
-    };
+    let first = load.failed.first().expect("a request has reached the new version");
+    let last = load.failed.last().unwrap();
     let seconds = (last.after - first.after).as_secs_f64();
     let share = load.failed.len() as f64 / (seconds * load.per_second) * 100.0;
     let most = if kill_placer { MAX_SECONDS_PLACER } else { MAX_SECONDS };
-    Ok(show_at_most(&format!("{what}: requests with errors"), share, MAX_SHARE, "%")
-        & show_at_most(&format!("{what}: until they ended"), seconds, most, "s")
-        & show_check(
-            "only errors of the new version",
-            load.failed.iter().all(|request| request.connected),
-            "",
-        ))
+    assert!(share <= MAX_SHARE, "{share:.1} % of the requests got errors");
+    assert!(seconds <= most, "the errors lasted {seconds:.1} s");
+    assert!(load.failed.iter().all(|request| request.connected), "a connection failed");
 }

@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 use test_vms::Result;
+use test_vms::jobs::items;
 
-use super::{TASKS, Version, file};
-use crate::cell::{Cell, items};
-use crate::report::{show_at_least, show_at_most};
+use super::{TASKS, Version, file, rounds};
+use crate::fixture::Cell;
 
 /// Ten percent of ten tasks.
 const LIMIT: usize = 1;
@@ -26,16 +26,20 @@ const CRASH_INTERVAL: Duration = Duration::from_secs(40);
 /// How long a crashed host stays off.
 const OFF_TIME: Duration = Duration::from_secs(15);
 
-/// `minutes`: how long the faults last.
-pub(super) fn run(cell: &Cell, minutes: usize) -> Result<bool> {
+/// A round is one minute.
+#[test]
+#[ignore = "slow: run by make long"]
+fn updates_restarts_and_drains_keep_the_limit_for_disruptions_while_hosts_crash() {
+    let minutes = rounds(3);
+    let cell = &Cell::new("long-disruptions", 5);
     let update = "[update]\nwatch = \"1s\"\n";
-    cell.covey("h1", &["run", &file(cell, "web", 0, Version::Good, update)?, "--wait"])?;
-    let (end, crashed) = (AtomicBool::new(false), Mutex::new(BTreeSet::new()));
+    cell.run("h1", &file(cell, "web", 0, Version::Good, update));
+    let end = AtomicBool::new(false);
+    let crashed = Mutex::new(BTreeSet::new());
     let seen = scope(|scope| {
         scope.spawn(|| {
             repeat(&end, UPDATE_INTERVAL, |number| {
-                let submitted = file(cell, "web", number, Version::Good, update);
-                let _ = submitted.and_then(|file| cell.covey("h1", &["run", &file]));
+                let _ = cell.covey("h1", &["run", &file(cell, "web", number, Version::Good, update)]);
             });
         });
         scope.spawn(|| {
@@ -53,17 +57,11 @@ pub(super) fn run(cell: &Cell, minutes: usize) -> Result<bool> {
         let crashes = scope.spawn(|| crash_hosts(cell, &crashed, &end));
         let seen = watch(cell, Duration::from_secs(60) * minutes as u32, &crashed);
         end.store(true, Ordering::Relaxed);
-        crashes.join().unwrap_or(Ok(0)).map(|crashes| (crashes, seen))
+        println!("{} hosts have crashed", crashes.join().unwrap().unwrap());
+        seen
     });
-    let (crashes, seen) = seen?;
-    cell.stop("h1", "web")?;
-    println!(
-        "  {minutes} minutes with updates, restarts, drains and {crashes} crashed hosts; {} observations:",
-        seen.observations
-    );
-    seen.beyond.iter().take(5).for_each(|text| println!("    {text}"));
-    Ok(show_at_least("ready tasks ended by an order", seen.orders as f64, minutes as f64, "")
-        & show_at_most("… with the limit spent", seen.beyond.len() as f64, 0.0, ""))
+    assert!(seen.orders >= minutes, "too few tasks were ended to prove anything: {seen:?}");
+    assert!(seen.beyond.is_empty(), "{seen:#?}");
 }
 
 type Crashed = Mutex<BTreeSet<String>>;
@@ -93,7 +91,7 @@ fn crash_hosts(cell: &Cell, crashed: &Crashed, end: &AtomicBool) -> Result<usize
             cell.crash(&host)?;
             sleep(OFF_TIME);
             cell.boot(&host, None)?;
-            cell.wait_whole()?;
+            cell.wait_whole();
             crashed.lock().unwrap_or_else(PoisonError::into_inner).remove(&host);
             Ok(())
         };
@@ -126,7 +124,8 @@ struct Task {
 
 fn watch(cell: &Cell, time: Duration, crashed: &Crashed) -> Seen {
     let begun = Instant::now();
-    let (mut seen, mut last) = (Seen::default(), BTreeMap::<u64, Task>::new());
+    let mut seen = Seen::default();
+    let mut last = BTreeMap::<u64, Task>::new();
     while begun.elapsed() < time {
         let list = cell.json("h1", &["tasks", "web"]);
         let Some(list) = list.ok().filter(|list| list["stale"] == false) else {
