@@ -41,9 +41,8 @@ help:
 	  'make book                       build the documentation with mdBook into target/book/docs' \
 	  'make picture                    take the picture of the page for the README, in the cell of the demo (11 minutes)' \
 	  'make recording                  record the first minute for the README, on three new hosts' \
-	  'make bench [NAME=] [COUNT=]     run benchmarks, compared with docker, crun and runc; NAME selects some of these:' \
+	  'make bench [NAME=] [COUNT=]     run benchmarks, beside Docker, Swarm, crun and restic (25 minutes); NAME selects among:' \
 	  '                                $(BENCHES)' \
-	  'make bench COUNT=short          run all benchmarks with fewer rounds (2 hours)' \
 	  'make fuzz [SECONDS=60]          run each fuzz target for that long' \
 	  'make fmt, make lint             format the code; check format and lints' \
 	  'make sim [SEEDS=2000]           run the seeded simulations of make test with that many seeds' \
@@ -52,7 +51,7 @@ help:
 	  '                                KEEP=1 keeps the build results for the next run' \
 	  'make long                       run the tests that are too slow for make test: sim, test-vm, test-deb, week, fresh (hours)'
 
-BENCHES := start submit agent-kills cycles start-cycle starts shim-memory memory many estimate idle page scrape logs upgrades beside antagonists hog jump valley cell-up cell-submit previous cell-crash cell-placer cell-upgrade rotate false-deaths recover secrets compose closed pull system submissions placer-kills reclaimed strict alerts allocs schedule pipeline controller whatif snapshot backup history sql names domain updates soak render death-50 page-render agents swim placement install package
+BENCHES := submit idle many logs history render cell-submit cell-crash cell-placer compose names pull backup beside hog reclaimed placement packing submissions agents
 
 build:
 	$(needs) build
@@ -149,13 +148,11 @@ recording: build
 	$(needs) picture
 	@$(AS_ROOT) env COVEY=$(COVEY) python3 -B test-vms/demo/record.py docs/first-minute.svg
 
-# BINARY=target/dist/covey-amd64 measures the binary of the package. `install` and `package` need the package.
-bench: build $(if $(filter install package,$(or $(NAME),package)),deb)
+# BINARY=target/dist/covey-amd64 measures the binary of the package. The table of docs/performance.md is saved in target/bench.md.
+bench: build
 	$(needs) bench
-	@cargo build --release --locked --quiet --workspace \
-	  --bin covey-bench --example planner --example large_cell --example many_agents --example figures --example cycles --example services --example history_week
-	@previous=$(if $(filter previous,$(or $(NAME),previous)),$$(test-vms/scripts/previous)); \
-	  $(AS_ROOT) env COVEY_PREVIOUS="$$previous" COVEY=$(or $(abspath $(BINARY)),$(COVEY)) $(BUILT)/covey-bench $(NAME) $(if $(COUNT),--count $(COUNT))
+	@cargo build --release --locked --workspace --bin covey-bench --example planner --example many_agents --example history_week
+	@$(AS_ROOT) env COVEY=$(or $(abspath $(BINARY)),$(COVEY)) $(BUILT)/covey-bench --output target/bench.md $(NAME) $(if $(COUNT),--count $(COUNT))
 
 # The seeded simulations of `make test` with more seeds: a whole cell in virtual time, the ledger's voters, the node's core, and
 # node cores under changing placers. A failure prints its seed; SEED=N runs only that seed.
@@ -169,8 +166,9 @@ sim:
 
 # A failure prints its seed; SEED=N repeats the same faults.
 MINUTES ?= 120
-soak:
-	@$(MAKE) --no-print-directory bench NAME=soak COUNT=$(MINUTES)
+soak: build
+	$(needs) test
+	@COVEY=$(COVEY) MINUTES=$(MINUTES) cargo test --release --locked --workspace --test scenarios -- --ignored --nocapture long::soak
 
 # Simulates a new machine: a clean copy of HEAD in a Debian without any other packages.
 export KEEP

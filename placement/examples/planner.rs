@@ -1,4 +1,4 @@
-//! Measures the planner on generated cells, for `make bench NAME=placement`. Prints one figure a line: its name and its value.
+//! Measures the planner on generated cells, for the benchmarks `placement` and `packing`. Prints one figure a line: its name and its value.
 //!
 //! `planner speed SEED` or `planner packing SEED`.
 #![allow(clippy::unwrap_used)]

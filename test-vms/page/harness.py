@@ -1,4 +1,4 @@
-"""What the page's tests, benchmark and picture share: Debian's chromium, and `covey ui` for the hosts of a lab."""
+"""What the page's tests and picture share: Debian's chromium, and `covey ui` for the hosts of a lab."""
 
 import json
 import os

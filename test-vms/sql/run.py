@@ -1,8 +1,7 @@
-"""run.py ROWS [--exports]: gives the five hosts of the lab $LAB a history, crashes two, and runs the examples of `covey sql`.
+"""run.py ROWS: gives the five hosts of the lab $LAB a history, crashes two, and runs the examples of `covey sql`.
 
-One runs at once, and all when the cell has restored its copies. Prints a line for each: name, seconds, whether it equals the reference,
-whether the dead are named. With --exports it fails if one does not, and checks exports and the daily sums too.
-The scenario `sql` and `make bench NAME=sql` run it.
+One example runs at once, and all run when the cell has restored its copies. Each result must equal the reference and name the dead
+nodes. Exports and the daily sums are checked too. The scenario `sql` runs this script.
 """
 
 import csv
@@ -117,7 +116,7 @@ def exports(host, minutes, events, scratch):
     assert found == sorted((f"{task.owner}/{task.job}/{task.index}", task.cpu_limit, task.band) for task, *_ in ran)
 
 
-def main(rows, with_exports, scratch):
+def main(rows, scratch):
     ring = sorted((node["id"], node["name"]) for node in covey("h1", "nodes")["items"])
     hosts = [host for _, host in ring]
     minutes, events = data.generate(hosts, rows)
@@ -131,23 +130,18 @@ def main(rows, with_exports, scratch):
     wait("all but one answer", lambda: sql(asked, "select count(*) from daily")[1] == dead[1:])
     lab("crash", dead[0])
 
-    def ask(label, name):
-        begun = time.monotonic()
+    def ask(name):
         found, missing = sql(asked, "--example", name)
-        seconds, is_equal = time.monotonic() - begun, data.is_equal(found, expected[name])
-        print(label, seconds, is_equal, missing == sorted(dead), flush=True)
-        assert not with_exports or (is_equal and missing == sorted(dead)), (found, expected[name], missing)
+        assert data.is_equal(found, expected[name]) and missing == sorted(dead), (name, found, expected[name], missing)
 
     # The cell has not noticed the crash yet. Then it copies the histories of the living to their new keepers.
-    ask("at-once", "waste")
+    ask("waste")
     for node, host in ring[2:]:
         position = lambda holder: on_host(holder, f"{node}-1.db", "select last_minute, last_event from file")
         for keeper in hosts[2:]:
             wait(f"{keeper} has the history of {host}", lambda: position(keeper) == position(host))
     for example in covey(asked, "sql")["examples"]:
-        ask(example["name"], example["name"])
-    if not with_exports:
-        return
+        ask(example["name"])
     exports(asked, minutes, events, scratch)
     # The asked node never had a copy of the history of the dead.
     wait("the sums of the dead are copied", lambda: set(dead) <= {row[0] for row in on_host(asked, "days.db", "select node from days")})
@@ -159,4 +153,4 @@ def main(rows, with_exports, scratch):
 
 if __name__ == "__main__":
     with tempfile.TemporaryDirectory() as directory:
-        main(int(sys.argv[1]), "--exports" in sys.argv, Path(directory))
+        main(int(sys.argv[1]), Path(directory))

@@ -1,4 +1,4 @@
-//! Statements for common questions. The command line, the page and the book show them, and `make bench NAME=sql` measures them.
+//! Statements for common questions. The command line, the page and the book show them, and the scenario `sql` checks them.
 
 use wire::sql::SqlExample;
 

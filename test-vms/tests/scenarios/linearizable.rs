@@ -7,8 +7,9 @@ mod model;
 
 use std::thread;
 
+use test_vms::random::Random;
+
 use self::client::{Clients, JOBS};
-use self::random::Random;
 use crate::fixture::Cell;
 
 /// Each fault lasts until the other hosts have acknowledged this many changes.

@@ -43,7 +43,6 @@ export function sized(key, paint) {
 }
 
 function render() {
-  const start = performance.now();
   scheduled = false;
   painters.clear();
   draw();
@@ -55,8 +54,4 @@ function render() {
     patch(block, painters.get(key)(width));
   }
   for (const action of afterwards) action();
-  // The benchmark `page-render` reads this measure. Asking for a size makes it include the layout.
-  document.body.getBoundingClientRect();
-  performance.clearMeasures('render');
-  performance.measure('render', { start });
 }
