@@ -1,5 +1,5 @@
 //! `hello`: the HTTP test server of the image `hello:1`. Tests, benchmarks and demos use it as the program in a container: it
-//! answers requests, uses CPU, memory, disk and network, fails health checks and writes logs on request, and shuts down
+//! answers requests, uses CPU, memory and disk, fails health checks and writes logs on request, and shuts down
 //! gracefully. It is the `covey` binary under another name, so no second program is built or embedded.
 //!
 //! `make bench` measures the start of containers with it. So it starts fast, and has one thread until a request needs more.

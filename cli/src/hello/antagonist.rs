@@ -1,9 +1,8 @@
-//! Antagonists: loads that disturb other tasks of the node, on request. Tests and benchmarks use them to prove that the limits
+//! Antagonists: loads that disturb other tasks of the node, on request. Tests use them to prove that the limits
 //! and priorities of a container protect its neighbours.
 
 use std::fs::File;
 use std::io::{self, Seek as _, Write as _};
-use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::process::{Command, Stdio};
@@ -15,8 +14,6 @@ pub(super) const FORK_BOMB: &str = "--fork-for-ever";
 /// The alignment that direct IO requires, in memory and on disk.
 const ALIGNMENT: usize = 4096;
 const BLOCK: usize = 1 << 20;
-/// Fits into one frame of most networks.
-const PACKET: [u8; 1400] = [1; 1400];
 
 /// Writes `mib` MiB to the same file again and again until `until`, with direct IO.
 pub(super) fn write(mib: u64, until: Instant) -> io::Result<()> {
@@ -32,19 +29,6 @@ pub(super) fn write(mib: u64, until: Instant) -> io::Result<()> {
         file.rewind()?;
         for _ in 0..mib {
             file.write_all(&buffer[start..start + BLOCK])?;
-        }
-    }
-    Ok(())
-}
-
-/// Sends UDP packets to a port of the loopback address, as fast as possible.
-pub(super) fn send(port: u16, until: Instant) -> io::Result<()> {
-    let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
-    let to = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-    while Instant::now() < until {
-        for _ in 0..1000 {
-            // Errors (no listener, full buffer) are ignored.
-            let _ = socket.send_to(&PACKET, to);
         }
     }
     Ok(())

@@ -96,8 +96,7 @@ pub(super) async fn answer(state: Arc<State>, request: Request<Incoming>) -> Res
         "/burn" => burn(&state, query),
         "/wave" => wave(query),
         "/work" => work(query),
-        "/write" => disturb(query, "mib", antagonist::write),
-        "/send" => disturb(query, "port", antagonist::send),
+        "/write" => write(query),
         "/fork" => antagonist::fork().map(|()| text("forking\n".to_owned())).map_err(|why| why.to_string()),
         "/hide" => hide(state.clone(), query).await,
         "/reveal" => reveal(state.clone()).await,
@@ -286,16 +285,13 @@ async fn alloc(state: Arc<State>, query: Query<'_>) -> Result<Answer, String> {
     .await
 }
 
-/// Runs `load` in the background for `seconds`. `name` is the parameter with its number.
-fn disturb<N: std::str::FromStr + Copy + Send + 'static>(
-    query: Query,
-    name: &str,
-    load: fn(N, Instant) -> io::Result<()>,
-) -> Result<Answer, String> {
-    let (number, seconds) = (query.number(name, None)?, query.number("seconds", Some(1))?);
+/// Writes `mib` MiB to the disk again and again, in the background for `seconds`.
+fn write(query: Query) -> Result<Answer, String> {
+    let mib = query.number("mib", None)?;
+    let seconds = query.number("seconds", Some(1))?;
     let until = Instant::now() + Duration::from_secs(seconds);
     let run = move || {
-        if let Err(why) = load(number, until) {
+        if let Err(why) = antagonist::write(mib, until) {
             eprintln!("hello: the load has stopped: {why}");
         }
     };

@@ -153,8 +153,7 @@ async fn uses_cpu_and_writes_logs_on_request() {
 #[tokio::test]
 async fn runs_antagonists_on_request() {
     let server = server().await;
-    assert_eq!(get(server.at, "/send?port=9&seconds=0").await.0, 200);
-    assert_eq!(get(server.at, "/send?seconds=1").await, (400, "port=N is missing\n".to_owned()));
+    assert_eq!(get(server.at, "/write?seconds=1").await, (400, "mib=N is missing\n".to_owned()));
     let (hidden, at) =
         (get(server.at, "/hide?mib=1&at=/dev/shm").await, get(server.at, "/hide?mib=1&at=/no").await);
     assert_eq!((hidden.0, at.0), (200, 400));

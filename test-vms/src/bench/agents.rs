@@ -17,6 +17,7 @@ pub(crate) fn run(count: usize) -> Result<Vec<Row>> {
     Ok(vec![
         row("CPU of the placer", "placer_percent", Unit::Percent)
             .against("another voter", figures.get("voter_percent")),
+        row("connections of each voter", "connections", Unit::Count).at_least(count as f64),
         row("sessions that end in the steady state", "new_sessions", Unit::Count).at_most(0.0),
         row("the placer is lost, to the next change accepted", "accepted_s", Unit::Seconds),
         row("the placer is lost, to its successor acting on all jobs", "acts_s", Unit::Seconds)
