@@ -16,7 +16,7 @@ const JOB: &str = r#"name = "web"
 [task]
 image = "hello:1"
 command = ["/hello", "--listen", ":${PORT_http}"]
-cpu = "10m"
+cpu = "50m"
 memory = "16MiB"
 ports = ["http"]
 health = { http = "/healthz", port = "http" }
@@ -24,7 +24,8 @@ health = { http = "/healthz", port = "http" }
 
 #[derive(Debug, Default)]
 struct Attempts {
-    accepted: usize,
+    /// The port of each connection that was accepted.
+    accepted: Vec<u16>,
     refused: usize,
     other: usize,
 }
@@ -47,7 +48,7 @@ fn ports_refuse_a_stranger_even_while_their_tasks_start() {
     let stranger = cell.agent_pid("h2").unwrap().unwrap_or_default();
 
     let (closed, _) = ask_during(stranger, &ports, || run(TASKS));
-    assert!(closed.accepted == 0 && closed.other == 0, "{closed:?}");
+    assert!(closed.accepted.is_empty() && closed.other == 0, "{closed:?}");
 
     // This shows that the stranger has tried the right ports.
     cell.covey("h1", &["set", "web", "public=true"]).unwrap();
@@ -70,7 +71,7 @@ fn ask_during<T>(pid: i32, ports: &[u16], act: impl FnOnce() -> T) -> (Attempts,
             for port in ports {
                 let at = SocketAddr::from(([10, 77, 0, 1], *port));
                 match TcpStream::connect_timeout(&at, Duration::from_secs(5)) {
-                    Ok(_) => attempts.accepted += 1,
+                    Ok(_) => attempts.accepted.push(*port),
                     Err(error) if error.kind() == ErrorKind::ConnectionRefused => attempts.refused += 1,
                     Err(_) => attempts.other += 1,
                 }
