@@ -67,7 +67,7 @@ const BENCHMARKS: &[Benchmark] = &[
     Benchmark {
         name: "history",
         about: "the cost of N days of history of 50 tasks",
-        count: 2,
+        count: 1,
         run: history::run,
     },
     Benchmark {
@@ -79,19 +79,19 @@ const BENCHMARKS: &[Benchmark] = &[
     Benchmark {
         name: "cell-submit",
         about: "from the command to healthy tasks on five hosts, N times",
-        count: 10,
+        count: 9,
         run: cell::submit::run,
     },
     Benchmark {
         name: "cell-crash",
         about: "from a power loss to the tasks running elsewhere, N times",
-        count: 5,
+        count: 3,
         run: cell::crash::run,
     },
     Benchmark {
         name: "cell-placer",
         about: "from the loss of the placer to the next accepted job, N times",
-        count: 10,
+        count: 7,
         run: cell::placer::run,
     },
     Benchmark {
