@@ -57,7 +57,8 @@ const MOUNTED: [(&str, &str); 4] = [
 #[test]
 #[ignore = "slow: run by make long"]
 fn published_compose_files_run_or_are_rejected_with_their_line() {
-    let cell = Cell::new("long-compose", 3);
+    // Each host keeps a copy of all images.
+    let cell = Cell::with_lab("long-compose", 3, |config| config.limits.disk_bytes = 6 << 30);
     load_images(&cell).unwrap();
     for case in CASES {
         let (name, ..) = case;

@@ -44,7 +44,7 @@ impl Growth {
             if grown {
                 growing.push(format!("{name} on {host}"));
             }
-            if grown || samples.len() == longest {
+            if grown || (is_judged && samples.len() == longest) {
                 let [mib, descriptors, threads] = quarters;
                 let [(a, _), (b, _), (c, _)] = FIGURES;
                 let minutes = samples.len();
