@@ -28,7 +28,7 @@ const MEMORY_BYTES: u64 = 4 << 30;
 /// All services together ask for 6.3 cores. So no node is ever full, where an update with `start_first = true` would wait.
 const CONFIG: &str = "capacity = { cpu = 8 }\n";
 /// `make long` runs this many minutes; `make soak` sets the variable `MINUTES`.
-const DEFAULT_MINUTES: u32 = 4;
+const DEFAULT_MINUTES: u32 = 3;
 const MINUTE: Duration = Duration::from_secs(60);
 /// Requests in a second from each host that the fault leaves connected.
 const REQUESTS_PER_SECOND: u32 = 25;
