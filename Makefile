@@ -2,7 +2,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help build deb test-deb test test-vm test-arm week demo book picture recording bench sim soak fuzz fresh long fmt lint
+.PHONY: help build deb test-deb test test-programs test-slow test-cgroup-v2 test-vm test-arm week demo book picture recording bench sim soak fuzz fresh long fmt lint
 
 TRIPLE     := $(shell uname -m)-unknown-linux-gnu
 TARGET_DIR := $(abspath $(or $(CARGO_TARGET_DIR),target))
@@ -30,26 +30,28 @@ SKIPPED := cargo nextest list --locked --workspace --tests --cargo-quiet --messa
 
 help:
 	@printf '%s\n' \
-	  'make build                      build target/release/covey (agent and command line in one static binary) and covey-lab' \
-	  'make deb [ARCH=amd64|arm64]     build a small and reproducible binary, and a package of it in target/debian' \
-	  'make test-deb [AGAIN=1]         install, upgrade and remove the package in virtual machines; AGAIN: compare it with a second build' \
-	  'make test                       install missing packages and run all tests' \
-	  'make test-vm [SCENARIO=NAME]    run end-to-end tests of a cell on virtual machines with a stock kernel' \
-	  'make test-arm                   build the package for arm64, and run containers with its binary on an emulated machine' \
-	  'make week [HOSTS=namespaces]    live through the week of a team on five virtual machines with the package, and time each command' \
-	  'make demo                       run a cell of three hosts on this machine through failures and overcommit (about 1 minute)' \
+	  'make demo                       run a cell of three hosts on this machine through failures and overcommit' \
+	  'make test                       install missing packages, and run the tests' \
+	  'make build                      build the optimised target/release/covey and covey-lab' \
+	  'make deb [ARCH=amd64|arm64]     build a small and reproducible binary, and its package in target/debian' \
+	  'make fmt, make lint             format the code; check the format and the lints' \
 	  'make book                       build the documentation with mdBook into target/book/docs' \
-	  'make picture                    take the picture of the page for the README, in the cell of the demo (11 minutes)' \
-	  'make recording                  record the first minute for the README, on three new hosts' \
-	  'make bench [NAME=] [COUNT=]     run benchmarks, beside Docker, Swarm, crun and restic (25 minutes); NAME selects among:' \
+	  'make bench [NAME=] [COUNT=]     run the benchmarks beside Docker, Swarm, crun and restic; NAME selects among:' \
 	  '                                $(BENCHES)' \
+	  '' \
+	  'make long                       run the slow tests, which takes hours. You can run each part alone:' \
+	  '  make sim [SEEDS=2000]         the simulations and property tests, with many seeds' \
+	  '  make test-slow [NAME=]        the tests that are marked as slow' \
+	  '  make test-cgroup-v2 [NAME=]   the container tests in a virtual machine with cgroup v2' \
+	  '  make test-vm [SCENARIO=]      the main scenarios, with virtual machines as hosts' \
+	  '  make test-deb [AGAIN=1]       the package under systemd; AGAIN also compares it with a second build' \
+	  '  make week [HOSTS=namespaces]  the week of a team, on five virtual machines with the package' \
+	  '  make soak [MINUTES=120]       updates, drains and batch jobs on five hosts, with a fault each minute' \
+	  '  make fresh [RUN=] [KEEP=1]    make demo and make test (or RUN) in a minimal Debian; KEEP keeps its build' \
+	  '' \
+	  'make test-arm                   run containers with the arm64 binary on an emulated machine' \
 	  'make fuzz [SECONDS=60]          run each fuzz target for that long' \
-	  'make fmt, make lint             format the code; check format and lints' \
-	  'make sim [SEEDS=2000]           run the seeded simulations of make test with that many seeds' \
-	  'make soak [MINUTES=120]         run updates, drains and batch jobs on five hosts, with a random fault each minute' \
-	  'make fresh [RUN=COMMAND]        run make build, test and demo (or COMMAND) in a minimal Debian with only the Rust toolchain;' \
-	  '                                KEEP=1 keeps the build results for the next run' \
-	  'make long                       run the tests that are too slow for make test: sim, test-vm, test-deb, week, fresh (hours)'
+	  'make picture, make recording    take the picture of the page and the recording for the README'
 
 BENCHES := submit idle many logs history render cell-submit cell-crash cell-placer compose names pull backup beside hog reclaimed placement packing submissions agents
 
@@ -119,7 +121,7 @@ week: build $(if $(filter vms,$(HOSTS)),deb)
 	$(if $(filter vms,$(HOSTS)),$(needs) fresh)
 	@COVEY=$(COVEY) \
 	  COVEY_PACKAGE=$(if $(filter vms,$(HOSTS)),$(CURDIR)/target/debian/covey_amd64.deb) \
-	  cargo test --release --locked --workspace --test week -- $(PART)
+	  cargo test --locked --workspace --test week -- $(PART)
 
 # See docs/architectures.md.
 test-arm:
@@ -154,21 +156,20 @@ bench: build
 	@cargo build --release --locked --workspace --bin covey-bench --example planner --example many_agents --example history_week
 	@$(AS_ROOT) env COVEY=$(or $(abspath $(BINARY)),$(COVEY)) $(BUILT)/covey-bench --output target/bench.md $(NAME) $(if $(COUNT),--count $(COUNT))
 
-# The seeded simulations of `make test` with more seeds: a whole cell in virtual time, the ledger's voters, the node's core, and
-# node cores under changing placers. A failure prints its seed; SEED=N runs only that seed.
+# All tests of the pure cores and the simulations, optimised and with many seeds. Some property tests are also larger when they are
+# optimised. A failure prints its seed; SEED=N runs only that seed.
 SEEDS ?= 2000
+SIM   := cargo nextest run --release --locked --profile long --run-ignored all $(addprefix --package ,placement gossip agent-core simulation)
 sim:
 	$(needs) test
-	@SEEDS=$(SEEDS) cargo nextest run --release --locked --package agent-core --package simulation --profile long \
-	  -E 'test(=random::random) or test(=cell::random_cell) or test(recoveries::) or test(preemption_keeps_its_rules) or test(=raft::nothing_acknowledged_is_lost_and_the_ledger_comes_back) or test(=voters::voters_follow_the_nodes_and_nothing_is_lost)'
+	@SEEDS=$(SEEDS) $(SIM) -E 'not test(=whole::whole_cell)'
 # Only every twentieth seed of the whole cell is a long run.
-	@SEEDS=$$((20 * $(SEEDS))) cargo nextest run --release --locked --package agent-core --package simulation --profile long -E 'test(=whole::whole_cell)'
+	@SEEDS=$$((20 * $(SEEDS))) $(SIM) -E 'test(=whole::whole_cell)'
 
 # A failure prints its seed; SEED=N repeats the same faults.
 MINUTES ?= 120
-soak: build
-	$(needs) test
-	@COVEY=$(COVEY) MINUTES=$(MINUTES) cargo test --release --locked --workspace --test scenarios -- --ignored --nocapture long::soak
+soak: build test-programs
+	@COVEY=$(COVEY) MINUTES=$(MINUTES) $(NEXTEST) --test it --profile long --run-ignored only --no-capture long::soak
 
 # Simulates a new machine: a clean copy of HEAD in a Debian without any other packages.
 export KEEP
@@ -180,9 +181,12 @@ fresh:
 # One after another, because each needs all CPUs. 10 rounds of the scenario `linearizable` have 20 crashes.
 long:
 	$(MAKE) sim
+	$(MAKE) test-slow
+	$(MAKE) test-cgroup-v2
 	ROUNDS=10 $(MAKE) test-vm
 	$(MAKE) test-deb AGAIN=1
 	$(MAKE) week
+	$(MAKE) soak
 	$(MAKE) fresh
 
 SECONDS ?= 60

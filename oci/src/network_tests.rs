@@ -89,6 +89,7 @@ fn published(port: u16, inside: u16) -> Vec<Published> {
     vec![Published { port, inside }]
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn only_published_ports_are_reachable() {
     host();
@@ -146,6 +147,7 @@ fn only_published_ports_are_reachable() {
     assert_eq!((links(), tables()), (vec![], 0), "left over");
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn the_nodes_own_loopback_is_out_of_a_containers_reach() {
     host();
@@ -178,6 +180,7 @@ fn the_nodes_own_loopback_is_out_of_a_containers_reach() {
     networks.detach("a").unwrap();
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_container_reaches_no_metadata_service() {
     host();
@@ -198,6 +201,7 @@ fn a_container_reaches_no_metadata_service() {
     networks.detach("a").unwrap();
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_killed_agents_successor_goes_on_and_cleans_up() {
     host();
@@ -243,6 +247,7 @@ fn a_killed_agents_successor_goes_on_and_cleans_up() {
     gone.detach("a").unwrap();
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn two_agents_on_one_machine_do_not_conflict() {
     host();
@@ -264,6 +269,7 @@ fn two_agents_on_one_machine_do_not_conflict() {
     assert_eq!((links(), tables()), (vec![], 0));
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_subnet_may_be_chosen_and_may_be_full() {
     host();
@@ -288,6 +294,7 @@ fn a_subnet_may_be_chosen_and_may_be_full() {
     assert_eq!(links().len() + tables(), 0);
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn many_at_once_and_none_is_mixed_up() {
     host();

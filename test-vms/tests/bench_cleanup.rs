@@ -1,5 +1,4 @@
 //! An interrupted benchmark run removes everything that it has created. Needs root and a built covey.
-#![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -47,6 +46,7 @@ fn traces(name: &str) -> Vec<String> {
     found
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn an_interrupted_benchmark_leaves_nothing_behind() {
     for signal in [Signal::SIGTERM, Signal::SIGINT] {

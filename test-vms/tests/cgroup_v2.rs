@@ -1,6 +1,5 @@
 //! Priority bands and container limits on the system that most users have: a stock kernel with cgroup v2 only, and an
 //! agent in the cgroup of a systemd service. (The other tests run on whatever this machine has.)
-#![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -107,6 +106,7 @@ section "next start"; (echo 0 > $slice/covey.service/cgroup.procs); echo $?
 exit 0
 "#;
 
+#[testing::needs(root, tools)]
 #[test]
 fn bands_and_a_limited_container_on_pure_cgroup_v2() {
     let script = [BEGIN, BANDS, LIMITED].concat();

@@ -1,5 +1,4 @@
 //! An interrupted demo removes its lab. (`make demo` itself checks each of its steps.)
-#![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -36,6 +35,7 @@ fn leftovers(demo: &Child) -> Vec<String> {
     found
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn an_interrupted_demo_cleans_up() {
     let mut demo = demo();

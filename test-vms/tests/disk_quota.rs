@@ -1,6 +1,5 @@
 //! The file system enforces the disk limit of a task's writable layer with project quotas. Runs in a virtual machine
 //! with a stock kernel, because this machine's kernel may not support them.
-#![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use std::collections::BTreeMap;
 use std::process::Command;
@@ -53,6 +52,7 @@ exit 0
 "#;
 
 #[test]
+#[ignore = "slow: run by make long"]
 fn the_file_system_enforces_the_limit_of_a_writable_layer() {
     let temp = tempfile::tempdir().unwrap();
     let image = temp.path().join("data");

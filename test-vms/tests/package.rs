@@ -1,6 +1,5 @@
 //! The package of `make deb` in virtual machines with Debian 12 and its systemd, with each layout of cgroups. The steps are in
 //! `packaging/test`. `make test-deb` runs this: the package takes too long to build for `make test`.
-#![allow(clippy::unwrap_used)]
 
 use std::{path::Path, process::Command, time::Duration};
 

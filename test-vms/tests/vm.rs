@@ -1,5 +1,4 @@
 //! The virtual machine that other tests use: a stock kernel with cgroup v2 only.
-#![allow(clippy::unwrap_used)]
 
 use std::time::Duration;
 
@@ -9,6 +8,7 @@ use test_vms::vm::Vm;
 const TIMEOUT: Duration = Duration::from_secs(180);
 
 #[test]
+#[ignore = "slow: run by make long"]
 fn it_has_cgroup_v2_only_and_enforces_limits() {
     let output = Vm::new()
         .script(
@@ -42,6 +42,7 @@ fn it_has_cgroup_v2_only_and_enforces_limits() {
 }
 
 #[test]
+#[ignore = "slow: run by make long"]
 fn a_crash_is_an_error() {
     let crashed =
         Vm::new().script("echo before; sync; echo c > /proc/sysrq-trigger; sleep 1000").run(TIMEOUT);

@@ -105,6 +105,7 @@ const FILES: &str = r#"mkdir -p a/b a.b empty; head -c 3000000 /dev/urandom > a/
     echo u > suid; chown 7:8 suid; chmod 4751 suid; ln suid a/same; ln -s /etc/passwd link; mkfifo pipe; mknod null c 1 3
     truncate -s 40M sparse; echo end >> sparse; setfattr -n user.k -v v a/b; chmod 1777 empty; echo > ../.used"#;
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_backup_has_the_files_of_its_pause_and_restic_reads_it() {
     let site = Site::new();
@@ -146,6 +147,7 @@ fn a_backup_has_the_files_of_its_pause_and_restic_reads_it() {
 }
 
 /// The second write to a page does not change the file's times, unless the page was written to the disk in between.
+#[testing::needs(root, tools)]
 #[test]
 fn writes_to_mapped_pages_are_found() {
     let site = Site::new();
@@ -178,6 +180,7 @@ fn writes_to_mapped_pages_are_found() {
     }
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn nothing_outside_of_the_source_is_read_and_endless_holes_are_refused() {
     let site = Site::new();
@@ -210,6 +213,7 @@ impl ReadSource for Forged {
     }
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_hostile_backup_writes_nothing_outside() {
     let site = Site::new();
@@ -239,6 +243,7 @@ fn a_hostile_backup_writes_nothing_outside() {
     }
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_store_that_refuses_keeps_the_last_backup_and_errors_name_the_cause() {
     let site = Site::new();
@@ -261,6 +266,7 @@ fn a_store_that_refuses_keeps_the_last_backup_and_errors_name_the_cause() {
     assert_eq!(fault(store(&site.path("source"))), Fault::Store);
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn the_backups_of_an_empty_volume_do_not_push_out_those_of_the_lost_one() {
     let backups = |origins: &str| -> Vec<Backup> {
@@ -286,6 +292,7 @@ fn cgroup(name: &str) -> PathBuf {
     fs::create_dir(&dir).map(|()| dir).unwrap()
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn writers_are_thawed_when_the_time_is_over_and_one_that_ran_spoils_the_pause() {
     let (first, second) = (cgroup("first"), cgroup("second"));

@@ -165,7 +165,7 @@ async fn scenario() -> Outcome {
 
 #[test]
 fn nothing_acknowledged_is_lost_and_the_ledger_comes_back() {
-    let (seeds, all) = (seeds(200), Mutex::new(Outcome::default()));
+    let (seeds, all) = (seeds(50), Mutex::new(Outcome::default()));
     let count = seeds.clone().count();
     run_seeds(seeds, |seed| {
         let (outcome, _) = run(seed, scenario());

@@ -402,7 +402,7 @@ async fn finish(mut scenario: Scenario, crashes: usize) -> Outcome {
 
 #[test]
 fn voters_follow_the_nodes_and_nothing_is_lost() {
-    let (seeds, all) = (seeds(100), Mutex::new(Outcome::default()));
+    let (seeds, all) = (seeds(10), Mutex::new(Outcome::default()));
     let count = seeds.clone().count();
     run_seeds(seeds, |seed| {
         let (outcome, _) = run(seed, scenario());

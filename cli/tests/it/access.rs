@@ -80,6 +80,7 @@ pub(crate) fn until(what: &str, mut is_so: impl FnMut() -> bool) {
 }
 
 /// `ROUNDS=200` repeats it so often.
+#[testing::needs(root, tools)]
 #[test]
 fn of_five_submissions_through_five_nodes_exactly_three_fit_the_quota() {
     let temp = tempfile::tempdir().unwrap();
@@ -114,6 +115,7 @@ fn of_five_submissions_through_five_nodes_exactly_three_fit_the_quota() {
     println!("accepted through each node: {wins:?}");
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn the_placer_and_the_nodes_of_a_token_are_removed_and_their_audit_entries_stay() {
     let temp = tempfile::tempdir().unwrap();
@@ -142,6 +144,7 @@ fn the_placer_and_the_nodes_of_a_token_are_removed_and_their_audit_entries_stay(
     assert_eq!(lines, ["n2 login done", "n2 stop denied"]);
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn logs_and_commands_of_a_user_end_when_he_is_removed() {
     let node = support::node::Node::start("cpu=1,memory=512MiB");

@@ -178,6 +178,7 @@ fn credentials(user: &User) -> ClientCredentials {
     ClientCredentials::new(key, certificate, authority).unwrap()
 }
 
+#[testing::needs(root, tools)]
 #[tokio::test]
 async fn each_identity_may_use_exactly_its_verbs_and_the_audit_log_has_it() {
     let temp = tempfile::tempdir().unwrap();
@@ -229,6 +230,7 @@ async fn each_identity_may_use_exactly_its_verbs_and_the_audit_log_has_it() {
     }
 }
 
+#[testing::needs(root, tools)]
 #[tokio::test]
 async fn a_task_of_root_may_use_exactly_the_verbs_for_tasks() {
     let not_for_tasks = ["ui --on-node", "ui --end", "image pull", "image upload", "alert set", "alert rm"];
@@ -262,6 +264,7 @@ async fn a_task_of_root_may_use_exactly_the_verbs_for_tasks() {
     node.covey(&["stop", "ann/idle"]);
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn every_verb_has_a_request() {
     let tried: Vec<Verb> = calls().into_iter().map(|(verb, _)| verb).collect();
@@ -269,6 +272,7 @@ fn every_verb_has_a_request() {
 }
 
 /// `UPDATE=1` rewrites the table.
+#[testing::needs(root, tools)]
 #[test]
 fn the_documentation_has_the_table() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/security.md");

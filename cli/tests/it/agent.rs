@@ -42,6 +42,7 @@ pub(crate) fn json(dir: &Path, args: &[&str]) -> Value {
     support::json(&covey(dir, args))
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_refused_first_start_creates_no_cell() {
     let temp = tempfile::tempdir().unwrap();
@@ -55,6 +56,7 @@ fn a_refused_first_start_creates_no_cell() {
     }
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn an_agent_adopts_running_containers_and_does_not_start_without_its_ledger() {
     let temp = tempfile::tempdir().unwrap();
@@ -94,6 +96,7 @@ fn an_agent_adopts_running_containers_and_does_not_start_without_its_ledger() {
     end(agent, Signal::SIGTERM);
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn the_next_agent_knows_which_tasks_are_ready() {
     let temp = tempfile::tempdir().unwrap();
@@ -145,6 +148,7 @@ fn parts(dir: &Path) -> Vec<String> {
     told.iter().filter_map(|line| Some(line.split_once(" component: ")?.1.to_owned())).collect()
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn if_any_part_fails_the_agent_exits_with_the_reason_and_containers_continue() {
     let temp = tempfile::tempdir().unwrap();
@@ -210,6 +214,7 @@ fn found_by_nobody(dir: &Path) -> Vec<String> {
 }
 
 /// The directory has files and logs of a task, and passwords in its environment.
+#[testing::needs(root, tools)]
 #[test]
 fn other_users_cannot_read_a_data_directory_that_was_open_before() {
     let temp = tempfile::tempdir().unwrap();
@@ -272,6 +277,7 @@ fn other_users_cannot_read_a_data_directory_that_was_open_before() {
     end(agent, Signal::SIGTERM);
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn an_agent_takes_its_port_back_from_a_task() {
     let mut node = support::node::Node::start("cpu=1,memory=1GiB");

@@ -30,6 +30,7 @@ fn variant(layout: &Path, architecture: &str) -> Value {
     entry
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_job_keeps_the_index_and_the_node_runs_its_own_manifest() {
     let node = Node::start("cpu=2,memory=1GiB");

@@ -79,6 +79,7 @@ impl Drop for Cell {
     }
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_command_runs_and_its_exit_code_is_returned() {
     let cell = Cell::start();
@@ -131,6 +132,7 @@ fn a_command_runs_and_its_exit_code_is_returned() {
     assert!(texts.iter().any(|text| text.starts_with("root executes as 12:34: ")), "{texts:?}");
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn an_interrupted_command_leaves_no_processes() {
     let cell = Cell::start();
@@ -173,6 +175,7 @@ fn an_interrupted_command_leaves_no_processes() {
     gone();
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_terminal_is_passed_through_and_restored() {
     let cell = Cell::start();
@@ -210,6 +213,7 @@ fn a_terminal_is_passed_through_and_restored() {
     assert_eq!(tcgetattr(&pty.slave).unwrap().local_flags, before);
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_log_does_not_control_a_terminal() {
     let cell = Cell::start();
@@ -226,6 +230,7 @@ task = { image = "file:///bin/busybox", command = ["/busybox", "printf", '\033[3
     assert_eq!(line, "\x1b[31mred\u{fffd}]52;c;cm0K\u{fffd}");
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn files_are_copied_in_and_out_and_never_outside_the_container() {
     let cell = Cell::start();
@@ -279,6 +284,7 @@ fn files_are_copied_in_and_out_and_never_outside_the_container() {
     assert_eq!(left, "", "nothing half is left");
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_local_port_is_forwarded() {
     let cell = Cell::start();
@@ -313,6 +319,7 @@ fn a_local_port_is_forwarded() {
     assert!(code == Some(2) && why.contains("no port `nope`; its ports are: http"), "{why}");
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_command_for_a_task_that_has_ended_fails_with_the_reason() {
     let cell = Cell::start();
@@ -323,6 +330,7 @@ fn a_command_for_a_task_that_has_ended_fails_with_the_reason() {
     assert!(why.contains("root/once/0 does not run: it is") && why.contains("since 20"), "{why}");
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn files_of_an_ended_task_can_be_copied() {
     let cell = Cell::start();
@@ -358,6 +366,7 @@ fn files_of_an_ended_task_can_be_copied() {
     );
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn files_of_the_previous_run_can_be_copied_while_the_task_runs() {
     let cell = Cell::start();

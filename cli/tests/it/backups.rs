@@ -95,6 +95,7 @@ impl Drop for Moto {
 
 const KEYS: [(&str, &str); 2] = [("AWS_ACCESS_KEY_ID", "id"), ("AWS_SECRET_ACCESS_KEY", "s3cret-key")];
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_running_task_is_backed_up_to_s3_and_restored_and_restic_reads_the_backup() {
     let ((node, password), moto) = (node_with_password(), Moto::start());
@@ -141,6 +142,7 @@ fn a_running_task_is_backed_up_to_s3_and_restored_and_restic_reads_the_backup() 
     refused(&node, "volume backup db/0", "before_backup has failed");
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn schedules_make_copies_and_doctor_reports_a_store_that_is_full() {
     let ((node, password), store) = (node_with_password(), tempfile::tempdir().unwrap());
@@ -184,6 +186,7 @@ fn schedules_make_copies_and_doctor_reports_a_store_that_is_full() {
     refused(&node, "volume backup db/0", "is not on this node");
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn the_placer_learns_of_the_volumes_of_a_task_that_could_not_start() {
     // The agent also reports its volumes when it first measures them, so a later report proves nothing. A stalled machine gets
@@ -237,6 +240,7 @@ fn backup_process(node: &Node) -> Option<Pid> {
     })
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_task_is_thawed_whoever_dies_in_its_pause() {
     let ((mut node, password), store) = (node_with_password(), tempfile::tempdir().unwrap());
@@ -303,6 +307,7 @@ fn assert_has_nothing_private(saved: &str, node: &Node) {
     }
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_snapshot_is_restored_into_another_cell_and_a_bad_one_is_refused() {
     let ((old, password), new) = (node_with_password(), Node::start("cpu=2,memory=1GiB"));
@@ -384,6 +389,7 @@ fn a_snapshot_is_restored_into_another_cell_and_a_bad_one_is_refused() {
     assert_eq!(new.task("one/0")["pid"], pid);
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn an_upgrade_warns_of_a_lease_that_a_restart_may_outlast() {
     let node = Node::start("cpu=2,memory=1GiB");

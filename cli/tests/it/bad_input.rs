@@ -37,6 +37,7 @@ fn pid_of(value: &Value) -> Pid {
     Pid::from_raw(i32::try_from(value.as_i64().unwrap()).unwrap())
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_task_that_cannot_start_is_reported_and_leaves_nothing() {
     let node = Node::start(CAPACITY);
@@ -67,6 +68,7 @@ fn a_task_that_cannot_start_is_reported_and_leaves_nothing() {
     refused(&node.covey(&["job", "arm"]), &["there is no job root/arm"]);
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn misspelt_names_get_a_hint_in_all_verbs() {
     let node = Node::start(CAPACITY);
@@ -86,6 +88,7 @@ fn misspelt_names_get_a_hint_in_all_verbs() {
 }
 
 /// The program of the service, or its init process, fails at once. It was running for a moment.
+#[testing::needs(root, tools)]
 #[test]
 fn a_service_that_fails_at_once_is_not_settled() {
     let node = Node::start(CAPACITY);
@@ -103,6 +106,7 @@ fn a_service_that_fails_at_once_is_not_settled() {
     node.stop_job("web");
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn while_init_processes_run_a_task_is_starting() {
     let mut node = Node::start(CAPACITY);
@@ -133,6 +137,7 @@ fn while_init_processes_run_a_task_is_starting() {
     node.stop_job("web");
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn an_image_with_a_wrong_digest_is_refused() {
     let node = Node::start(CAPACITY);
@@ -157,6 +162,7 @@ fn an_image_with_a_wrong_digest_is_refused() {
     }
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_health_check_that_times_out_restarts_the_task_and_is_named() {
     let node = Node::start(CAPACITY);
@@ -175,6 +181,7 @@ fn a_health_check_that_times_out_restarts_the_task_and_is_named() {
     node.stop_job("web");
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn doctor_reports_what_a_node_cannot_measure() {
     let node = Node::start(CAPACITY);
@@ -200,6 +207,7 @@ fn doctor_reports_what_a_node_cannot_measure() {
     );
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn exec_in_a_task_that_has_just_died_reports_that_it_does_not_run() {
     let node = Node::start(CAPACITY);
@@ -221,6 +229,7 @@ fn exec_in_a_task_that_has_just_died_reports_that_it_does_not_run() {
     node.stop_job("web");
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_task_whose_shim_is_killed_restarts_and_has_that_cause() {
     let node = Node::start(CAPACITY);
@@ -246,6 +255,7 @@ fn a_task_whose_shim_is_killed_restarts_and_has_that_cause() {
     node.stop_job("web");
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn an_agent_that_was_suspended_loses_nothing() {
     let node = Node::start(CAPACITY);
@@ -321,6 +331,7 @@ impl Drop for Small {
     }
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn an_image_that_would_fill_the_disk_is_refused() {
     let small = Small::start();
@@ -343,6 +354,7 @@ fn an_image_that_would_fill_the_disk_is_refused() {
     assert!(load.status.success(), "{load:?}");
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_full_disk_only_loses_log_lines() {
     let small = Small::start();

@@ -95,6 +95,7 @@ pub(crate) fn text(output: &Output) -> String {
     format!("{:?}: {}", output.status.code(), String::from_utf8(out).unwrap())
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn two_nodes_form_a_cell_a_user_logs_in_and_one_node_leaves() {
     let temp = tempfile::tempdir().unwrap();
@@ -168,6 +169,7 @@ fn two_nodes_form_a_cell_a_user_logs_in_and_one_node_leaves() {
 const TEST_LEVEL_LABEL: &str = "covey-test-level=yes";
 
 /// New kinds of ledger entries are used only when every node has known them for a day.
+#[testing::needs(root, tools)]
 #[test]
 fn the_ledger_has_the_level_that_all_voters_know_while_a_cell_is_upgraded() {
     let temp = tempfile::tempdir().unwrap();
@@ -230,6 +232,7 @@ fn the_ledger_has_the_level_that_all_voters_know_while_a_cell_is_upgraded() {
     nodes.into_iter().for_each(|node| node.end(Signal::SIGTERM));
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_downgrade_works_until_the_upgrade_is_finished() {
     let temp = tempfile::tempdir().unwrap();
@@ -252,6 +255,7 @@ fn a_downgrade_works_until_the_upgrade_is_finished() {
     assert!(refused.contains("has level 3") && refused.contains("downgrade is not possible"), "{refused}");
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn files_that_cannot_be_read_are_quarantined_and_named() {
     let temp = tempfile::tempdir().unwrap();

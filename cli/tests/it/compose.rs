@@ -45,6 +45,7 @@ fn start() -> (Node, User) {
     (node, ann)
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_user_sends_what_he_builds_and_large_files() {
     let (node, ann) = start();
@@ -95,6 +96,7 @@ fn a_user_sends_what_he_builds_and_large_files() {
     node.stop_job("ann/shop-web");
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn the_port_of_another_stack_is_refused_with_its_line_until_that_is_stopped() {
     let (node, ann) = start();
@@ -114,6 +116,7 @@ fn the_port_of_another_stack_is_refused_with_its_line_until_that_is_stopped() {
     assert!(matches!(&stacks[..], [one] if one["name"] == "shop" && one["state"] == "stopped"), "{stacks:?}");
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_stack_with_a_secret_is_checked_as_a_whole() {
     let (node, ann) = start();
@@ -136,6 +139,7 @@ secrets: { pw: { file: pw } }
     assert!(said.contains("the secret shop.pw is deleted"), "{said}");
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_version_that_publishes_a_closed_port_is_taken_back() {
     let node = Node::start("cpu=2,memory=2GiB");
@@ -166,6 +170,7 @@ fn a_version_that_publishes_a_closed_port_is_taken_back() {
     }
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_tag_that_has_moved_is_followed_if_the_policy_is_always() {
     let dir = tempfile::tempdir().unwrap();

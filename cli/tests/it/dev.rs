@@ -65,6 +65,7 @@ fn cgroups_of(id: &str) -> Vec<String> {
     found
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_cell_of_one_node_runs_a_job_and_leaves_nothing_behind() {
     let (cell, ready) = Cell::start();
@@ -101,6 +102,7 @@ fn a_cell_of_one_node_runs_a_job_and_leaves_nothing_behind() {
     assert!(!fs::read_to_string("/proc/self/mountinfo").unwrap().contains(&data));
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_closed_terminal_ends_the_cell() {
     let (cell, ready) = Cell::start();

@@ -20,6 +20,7 @@ fn job(name: &str, count: u32, gpus: u32) -> String {
     )
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn each_task_has_its_own_device_also_after_restarts_and_losses() {
     let (dir, dev) = (tempfile::tempdir().unwrap(), tempfile::tempdir_in("/dev").unwrap());

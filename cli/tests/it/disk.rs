@@ -109,6 +109,7 @@ fn writes(node: &Node, disk: &Disk, job: &str, mib: u64) -> Value {
 }
 
 /// First unused files are deleted, then free tasks evicted, then batch tasks; never production.
+#[testing::needs(root, tools)]
 #[test]
 fn disk_pressure_removes_unused_files_then_free_then_batch_tasks() {
     let dir = tempfile::tempdir().unwrap();
@@ -175,6 +176,7 @@ fn doctor_has_a_hint_about_the_disk(node: &Node) -> bool {
 }
 
 #[testing::needs(root, tools)]
+#[testing::needs(root, tools)]
 #[test]
 fn doctor_names_a_disk_whose_scheduler_has_no_weights() {
     let dir = tempfile::tempdir().unwrap();
@@ -184,6 +186,7 @@ fn doctor_names_a_disk_whose_scheduler_has_no_weights() {
     assert!(doctor_has_a_hint_about_the_disk(&node));
 }
 
+#[testing::needs(root, tools)]
 #[testing::needs(root, tools, bfq)]
 #[test]
 fn bands_and_classes_get_different_disk_weights() {

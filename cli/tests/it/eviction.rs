@@ -61,6 +61,7 @@ fn evicted(node: &Node, task: &str) -> Value {
 }
 
 /// First free, then batch, never production.
+#[testing::needs(root, tools)]
 #[test]
 fn memory_pressure_evicts_free_then_batch_and_never_production() {
     let node = Node::start("cpu=4,memory=512MiB");
@@ -95,6 +96,7 @@ fn memory_pressure_evicts_free_then_batch_and_never_production() {
 }
 
 /// A task that allocates all memory is evicted before the kernel's OOM killer acts.
+#[testing::needs(root, tools)]
 #[test]
 fn a_free_task_that_allocates_all_memory_is_evicted_and_production_keeps_running() {
     let node = Node::start("cpu=4,memory=368MiB");
@@ -110,6 +112,7 @@ fn a_free_task_that_allocates_all_memory_is_evicted_and_production_keeps_running
 }
 
 /// A production task reports a metric that is too high: free tasks get less CPU, then batch tasks.
+#[testing::needs(root, tools)]
 #[test]
 fn a_signal_of_production_throttles_free_then_batch() {
     let node = Node::start("cpu=4,memory=512MiB");
@@ -141,6 +144,7 @@ fn a_signal_of_production_throttles_free_then_batch() {
 }
 
 /// `class = "batch"` gives a production task a lower CPU weight than the others of its band, and can change in place.
+#[testing::needs(root, tools)]
 #[test]
 fn a_class_sets_the_cpu_weight_and_changes_in_place() {
     let node = Node::start("cpu=4,memory=512MiB");

@@ -27,6 +27,7 @@ fn run(node: &Node, job: &str, script: &str, task: &str) -> String {
     says(node, &["run", file.to_str().unwrap(), "--wait"])
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_failed_update_shows_only_the_log_of_its_version() {
     for start_first in [true, false] {
@@ -44,6 +45,7 @@ fn a_failed_update_shows_only_the_log_of_its_version() {
     }
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_failed_batch_job_does_not_show_the_log_of_an_earlier_one() {
     let (node, job) = (Node::start("cpu=2,memory=1GiB"), "kind = 'batch'\nretries = 0");
@@ -53,6 +55,7 @@ fn a_failed_batch_job_does_not_show_the_log_of_an_earlier_one() {
     assert!(said.contains("code 2") && !said.contains("last lines"), "{said}");
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn why_explains_a_rollback_that_waits_for_a_secret_and_an_update_that_waits_for_a_job() {
     let (node, update) = (Node::start("cpu=2,memory=1GiB"), "update = { watch = '0s', start_first = true }");

@@ -9,6 +9,7 @@ const WEB: &str = "name = 'web'\n[task]\nimage = 'file:///bin/busybox'\ncommand 
 const TICK: &str = "name = 'tick'\nkind = 'batch'\nschedule = '@every 1s'\n[task]\nimage = 'file:///bin/busybox'\n\
                     command = ['/busybox', 'true']\n";
 
+#[testing::needs(root, tools)]
 #[test]
 fn each_screen_says_that_the_cell_is_frozen_and_commands_work() {
     let node = Node::start("cpu=2,memory=1GiB");

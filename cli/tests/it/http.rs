@@ -53,6 +53,7 @@ fn curl() -> Command {
     curl
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn every_answer_matches_the_openapi_file() {
     own_network();
@@ -69,6 +70,7 @@ fn every_answer_matches_the_openapi_file() {
     assert!(status.expect("`test-vms/scripts/needs test` installs Python").success());
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn the_socket_answers_root_as_the_command_line_does_and_refuses_others() {
     let node = support::node::Node::start("cpu=1");
@@ -84,6 +86,7 @@ fn the_socket_answers_root_as_the_command_line_does_and_refuses_others() {
     assert!(cell::text(&node.covey(&["ui", "--on-node"])).contains("start its agent with --http"));
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn keys_have_the_rights_of_their_maker_and_survive_a_restart_of_the_agent() {
     own_network();
@@ -137,6 +140,7 @@ fn keys_have_the_rights_of_their_maker_and_survive_a_restart_of_the_agent() {
     node.end(Signal::SIGTERM);
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn covey_ui_with_a_login_continues_a_stream_through_another_node() {
     own_network();

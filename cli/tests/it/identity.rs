@@ -89,6 +89,7 @@ fn has(said: &str, wanted: &str) {
     assert!(said.contains(wanted), "`{wanted}` is not in: {said}");
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_task_of_root_is_a_plain_user_in_each_kind_of_container() {
     let node = Node::start("cpu=4,memory=4GiB");
@@ -153,6 +154,7 @@ fn a_task_of_root_is_a_plain_user_in_each_kind_of_container() {
     done(command(node.dir.path(), &["stop", "shop/web"]));
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn an_identity_survives_the_agent_is_renewed_and_ends_with_the_run() {
     let mut node = Node::start("cpu=2,memory=2GiB");
@@ -189,6 +191,7 @@ fn an_identity_survives_the_agent_is_renewed_and_ends_with_the_run() {
     until("the new one works", || door.ask(&door.credential(), "GET /v1/session").contains("200 OK"));
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_task_has_only_rights_that_its_owner_has_now_and_a_teammate_gets_none_of_them() {
     let node = Node::start("cpu=2,memory=2GiB");

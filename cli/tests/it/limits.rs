@@ -55,6 +55,7 @@ fn web(keys: &str) -> String {
 
 const MIB: u64 = 1 << 20;
 
+#[testing::needs(root, tools)]
 #[test]
 fn limits_of_a_running_task_change_in_place() {
     let node = Node::start("cpu=2,memory=1GiB,disk=4GiB,gpu=2");
@@ -97,6 +98,7 @@ fn limits_of_a_running_task_change_in_place() {
 }
 
 /// Without quotas of the file system, covey measures the disk usage.
+#[testing::needs(root, tools)]
 #[test]
 fn a_task_that_exceeds_its_disk_limit_is_stopped() {
     let node = Node::start("cpu=2,memory=1GiB,disk=4GiB");
@@ -113,6 +115,7 @@ fn a_task_that_exceeds_its_disk_limit_is_stopped() {
     node.until("web/0", |task| task["state"] == "running");
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_deleted_file_that_is_open_counts_for_the_disk_limit() {
     let node = Node::start("cpu=2,memory=1GiB,disk=4GiB");
@@ -125,6 +128,7 @@ fn a_deleted_file_that_is_open_counts_for_the_disk_limit() {
 }
 
 /// A task that reaches its limit, and a limit that is lowered below the current usage.
+#[testing::needs(root, tools)]
 #[test]
 fn a_task_is_killed_at_its_memory_limit_but_never_by_a_lower_limit() {
     let node = Node::start("cpu=2,memory=1GiB");
@@ -144,6 +148,7 @@ fn a_task_is_killed_at_its_memory_limit_but_never_by_a_lower_limit() {
 }
 
 /// It is below its own limit, but its band has no memory left.
+#[testing::needs(root, tools)]
 #[test]
 fn a_lack_of_memory_on_the_node_is_distinguished_from_the_tasks_own_limit() {
     let node = Node::start("cpu=2,memory=1GiB");
@@ -162,6 +167,7 @@ fn a_lack_of_memory_on_the_node_is_distinguished_from_the_tasks_own_limit() {
 }
 
 /// On cgroup v1 the kernel kills single processes, and the shell continues. On v2 the whole container ends.
+#[testing::needs(root, tools)]
 #[testing::needs(root, tools, cgroup_v1)]
 #[test]
 fn on_cgroup_v1_processes_that_are_killed_at_the_memory_limit_are_reported() {
@@ -191,6 +197,7 @@ fn on_cgroup_v1_processes_that_are_killed_at_the_memory_limit_are_reported() {
 }
 
 /// cgroup v1 does not throttle buffered writes, so covey does, and reports it.
+#[testing::needs(root, tools)]
 #[testing::needs(root, tools, cgroup_hybrid)]
 #[test]
 fn on_cgroup_v1_buffered_writes_are_limited_to_the_io_limit() {

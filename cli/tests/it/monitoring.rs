@@ -46,6 +46,7 @@ fn file(node: &Node, text: &str) -> String {
     path.display().to_string()
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_job_whose_rule_has_an_unusable_regular_expression_is_refused() {
     let node = Node::start("cpu=1,memory=1GiB");
@@ -59,6 +60,7 @@ fn a_job_whose_rule_has_an_unusable_regular_expression_is_refused() {
     }
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn pages_that_are_huge_or_never_end_are_named_and_the_others_are_read() {
     let node = Node::start("cpu=4,memory=1GiB");
@@ -100,6 +102,7 @@ fn webhook(listener: TcpListener, statuses: mpsc::Receiver<&'static str>) -> mps
     got
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_receiver_that_fails_is_named_and_then_gets_the_alert_and_nobody_sees_its_url() {
     let node = Node::start("cpu=4,memory=1GiB");

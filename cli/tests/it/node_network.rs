@@ -40,6 +40,7 @@ fn until_placer_at(node: &Node, addr: &str) {
     }
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn an_agent_follows_the_address_of_its_machine() {
     own_network();
@@ -59,6 +60,7 @@ fn an_agent_follows_the_address_of_its_machine() {
     until_placer_at(&node, "10.9.0.2:7411");
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_registry_without_tls_is_named_with_the_key_that_allows_it() {
     own_network();

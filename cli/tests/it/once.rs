@@ -12,6 +12,7 @@ use crate::support::{self, node::Node};
 
 const BOX: &str = "file:///bin/busybox";
 
+#[testing::needs(root, tools)]
 #[test]
 fn an_image_runs_once_and_leaves_nothing() {
     let node = Node::start("cpu=2,memory=1GiB");
@@ -52,6 +53,7 @@ fn an_image_runs_once_and_leaves_nothing() {
     assert_eq!(node.json(&["jobs", "--json"])["items"], serde_json::json!([]));
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_job_stands_for_its_tasks() {
     let node = Node::start("cpu=2,memory=1GiB");

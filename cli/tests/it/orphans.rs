@@ -45,6 +45,7 @@ fn left_behind(dir: &Path) -> Value {
 }
 
 /// The data directory of a dead agent is emptied, so no agent takes over its containers.
+#[testing::needs(root, tools)]
 #[test]
 fn containers_without_a_data_directory_are_found_and_stopped() {
     let (temp, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
@@ -106,6 +107,7 @@ fn network(node: &str) -> [bool; 2] {
 }
 
 /// Names work while their agent is dead, also without containers. When its data directory is gone, nobody needs them.
+#[testing::needs(root, tools)]
 #[test]
 fn packet_rules_are_removed_when_their_data_directory_is_gone() {
     let (temp, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());

@@ -20,6 +20,7 @@ use crate::support::{
 
 const CAPACITY: &str = "cpu=2,memory=1GiB";
 
+#[testing::needs(root, tools)]
 #[test]
 fn after_a_power_cut_the_event_says_that_the_machine_was_off() {
     let mut node = Node::start(CAPACITY);

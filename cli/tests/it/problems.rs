@@ -17,6 +17,7 @@ fn of_kind(problems: &Value, kind: &str) -> Value {
         .unwrap_or_default()
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn problems_hide_output_from_other_users_and_need_no_placer() {
     const LINE: &str = "hello: exiting with 1, because of --broken exit";

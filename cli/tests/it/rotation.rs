@@ -79,6 +79,7 @@ fn authority_of(user: &User) -> Value {
     serde_json::from_slice::<Value>(&context).unwrap()["cell"].take()
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn users_who_are_connected_follow_and_others_are_told_to_log_in() {
     let temp = tempfile::tempdir().unwrap();
@@ -137,6 +138,7 @@ fn users_who_are_connected_follow_and_others_are_told_to_log_in() {
     assert!(done(nodes[0].command(&["audit", "--user", "ops"])).contains("cell rotate"));
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn the_next_placer_finishes_a_rotation_in_each_stage() {
     let temp = tempfile::tempdir().unwrap();
@@ -179,6 +181,7 @@ fn the_next_placer_finishes_a_rotation_in_each_stage() {
 }
 
 /// Of two nodes one votes, and both have the keys.
+#[testing::needs(root, tools)]
 #[test]
 fn a_cell_of_two_is_recovered_during_a_rotation_and_after_it() {
     let temp = tempfile::tempdir().unwrap();

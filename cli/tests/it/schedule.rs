@@ -9,6 +9,7 @@ fn job(name: &str, keys: &str, script: &str) -> String {
     )
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn runs_have_their_own_logs_and_share_a_volume() {
     let node = Node::start("cpu=2,memory=1GiB");
@@ -28,6 +29,7 @@ fn runs_have_their_own_logs_and_share_a_volume() {
     assert_says(&node, "stop tick", "stopping");
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_job_fails_at_its_deadline_and_blocks_the_next() {
     let node = Node::start("cpu=2,memory=1GiB");

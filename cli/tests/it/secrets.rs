@@ -49,6 +49,7 @@ fn after_signals(node: &Node, count: usize) -> Value {
     node.until("app/0", |task| task["state"] == "running" && text(node.covey(&["logs", "app/0"])) == wanted)
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_task_waits_for_its_secrets_gets_new_values_and_none_is_on_disk_or_in_an_answer() {
     let mut node = Node::start("cpu=2,memory=1GiB");
@@ -116,6 +117,7 @@ fn a_task_waits_for_its_secrets_gets_new_values_and_none_is_on_disk_or_in_an_ans
     assert!(node.covey(&["secret", "rm", "pw"]).status.success());
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn changed_files_reach_the_running_task_and_a_version_whose_command_fails_is_taken_back() {
     let node = Node::start("cpu=2,memory=1GiB");

@@ -2,6 +2,7 @@
 
 use crate::support::node::Node;
 
+#[testing::needs(root, tools)]
 #[test]
 fn verbs_act_on_the_selected_jobs_only() {
     let node = Node::start("cpu=2,memory=1GiB");

@@ -22,6 +22,7 @@ fn statements(agent: u32) -> Vec<String> {
     fs::read_dir("/proc").unwrap().flatten().filter_map(status).collect()
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn bad_statements_end_with_a_reason_and_leave_the_agent_working() {
     let node = Node::start("cpu=1");
@@ -72,6 +73,7 @@ fn bad_statements_end_with_a_reason_and_leave_the_agent_working() {
     );
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_user_gets_only_the_events_that_he_may_read_also_from_other_nodes() {
     let temp = tempfile::tempdir().unwrap();
@@ -96,6 +98,7 @@ fn a_user_gets_only_the_events_that_he_may_read_also_from_other_nodes() {
     assert_eq!(rows(&addresses[0]), "ann,\"ann,root\"");
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn what_really_ran_is_summed_and_replays_in_both_simulations() {
     let node = Node::start("cpu=2,memory=1GiB");

@@ -3,6 +3,7 @@
 use crate::support::node::Node;
 
 /// covey's supervisor, which is the first process of such a container, waits for signals without a handler, as tini does.
+#[testing::needs(root, tools)]
 #[test]
 fn a_task_of_several_processes_gets_sigterm_at_once_and_ends_in_order() {
     let node = Node::start("cpu=2,memory=1GiB");

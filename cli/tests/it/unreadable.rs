@@ -39,6 +39,7 @@ fn stop(node: &mut Node) {
     assert!(node.agent.wait().unwrap().success());
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn second_copies_replace_damaged_keys_but_not_during_a_trial() {
     let mut node = Node::start("cpu=2,memory=1GiB");
@@ -81,6 +82,7 @@ fn second_copies_replace_damaged_keys_but_not_during_a_trial() {
     }
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn an_agent_that_cannot_go_on_waits_and_tells_each_command_why() {
     let mut node = Node::start("cpu=2,memory=1GiB");

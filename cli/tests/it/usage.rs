@@ -61,6 +61,7 @@ fn usage(node: &Node, by: &str) -> Value {
     node.json(&["usage", "--by", by, "--json"])
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn usage_by_band_matches_the_cgroups() {
     let node = Node::start("cpu=2,memory=2GiB");
@@ -132,6 +133,7 @@ fn usage_by_band_matches_the_cgroups() {
     assert_eq!((&evicted["day"], &evicted["causes"]["oom.limit"]["hour"]), (&0.into(), &1.into()));
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn recommended_limits_are_set_in_place_and_the_history_survives_a_restart() {
     let mut node = Node::start("cpu=2,memory=2GiB");
@@ -166,6 +168,7 @@ fn recommended_limits_are_set_in_place_and_the_history_survives_a_restart() {
 }
 
 /// How many of the terminated tasks had SIGTERM and their full grace period.
+#[testing::needs(root, tools)]
 #[test]
 fn tasks_with_a_full_grace_period_are_counted_over_restarts_of_the_agent() {
     const CAPACITY: &str = "cpu=2,memory=2GiB";

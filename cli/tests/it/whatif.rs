@@ -24,6 +24,7 @@ pub(crate) fn assert_says(node: &Node, line: &str, wanted: &str) {
     assert!(said.contains(wanted), "covey {line}:\n{said}");
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn questions_have_no_effect_and_the_first_fix_works_without_the_file() {
     let node = Node::start("cpu=2,memory=1GiB,gpu=3");
@@ -78,6 +79,7 @@ fn questions_have_no_effect_and_the_first_fix_works_without_the_file() {
     assert_says(&node, "quota set shop batch memory=512", "`memory=512` needs a unit");
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_drain_says_what_blocks_it_and_ends_that_at_its_deadline() {
     let node = Node::start("cpu=2,memory=1GiB,gpu=3");
@@ -92,6 +94,7 @@ fn a_drain_says_what_blocks_it_and_ends_that_at_its_deadline() {
     node.until("web/0", |task| task["state"] == "running");
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_snapshot_answers_as_the_cell_did() {
     let node = Node::start("cpu=2,memory=1GiB,gpu=3");
@@ -123,6 +126,7 @@ fn a_snapshot_answers_as_the_cell_did() {
     assert_says(&node, &as_it_is, "newer format");
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_diff_of_too_many_tasks_is_refused_before_its_answer_is_made() {
     let node = Node::start("cpu=2,memory=1GiB,gpu=3");

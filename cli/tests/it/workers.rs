@@ -115,6 +115,7 @@ fn backups_are_refused(full: &Node<'_>, dir: &Path) {
     ok(full, "stop saved");
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn root_on_a_worker_gets_nothing_of_other_tasks() {
     let temp = tempfile::tempdir().unwrap();
@@ -190,6 +191,7 @@ fn root_on_a_worker_gets_nothing_of_other_tasks() {
     nodes.drain(..).for_each(|node| node.end(Signal::SIGTERM));
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn the_placer_is_demoted_and_promoted_while_its_task_runs() {
     let temp = tempfile::tempdir().unwrap();
@@ -257,6 +259,7 @@ fn the_placer_is_demoted_and_promoted_while_its_task_runs() {
     nodes.drain(..).for_each(|node| node.end(Signal::SIGTERM));
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_worker_that_was_off_follows_new_roles_and_is_told_how_to_return_after_a_rotation() {
     let temp = tempfile::tempdir().unwrap();
@@ -297,6 +300,7 @@ fn a_worker_that_was_off_follows_new_roles_and_is_told_how_to_return_after_a_rot
     [w2, n1, w1].into_iter().for_each(|node| node.end(Signal::SIGTERM));
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_worker_cannot_recover_its_cell_and_follows_the_node_that_does() {
     let temp = tempfile::tempdir().unwrap();

@@ -66,7 +66,8 @@ fn faults(seed: u64, nodes: usize) -> u64 {
 
 #[test]
 fn whatever_happens_all_find_each_other_again() {
-    for seed in seeds(200) {
+    // `make sim` runs this test optimised.
+    for seed in seeds(if cfg!(debug_assertions) { 20 } else { 200 }) {
         faults(seed, 5);
     }
 }

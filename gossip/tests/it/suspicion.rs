@@ -6,6 +6,7 @@ use crate::{
 };
 
 #[test]
+#[ignore = "slow: run by make long"]
 fn nobody_dies_in_a_cell_whose_nodes_all_stall() {
     for seed in seeds(2) {
         let (mut sim, _) = formed(seed, Net { lost: 20, twice: 0, delay: ms(5) }, 20);

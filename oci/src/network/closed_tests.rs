@@ -31,6 +31,7 @@ fn trusting(networks: &[&str]) -> Networks {
     Networks::new(1, None).with_trusted(networks.iter().map(|text| text.parse().unwrap()).collect())
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_closed_port_answers_only_the_cell_and_trusted_networks() {
     let [mut here, member, outside, friend]: [Node; 4] = nodes();
@@ -73,6 +74,7 @@ fn a_closed_port_answers_only_the_cell_and_trusted_networks() {
     assert_eq!([20001, 20002].map(|port| ask(&member.path, (here.address, port))), [Ok(()), REFUSED]);
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_node_without_closed_ports_does_not_lead_strangers_to_the_tasks_of_others() {
     let [here, there, outside]: [Node; 3] = nodes();
@@ -91,6 +93,7 @@ fn a_node_without_closed_ports_does_not_lead_strangers_to_the_tasks_of_others() 
     assert_eq!([&outside, &here].map(|client| ask(&client.path, (DB, PORT))), [REFUSED, Ok(())]);
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn ports_are_closed_for_ipv6_too() {
     let [mut here]: [Node; 1] = nodes();
@@ -118,6 +121,7 @@ fn ports_are_closed_for_ipv6_too() {
     }
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn the_next_agent_finds_the_closed_ports_and_leaves_nothing() {
     let [mut here]: [Node; 1] = nodes();
@@ -141,6 +145,7 @@ fn the_next_agent_finds_the_closed_ports_and_leaves_nothing() {
     assert_eq!(tables(&here), "");
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn what_is_no_network_is_not_trusted() {
     for text in ["", "lan", "10.0.0.0/33", "10.0.0.0/", "10.0.0.5/8", "10.0.0.1/0", "fd00::1/64", "::/129"] {

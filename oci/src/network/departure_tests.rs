@@ -41,6 +41,7 @@ fn serve_until(path: &PathBuf, port: u16, stop: mpsc::Receiver<()>) -> thread::J
     })
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn an_endpoint_stops_without_a_lost_connection() {
     let [one, two, late]: [Node; 3] = nodes();
@@ -105,6 +106,7 @@ fn an_endpoint_stops_without_a_lost_connection() {
     });
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn redirects_follow_each_other_and_end_with_the_ports_next_owner() {
     let [node]: [Node; 1] = nodes();
@@ -144,6 +146,7 @@ fn redirects_follow_each_other_and_end_with_the_ports_next_owner() {
     assert!(siblings.unwrap().contains(". 80"), "{rules}");
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_late_connection_may_be_led_back_to_its_own_node() {
     let [one, two]: [Node; 2] = nodes();
@@ -176,6 +179,7 @@ fn read(stream: TcpStream) -> String {
     std::io::read_to_string(stream).unwrap()
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_slow_client_gets_the_whole_response_of_a_container_that_has_ended() {
     let [one, two]: [Node; 2] = nodes();
@@ -198,6 +202,7 @@ fn a_slow_client_gets_the_whole_response_of_a_container_that_has_ended() {
     assert_eq!(one.networks.address("old"), None);
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_client_that_closes_after_the_container_has_ended_can_use_its_port_again() {
     let [one, two]: [Node; 2] = nodes();
@@ -235,6 +240,7 @@ fn a_client_that_closes_after_the_container_has_ended_can_use_its_port_again() {
     }
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn connections_to_a_lost_node_end_and_new_ones_find_another() {
     let [one, two, lost]: [Node; 3] = nodes();
@@ -278,6 +284,7 @@ fn connections_to_a_lost_node_end_and_new_ones_find_another() {
     process.wait().unwrap();
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn servers_lose_the_connections_of_clients_on_a_lost_node() {
     let [one, two, lost]: [Node; 3] = nodes();
@@ -312,6 +319,7 @@ fn servers_lose_the_connections_of_clients_on_a_lost_node() {
     process.wait().unwrap();
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn udp_clients_move_on_from_a_stopped_endpoint() {
     let [one, two]: [Node; 2] = nodes();

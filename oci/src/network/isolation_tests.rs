@@ -26,6 +26,7 @@ fn behind(node: &Node, link: &str, at: Ipv4Addr) -> Namespace {
     machine
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_container_reaches_only_the_open_ports_of_its_node_and_no_agent() {
     let [mut node, other] = nodes();
@@ -57,6 +58,7 @@ fn a_container_reaches_only_the_open_ports_of_its_node_and_no_agent() {
     assert!(!ipv6.contains("cv"), "{ipv6}");
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_container_cannot_send_as_its_neighbour() {
     let [node] = nodes();
@@ -79,6 +81,7 @@ fn a_container_cannot_send_as_its_neighbour() {
     assert_eq!(server.recv_from(&mut [0]).unwrap().1.ip(), own);
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn only_coveys_packets_are_forwarded_as_long_as_nobody_else_wants_forwarding() {
     let [mut node] = nodes();
@@ -119,6 +122,7 @@ fn only_coveys_packets_are_forwarded_as_long_as_nobody_else_wants_forwarding() {
     assert!(ask_within(TIMEOUT, (at, 80)).is_ok());
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn the_last_agent_of_a_machine_disables_forwarding() {
     let [node] = nodes();

@@ -18,6 +18,7 @@ fn ask(to: (Ipv4Addr, u16), udp: bool) -> Result<char, ErrorKind> {
     answer.map(|answer| answer.chars().next().unwrap())
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_public_port_answers_on_every_node_but_only_at_its_address_and_for_its_protocol() {
     let nodes: [Node; 3] = nodes();
@@ -58,6 +59,7 @@ fn a_public_port_answers_on_every_node_but_only_at_its_address_and_for_its_proto
     assert_eq!(within(&outside.path, || ask((here.address, 8080), false)), refused);
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_udp_client_that_sent_before_the_task_was_ready_reaches_it() {
     let [node, outside]: [Node; 2] = nodes();

@@ -141,6 +141,7 @@ pub(super) fn service(address: Ipv4Addr, endpoints: &[SocketAddrV4]) -> Service 
     Service { address, ports: vec![port] }
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn every_client_reaches_every_endpoint() {
     // On each node: a program on its network, and a container.
@@ -201,6 +202,7 @@ fn every_client_reaches_every_endpoint() {
     }
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_machine_outside_reaches_services_through_any_node() {
     let [door, other]: [Node; 2] = nodes();
@@ -219,6 +221,7 @@ fn a_machine_outside_reaches_services_through_any_node() {
     assert_eq!(answers, [from('1', Ipv4Addr::new(10, 77, 0, 254)), from('2', door.address)]);
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn without_a_ready_endpoint_connections_are_refused_or_held() {
     let [node]: [Node; 1] = nodes();
@@ -259,6 +262,7 @@ fn without_a_ready_endpoint_connections_are_refused_or_held() {
     }
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn tasks_ask_the_resolver_at_port_53_which_stays_free() {
     let [node]: [Node; 1] = nodes();
@@ -278,6 +282,7 @@ fn tasks_ask_the_resolver_at_port_53_which_stays_free() {
     within(&container.path(), || assert_eq!(ask_within(patience, (gateway, 53)), Ok(format!("R {own}"))));
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn agents_on_one_machine_share_the_range() {
     host();
@@ -321,6 +326,7 @@ fn agents_on_one_machine_share_the_range() {
     assert_eq!(command("ip", "route show root 240.0.0.0/4"), "");
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn services_outlive_their_agent_until_the_next_one_decides() {
     let [mut node]: [Node; 1] = nodes();
@@ -354,6 +360,7 @@ fn services_outlive_their_agent_until_the_next_one_decides() {
 }
 
 /// With new base chains, a busy client had a connection refused in one of 200 restarts.
+#[testing::needs(root, tools)]
 #[test]
 fn the_next_agent_keeps_the_table_unless_a_chain_differs() {
     let [node]: [Node; 1] = nodes();
@@ -383,6 +390,7 @@ fn the_next_agent_keeps_the_table_unless_a_chain_differs() {
     });
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_range_in_use_is_refused() {
     let [node]: [Node; 1] = nodes();
@@ -393,6 +401,7 @@ fn a_range_in_use_is_refused() {
     assert_eq!(node.agent(|_| tables()), 0);
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn removed_rules_and_routes_come_back() {
     let [node]: [Node; 1] = nodes();

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use oci::container;
 
-use crate::world::{World, read};
+use crate::container::world::{World, read};
 
 /// Everything that could leak: mounts, cgroups, processes, descriptors, files.
 fn snapshot(world: &World) -> (String, Vec<String>, BTreeSet<String>, usize, Vec<String>) {
@@ -39,6 +39,7 @@ fn world_at_rest() -> World {
     world
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn two_hundred_cycles_leave_nothing() {
     let world = world_at_rest();
@@ -65,6 +66,7 @@ fn two_hundred_cycles_leave_nothing() {
     assert_eq!(snapshot(&world), before);
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn many_at_once() {
     let world = world_at_rest();

@@ -8,7 +8,7 @@ use oci::bundle::Bundle;
 use oci::container;
 use oci::exec::{self, CommandIo, Error, Exec, ExitStatus, Output, RunningCommand, WindowSize};
 
-use crate::world::{World, read, shim};
+use crate::container::world::{World, read, shim};
 
 fn sh(script: &str) -> Exec {
     Exec { args: ["sh", "-c", script].map(String::from).to_vec(), ..Exec::default() }
@@ -26,6 +26,7 @@ fn status(code: i32) -> Option<ExitStatus> {
     Some(ExitStatus { code: Some(code), signal: None })
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_command_has_the_tasks_namespaces_user_and_directory() {
     let world = World::new();
@@ -70,6 +71,7 @@ fn a_command_has_the_tasks_namespaces_user_and_directory() {
     container::remove(bundle).unwrap();
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn the_exit_status_is_reported() {
     let world = World::new();
@@ -101,6 +103,7 @@ fn the_exit_status_is_reported() {
     assert!(matches!(exec::spawn(&shim(), &task.bundle, &sh("true")), Err(Error::NotRunning(None))));
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_check_that_hangs_leaves_no_zombies() {
     let world = World::new();
@@ -116,6 +119,7 @@ fn a_check_that_hangs_leaves_no_zombies() {
     assert_eq!(said(&task.bundle, &sh("grep zombie /proc/[0-9]*/status")), "");
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_command_in_an_exited_container_is_refused() {
     let world = World::new();
@@ -125,6 +129,7 @@ fn a_command_in_an_exited_container_is_refused() {
     assert_eq!(gone.to_string(), "the container does not run: it exited with code 3");
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn bytes_pass_unchanged_and_the_end_of_the_input_is_passed_on() {
     let world = World::new();
@@ -148,6 +153,7 @@ fn bytes_pass_unchanged_and_the_end_of_the_input_is_passed_on() {
     container::remove(&task.bundle).unwrap();
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_terminal_has_a_size_echoes_and_sends_signals() {
     let world = World::new();
@@ -179,6 +185,7 @@ fn a_terminal_has_a_size_echoes_and_sends_signals() {
     container::remove(&task.bundle).unwrap();
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn hanging_up_kills_the_command_and_its_children() {
     let world = World::new();
@@ -217,6 +224,7 @@ fn hanging_up_kills_the_command_and_its_children() {
     container::remove(&task.bundle).unwrap();
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn signals_reach_the_whole_group() {
     let world = World::new();
@@ -235,6 +243,7 @@ fn signals_reach_the_whole_group() {
 }
 
 /// The container's first process is a fork of the same binary as its shim, and a command is a fork of its helper.
+#[testing::needs(root, tools)]
 #[test]
 fn what_enters_a_container_runs_from_a_binary_that_cannot_be_written() {
     use nix::sys::statvfs::{FsFlags, statvfs};

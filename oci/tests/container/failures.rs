@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt as _;
 
 use oci::cgroup::Band;
 
-use crate::world::World;
+use crate::container::world::World;
 
 fn why(world: &World, name: &str, args: &[&str]) -> String {
     let failure = world.program(name, args).fail();
@@ -14,6 +14,7 @@ fn why(world: &World, name: &str, args: &[&str]) -> String {
     failure.to_string()
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_missing_program() {
     let world = World::new();
@@ -26,6 +27,7 @@ fn a_missing_program() {
     assert_eq!(why(&world, "none", &[""]), "run : there is no command");
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_file_that_is_not_a_program() {
     let world = World::new();
@@ -49,6 +51,7 @@ fn a_file_that_is_not_a_program() {
     assert_eq!(why(&world, "arm", &["/arm"]), "run /arm: /arm is built for aarch64, this machine is x86_64");
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn an_unknown_user() {
     let world = World::new();
@@ -63,6 +66,7 @@ fn an_unknown_user() {
     );
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn hostile_account_files_do_not_reach_the_host() {
     let world = World::new();
@@ -74,6 +78,7 @@ fn hostile_account_files_do_not_reach_the_host() {
     assert_eq!(run.fail().why, "the image has no user daemon in /etc/passwd");
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_layer_that_is_gone() {
     let world = World::new();
@@ -82,6 +87,7 @@ fn a_layer_that_is_gone() {
     assert_eq!(run.fail().to_string(), "mount the image: the layer /nonexistent/layer does not exist");
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_working_directory_that_is_a_file() {
     let world = World::new();
@@ -94,6 +100,7 @@ fn a_working_directory_that_is_a_file() {
     );
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_memory_limit_too_small_to_start_in() {
     let world = World::new();
@@ -104,6 +111,7 @@ fn a_memory_limit_too_small_to_start_in() {
     assert_eq!(world.tree.list(), []);
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_failed_mount_is_named() {
     let world = World::new();
@@ -114,6 +122,7 @@ fn a_failed_mount_is_named() {
     assert_eq!(world.tree.list(), []);
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn no_bundle_at_all() {
     let world = World::new();

@@ -2,8 +2,9 @@
 
 use oci::container;
 
-use crate::world::{IDS, World, read};
+use crate::container::world::{IDS, World, read};
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_container_has_its_own_namespaces() {
     let world = World::new();
@@ -24,6 +25,7 @@ fn a_container_has_its_own_namespaces() {
     container::remove(&running.bundle).unwrap();
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn two_containers_cannot_see_or_signal_each_other() {
     let world = World::new();
@@ -37,6 +39,7 @@ fn two_containers_cannot_see_or_signal_each_other() {
     container::remove(&victim.bundle).unwrap();
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn there_are_no_privileges_to_gain() {
     let world = World::new();
@@ -49,6 +52,7 @@ fn there_are_no_privileges_to_gain() {
     assert_eq!(said, expected);
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn system_calls_are_filtered() {
     const EPERM: i32 = libc::EPERM;
@@ -87,6 +91,7 @@ fn system_calls_are_filtered() {
     assert_eq!(world.program("filter", &args).finish().1, expected);
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn the_hosts_devices_and_kernel_are_out_of_reach() {
     let world = World::new();
@@ -103,6 +108,7 @@ fn the_hosts_devices_and_kernel_are_out_of_reach() {
     assert!(said.contains("\n3\nshm\n"), "{said}");
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_hosts_device_is_denied_even_if_its_node_is_in_the_image() {
     let world = World::new();
@@ -119,6 +125,7 @@ fn a_hosts_device_is_denied_even_if_its_node_is_in_the_image() {
     }
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn the_image_is_not_changed_and_can_be_read_only() {
     let world = World::new();
@@ -135,6 +142,7 @@ fn the_image_is_not_changed_and_can_be_read_only() {
     assert_eq!(said, "fine\ntouch: /x: Read-only file system\n");
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn resolv_conf_and_hosts_are_the_hosts_and_read_only() {
     let world = World::new();
@@ -145,6 +153,7 @@ fn resolv_conf_and_hosts_are_the_hosts_and_read_only() {
     assert_eq!(world.run("dangling", "cat /etc/hosts").finish().1, read("/etc/hosts"));
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn an_image_cannot_lead_mounts_out_of_it() {
     let world = World::new();
@@ -167,6 +176,7 @@ fn an_image_cannot_lead_mounts_out_of_it() {
 }
 
 /// The cgroup file system of pure v2 hosts, tested with the unified hierarchy of a hybrid one.
+#[testing::needs(root, tools)]
 #[test]
 fn a_v2_host_shows_a_container_its_own_cgroup_and_no_other() {
     let world = World::new();
@@ -180,6 +190,7 @@ fn a_v2_host_shows_a_container_its_own_cgroup_and_no_other() {
 }
 
 /// The files in which the JVM, Go's runtime and others look for their limits.
+#[testing::needs(root, tools)]
 #[test]
 fn a_v1_host_shows_a_container_its_own_limits() {
     let world = World::new();
@@ -206,6 +217,7 @@ fn a_v1_host_shows_a_container_its_own_limits() {
 }
 
 /// As on a full disk.
+#[testing::needs(root, tools)]
 #[test]
 fn a_container_does_not_start_if_overlayfs_falls_back_to_read_only() {
     let world = World::new();

@@ -3,8 +3,9 @@
 use oci::bundle::Process;
 use oci::container::{self, LiveRun};
 
-use crate::world::{World, read};
+use crate::container::world::{World, read};
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_program_gets_what_the_bundle_says_and_its_exit_code_comes_back() {
     let world = World::new();
@@ -14,6 +15,7 @@ fn a_program_gets_what_the_bundle_says_and_its_exit_code_comes_back() {
     assert_eq!(said, format!("hi /root {path}\nuid=0(root) gid=0(root)\nbox\n/\n"));
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_signal_differs_from_an_exit_code() {
     let world = World::new();
@@ -29,6 +31,7 @@ fn a_signal_differs_from_an_exit_code() {
     assert!(!container::signal(&later, libc::SIGKILL).unwrap(), "a later process with that pid is not meant");
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn the_program_can_handle_sigterm() {
     let world = World::new();
@@ -43,6 +46,7 @@ fn the_program_can_handle_sigterm() {
     assert!(container::accepts_signal(&init, libc::SIGTERM), "nobody waits for one that is gone");
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn unhandled_signals_do_not_reach_an_init() {
     let world = World::new();
@@ -63,6 +67,7 @@ fn asleep(process: &Process) {
     }
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn an_init_that_waits_for_a_signal_gets_it_without_a_handler() {
     let world = World::new();
@@ -85,6 +90,7 @@ fn an_init_that_waits_for_a_signal_gets_it_without_a_handler() {
     assert!(container::accepts_signal(&running.state().init, libc::SIGCHLD));
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn only_an_init_can_miss_a_signal() {
     let mut child = std::process::Command::new("sleep").arg("1000").spawn().unwrap();
@@ -94,6 +100,7 @@ fn only_an_init_can_miss_a_signal() {
     child.wait().unwrap();
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn the_shim_is_found_by_its_lock_and_its_state_is_verified() {
     let world = World::new();
@@ -116,6 +123,7 @@ fn the_shim_is_found_by_its_lock_and_its_state_is_verified() {
     assert!(!running.bundle.dir().exists());
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn killing_a_shim_kills_its_container_and_leaves_no_record() {
     let world = World::new();
@@ -132,6 +140,7 @@ fn killing_a_shim_kills_its_container_and_leaves_no_record() {
     assert!(placement.dirs().iter().all(|dir| !dir.exists()));
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn remove_kills_running_containers() {
     let world = World::new();
@@ -145,6 +154,7 @@ fn remove_kills_running_containers() {
     assert_eq!(world.tree.list(), []);
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn the_shim_has_left_its_parents_session_cgroup_and_mounts() {
     let world = World::new();
@@ -159,6 +169,7 @@ fn the_shim_has_left_its_parents_session_cgroup_and_mounts() {
     container::remove(&running.bundle).unwrap();
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn nothing_of_the_agent_leaks_into_the_container() {
     let world = World::new();
@@ -174,6 +185,7 @@ fn nothing_of_the_agent_leaks_into_the_container() {
     assert_eq!(names, ["GREETING", "HOME", "PATH"]);
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_user_by_name_has_its_group_its_groups_and_its_home() {
     let world = World::new();
@@ -191,6 +203,7 @@ fn a_user_by_name_has_its_group_its_groups_and_its_home() {
     assert_eq!(run.finish().1, "1234\n5\n");
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_missing_working_directory_is_made_inside_the_image_only() {
     let world = World::new();
@@ -201,6 +214,7 @@ fn a_missing_working_directory_is_made_inside_the_image_only() {
     assert!(!std::path::Path::new("/tmp/covey-cwd-test").exists());
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn without_a_user_namespace_it_works_as_well() {
     let world = World::new();
@@ -215,6 +229,7 @@ fn without_a_user_namespace_it_works_as_well() {
     assert!(said.contains("Operation not permitted"), "{said}");
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn the_shim_kills_the_container_at_the_end_of_its_renewed_lease() {
     let boot_ms = || {
@@ -239,6 +254,7 @@ fn the_shim_kills_the_container_at_the_end_of_its_renewed_lease() {
     panic!("no start was in time");
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn nothing_starts_with_a_lease_that_has_ended() {
     let world = World::new();

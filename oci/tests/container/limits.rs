@@ -11,8 +11,9 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use oci::cgroup::{Band, Limits, OutOfMemory, Placement};
 use oci::container;
 
-use crate::world::{Running, World, read};
+use crate::container::world::{Running, World, read};
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_memory_hog_is_killed_for_its_limit_and_the_record_says_so() {
     let world = World::new();
@@ -28,6 +29,7 @@ fn a_memory_hog_is_killed_for_its_limit_and_the_record_says_so() {
     assert!(said.contains("held 8\n"), "{said}");
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn cpu_has_a_ceiling_and_a_weight() {
     let world = World::new();
@@ -61,6 +63,7 @@ fn cpu_has_a_ceiling_and_a_weight() {
     container::remove(&running.bundle).unwrap();
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_fork_bomb_stops_at_the_limit() {
     let world = World::new();
@@ -69,6 +72,7 @@ fn a_fork_bomb_stops_at_the_limit() {
     assert_eq!(run.finish().1, "made 19\n");
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn an_unavailable_rlimit_does_not_fail_the_start() {
     let world = World::new();
@@ -81,6 +85,7 @@ fn an_unavailable_rlimit_does_not_fail_the_start() {
     assert!((1024..=1_048_576).contains(&soft.parse::<u64>().unwrap()), "{said}");
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn stats_report_the_usage() {
     let world = World::new();
@@ -97,6 +102,7 @@ fn stats_report_the_usage() {
     assert_eq!(placement.counters(), Default::default());
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn the_tree_has_bands_with_weights_and_is_listed_killed_and_cleared() {
     let mut world = World::new();
@@ -130,6 +136,7 @@ fn join(cgroups: &Placement) -> std::io::Result<()> {
     cgroups.dirs().iter().try_for_each(|dir| fs::write(dir.join("cgroup.procs"), "0"))
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn capacity_is_the_least_of_machine_and_cgroups() {
     let world = World::new();
@@ -142,7 +149,7 @@ fn capacity_is_the_least_of_machine_and_cgroups() {
         .apply(&Limits { cpu_milli: Some(700), memory_bytes: Some(48 << 20), ..Limits::default() })
         .unwrap();
     let inside = parent.clone();
-    let mut child = Command::new(crate::world::shim());
+    let mut child = Command::new(crate::container::world::shim());
     // SAFETY: joining only writes to some files.
     unsafe { child.arg("capacity").pre_exec(move || join(&inside)) };
     let output = child.output().unwrap();
@@ -151,6 +158,7 @@ fn capacity_is_the_least_of_machine_and_cgroups() {
     parent.remove().unwrap();
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn devices_are_denied_by_a_list_or_by_a_program() {
     let world = World::new();
@@ -184,6 +192,7 @@ fn devices_are_denied_by_a_list_or_by_a_program() {
 }
 
 /// Two runs below their own limits, which together exceed the limit above them.
+#[testing::needs(root, tools)]
 #[test]
 fn an_oom_kill_for_a_cgroup_above_is_not_blamed_on_the_run() {
     let world = World::new();
@@ -252,6 +261,7 @@ fn said(program: &str, args: &[&str]) -> Option<String> {
 
 /// A task's memory is not swapped out when memory above it is short: it stays visible, and another task must free
 /// some.
+#[testing::needs(root, tools)]
 #[testing::needs(root, tools, swap)]
 #[test]
 fn memory_is_not_swapped_out() {
@@ -282,6 +292,7 @@ fn memory_is_not_swapped_out() {
     container::remove(&keeper.bundle).unwrap();
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn batch_and_free_tasks_cannot_take_all_processes_of_the_node() {
     let world = World::new();

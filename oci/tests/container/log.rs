@@ -4,7 +4,7 @@ use oci::bundle::Stream;
 use oci::container;
 use oci::logs::{self, Position};
 
-use crate::world::World;
+use crate::container::world::World;
 
 /// All lines have equal length, so that the number of a line follows from its offset. (A loop in the shell would be
 /// slow.)
@@ -16,6 +16,7 @@ fn used(dir: &std::path::Path) -> u64 {
     segments.flatten().filter_map(|e| e.metadata().ok()).map(|m| m.len()).sum()
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn every_byte_is_kept_below_the_cap_and_both_streams_apart() {
     let world = World::new();
@@ -31,6 +32,7 @@ fn every_byte_is_kept_below_the_cap_and_both_streams_apart() {
     }
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_follower_learns_of_every_missing_byte() {
     let world = World::new();
@@ -59,6 +61,7 @@ fn a_follower_learns_of_every_missing_byte() {
     assert_eq!((tail.offset, tail.bytes), (40_000_000 - 48, LINE.repeat(3).into_bytes()));
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn output_after_the_first_process_is_not_waited_for() {
     let world = World::new();
@@ -67,6 +70,7 @@ fn output_after_the_first_process_is_not_waited_for() {
     assert_eq!((end.code, said.as_str()), (Some(0), "last words\n"));
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_full_disk_loses_only_log_bytes() {
     let world = World::new();

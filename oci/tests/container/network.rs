@@ -10,7 +10,7 @@ use oci::container;
 use oci::network::files::{EtcFiles, NetworkMode};
 use oci::network::{Namespace, NamespacePool, Networks, Published};
 
-use crate::world::{IDS, Run, World};
+use crate::container::world::{IDS, Run, World};
 
 /// The links of the container, without the tunnels that some kernels create in every namespace.
 const LINKS: &str = "ls /sys/class/net | grep -E '^(lo|eth.*|cv.*)$'";
@@ -34,6 +34,7 @@ fn hear(port: u16) -> String {
     }
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn with_none_there_is_only_a_loopback() {
     let world = World::new();
@@ -58,6 +59,7 @@ fn with_none_there_is_only_a_loopback() {
     }
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_private_network_is_published_and_goes_with_the_container() {
     unshare(CloneFlags::CLONE_NEWNET).unwrap();
@@ -97,6 +99,7 @@ fn a_private_network_is_published_and_goes_with_the_container() {
     assert!(!left.contains("cv"), "{left}");
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_container_has_its_own_names() {
     let world = World::new();
@@ -125,6 +128,7 @@ fn a_container_has_its_own_names() {
     container::remove(&running.bundle).unwrap();
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn sys_admin_can_mount_over_the_names_but_not_unmount_them() {
     let world = World::new();
@@ -143,6 +147,7 @@ fn sys_admin_can_mount_over_the_names_but_not_unmount_them() {
 }
 
 /// The shim mounts them as root of the host.
+#[testing::needs(root, tools)]
 #[test]
 fn links_and_fifos_of_an_image_do_not_lead_its_names_elsewhere() {
     let world = World::new();
@@ -168,6 +173,7 @@ fn links_and_fifos_of_an_image_do_not_lead_its_names_elsewhere() {
     container::remove(&running.bundle).unwrap();
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_missing_network_namespace_fails_the_start() {
     let world = World::new();

@@ -4,8 +4,9 @@ use oci::bundle::{Bind, BindKind};
 use oci::cgroup::{Band, Device};
 use oci::spec::capability;
 
-use crate::world::{IDS, World};
+use crate::container::world::{IDS, World};
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_granted_capability_works_for_any_user_and_no_other_does() {
     let world = World::new();
@@ -25,6 +26,7 @@ fn a_granted_capability_works_for_any_user_and_no_other_does() {
     assert_eq!(error.to_string(), "Linux has no capability `MAKE_COFFEE`");
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_granted_capability_opens_the_calls_it_is_for() {
     let world = World::new();
@@ -36,6 +38,7 @@ fn a_granted_capability_opens_the_calls_it_is_for() {
 }
 
 /// The kernel's log: forbidden by default, and present on every machine.
+#[testing::needs(root, tools)]
 #[test]
 fn a_granted_device_belongs_to_the_user() {
     let world = World::new();

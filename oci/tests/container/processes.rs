@@ -4,7 +4,7 @@ use oci::bundle::{Bind, BindKind};
 use oci::container;
 use oci::supervisor::{NamedProcess, PATH, Processes, main_started_after};
 
-use crate::world::{Run, World, shim};
+use crate::container::world::{Run, World, shim};
 
 fn sh(script: &str) -> Vec<String> {
     ["sh", "-c", script].map(String::from).to_vec()
@@ -24,6 +24,7 @@ fn run<'a>(world: &'a World, name: &str, processes: &Processes) -> Run<'a> {
     run
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn inits_then_the_main_one_with_its_sides_then_finals() {
     let world = World::new();
@@ -44,6 +45,7 @@ fn inits_then_the_main_one_with_its_sides_then_finals() {
     assert!(said.contains(again), "{said}");
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn an_init_that_fails_is_named_and_nothing_else_runs() {
     let world = World::new();
@@ -62,6 +64,7 @@ fn an_init_that_fails_is_named_and_nothing_else_runs() {
     );
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn the_start_of_the_main_process_is_visible() {
     let world = World::new();
@@ -78,6 +81,7 @@ fn the_start_of_the_main_process_is_visible() {
     }
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn signals_are_the_main_processs() {
     let world = World::new();
@@ -92,6 +96,7 @@ fn signals_are_the_main_processs() {
     assert!(running.output().contains("bye\n"));
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn after_a_stop_signal_main_side_and_final_processes_end_in_order() {
     let world = World::new();
@@ -112,6 +117,7 @@ fn after_a_stop_signal_main_side_and_final_processes_end_in_order() {
     assert!(said.ends_with("main told\nside told\nfinal\n"), "{said}");
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_final_process_that_runs_is_not_told_to_end() {
     let world = World::new();

@@ -3,7 +3,7 @@
 use oci::bundle::Process;
 use oci::container::{self, ForkServer};
 
-use crate::world::{World, ended, read, shim};
+use crate::container::world::{World, ended, read, shim};
 
 /// The process of a world's fork server, once it has set its name.
 fn server_of(world: &World) -> Process {
@@ -18,6 +18,7 @@ fn server_of(world: &World) -> Process {
     }
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn containers_go_on_without_it_and_the_next_start_has_a_new_one() {
     let world = World::new();
@@ -37,6 +38,7 @@ fn containers_go_on_without_it_and_the_next_start_has_a_new_one() {
     container::remove(&first.bundle).unwrap();
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn it_is_executed_again_before_it_is_needed() {
     let world = World::new();
@@ -50,6 +52,7 @@ fn it_is_executed_again_before_it_is_needed() {
     assert!(!server.exists(), "not even as a zombie");
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn it_is_not_executed_again_once_it_was_stopped() {
     let world = World::new();
@@ -60,6 +63,7 @@ fn it_is_not_executed_again_once_it_was_stopped() {
     assert_eq!(children(), before);
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn it_ends_with_the_agent_and_the_next_agent_finds_its_shims() {
     let mut world = World::new();
@@ -80,6 +84,7 @@ fn it_ends_with_the_agent_and_the_next_agent_finds_its_shims() {
     container::remove(&bundle).unwrap();
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_waiter_that_starts_from_main_copies_logs_and_records_the_exit() {
     let mut world = World::new();
@@ -91,6 +96,7 @@ fn a_waiter_that_starts_from_main_copies_logs_and_records_the_exit() {
 }
 
 #[cfg(target_arch = "x86_64")]
+#[testing::needs(root, tools)]
 #[test]
 fn a_waiting_shim_has_next_to_no_memory_of_its_own() {
     let world = World::new();
@@ -110,6 +116,7 @@ fn a_waiting_shim_has_next_to_no_memory_of_its_own() {
     container::remove(&running.bundle).unwrap();
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn mounts_that_the_host_made_later_are_there() {
     let mut world = World::new();

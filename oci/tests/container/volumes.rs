@@ -7,12 +7,13 @@ use nix::mount::{MsFlags, mount};
 use oci::bundle::{Bind, BindKind, IdMap};
 use oci::spec::Tmpfs;
 
-use crate::world::{IDS, World, read};
+use crate::container::world::{IDS, World, read};
 
 fn bind(source: impl AsRef<Path>, target: &str, kind: BindKind) -> Bind {
     Bind { source: source.as_ref().into(), target: target.into(), kind }
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_tmpfs_is_writable_limited_and_executable() {
     let world = World::new();
@@ -33,6 +34,7 @@ fn a_tmpfs_is_writable_limited_and_executable() {
     assert!(said.contains("it runs\n"), "{said}");
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_tmpfs_of_the_job_covers_the_default_one() {
     let world = World::new();
@@ -41,6 +43,7 @@ fn a_tmpfs_of_the_job_covers_the_default_one() {
     assert_eq!(run.finish().1, "32768 of 4096\nwritable\n");
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_tmpfs_counts_as_the_containers_memory() {
     let world = World::new();
@@ -52,6 +55,7 @@ fn a_tmpfs_counts_as_the_containers_memory() {
     assert!(record.oom && record.signal == Some(libc::SIGKILL), "{record:?}");
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_volume_starts_with_the_images_content_and_outlives_the_container() {
     let world = World::new();
@@ -93,6 +97,7 @@ fn a_volume_starts_with_the_images_content_and_outlives_the_container() {
     }
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn another_user_can_write_to_a_shared_volume_that_root_has_created() {
     let world = World::new();
@@ -105,6 +110,7 @@ fn another_user_can_write_to_a_shared_volume_that_root_has_created() {
     }
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_volume_without_a_directory_in_the_image_belongs_to_the_user() {
     let world = World::new();
@@ -125,6 +131,7 @@ fn a_volume_without_a_directory_in_the_image_belongs_to_the_user() {
     );
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn the_hosts_files_are_read_only_and_so_is_all_below() {
     let mut world = World::new();
@@ -160,6 +167,7 @@ fn the_hosts_files_are_read_only_and_so_is_all_below() {
     assert_eq!(run.fail().to_string(), "mount /no/such/thing of the host: it does not exist on this node");
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn mounts_within_mounts_are_made_in_order() {
     let world = World::new();
@@ -175,6 +183,7 @@ fn mounts_within_mounts_are_made_in_order() {
     assert!(!volume.join("cache/lost").exists());
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn the_shim_follows_no_links_of_a_volume_that_covers_sys() {
     let (world, dir) = (World::new(), tempfile::tempdir().unwrap());

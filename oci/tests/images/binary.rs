@@ -5,12 +5,13 @@ use std::path::Path;
 
 use oci::binary::{FileError, image_from_file};
 
-use crate::support::World;
+use crate::images::support::World;
 
 fn refusal(world: &World, path: &Path) -> String {
     image_from_file(&world.store, path).unwrap_err().to_string().replace(path.to_str().unwrap(), "FILE")
 }
 
+#[testing::needs(root)]
 #[test]
 fn a_static_binary_is_an_image() {
     let (world, temp) = (World::new(), tempfile::tempdir().unwrap());
@@ -34,6 +35,7 @@ fn a_static_binary_is_an_image() {
     world.store.ensure_unpacked(&made.digest).unwrap();
 }
 
+#[testing::needs(root)]
 #[test]
 fn files_that_could_not_run_are_refused() {
     let (world, temp) = (World::new(), tempfile::tempdir().unwrap());

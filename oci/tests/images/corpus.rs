@@ -5,7 +5,7 @@ use std::path::Path;
 
 use oci::layers::{Limits, read_all_entries};
 
-use crate::support::unpack;
+use crate::images::support::unpack;
 
 const LIMITS: Limits = Limits { bytes: 1 << 20, entries: 1000, path: 4095, xattrs: 4096 };
 
@@ -33,6 +33,7 @@ fn unpack_beside_a_sentinel(what: &str, bytes: &[u8]) -> Result<(), String> {
     result.map(drop).map_err(|error| error.fault.to_string())
 }
 
+#[testing::needs(root)]
 #[test]
 fn the_corpus_gives_the_same_results() {
     let mut golden = String::new();
@@ -47,6 +48,7 @@ fn the_corpus_gives_the_same_results() {
     assert_eq!(golden, include_str!("corpus.golden"));
 }
 
+#[testing::needs(root)]
 #[test]
 fn mutations_of_the_corpus_do_no_harm() {
     // Always the same random numbers (xorshift64), so that a failure can be reproduced.

@@ -6,7 +6,7 @@ use std::fs;
 use oci::layers::Limits;
 use tar::EntryType::{self, Block, Char, Fifo, GNULongLink, GNULongName, GNUSparse, Link, Regular, XHeader};
 
-use crate::support::{Tar, gzip, unpack, zstd};
+use crate::images::support::{Tar, gzip, unpack, zstd};
 
 fn sized(kind: EntryType, path: &str, size: u64) -> tar::Header {
     let mut header = Tar::header(kind, path);
@@ -235,6 +235,7 @@ fn sizes_and_headers() -> Vec<Case> {
     ]
 }
 
+#[testing::needs(root)]
 #[test]
 fn errors_name_layer_and_entry() {
     let limits = Limits { bytes: 1 << 20, entries: 50, xattrs: 4096, ..Limits::default() };
@@ -256,6 +257,7 @@ fn errors_name_layer_and_entry() {
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
+#[testing::needs(root)]
 #[test]
 fn decompression_bombs_stop_at_the_limit() {
     let limits = Limits { bytes: 1 << 20, ..Limits::default() };
@@ -274,6 +276,7 @@ fn decompression_bombs_stop_at_the_limit() {
     assert!(error.ends_with("more than 1048576 bytes once decompressed"), "{error}");
 }
 
+#[testing::needs(root)]
 #[test]
 fn names_and_attributes_longer_than_the_filesystem_takes() {
     let refused = |tar: Tar| {
@@ -287,6 +290,7 @@ fn names_and_attributes_longer_than_the_filesystem_takes() {
     assert!(error.contains("entry \"f\": set the extended attribute \"user.a\" of 70000 bytes: "), "{error}");
 }
 
+#[testing::needs(root)]
 #[test]
 fn a_layer_below_with_a_link_in_the_way() {
     let dir = tempfile::tempdir().unwrap();
@@ -297,6 +301,7 @@ fn a_layer_below_with_a_link_in_the_way() {
     assert!(error.ends_with(r#"entry "lib/f": the path leads through the symbolic link "lib""#), "{error}");
 }
 
+#[testing::needs(root)]
 #[test]
 fn usual_devices_are_left_out_and_an_absolute_hard_link_stays_in_the_layer() {
     let dir = tempfile::tempdir().unwrap();

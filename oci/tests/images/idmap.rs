@@ -10,7 +10,7 @@ use oci::bundle::IdMap;
 use oci::layers::Limits;
 use oci::rootfs::{self, Error};
 
-use crate::support::{Tar, own_mounts, unpack};
+use crate::images::support::{Tar, own_mounts, unpack};
 
 const MAP: IdMap = IdMap { host: 1_000_000, size: 65_536 };
 
@@ -32,6 +32,7 @@ fn owner(path: &Path) -> (u32, u32) {
     (meta.uid(), meta.gid())
 }
 
+#[testing::needs(root)]
 #[test]
 fn ids_of_the_image_are_the_mapped_ids() {
     let host_mounts = || fs::read_to_string("/proc/1/mountinfo").unwrap();
@@ -86,6 +87,7 @@ fn in_user_namespace(dir: &Path, user: &str, script: &str) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
+#[testing::needs(root)]
 #[test]
 fn capabilities_and_setuid_of_the_image_hold_in_the_namespace() {
     let dir = tempfile::tempdir().unwrap();
@@ -106,6 +108,7 @@ fn capabilities_and_setuid_of_the_image_hold_in_the_namespace() {
     assert_eq!(output, "CapEff:\t0000000000000400\n5\n0\n");
 }
 
+#[testing::needs(root)]
 #[test]
 fn layers_of_several_directories() {
     let (one, two, dir) =
@@ -117,6 +120,7 @@ fn layers_of_several_directories() {
     assert_eq!(owner(&at("rootfs/layer1")), (1_000_000, 1_000_000));
 }
 
+#[testing::needs(root)]
 #[test]
 fn a_filesystem_without_idmaps_is_reported() {
     own_mounts();
@@ -133,6 +137,7 @@ fn a_filesystem_without_idmaps_is_reported() {
     rootfs::mount(&lowers, &at("upper"), &at("work"), &at("rootfs"), None).unwrap();
 }
 
+#[testing::needs(root)]
 #[test]
 fn missing_files_are_named() {
     own_mounts();

@@ -3,7 +3,7 @@
 use oci::content::{Error, ImageBlob, Store};
 use oci::digest::Digest;
 
-use crate::support::{Image, Tar, World};
+use crate::images::support::{Image, Tar, World};
 
 fn image() -> Image {
     let layer = |text: &str| Tar::default().file("file", text);
@@ -29,6 +29,7 @@ fn copy(from: &Store, to: &Store, image: &Digest, piece: usize) {
     }
 }
 
+#[testing::needs(root)]
 #[test]
 fn an_image_goes_from_store_to_store() {
     let (from, to) = (World::new(), World::new());
@@ -43,6 +44,7 @@ fn an_image_goes_from_store_to_store() {
     assert_eq!(to.store.missing_blobs(&loaded.digest).unwrap(), [manifest]);
 }
 
+#[testing::needs(root)]
 #[test]
 fn only_requested_blobs_are_accepted() {
     let world = World::new();
@@ -70,6 +72,7 @@ fn only_requested_blobs_are_accepted() {
     assert_eq!(world.content(), empty);
 }
 
+#[testing::needs(root)]
 #[test]
 fn an_older_name_does_not_replace_a_newer_one() {
     let world = World::new();
@@ -86,6 +89,7 @@ fn an_older_name_does_not_replace_a_newer_one() {
 }
 
 /// An interrupted blob is continued, also by another store on the same directory; a wrong one is not.
+#[testing::needs(root)]
 #[test]
 fn an_interrupted_large_blob_is_continued() {
     let world = World::new();

@@ -10,7 +10,7 @@ use oci::processor::{ARCHITECTURE, ARCHITECTURES};
 use oci::reference::Reference;
 use serde_json::json;
 
-use crate::support::{Files, Image, Tar, World, gzip, zstd};
+use crate::images::support::{Files, Image, Tar, World, gzip, zstd};
 
 const GZIP: &str = "application/vnd.oci.image.layer.v1.tar+gzip";
 const ZSTD: &str = "application/vnd.oci.image.layer.v1.tar+zstd";
@@ -27,6 +27,7 @@ fn sound(name: &str) -> Image {
     image.layer_as(g.clone(), gzip(&g), GZIP).layer_as(z.clone(), zstd(&z), ZSTD)
 }
 
+#[testing::needs(root)]
 #[test]
 fn from_every_form_of_a_layout() {
     let files = sound("hello:1").files();
@@ -53,6 +54,7 @@ fn from_every_form_of_a_layout() {
     assert!(digests.iter().all(|digest| *digest == digests[0]));
 }
 
+#[testing::needs(root)]
 #[test]
 fn a_compression_that_is_not_supported_is_named() {
     let world = World::new();
@@ -75,6 +77,7 @@ fn check(store: &Store, digest: &Digest) {
     assert!(layers[1].join("g").exists() && layers[0].join("z").exists());
 }
 
+#[testing::needs(root)]
 #[test]
 fn names_and_where_they_come_from() {
     let named = |annotations: serde_json::Value, name: Option<&str>| {
@@ -107,6 +110,7 @@ fn names_and_where_they_come_from() {
     );
 }
 
+#[testing::needs(root)]
 #[test]
 fn several_images_in_one_file() {
     let world = World::new();
@@ -122,6 +126,7 @@ fn several_images_in_one_file() {
     assert_eq!(world.shown(&error), expected);
 }
 
+#[testing::needs(root)]
 #[test]
 fn the_platform_of_this_machine_is_chosen() {
     let world = World::new();
@@ -158,6 +163,7 @@ fn the_platform_of_this_machine_is_chosen() {
     assert_eq!(world.shown(&error), expected);
 }
 
+#[testing::needs(root)]
 #[test]
 fn the_variant_for_other_nodes_is_kept_with_the_name() {
     let mut files = Files::default();
@@ -187,6 +193,7 @@ fn the_variant_for_other_nodes_is_kept_with_the_name() {
     assert_eq!(world.store.lookup(&reference("x:1")).unwrap().unwrap().variants, None);
 }
 
+#[testing::needs(root)]
 #[test]
 fn a_small_archive_cannot_multiply_the_work() {
     let (world, mut files) = (World::new(), Files::default());
@@ -207,6 +214,7 @@ fn a_small_archive_cannot_multiply_the_work() {
     assert!(matches!(world.load_bytes(&archive.bytes()), Err(layout::Error::ManyLayers { .. })));
 }
 
+#[testing::needs(root)]
 #[test]
 fn archives_of_docker_save() {
     let image = sound("unused");
@@ -244,6 +252,7 @@ fn archives_of_docker_save() {
 }
 
 /// The files of a valid image with one change, and the expected message.
+#[testing::needs(root)]
 #[test]
 fn wrong_content_is_named() {
     let image = sound("hello:1");
@@ -314,6 +323,7 @@ fn wrong_content_is_named() {
 /// The content of an empty store.
 const EMPTY: [&str; 6] = ["blobs", "blobs/sha256", "layers", "names", "partial", "tmp"];
 
+#[testing::needs(root)]
 #[test]
 fn pipes_are_refused_without_waiting_for_them() {
     let world = World::new();
@@ -329,6 +339,7 @@ fn pipes_are_refused_without_waiting_for_them() {
     refused(&dir);
 }
 
+#[testing::needs(root)]
 #[test]
 fn wrong_descriptions_are_named() {
     let say = |image: &Image, change: &dyn Fn(&mut serde_json::Value)| {
@@ -383,6 +394,7 @@ fn wrong_descriptions_are_named() {
 
 /// A truncated archive, or one with a flipped bit, gives an error or the complete image; never a panic or a part of
 /// it.
+#[testing::needs(root)]
 #[test]
 fn every_truncation_and_many_flipped_bits() {
     let image = Image::new("hello:1").layer(Tar::default().file("a", "x").symlink("l", "a"));

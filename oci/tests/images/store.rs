@@ -12,7 +12,7 @@ use oci::layers::Limits;
 use oci::layout;
 use oci::reference::Reference;
 
-use crate::support::{Image, Tar, World, own_mounts};
+use crate::images::support::{Image, Tar, World, own_mounts};
 
 fn reference(text: &str) -> Reference {
     text.parse().unwrap()
@@ -24,6 +24,7 @@ fn image(name: &str) -> Image {
     Image::new(name).layer(base).layer(Tar::default().file("name", name))
 }
 
+#[testing::needs(root)]
 #[test]
 fn names_come_and_go() {
     let world = World::new();
@@ -52,6 +53,7 @@ fn names_come_and_go() {
     assert_eq!(world.store.lookup(&reference("web:also")).unwrap().unwrap().digest, newer.digest);
 }
 
+#[testing::needs(root)]
 #[test]
 fn only_unused_content_is_collected() {
     let world = World::new();
@@ -80,6 +82,7 @@ fn only_unused_content_is_collected() {
 }
 
 /// Lists all images, with and without names, and the time of their last use.
+#[testing::needs(root)]
 #[test]
 fn stored_images_and_their_last_use() {
     let world = World::new();
@@ -105,6 +108,7 @@ fn stored_images_and_their_last_use() {
     assert_eq!(world.store.stored_images().unwrap().len(), 1);
 }
 
+#[testing::needs(root)]
 #[test]
 fn an_unreadable_record_is_named_and_stops_nothing_else() {
     let world = World::new();
@@ -125,6 +129,7 @@ fn an_unreadable_record_is_named_and_stops_nothing_else() {
     assert_eq!(world.content(), before);
 }
 
+#[testing::needs(root)]
 #[test]
 fn missing_and_corrupt_blobs_are_named_and_repaired_by_loading_again() {
     let world = World::new();
@@ -160,6 +165,7 @@ fn missing_and_corrupt_blobs_are_named_and_repaired_by_loading_again() {
     }
 }
 
+#[testing::needs(root)]
 #[test]
 fn leftovers_of_a_crash_go_when_the_store_is_opened() {
     let world = World::new();
@@ -179,6 +185,7 @@ fn leftovers_of_a_crash_go_when_the_store_is_opened() {
 }
 
 /// Kill the process at each progress call of a load: the image is then complete, or unknown.
+#[testing::needs(root)]
 #[test]
 fn a_crash_at_any_step() {
     let world = World::new();
@@ -239,6 +246,7 @@ fn a_crash_at_any_step() {
     assert!(killed > 10 && whole > 0, "{killed} killed, {whole} whole");
 }
 
+#[testing::needs(root)]
 #[test]
 fn many_threads_share_the_work() {
     let world = World::new();
@@ -264,6 +272,7 @@ fn many_threads_share_the_work() {
 }
 
 /// A load fails while another image with the same base is loaded: the base is kept for that one.
+#[testing::needs(root)]
 #[test]
 fn a_failure_takes_nothing_from_others() {
     let world = World::new();
@@ -289,6 +298,7 @@ fn a_failure_takes_nothing_from_others() {
     }
 }
 
+#[testing::needs(root)]
 #[test]
 fn a_full_disk_is_named_and_leaves_nothing_half_made() {
     own_mounts();
@@ -317,6 +327,7 @@ fn a_full_disk_is_named_and_leaves_nothing_half_made() {
     }
 }
 
+#[testing::needs(root)]
 #[test]
 fn an_image_of_one_binary() {
     let world = World::new();
@@ -362,6 +373,7 @@ fn an_image_of_one_binary() {
     assert_eq!(world.store.collect(&[]).unwrap().blobs, 3);
 }
 
+#[testing::needs(root)]
 #[test]
 fn an_image_that_was_not_flushed_does_not_outlive_the_boot() {
     let world = World::new();
@@ -383,6 +395,7 @@ fn an_image_that_was_not_flushed_does_not_outlive_the_boot() {
     store.ensure_unpacked(&kept.digest).unwrap();
 }
 
+#[testing::needs(root)]
 #[test]
 fn a_small_image_that_contains_a_layer_many_times_is_refused_as_a_whole() {
     let world = World::new();
@@ -406,6 +419,7 @@ fn a_small_image_that_contains_a_layer_many_times_is_refused_as_a_whole() {
     );
 }
 
+#[testing::needs(root)]
 #[test]
 fn neither_small_files_nor_a_download_take_the_reserve_of_the_disk() {
     own_mounts();

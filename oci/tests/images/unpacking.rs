@@ -9,7 +9,7 @@ use oci::layers::Limits;
 use oci::rootfs;
 use tar::EntryType;
 
-use crate::support::{Tar, own_mounts, unpack};
+use crate::images::support::{Tar, own_mounts, unpack};
 
 fn xattr(path: &Path, name: &str) -> Option<Vec<u8>> {
     let path = std::ffi::CString::new(path.to_str().unwrap()).unwrap();
@@ -67,6 +67,7 @@ fn tree(dir: &Path) -> String {
     paths.join(" ")
 }
 
+#[testing::needs(root)]
 #[test]
 fn attributes_survive() {
     let capability = b"\x01\0\0\x02\0\x04\0\0\0\0\0\0\0\0\0\0\0\0\0\0";
@@ -123,6 +124,7 @@ fn attributes_survive() {
     assert!(meta("old-style-directory").is_dir());
 }
 
+#[testing::needs(root)]
 #[test]
 fn a_filesystem_without_attributes() {
     use nix::mount::{MsFlags, mount};
@@ -139,6 +141,7 @@ fn a_filesystem_without_attributes() {
     assert!(error.to_string().contains(says), "{error}");
 }
 
+#[testing::needs(root)]
 #[test]
 fn later_entries_replace_earlier_ones() {
     let (_dir, layer) = one(Tar::default()
@@ -161,6 +164,7 @@ fn later_entries_replace_earlier_ones() {
     assert_eq!(fs::metadata(layer.join("g")).unwrap().mode() & 0o7777, 0o750);
 }
 
+#[testing::needs(root)]
 #[test]
 fn whiteouts_in_the_form_of_overlayfs() {
     let (_dir, layer) = one(Tar::default()
@@ -188,6 +192,7 @@ fn whiteouts_in_the_form_of_overlayfs() {
     assert_eq!(tree(&layer), "after/ after/f before/ before/f file gone hidden/ listed/ other");
 }
 
+#[testing::needs(root)]
 #[test]
 fn an_overlay_shows_what_the_layers_say() {
     let base = Tar::default()
@@ -213,6 +218,7 @@ fn an_overlay_shows_what_the_layers_say() {
     assert_eq!(tree(&rootfs), "etc/ etc/passwd gone tmp/ tmp/t usr/");
 }
 
+#[testing::needs(root)]
 #[test]
 fn implied_directories_look_through_the_layers_below() {
     let private = |tar: Tar| tar.dir_with("d", |h| (h.set_mode(0o711), h.set_uid(9)).0);
@@ -234,6 +240,7 @@ fn implied_directories_look_through_the_layers_below() {
     assert_eq!(seen(vec![private(Tar::default()), Tar::default().file("d", "a file"), f()]), (0o755, 0));
 }
 
+#[testing::needs(root)]
 #[test]
 fn seventy_layers_with_long_names() {
     let long = "l".repeat(200);

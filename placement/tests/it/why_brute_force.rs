@@ -214,6 +214,7 @@ fn brute_force(world: &World) -> Option<(u32, String)> {
 }
 
 #[test]
+#[ignore = "slow: run by make long"]
 fn the_first_fix_is_as_cheap_as_the_best_of_all_single_and_paired_changes() {
     let number = |name: &str, usual: u64| std::env::var(name).map_or(usual, |text| text.parse().unwrap());
     let (cells, mut dice) = (number("WHY_CELLS", 200), Dice(number("WHY_SEED", 1)));

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use test_vms::lab::{self, Lab};
 
-use crate::fixture::TestLab;
+use crate::lab::fixture::TestLab;
 
 /// Far longer than any operation here takes on an emulated machine.
 pub(crate) const VM_TIMEOUT: Duration = Duration::from_secs(120);
@@ -21,13 +21,14 @@ fn start_stubborn_process(lab: &TestLab, host: &str) {
     let (stdout, stderr) = null();
     command.args(["--fork", "/bin/sh", "-c", script]).stdout(stdout).stderr(stderr);
     assert!(command.status().unwrap().success());
-    let until = Instant::now() + crate::fixture::TIMEOUT;
+    let until = Instant::now() + crate::lab::fixture::TIMEOUT;
     while !lab.sh(host, "test -e /run/stays").status.success() {
         assert!(Instant::now() < until);
         std::thread::yield_now();
     }
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_crash_ends_every_process_and_keeps_the_disk() {
     let lab = TestLab::up("crash", 2);
@@ -84,6 +85,7 @@ pub(crate) fn traces(name: &str) -> BTreeSet<String> {
     found
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn down_leaves_nothing() {
     let lab = TestLab::up("down", 2);
@@ -100,6 +102,7 @@ fn down_leaves_nothing() {
     assert!(gone.contains("there is no lab"), "{gone}");
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn down_removes_what_a_killed_up_has_left() {
     // `up` is killed after the first hosts.
@@ -128,6 +131,7 @@ pub(crate) fn kill_during_up(name: &str, hosts: &[&str], begun: &str) {
     assert_eq!(traces(&name), BTreeSet::new());
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_lab_name_can_be_used_only_once() {
     let lab = TestLab::up("taken", 1);

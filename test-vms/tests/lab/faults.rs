@@ -1,7 +1,8 @@
 //! Network faults: cuts, packet loss and bandwidth limits.
 
-use crate::fixture::TestLab;
+use crate::lab::fixture::TestLab;
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_cut_separates_two_sets_of_hosts_until_healed() {
     let lab = TestLab::up("cut", 4);
@@ -29,6 +30,7 @@ fn a_cut_separates_two_sets_of_hosts_until_healed() {
     assert!(refused.contains("has no host `h5`"), "{refused}");
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_cut_survives_a_power_loss() {
     let lab = TestLab::up("cut-off", 2);
@@ -40,6 +42,7 @@ fn a_cut_survives_a_power_loss() {
     lab.assert_reaches("h1", "h2");
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn packet_loss_drops_a_percentage() {
     let lab = TestLab::up("loss", 2);
@@ -55,6 +58,7 @@ fn packet_loss_drops_a_percentage() {
     assert!(lab.set_packet_loss("h2", 101.0).is_err());
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn bandwidth_is_limited_in_both_directions() {
     let lab = TestLab::up("rate", 2);

@@ -1,7 +1,8 @@
 //! What is isolated on a host, and how its resources are limited.
 
-use crate::fixture::TestLab;
+use crate::lab::fixture::TestLab;
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_host_has_its_own_name_address_run_and_disk() {
     let lab = TestLab::up("own", 2);
@@ -23,6 +24,7 @@ fn a_host_has_its_own_name_address_run_and_disk() {
     assert!(!mounts.contains(lab.name()), "nothing of a lab is mounted on the machine");
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn exec_returns_the_exit_code_of_the_command() {
     let lab = TestLab::up("exec", 1);
@@ -39,6 +41,7 @@ fn exec_returns_the_exit_code_of_the_command() {
     assert_eq!(run(&["h1", "--", "no-such-command"]).status.code(), Some(125));
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn start_fails_if_the_agent_ends_after_it_accepted_connections() {
     let mut config = TestLab::config("start", 1);
@@ -54,6 +57,7 @@ fn start_fails_if_the_agent_ends_after_it_accepted_connections() {
     assert!(output.status.code() == Some(1) && text.contains("Address already in use"), "{text}");
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_host_has_a_memory_limit() {
     let mut config = TestLab::config("memory", 2);
@@ -66,6 +70,7 @@ fn a_host_has_a_memory_limit() {
     lab.run("h2", "head -c 16M /dev/zero | tail > /dev/null");
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_host_has_a_cpu_limit() {
     let mut config = TestLab::config("cpu", 1);
@@ -86,6 +91,7 @@ fn a_host_has_a_cpu_limit() {
     assert!(throttled() > before, "a loop is throttled");
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_host_has_a_disk_limit() {
     let mut config = TestLab::config("disk", 2);
@@ -100,6 +106,7 @@ fn a_host_has_a_disk_limit() {
     assert!(fill("h2", 16).status.success());
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn labs_are_isolated_from_each_other() {
     let (one, two) = (TestLab::up("one", 2), TestLab::up("two", 2));

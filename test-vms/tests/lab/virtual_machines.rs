@@ -5,10 +5,11 @@ use std::io::Write;
 use std::process::{Command, Stdio};
 use std::time::Instant;
 
-use crate::cleanup::{VM_TIMEOUT, kill_during_up, traces};
-use crate::fixture::TestLab;
+use crate::lab::cleanup::{VM_TIMEOUT, kill_during_up, traces};
+use crate::lab::fixture::TestLab;
 
 #[test]
+#[ignore = "slow: run by make long"]
 fn a_virtual_machine_behaves_like_other_hosts() {
     let lab = TestLab::up("mixed", 1);
     lab.create_host("h2", true).unwrap();
@@ -86,6 +87,7 @@ fn commands_are_passed_on(lab: &TestLab) {
 }
 
 #[test]
+#[ignore = "slow: run by make long"]
 fn down_ends_the_emulators_of_a_killed_up() {
     // `up` is killed while the emulators run but the guests do not answer yet.
     kill_during_up("half-vm", &["--vm", "--hosts", "2"], "h1/console.log");

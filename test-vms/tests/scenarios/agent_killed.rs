@@ -3,9 +3,10 @@ use std::process::Stdio;
 use std::thread::sleep;
 use std::time::Duration;
 
-use crate::fixture::Cell;
+use crate::scenarios::fixture::Cell;
 
 /// The agent of one node is killed and restarted: its containers keep running.
+#[testing::needs(root, tools)]
 #[test]
 fn containers_survive_their_agent() {
     let cell = Cell::new("agent-killed", 3);
@@ -36,6 +37,7 @@ fn containers_survive_their_agent() {
 
 /// All agents are killed. No task notices, and a connection that was open before is answered afterwards. `OUTAGE=300` leaves them dead
 /// for so many seconds.
+#[testing::needs(root, tools)]
 #[test]
 fn containers_and_their_connections_survive_all_agents() {
     let cell = Cell::new("agents-killed", 3);

@@ -6,7 +6,7 @@ use test_vms::{
     webhook::Webhook,
 };
 
-use crate::fixture::Cell;
+use crate::scenarios::fixture::Cell;
 
 /// `old` holds in each copy of the task, `full` only in one that was told to take memory.
 const RULES: &str = r#"metrics = { http = "/vars", port = "http", interval = "1s" }
@@ -24,6 +24,7 @@ for = "1s"
 const ALERTMANAGER: &str = "prometheus-alertmanager";
 
 /// The placer's host, which also has the task, loses power. Then the cell loses its majority, and gets it back.
+#[testing::needs(root, tools)]
 #[test]
 fn alerts_outlive_the_placer_and_are_resolved_by_the_next() {
     let set = PackageSet::get("alertmanager-1", &[(ALERTMANAGER, "--version")], &|| {

@@ -1,7 +1,8 @@
-use crate::fixture::Cell;
+use crate::scenarios::fixture::Cell;
 
 /// All hosts lose power right after a job was accepted. After the restart every host has a new address, and the cell
 /// has its previous state.
+#[testing::needs(root, tools)]
 #[test]
 fn the_cell_survives_a_power_loss_and_new_addresses() {
     let cell = Cell::new("all-off", 5);

@@ -1,8 +1,9 @@
 use std::{fs, path::PathBuf};
 
-use crate::fixture::{Cell, Task};
+use crate::scenarios::fixture::{Cell, Task};
 
 /// The jobs of examples/sidecar share a node, a CPU quota and a volume, and move together.
+#[testing::needs(root, tools)]
 #[test]
 fn tasks_of_an_alloc_stay_together() {
     let cell = Cell::new("allocs", 2);

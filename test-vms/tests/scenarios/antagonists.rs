@@ -1,11 +1,12 @@
 use serde_json::Value;
 
-use crate::fixture::{Cell, names};
+use crate::scenarios::fixture::{Cell, names};
 
 const MIB: u64 = 1 << 20;
 
 /// Antagonists only harm themselves: a fork bomb stays within its process limit, and memory in a tmpfs counts as the
 /// task's.
+#[testing::needs(root, tools)]
 #[test]
 fn antagonists_stay_within_their_limits() {
     let cell = Cell::with_memory("unkind", 1, 1024 * MIB);

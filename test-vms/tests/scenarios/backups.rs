@@ -1,6 +1,6 @@
 use std::fs;
 
-use crate::fixture::{Cell, Task, names};
+use crate::scenarios::fixture::{Cell, Task, names};
 
 /// It appends its node's name to a file at each start, and a line when it is stopped.
 const JOB: &str = r#"name = "db"
@@ -12,6 +12,7 @@ command = ["/busybox", "sh", "-c", "trap 'echo end >> /data/log; exit' TERM; ech
 "#;
 
 /// Volumes move with their task, and come back from the store after their node has died.
+#[testing::needs(root, tools)]
 #[test]
 fn a_volume_moves_and_outlives_its_node() {
     let cell = Cell::new("backups", 4);

@@ -1,9 +1,10 @@
 use std::fs;
 
-use crate::fixture::Cell;
+use crate::scenarios::fixture::Cell;
 
 /// A node cannot join with a token that is invalid, belongs to another cell, has been used up, or is for users. The
 /// agent's log names the reason.
+#[testing::needs(root, tools)]
 #[test]
 fn a_node_joins_only_with_a_valid_token() {
     let cell = Cell::new("bad-token", 1);

@@ -3,8 +3,9 @@
 use std::path::Path;
 use std::process::Command;
 
-use crate::fixture::Cell;
+use crate::scenarios::fixture::Cell;
 
+#[testing::needs(root, tools)]
 #[test]
 fn the_commands_of_the_book_work() {
     let cell = Cell::new("book", 3);

@@ -1,6 +1,7 @@
-use crate::fixture::{Cell, names};
+use crate::scenarios::fixture::{Cell, names};
 
 /// Five hosts form a cell with a token. All nodes see the same members, and a sixth host can join.
+#[testing::needs(root, tools)]
 #[test]
 fn five_hosts_form_one_cell() {
     let cell = Cell::new("form", 5);

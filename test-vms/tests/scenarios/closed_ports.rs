@@ -1,4 +1,4 @@
-use crate::fixture::{Cell, Task};
+use crate::scenarios::fixture::{Cell, Task};
 
 /// Whether a host gets an answer from a task on h1. Anything but an answer or a refusal fails the test.
 fn answers(cell: &Cell, host: &str, task: &Task) -> bool {
@@ -12,6 +12,7 @@ fn answers(cell: &Cell, host: &str, task: &Task) -> bool {
 }
 
 /// The ports of tasks refuse a machine until it joins the cell or the job is public, also while their agent is down.
+#[testing::needs(root, tools)]
 #[test]
 fn ports_answer_only_the_cell_unless_the_job_is_public() {
     let cell = Cell::new("closed-ports", 1);

@@ -5,7 +5,7 @@ use test_vms::{
     servers::{prometheus_image, write},
 };
 
-use crate::{
+use crate::scenarios::{
     fixture::{Cell, Task},
     names::in_task,
 };
@@ -49,6 +49,7 @@ fn can_write(cell: &Cell, task: &Task, path: &str) -> bool {
 }
 
 /// Two stacks with a service of the same name: names, ports, mounts and the order of starts, also after a power failure.
+#[testing::needs(root, tools)]
 #[test]
 fn compose_files_run_on_three_hosts() {
     let cell = Cell::new("compose", 3);
@@ -129,6 +130,7 @@ fn compose_files_run_on_three_hosts() {
 }
 
 /// The example of a monitoring stack.
+#[testing::needs(root, tools)]
 #[test]
 fn prometheus_finds_each_task_by_the_name_of_its_service() {
     let (cell, image) = (Cell::new("monitoring", 1), prometheus_image());

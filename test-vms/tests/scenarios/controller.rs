@@ -1,8 +1,9 @@
 use test_vms::controller::batch_under_faults;
 
-use crate::fixture::Cell;
+use crate::scenarios::fixture::Cell;
 
 /// The controller of the examples is moved, finds its twenty workers again, and does not submit them twice.
+#[testing::needs(root, tools)]
 #[test]
 fn the_batch_of_a_controller_is_done_although_the_placer_and_its_own_node_lose_power() {
     let cell = Cell::new("controller", 5);

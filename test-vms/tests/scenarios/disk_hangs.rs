@@ -2,10 +2,11 @@ use std::io::{BufRead, BufReader};
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Stdio};
 
-use crate::fixture::Cell;
+use crate::scenarios::fixture::Cell;
 
 /// The placer's disk completes no write any more. Another node becomes the placer, and `covey doctor` names the disk. The node
 /// continues by itself when its disk does.
+#[testing::needs(root, tools)]
 #[test]
 fn a_placer_whose_disk_hangs_gives_way() {
     let cell = Cell::new("disk-hangs", 3);

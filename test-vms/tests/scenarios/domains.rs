@@ -11,7 +11,7 @@ use test_vms::domains::{Pebble, address, load_caddy};
 use test_vms::https::{Client, Stream, read_head, request};
 use test_vms::steady_load::enter_network;
 
-use crate::fixture::Cell;
+use crate::scenarios::fixture::Cell;
 
 const SITE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/site/site.toml");
 const NAME: &str = "example.org";
@@ -50,6 +50,7 @@ services:
     x-covey: { domain: [new.example.org, else.example.org] }
 "#;
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_domain_has_https_on_all_public_nodes() {
     let cell = Cell::new("domains", 3);

@@ -1,8 +1,9 @@
-use crate::fixture::{Cell, names};
+use crate::scenarios::fixture::{Cell, names};
 
 const MIB: u64 = 1 << 20;
 
 /// Memory runs short on a host: the task of the free band is evicted and runs elsewhere. The others are not affected.
+#[testing::needs(root, tools)]
 #[test]
 fn a_free_task_is_evicted_and_runs_elsewhere() {
     let cell = Cell::with_memory("reclaimed", 2, 480 * MIB);

@@ -1,6 +1,7 @@
-use crate::fixture::Cell;
+use crate::scenarios::fixture::Cell;
 
 /// The placer's host loses power in a freeze. The next placer replaces nothing until the thaw, but obeys commands.
+#[testing::needs(root, tools)]
 #[test]
 fn a_freeze_outlasts_its_placer() {
     let cell = Cell::new("freeze", 3);

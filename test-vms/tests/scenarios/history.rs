@@ -2,10 +2,11 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use crate::fixture::Cell;
+use crate::scenarios::fixture::Cell;
 
 /// A task is restarted, its node is lost with the placer, its next node is drained, and the job is deleted. The history tells all
 /// of it, with the usage on the lost node.
+#[testing::needs(root, tools)]
 #[test]
 fn the_history_outlives_a_job_and_a_node() {
     let cell = Cell::new("history", 3);

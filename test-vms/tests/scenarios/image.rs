@@ -5,10 +5,11 @@ use std::process::Command;
 use serde_json::{Value, json};
 use test_vms::lab;
 
-use crate::fixture::Cell;
+use crate::scenarios::fixture::Cell;
 
 /// An image that is loaded on one node is kept on three nodes. Tasks on other nodes fetch it from those, and a lost
 /// copy is replaced.
+#[testing::needs(root, tools)]
 #[test]
 fn an_image_is_replicated_and_fetched() {
     let cell = Cell::new("image", 5);

@@ -2,9 +2,10 @@
 
 use serde_json::Value;
 
-use crate::fixture::Cell;
+use crate::scenarios::fixture::Cell;
 
 /// h1 has an agent that was set up by hand, in a cell of its own. All hosts have the same /etc/machine-id.
+#[testing::needs(root, tools)]
 #[test]
 fn one_line_a_machine_makes_a_cell_and_a_refused_one_starts_nothing() {
     let lab = Cell::new("install", 1);

@@ -1,8 +1,9 @@
 use std::collections::BTreeSet;
 
-use crate::fixture::Cell;
+use crate::scenarios::fixture::Cell;
 
 /// A job is submitted through one node, observed through all, scaled through another, and stopped through a third.
+#[testing::needs(root, tools)]
 #[test]
 fn a_job_can_be_managed_through_any_node() {
     let cell = Cell::new("run", 5);

@@ -1,6 +1,7 @@
-use crate::fixture::Cell;
+use crate::scenarios::fixture::Cell;
 
 /// The ledger of the node that created the cell is cut short. Its agent quarantines it, and the node comes back.
+#[testing::needs(root, tools)]
 #[test]
 fn a_voter_with_a_damaged_ledger_gets_it_from_the_others() {
     let cell = Cell::new("ledger-damaged", 3);
@@ -24,6 +25,7 @@ fn a_voter_with_a_damaged_ledger_gets_it_from_the_others() {
 }
 
 /// Of two nodes one votes. It first loses its last changes, then its whole ledger.
+#[testing::needs(root, tools)]
 #[test]
 fn the_second_node_recovers_what_the_only_voter_has_lost() {
     let cell = Cell::new("ledger-behind", 2);

@@ -10,7 +10,7 @@ use std::thread;
 use test_vms::random::Random;
 
 use self::client::{Clients, JOBS};
-use crate::fixture::Cell;
+use crate::scenarios::fixture::Cell;
 
 /// Each fault lasts until the other hosts have acknowledged this many changes.
 const CHANGES_PER_FAULT: usize = 8;
@@ -27,6 +27,7 @@ enum Fault {
 
 /// `ROUNDS=N` repeats the faults N times; a round has two crashes. `SEED=N` chooses the same faults again. Virtual machines
 /// repeat only the crashes: the other faults are the same there as on hosts, and take minutes each.
+#[testing::needs(root, tools)]
 #[test]
 fn requests_take_effect_once_and_in_order_while_hosts_fail() {
     let number = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());

@@ -30,7 +30,7 @@ use test_vms::jobs::items;
 use test_vms::node::is_live;
 use test_vms::steady_load::{Connections, Load, Outcome, SteadyLoad};
 
-use crate::fixture::Cell;
+use crate::scenarios::fixture::Cell;
 
 /// Clients that reach less than this share of their intended rate prove too little: the machine is too busy.
 const MIN_RATE_SHARE: f64 = 0.9;

@@ -1,11 +1,12 @@
 use std::fs;
 
-use crate::fixture::{Cell, names};
+use crate::scenarios::fixture::{Cell, names};
 
 const MIB: u64 = 1 << 20;
 
 /// The memory limit of a host is lowered while it runs. The node reports its new capacity, and evicts the free task
 /// before others run short.
+#[testing::needs(root, tools)]
 #[test]
 fn a_shrinking_host_evicts_the_free_band() {
     let cell = Cell::with_memory("shrinks", 1, 512 * MIB);

@@ -3,13 +3,14 @@ use std::net::{SocketAddr, TcpStream};
 
 use test_vms::steady_load::{Connections, Load, Outcome, SteadyLoad, enter_network};
 
-use crate::fixture::{Cell, Task};
+use crate::scenarios::fixture::{Cell, Task};
 
 /// Requests in a second of each client.
 const RATE: u32 = 100;
 
 /// Programs find jobs by name, from and to both kinds of networks. They lose no request while the tasks are replaced, drained
 /// and restarted, and no connection when a node loses power.
+#[testing::needs(root, tools)]
 #[test]
 fn requests_by_name_survive_every_change() {
     let cell = Cell::new("names", 3);
@@ -69,6 +70,7 @@ fn requests_by_name_survive_every_change() {
 
 /// Names work while the agent is down, in both parts of a divided cell, and after another program has removed all packet
 /// rules or the process that resolves names has ended.
+#[testing::needs(root, tools)]
 #[test]
 fn names_need_neither_agent_nor_placer() {
     let cell = Cell::new("names-alone", 3);
@@ -119,6 +121,7 @@ fn names_need_neither_agent_nor_placer() {
     cell.heal().unwrap();
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn the_stored_list_catches_up_with_a_large_service_that_has_grown() {
     let cell = Cell::new("names-stored", 1);
@@ -132,6 +135,7 @@ fn the_stored_list_catches_up_with_a_large_service_that_has_grown() {
     }
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn connections_of_a_lost_node_end_with_its_machine_and_not_with_its_agent() {
     let cell = Cell::new("names-agent", 3);
@@ -186,12 +190,14 @@ health = {{ http = "/healthz", port = "http", interval = "1s", timeout = "5s" }}
 }
 
 /// A node that cannot write the file for DNS still leads connections to the tasks that run.
+#[testing::needs(root, tools)]
 #[test]
 fn connections_follow_tasks_while_the_disk_is_full() {
     connections_follow_tasks("names-disk", |cell| cell.fill_disk("h3").unwrap());
 }
 
 /// The same if the write does not end: nobody reads the pipe that has the file's name.
+#[testing::needs(root, tools)]
 #[test]
 fn connections_follow_tasks_while_a_write_hangs() {
     connections_follow_tasks("names-hang", |cell| {

@@ -1,6 +1,7 @@
-use crate::fixture::{Cell, Task};
+use crate::scenarios::fixture::{Cell, Task};
 
 /// A host loses power: its tasks run on other hosts. When it is back, it gets tasks again, and no task runs twice.
+#[testing::needs(root, tools)]
 #[test]
 fn the_tasks_of_a_dead_node_move() {
     let cell = Cell::new("node-crashed", 5);

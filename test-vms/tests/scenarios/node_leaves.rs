@@ -1,6 +1,7 @@
-use crate::fixture::Cell;
+use crate::scenarios::fixture::Cell;
 
 /// A node leaves the cell: its tasks move, another node replaces it as voter, and the cell forgets it.
+#[testing::needs(root, tools)]
 #[test]
 fn a_node_leaves_and_its_tasks_move() {
     let cell = Cell::new("leave", 4);

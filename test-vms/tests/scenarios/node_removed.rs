@@ -1,7 +1,8 @@
-use crate::fixture::{Cell, names};
+use crate::scenarios::fixture::{Cell, names};
 
 /// A node that is down is removed from the cell, and then returns. It must stop its old tasks, which run elsewhere, and
 /// `covey leave` on it resets it.
+#[testing::needs(root, tools)]
 #[test]
 fn a_removed_node_stops_its_tasks_and_can_leave() {
     let cell = Cell::new("removed", 3);

@@ -1,7 +1,8 @@
 //! The page in a real browser. The tests are in `test-vms/page/tests.py`, and share one cell.
 
-use crate::fixture::Cell;
+use crate::scenarios::fixture::Cell;
 
+#[testing::needs(root, tools)]
 #[test]
 fn the_page_shows_and_changes_the_cell() {
     let cell = Cell::new("page", 3);

@@ -1,6 +1,7 @@
-use crate::fixture::Cell;
+use crate::scenarios::fixture::Cell;
 
 /// The placer's host loses power: another node becomes the placer, and tasks on other nodes are not affected.
+#[testing::needs(root, tools)]
 #[test]
 fn another_node_becomes_the_placer() {
     let cell = Cell::new("placer-crashed", 5);

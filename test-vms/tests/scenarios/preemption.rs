@@ -1,6 +1,6 @@
 use std::time::Instant;
 
-use crate::fixture::Cell;
+use crate::scenarios::fixture::Cell;
 
 const HOSTS: usize = 5;
 const GRACE: &str = "2s";
@@ -29,6 +29,7 @@ grace = "{GRACE}"
 
 /// The hosts are full of free and low batch tasks. A higher batch job takes the place of the free ones, production ends nobody,
 /// and the victims run again when there is room.
+#[testing::needs(root, tools)]
 #[test]
 fn a_higher_priority_preempts_and_the_victims_run_again() {
     let cell = Cell::with_memory("preempt", HOSTS as u32, 1 << 30);

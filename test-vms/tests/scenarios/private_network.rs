@@ -1,7 +1,7 @@
 use std::io::{BufRead, BufReader, Write as _};
 use std::process::{Child, Stdio};
 
-use crate::fixture::{Cell, Task};
+use crate::scenarios::fixture::{Cell, Task};
 
 /// Requests the health of the task at `$0`. Sends a part of the request, waits for a line on stdin, and sends the rest.
 const SLOWLY: &str = r#"
@@ -15,6 +15,7 @@ const SLOWLY: &str = r#"
 
 /// Tasks with private networks can be reached through their host from everywhere, even while their agent is down. After
 /// their end, no network devices or published ports remain.
+#[testing::needs(root, tools)]
 #[test]
 fn published_ports_are_reachable_through_the_host() {
     let cell = Cell::new("private-network", 2);

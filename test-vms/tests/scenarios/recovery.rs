@@ -2,7 +2,7 @@ use std::{fs, slice::from_ref, thread};
 
 use serde_json::{Value, json};
 
-use crate::fixture::{Cell, names};
+use crate::scenarios::fixture::{Cell, names};
 
 impl Cell {
     /// Waits until `host` could recover the cell as it is now: it has the key of the authority, and all entries of the ledger. Both
@@ -51,6 +51,7 @@ fn containers(cell: &Cell) -> Vec<i64> {
 }
 
 /// Two of three voters lose power, after they have acknowledged changes that the third lacks.
+#[testing::needs(root, tools)]
 #[test]
 fn a_survivor_recovers_the_cell_and_returning_voters_give_way() {
     let cell = Cell::new("recovery", 3);
@@ -93,6 +94,7 @@ fn a_survivor_recovers_the_cell_and_returning_voters_give_way() {
 }
 
 /// The majority is alive behind a network failure, and goes on to accept jobs.
+#[testing::needs(root, tools)]
 #[test]
 fn a_recovery_beside_a_live_majority_loses_nothing() {
     let cell = Cell::new("recovery-split", 3);
@@ -118,6 +120,7 @@ fn a_recovery_beside_a_live_majority_loses_nothing() {
 }
 
 /// Two survivors recover the cell at once: first without a connection to each other, then with one.
+#[testing::needs(root, tools)]
 #[test]
 fn of_two_recoveries_at_once_one_wins() {
     let cell = Cell::new("recovery-twice", 5);
@@ -152,6 +155,7 @@ fn of_two_recoveries_at_once_one_wins() {
 }
 
 /// Of two nodes one votes, and both have the authority.
+#[testing::needs(root, tools)]
 #[test]
 fn the_second_of_two_nodes_recovers_by_itself_if_it_is_told_to() {
     let cell = Cell::new("recovery-after", 2);
@@ -167,6 +171,7 @@ fn the_second_of_two_nodes_recovers_by_itself_if_it_is_told_to() {
 }
 
 /// All voters are lost, and the authority and the secrets with them.
+#[testing::needs(root, tools)]
 #[test]
 fn a_node_that_never_voted_recovers_the_cell_with_a_new_authority() {
     let cell = Cell::new("recovery-authority", 4);

@@ -7,10 +7,11 @@ use nix::unistd::Pid;
 use serde_json::Value;
 use test_vms::lab;
 
-use crate::fixture::{Cell, names, stdout_of};
+use crate::scenarios::fixture::{Cell, names, stdout_of};
 
 /// Commands, files, ports and logs of a task can be accessed through a node other than the task's own. If that node is
 /// down, the error names it.
+#[testing::needs(root, tools)]
 #[test]
 fn a_task_is_accessible_through_every_node() {
     let cell = Cell::new("reach", 2);

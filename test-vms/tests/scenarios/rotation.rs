@@ -2,9 +2,10 @@ use std::fs;
 
 use serde_json::json;
 
-use crate::fixture::{Cell, names};
+use crate::scenarios::fixture::{Cell, names};
 
 /// The tasks have a secret whose change would restart them. The agent of h4 is off meanwhile, and its task runs on.
+#[testing::needs(root, tools)]
 #[test]
 fn two_rotations_touch_no_task_and_a_node_that_was_off_returns_with_a_token() {
     let cell = Cell::new("rotation", 4);

@@ -1,8 +1,9 @@
 use std::fs;
 
-use crate::fixture::Cell;
+use crate::scenarios::fixture::Cell;
 
 /// The largest secret needs more than a heartbeat interval to reach the voters. The node of the task has no key.
+#[testing::needs(root, tools)]
 #[test]
 fn a_large_secret_reaches_a_task_over_slow_links_and_again_after_a_power_failure() {
     let cell = Cell::new("secrets", 4);

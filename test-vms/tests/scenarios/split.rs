@@ -1,7 +1,8 @@
-use crate::fixture::Cell;
+use crate::scenarios::fixture::Cell;
 
 /// A network partition separates two nodes from three. The majority continues; the minority keeps its containers
 /// running and reports that its data is stale.
+#[testing::needs(root, tools)]
 #[test]
 fn the_majority_continues_during_a_partition() {
     let cell = Cell::new("split", 5);

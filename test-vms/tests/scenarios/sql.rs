@@ -1,7 +1,8 @@
 //! SQL and exports over a generated history. The checks are in `test-vms/sql/run.py`.
 
-use crate::fixture::Cell;
+use crate::scenarios::fixture::Cell;
 
+#[testing::needs(root, tools)]
 #[test]
 fn examples_and_exports_equal_a_reference_with_two_of_five_nodes_dead() {
     let cell = Cell::new("sql", 5);

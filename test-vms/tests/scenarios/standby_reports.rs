@@ -1,6 +1,6 @@
 use std::fs;
 
-use crate::fixture::Cell;
+use crate::scenarios::fixture::Cell;
 
 /// The agents take their four nodes for a large cell, and log what they do with standby reports.
 const ENVIRONMENT: &str =
@@ -8,6 +8,7 @@ const ENVIRONMENT: &str =
 
 /// The next placer restores full reports from standby reports (PROTOCOL 310, 311). It leaves the tasks where they are, also those that
 /// are newer than a standby report.
+#[testing::needs(root, tools)]
 #[test]
 fn a_new_placer_gets_only_the_differences_to_standby_reports() {
     let cell = Cell::new("standby-reports", 4);

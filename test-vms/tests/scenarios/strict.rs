@@ -1,4 +1,4 @@
-use crate::fixture::{Cell, Task, names};
+use crate::scenarios::fixture::{Cell, Task, names};
 
 fn token(task: &Task) -> u64 {
     let environment = std::fs::read_to_string(format!("/proc/{}/environ", task.pid)).unwrap();
@@ -11,6 +11,7 @@ fn token(task: &Task) -> u64 {
 }
 
 /// Without its agent a node loses the singleton with a short lease, and keeps the one with a long lease.
+#[testing::needs(root, tools)]
 #[test]
 fn a_strict_singleton_ends_without_its_agent_before_it_starts_elsewhere() {
     let cell = Cell::new("strict", 3);
@@ -45,6 +46,7 @@ fn a_strict_singleton_ends_without_its_agent_before_it_starts_elsewhere() {
 }
 
 /// The voters that a recovery has not heard may be a majority behind a network failure.
+#[testing::needs(root, tools)]
 #[test]
 fn after_a_recovery_a_strict_singleton_waits_until_the_others_are_off() {
     let cell = Cell::new("strict-recovery", 3);
@@ -67,6 +69,7 @@ fn after_a_recovery_a_strict_singleton_waits_until_the_others_are_off() {
 }
 
 /// The old voters are a majority again, and know none of the nodes that are alive.
+#[testing::needs(root, tools)]
 #[test]
 fn old_voters_give_way_to_nodes_that_joined_after_the_recovery() {
     let cell = Cell::new("strict-strangers", 3);

@@ -1,6 +1,7 @@
-use crate::fixture::{Cell, names};
+use crate::scenarios::fixture::{Cell, names};
 
 /// A system job starts on a new node, leaves a drained one, and is updated on the others.
+#[testing::needs(root, tools)]
 #[test]
 fn a_system_job_follows_the_nodes() {
     let cell = Cell::new("system", 2);

@@ -1,8 +1,9 @@
 //! The cell reports how many nodes it can lose, and the report can be relied on.
 
-use crate::fixture::Cell;
+use crate::scenarios::fixture::Cell;
 
 /// The placer's host loses power as soon as a new cell of three reports that it can lose a node.
+#[testing::needs(root, tools)]
 #[test]
 fn a_new_cell_survives_the_loss_of_its_placer_as_soon_as_it_says_so() {
     let cell = Cell::new("tolerance", 1);
@@ -41,6 +42,7 @@ fn a_new_cell_survives_the_loss_of_its_placer_as_soon_as_it_says_so() {
 }
 
 /// `covey join` returns only when the cell can lose what its new size allows.
+#[testing::needs(root, tools)]
 #[test]
 fn join_waits_for_the_tolerance_of_the_new_size() {
     let cell = Cell::new("tolerance-join", 2);

@@ -3,10 +3,11 @@ use std::net::SocketAddr;
 use serde_json::Value;
 use test_vms::steady_load::{Connections, Load, SteadyLoad};
 
-use crate::fixture::Cell;
+use crate::scenarios::fixture::Cell;
 
 /// A version that fails goes back by itself. A good one waits for its approval, also while the placer changes, and can be undone.
 /// The job's clients lose no request.
+#[testing::needs(root, tools)]
 #[test]
 fn updates_go_on_or_back_and_cost_no_request() {
     let cell = Cell::new("updates", 3);

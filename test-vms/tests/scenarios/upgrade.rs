@@ -6,7 +6,7 @@ use test_vms::{
     steady_load::{Connections, Load, SteadyLoad},
 };
 
-use crate::fixture::Cell;
+use crate::scenarios::fixture::Cell;
 
 /// The versions in `covey nodes`, by name.
 fn versions(cell: &Cell, host: &str) -> BTreeMap<String, String> {
@@ -34,6 +34,7 @@ fn wait_status(cell: &Cell, host: &str, what: &str, is_right: impl Fn(&Value) ->
 }
 
 /// Bad binaries are refused, one that crashes reaches one node, and a good one reaches all although the placer is killed.
+#[testing::needs(root, tools)]
 #[test]
 fn the_cell_upgrades_its_agents_and_no_container_notices() {
     let (cell, files) = (Cell::new("upgrade", 3), tempfile::tempdir().unwrap());

@@ -1,11 +1,12 @@
 use std::collections::BTreeMap;
 
-use crate::fixture::{Cell, Task};
-use crate::names::{in_task, look_up, private_job};
+use crate::scenarios::fixture::{Cell, Task};
+use crate::scenarios::names::{in_task, look_up, private_job};
 
 /// Two virtual machines with their own kernels and cgroup v2 only. Jobs are found by their names. One machine loses power,
 /// then both simultaneously, with all unsynced data: acknowledged jobs must survive.
 #[test]
+#[ignore = "slow: run by make long"]
 fn acknowledged_jobs_survive_a_power_loss() {
     let cell = Cell::with_vms("vms", 2);
     let all = cell.hosts().unwrap();

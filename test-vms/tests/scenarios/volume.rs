@@ -1,8 +1,9 @@
 use std::fs;
 
-use crate::fixture::{Cell, Task};
+use crate::scenarios::fixture::{Cell, Task};
 
 /// A task with a volume stays on the node that has the data, until that node is dead.
+#[testing::needs(root, tools)]
 #[test]
 fn a_task_stays_with_its_volume() {
     let cell = Cell::new("volume", 3);

@@ -1,7 +1,8 @@
-use crate::fixture::Cell;
+use crate::scenarios::fixture::Cell;
 
 /// The voters lose power one after another, each after the previous one has been replaced. The cell works without
 /// manual steps down to two nodes. When the others return, each task runs once.
+#[testing::needs(root, tools)]
 #[test]
 fn voters_can_fail_one_after_another() {
     let cell = Cell::new("voters-crashed", 5);

@@ -5,8 +5,9 @@ use test_vms::{
     node::Node,
 };
 
-use crate::servers::python_image;
+use crate::stock_images::servers::python_image;
 
+#[testing::needs(root, tools)]
 #[test]
 fn both_controllers_run_twenty_workers_once_and_remove_them() {
     let node = Node::start().unwrap();

@@ -13,7 +13,7 @@ use test_vms::{
     servers::{postgres_image, redis_image},
 };
 
-use crate::servers::python_image;
+use crate::stock_images::servers::python_image;
 
 /// Logs in to the database and counts in the cache, for each request.
 const APP: &str = r#"
@@ -33,6 +33,7 @@ class H(http.server.BaseHTTPRequestHandler):
 http.server.HTTPServer(('', 8000), H).serve_forever()
 "#;
 
+#[testing::needs(root, tools)]
 #[test]
 fn the_web_application_runs() {
     let node = Node::start().unwrap();
@@ -85,6 +86,7 @@ fn wait_for(at: SocketAddr, path: &str, wanted: &str) {
     }
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn the_compose_file_runs() {
     let node = Node::start().unwrap();

@@ -4,9 +4,10 @@ use std::{fs, process::Command};
 
 use serde_json::json;
 
-use crate::{image::ImageBuilder, packages::base, running_image::RunningImage};
+use crate::stock_images::{image::ImageBuilder, packages::base, running_image::RunningImage};
 
 /// 60 layers: each adds a file, changes one, and deletes the file of the layer before the previous one.
+#[testing::needs(root, tools)]
 #[test]
 fn sixty() {
     let config = json!({"Cmd": ["sh", "-c", "cat /count; ls /files | wc -l; ls /files"]});
@@ -26,6 +27,7 @@ fn sixty() {
 }
 
 /// Hard links remain, also across layers, as do extended attributes and capabilities of files.
+#[testing::needs(root, tools)]
 #[test]
 fn links_and_attributes() {
     let root = tempfile::tempdir().unwrap();

@@ -4,7 +4,7 @@ use std::fs;
 
 use serde_json::json;
 
-use crate::{
+use crate::stock_images::{
     image::ImageBuilder,
     packages::{base, layer},
     running_image::RunningImage,
@@ -12,6 +12,7 @@ use crate::{
 
 /// A JVM detects its memory limit: by default the heap gets a quarter of it.
 #[test]
+#[ignore = "slow: run by make long"]
 fn jvm() {
     let app = layer("default-jre-headless", |_| {});
     let java = "/usr/lib/jvm/default-java";
@@ -30,6 +31,7 @@ fn jvm() {
 }
 
 /// An image with only a static program and a file.
+#[testing::needs(root, tools)]
 #[test]
 fn from_scratch() {
     let root = tempfile::tempdir().unwrap();
@@ -46,6 +48,7 @@ fn from_scratch() {
 }
 
 /// An image whose user is only a number, with its own directory.
+#[testing::needs(root, tools)]
 #[test]
 fn not_root() {
     let home = tempfile::tempdir().unwrap();
@@ -65,6 +68,7 @@ fn not_root() {
 }
 
 /// A volume that an image declares starts with the image's files, survives restarts, and is deleted with the task.
+#[testing::needs(root, tools)]
 #[test]
 fn volumes_of_its_own() {
     let root = tempfile::tempdir().unwrap();

@@ -12,7 +12,7 @@ use std::{
 use serde_json::Value;
 use test_vms::node::Node;
 
-use crate::image::ImageLayout;
+use crate::stock_images::image::ImageLayout;
 
 /// Far longer than any operation here takes.
 const TIMEOUT: Duration = Duration::from_secs(60);

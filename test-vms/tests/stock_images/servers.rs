@@ -3,7 +3,7 @@
 use serde_json::json;
 use test_vms::servers::{postgres_image, redis_image, write};
 
-use crate::{
+use crate::stock_images::{
     image::{ImageBuilder, ImageLayout},
     packages::{add_user, base, layer, owned_dir},
     running_image::RunningImage,
@@ -12,6 +12,7 @@ use crate::{
 const GET: &[u8] = b"GET / HTTP/1.0\r\n\r\n";
 
 /// Port 80 in a private network, workers with another user, and SIGQUIT as stop signal.
+#[testing::needs(root, tools)]
 #[test]
 fn nginx() {
     let app = layer("nginx-light", |root| {
@@ -38,6 +39,7 @@ fn nginx() {
     assert!(ended.contains("code 0"), "{ended}");
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn redis() {
     let image = redis_image();
@@ -54,6 +56,7 @@ fn redis() {
     assert!(ended.contains("code 0"), "{ended}");
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn postgres() {
     let image = postgres_image();
@@ -75,6 +78,7 @@ pub(crate) fn python_image(name: &str, program: &str) -> ImageLayout {
     ImageBuilder::new(name, config).dir(&base()).dir(&python).dir(app.path()).finish()
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn python() {
     let server = "import http.server, os\nclass H(http.server.BaseHTTPRequestHandler):\n  def do_GET(self):\n    \
@@ -88,6 +92,7 @@ fn python() {
     python.wait_log("GET / HTTP/1.0");
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn node() {
     let app = layer("nodejs", |_| {});
@@ -111,6 +116,7 @@ fn node() {
     assert!(ended.contains("code 0"), "{ended}");
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn haproxy() {
     let app = layer("haproxy", |root| {
@@ -132,6 +138,7 @@ fn haproxy() {
     assert!(ended.contains("after a stop request"), "{ended}");
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn memcached() {
     let app = layer("memcached", |root| add_user(root, "memcache", 11211, "/"));

@@ -14,7 +14,7 @@ use placement::{
 };
 use wire::{AgentReport, Hello, Offer, OfferRefusal, PROTOCOL, PlacerCommand, SessionId, ToAgent, Welcome};
 
-use crate::{script::config, spec::spec};
+use crate::node::{script::config, spec::spec};
 
 /// A node on which every start fails.
 struct Node {

@@ -16,7 +16,7 @@ use wire::{
     AgentReport, FromAgent, Hello, Offer, OfferRefusal, PROTOCOL, PlacerCommand, SessionId, ToAgent, Welcome,
 };
 
-use crate::{script::config, spec::spec};
+use crate::node::{script::config, spec::spec};
 
 const MIB: u64 = 1 << 20;
 const MINUTE: u64 = 60_000;

@@ -16,7 +16,7 @@ use placement::{
 };
 use wire::{Hello, Offer, PROTOCOL, PlacerCommand, SessionId, ToAgent};
 
-use crate::{script::config, spec::spec};
+use crate::node::{script::config, spec::spec};
 
 fn offered() -> Vec<Action> {
     let mut core = NodeCore::new(config());

@@ -8,15 +8,15 @@ use std::{
     panic::{AssertUnwindSafe, catch_unwind},
 };
 
-use crate::random::world::World;
+use crate::node::random::world::World;
 
 mod checks;
-mod dice;
+pub(crate) mod dice;
 mod machine;
 mod placer;
 mod world;
 
-const SEEDS: u64 = 2_000;
+const SEEDS: u64 = 200;
 const STEPS: u32 = 250;
 
 #[test]

@@ -22,7 +22,7 @@ use placement::{
 };
 use wire::{Hello, Offer, PROTOCOL, PlacerCommand, SessionId, ToAgent, Welcome};
 
-use crate::{
+use crate::node::{
     show,
     spec::{offered, victims},
 };

@@ -97,7 +97,7 @@ pub(crate) fn offered(words: &[&str]) -> TaskSpec {
 pub(crate) fn victims(list: &str) -> Vec<Victim> {
     let victim = |text: &str| {
         let parts: Vec<&str> = text.split('-').collect();
-        let generation = crate::script::numbers::<3>(parts[1]).into();
+        let generation = crate::node::script::numbers::<3>(parts[1]).into();
         Victim { key: parts[0].parse().unwrap(), generation, deferred: parts.len() > 2 }
     };
     list.split_terminator(',').map(victim).collect()

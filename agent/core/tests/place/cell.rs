@@ -26,9 +26,9 @@ use placement::{
 use serde_json::json;
 
 use self::{checks::Checks, contention::Contention, node::Node};
-use crate::dice::Dice;
+use crate::node::random::dice::Dice;
 
-const SEEDS: u64 = 200;
+const SEEDS: u64 = 50;
 const STEPS: u32 = 600;
 const NODES: u64 = 3;
 

@@ -18,7 +18,7 @@ use wire::{
     service::{Endpoint, Service},
 };
 
-use crate::models::NodeModel;
+use crate::place::models::NodeModel;
 
 /// A cell of so many nodes and the entries of `more`, in which node 1 has just been activated.
 fn activated(nodes: usize, more: Option<Command>) -> PlacerEvent {

@@ -12,7 +12,7 @@ use placement::{
 use serde_json::json;
 use wire::{AgentReport, FromAgent, PlacerCommand, SessionId, ToAgent};
 
-use crate::models::NodeModel;
+use crate::place::models::NodeModel;
 
 /// An unoptimised build takes minutes for the full size.
 const NODES: u64 = if cfg!(debug_assertions) { 10 } else { 100 };

@@ -22,7 +22,7 @@ use placement::{
 use serde_json::json;
 use wire::{Hello, PROTOCOL, Welcome};
 
-use crate::cell::node::config;
+use crate::place::cell::node::config;
 
 const MIB: u64 = 1 << 20;
 const MINUTE: u64 = 60_000;

@@ -11,7 +11,7 @@ use placement::{
 use serde_json::json;
 use wire::recovery::Standing;
 
-use crate::dice::Dice;
+use crate::node::random::dice::Dice;
 
 const NODES: u64 = 5;
 

@@ -20,7 +20,7 @@ use placement::{
 use serde_json::{Value, json};
 use wire::{AgentReport, Delta, FromAgent, OfferRefusal, SessionId};
 
-use crate::models::NodeModel;
+use crate::place::models::NodeModel;
 
 /// Number of scripts, so that none can vanish unnoticed.
 const SCRIPTS: usize = 41;

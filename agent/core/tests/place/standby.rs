@@ -9,7 +9,7 @@ use placement::{
 use serde_json::json;
 use wire::{FromAgent, SessionId, standby::FirstReport};
 
-use crate::models::NodeModel;
+use crate::place::models::NodeModel;
 
 fn task(index: u32) -> Report {
     let (key, amounts) = (TaskKey { uid: Default::default(), index }, Resources::new(5, 6));

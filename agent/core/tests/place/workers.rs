@@ -12,7 +12,7 @@ use placement::{
 use serde_json::{Value, json};
 use wire::{AgentReport, Delta, FromAgent, LeaseRequest, PlacerCommand, SessionId};
 
-use crate::models::NodeModel;
+use crate::place::models::NodeModel;
 
 /// The full node has no room.
 const FULL: NodeId = NodeId(0);

@@ -31,6 +31,7 @@ const CASES: [(&str, &str); 7] = [
     ("gone.ann.prod.covey.internal", ""),
 ];
 
+#[testing::needs(root, tools)]
 #[test]
 fn glibc_finds_all_names() {
     let world = World::new(&zone(&[("ann", "db"), ("bob", "db")]));
@@ -47,6 +48,7 @@ fn glibc_finds_all_names() {
     assert!(text.starts_with("192.0.2.1 "), "{text}");
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn musl_finds_all_names() {
     let world = World::new(&zone(&[("ann", "db"), ("bob", "db")]));
@@ -60,6 +62,7 @@ fn musl_finds_all_names() {
     }
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_private_task_asks_its_gateway() {
     let mut names = zone(&[("ann", "db"), ("bob", "db")]);

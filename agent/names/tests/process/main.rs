@@ -21,6 +21,7 @@ use nix::{
 };
 use world::{ANN, BOB, World, ask, exe, framed, question, read_framed, shown, zone};
 
+#[testing::needs(root, tools)]
 #[test]
 fn each_owner_has_its_own_names_and_all_have_those_of_the_world() {
     let world = World::new(&zone(&[("ann", "db"), ("bob", "db"), ("dev", "web")]));
@@ -53,6 +54,7 @@ fn each_owner_has_its_own_names_and_all_have_those_of_the_world() {
     assert_eq!(ask(ANN, "db"), "240.9.0.1");
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_connection_may_have_several_questions() {
     let _world = World::new(&zone(&[("ann", "db")]));
@@ -78,6 +80,7 @@ fn a_connection_may_have_several_questions() {
     drop(silent);
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn questions_without_an_answer_keep_nobody_else_waiting() {
     let _world = World::new(&zone(&[("ann", "db")]));
@@ -93,6 +96,7 @@ fn questions_without_an_answer_keep_nobody_else_waiting() {
     assert_eq!(ask("www.example.com"), "192.0.2.1");
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn strangers_get_no_answer() {
     let mut names = zone(&[("ann", "db")]);
@@ -115,6 +119,7 @@ fn strangers_get_no_answer() {
     assert_eq!(ask().as_deref(), Some("240.9.0.1"));
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn a_damaged_zone_file_changes_nothing() {
     let world = World::new(&zone(&[("ann", "db")]));
@@ -138,6 +143,7 @@ fn a_damaged_zone_file_changes_nothing() {
     assert_eq!(ask(ANN, "db"), "240.9.0.2", "the next complete file is used at once");
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn it_is_found_again_and_started_again() {
     let world = World::new(&zone(&[("ann", "db")]));
@@ -159,6 +165,7 @@ fn it_is_found_again_and_started_again() {
     assert!(missing.to_string().contains("missing"), "{missing}");
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn another_version_replaces_it_without_losing_a_question() {
     let world = World::new(&zone(&[("ann", "db")]));
@@ -188,6 +195,7 @@ fn another_version_replaces_it_without_losing_a_question() {
     });
 }
 
+#[testing::needs(root, tools)]
 #[test]
 fn thousands_of_jobs_need_little_memory() {
     let world = World::new(&zone(&[("ann", "db")]));

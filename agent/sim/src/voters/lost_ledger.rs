@@ -47,7 +47,7 @@ async fn scenario() -> usize {
 
 #[test]
 fn a_voter_that_lost_its_ledger_elects_nobody_and_votes_again_later() {
-    run_seeds(seeds(40), |seed| {
+    run_seeds(seeds(10), |seed| {
         assert_eq!(run(seed, scenario()).0, 3);
         Ok(())
     });

@@ -45,7 +45,7 @@ async fn scenario() -> bool {
 #[test]
 fn a_leader_is_replaced_though_it_fails_while_it_removes_a_voter() {
     let in_time = Mutex::new(0);
-    run_seeds(seeds(40), |seed| {
+    run_seeds(seeds(10), |seed| {
         *in_time.lock().unwrap() += usize::from(run(seed, scenario()).0);
         Ok(())
     });

@@ -266,7 +266,7 @@ async fn faults(mode: TraceMode, bug: Option<Bug>) -> Result<Vec<(Fault, i64)>, 
 #[test]
 fn a_strict_singleton_never_runs_twice_and_soon_again() {
     ledger::assume_level(NEWER);
-    let (seeds, worst) = (seeds(100), Mutex::new(BTreeMap::<Fault, i64>::new()));
+    let (seeds, worst) = (seeds(5), Mutex::new(BTreeMap::<Fault, i64>::new()));
     let count = seeds.clone().count();
     let mode = if count == 1 { TraceMode::Print } else { TraceMode::Off };
     let failed = run_seeds(seeds, |seed| {

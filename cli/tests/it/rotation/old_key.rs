@@ -68,6 +68,7 @@ async fn rotate_as_admin(old: &Authority, at: SocketAddr) -> String {
     }
 }
 
+#[testing::needs(root, tools)]
 #[tokio::test(flavor = "multi_thread")]
 async fn the_old_key_alone_is_worth_nothing_afterwards() {
     let temp = tempfile::tempdir().unwrap();
@@ -137,6 +138,7 @@ async fn until_refused(thief: &Transport, peer: Peer) -> bool {
 }
 
 /// It is a voter, and its certificate has expired.
+#[testing::needs(root, tools)]
 #[test]
 fn a_node_that_was_off_for_a_week_and_two_rotations_needs_a_token() {
     let temp = tempfile::tempdir().unwrap();

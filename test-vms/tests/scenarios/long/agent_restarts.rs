@@ -11,7 +11,7 @@ use test_vms::steady_load::{Connections, Load, SteadyLoad};
 use test_vms::wait::until;
 
 use super::{assert_nothing_lost, rounds};
-use crate::fixture::stdout_of;
+use crate::scenarios::fixture::stdout_of;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);

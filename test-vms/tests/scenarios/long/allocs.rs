@@ -3,7 +3,7 @@
 use std::fs;
 
 use super::rounds;
-use crate::fixture::Cell;
+use crate::scenarios::fixture::Cell;
 
 const FILES: [(&str, &str); 3] = [
     ("slots.toml", include_str!("../../../../examples/sidecar/slots.toml")),

@@ -11,7 +11,7 @@ use test_vms::jobs::items;
 use test_vms::random::Random;
 
 use super::rounds;
-use crate::fixture::Cell;
+use crate::scenarios::fixture::Cell;
 
 const KILL_INTERVAL: Duration = Duration::from_secs(10);
 /// The steps of the pipeline, and their counts.

@@ -9,7 +9,7 @@ use std::time::Duration;
 use test_vms::steady_load::enter_network;
 use test_vms::threads::in_background;
 
-use crate::fixture::Cell;
+use crate::scenarios::fixture::Cell;
 
 const TASKS: u64 = 20;
 const JOB: &str = r#"name = "web"

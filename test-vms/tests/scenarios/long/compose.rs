@@ -10,7 +10,7 @@ use test_vms::packages::{base, layer};
 use test_vms::servers::{mariadb_image, postgres_image, prometheus_image, redis_image, script, write};
 use test_vms::{Error, Result, lab, scratch};
 
-use crate::fixture::Cell;
+use crate::scenarios::fixture::Cell;
 
 /// The name of a file; a published port, or 0; and which service connects to which name and port.
 type Case = (&'static str, u16, &'static [(&'static str, &'static str)]);

@@ -11,7 +11,7 @@ use test_vms::https::{Client, Stream, request};
 use test_vms::threads::{in_background, in_network, joined};
 
 use super::{assert_rate, rounds};
-use crate::fixture::Cell;
+use crate::scenarios::fixture::Cell;
 
 const NAME: &str = "app.example.org";
 /// The addresses of the domain. The job's three tasks run there too, so the crash hits a proxy and a task.

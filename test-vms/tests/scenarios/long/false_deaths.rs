@@ -8,7 +8,7 @@ use std::time::Duration;
 use test_vms::jobs::items;
 
 use super::rounds;
-use crate::fixture::Cell;
+use crate::scenarios::fixture::Cell;
 
 const HOSTS: u32 = 20;
 /// Busy processes on each host, which has one CPU. They are not tasks, so covey cannot throttle them.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use test_vms::steady_load::{Connections, SteadyLoad};
 
 use super::{assert_nothing_lost, rounds};
-use crate::fixture::Cell;
+use crate::scenarios::fixture::Cell;
 use nginx::Nginx;
 
 /// The rate of each kind of client.

@@ -14,7 +14,7 @@ use test_vms::random::Random;
 use test_vms::threads::in_background;
 
 use super::rounds;
-use crate::fixture::Cell;
+use crate::scenarios::fixture::Cell;
 
 /// Interval between two submissions of one client.
 const SUBMIT_INTERVAL: Duration = Duration::from_millis(1000);

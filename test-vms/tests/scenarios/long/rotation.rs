@@ -10,7 +10,7 @@ use test_vms::steady_load::Connections;
 use test_vms::threads::in_background;
 
 use super::{assert_nothing_lost, rounds};
-use crate::fixture::{Cell, stdout_of};
+use crate::scenarios::fixture::{Cell, stdout_of};
 
 const TASKS: u32 = 50;
 const REQUESTS_PER_SECOND: u32 = 500;

@@ -5,7 +5,7 @@ use std::os::unix::fs::FileExt as _;
 use std::time::{Duration, Instant, SystemTime};
 
 use super::rounds;
-use crate::fixture::{Cell, stdout_of};
+use crate::scenarios::fixture::{Cell, stdout_of};
 
 /// The longest time from `covey secret set` until all tasks have read the new value.
 const MAX_DELAY: Duration = Duration::from_secs(2);

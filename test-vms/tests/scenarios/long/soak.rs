@@ -17,7 +17,7 @@ use test_vms::steady_load::Connections;
 use test_vms::threads::joined;
 
 use super::{agent_config, setting};
-use crate::fixture::Cell;
+use crate::scenarios::fixture::Cell;
 use fault::Fault;
 use growth::Growth;
 use work::{SERVICES, Work};

@@ -13,7 +13,7 @@ use test_vms::threads::in_background;
 use test_vms::{Error, Result};
 
 use super::{is_hello, rounds, variable};
-use crate::fixture::Cell;
+use crate::scenarios::fixture::Cell;
 
 const LEASE: Duration = Duration::from_secs(2);
 /// How much longer than its lease a singleton may be without a running copy.

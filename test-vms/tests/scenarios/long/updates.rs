@@ -11,7 +11,7 @@ use test_vms::steady_load::Connections;
 use test_vms::threads::in_parallel;
 
 use super::{assert_nothing_lost, rounds};
-use crate::fixture::Cell;
+use crate::scenarios::fixture::Cell;
 
 const JOBS: usize = 10;
 const TASKS: usize = 10;

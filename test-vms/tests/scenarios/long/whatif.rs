@@ -8,7 +8,7 @@ use test_vms::jobs::items;
 use test_vms::random::Random;
 
 use super::{agent_config, rounds};
-use crate::fixture::Cell;
+use crate::scenarios::fixture::Cell;
 
 const MIN_PERCENT: usize = 95;
 const MEMORY_BYTES: u64 = 1 << 30;

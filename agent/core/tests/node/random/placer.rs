@@ -11,7 +11,7 @@ use placement::{
 use wire::{AgentReport, FromAgent, Hello, Offer, PROTOCOL, PlacerCommand, SessionId, ToAgent};
 
 use super::dice::Dice;
-use crate::spec::spec;
+use crate::node::spec::spec;
 
 pub(crate) struct Placer {
     pub(crate) activation: u64,

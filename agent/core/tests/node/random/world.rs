@@ -21,7 +21,7 @@ use super::{
     machine::{Run, Stage},
     placer::Placer,
 };
-use crate::{script, show};
+use crate::node::{script, show};
 
 pub(crate) struct World {
     pub(crate) print: bool,

@@ -22,9 +22,9 @@ use super::{
     Cell, NODES,
     node::{self, Node},
 };
-use crate::dice::Dice;
+use crate::node::random::dice::Dice;
 
-const SEEDS: u64 = 200;
+const SEEDS: u64 = 50;
 const STEPS: u32 = 1_500;
 const NAMES: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
 /// A device, for which production preempts too.

@@ -19,7 +19,7 @@ use placement::{
 };
 use wire::{FromAgent, Hello, PROTOCOL, PlacerCommand, SessionId, ToAgent, Welcome};
 
-use crate::dice::Dice;
+use crate::node::random::dice::Dice;
 
 pub(crate) struct Node {
     pub(crate) core: NodeCore,

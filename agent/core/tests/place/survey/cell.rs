@@ -21,7 +21,7 @@ use wire::{
     AgentReport, Delta, FromAgent, PlacerCommand, SessionId, problems::Problem, summary::JobOverview,
 };
 
-use crate::models::NodeModel;
+use crate::place::models::NodeModel;
 
 pub(super) const ALL: MayRead<'static> = &|_| true;
 const SESSION: SessionId = SessionId { placer: 1, agent: 1 };

@@ -9,7 +9,7 @@ use test_vms::debian::{PackageSet, with_dependencies};
 use test_vms::process::KillOnDrop;
 use test_vms::{Error, Result};
 
-use crate::fixture::Cell;
+use crate::scenarios::fixture::Cell;
 
 const PORT: u16 = 8088;
 

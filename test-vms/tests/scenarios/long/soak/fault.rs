@@ -7,7 +7,7 @@ use test_vms::Result;
 use test_vms::random::Random;
 
 use super::SURVIVOR;
-use crate::fixture::Cell;
+use crate::scenarios::fixture::Cell;
 
 /// From less than the time to detect a failure, to long enough for several updates.
 const MAX_SECONDS: u64 = 30;

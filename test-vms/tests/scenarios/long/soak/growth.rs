@@ -5,7 +5,7 @@ use std::fs;
 
 use test_vms::usage::private_mib;
 
-use crate::fixture::Cell;
+use crate::scenarios::fixture::Cell;
 
 /// A younger process is still filling its bounded lists and caches, and is not judged.
 const MIN_MINUTES: usize = 40;
@@ -86,6 +86,7 @@ fn grows([_, _, third, last]: [f64; 4], slack: f64) -> bool {
 mod tests {
     use super::*;
 
+    #[testing::needs(root, tools)]
     #[test]
     fn a_slow_leak_is_growth_and_a_cache_that_fills_is_not() {
         let grown = |mib: fn(f64) -> f64| grows(quarters((0..120).map(f64::from).map(mib).collect()), 0.5);

@@ -51,6 +51,7 @@ mod tests {
 
     use super::*;
 
+    #[testing::needs(root, tools)]
     #[test]
     fn a_lost_change_is_noticed() {
         let jobs = [json!({"name": "a", "state": "succeeded"}), json!({"name": "b", "state": "running"})];

@@ -14,7 +14,7 @@ use test_vms::random::Random;
 
 use super::SURVIVOR;
 use super::promises::{Promise, Verdict};
-use crate::fixture::Cell;
+use crate::scenarios::fixture::Cell;
 
 /// A job of web servers.
 pub(super) struct Service {

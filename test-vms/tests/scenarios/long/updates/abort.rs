@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use super::{TASKS, Version, file, wait_passed};
-use crate::fixture::Cell;
+use crate::scenarios::fixture::Cell;
 
 /// All tasks are ready in the old version so soon after `covey abort`.
 const MAX_DURATION: Duration = Duration::from_secs(10);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use test_vms::steady_load::Connections;
 
 use super::{TASKS, Version, file, wait_passed};
-use crate::fixture::Cell;
+use crate::scenarios::fixture::Cell;
 
 /// Of the 5,000 requests in twelve seconds one task of ten gets 10 ± 0.4 %. With 50 a second, chance missed the goal in one run of five.
 const REQUESTS_PER_SECOND: u32 = 400;

@@ -12,7 +12,7 @@ use test_vms::Result;
 use test_vms::jobs::items;
 
 use super::{TASKS, Version, file, rounds};
-use crate::fixture::Cell;
+use crate::scenarios::fixture::Cell;
 
 /// Ten percent of ten tasks.
 const LIMIT: usize = 1;

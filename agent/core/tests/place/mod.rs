@@ -1,9 +1,6 @@
 //! Tests of the placer's state machine: scripts with golden answers (README.md), and a random cell of real node cores.
-#![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod cell;
-#[path = "../node/random/dice.rs"]
-mod dice;
 mod large_fail_over;
 mod large_update;
 mod models;

@@ -1,5 +1,4 @@
 //! Tests with real containers, as root: start, isolation, limits, end and cleanup.
-#![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod block_io;
 mod cycles;

@@ -1,7 +1,6 @@
 //! Stock images run unchanged. About a dozen images are built from Debian packages in the way their maintainers build
 //! them (layers, entry point, user, working directory, environment, volumes, stop signal); each is loaded into a node,
 //! run and used. Needs root.
-#![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod controller;
 mod examples;

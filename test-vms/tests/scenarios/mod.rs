@@ -1,5 +1,4 @@
 //! End-to-end tests of a cell with real containers: each scenario is a module that starts with its own cell.
-#![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod fixture;
 

@@ -1,5 +1,5 @@
 //! Tests of images, from the file to the mounted root file system.
-#![allow(clippy::unwrap_used, clippy::expect_used, unreachable_pub)]
+#![allow(unreachable_pub)]
 
 mod binary;
 mod corpus;

@@ -1,0 +1,13 @@
+//! Tests that run the `covey` binary: on lab hosts, in virtual machines, and with stock images.
+//! They are one program, because each further one would be linked with the whole crate again.
+#![allow(clippy::unwrap_used, clippy::expect_used)]
+
+mod bench_cleanup;
+mod cgroup_v2;
+mod demo_cleanup;
+mod disk_quota;
+mod lab;
+mod package;
+mod scenarios;
+mod stock_images;
+mod vm;
