@@ -167,7 +167,7 @@ mod tests {
         let data = tempfile::tempdir().unwrap();
         let binaries = Binaries::of(data.path());
         let file = |version: u8| {
-            let stamp = format!("covey build stamp: {version} 0008");
+            let stamp = format!("covey build stamp: 2.{version}.0 0001");
             [&b"\x7fELF"[..], &[0; 14], &[62, 0], stamp.as_bytes(), &[0; 64]].concat()
         };
         let digest = |version| Digest::of(&file(version)).to_string();
@@ -187,6 +187,6 @@ mod tests {
         binaries.prune(&[digest(2)], 1);
         assert_eq!(stored(), 2);
         binaries.prune(&[digest(2)], 0);
-        assert_eq!((stored(), &*binaries.verified(&digest(2)).unwrap().1.version), (1, "2"));
+        assert_eq!((stored(), &*binaries.verified(&digest(2)).unwrap().1.version), (1, "2.2.0"));
     }
 }

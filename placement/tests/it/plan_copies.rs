@@ -111,8 +111,7 @@ fn a_new_version_replaces_one_index_at_a_time() {
 #[test]
 fn a_new_version_halts_where_it_does_not_get_well() {
     let health = json!({"http": "/healthz", "port": "http"});
-    let keys =
-        |a: &str| json!({"count": 2, "task.env": {"A": a}, "task.ports": ["http"], "task.health": health});
+    let keys = |a: &str| json!({"count": 2, "task.env": {"A": a}, "task.ports": ["http"], "task.health": health, "update": {"start_first": false}});
     let mut world = three();
     world.submit("me", "web", keys("b")).start_unproven();
     world.submit("me", "web", keys("c"));
@@ -157,10 +156,12 @@ fn nothing_is_stopped_for_a_version_that_fits_nowhere() {
 #[test]
 fn what_runs_the_same_is_left_alone() {
     let mut world = three();
-    world.submit("me", "web", json!({"count": 2})).start_unproven();
-    world.submit("me", "web", json!({"count": 2, "prefer": ["disk=ssd"]}));
+    world.submit("me", "web", json!({"count": 2})).settle();
+    world.submit("me", "web", json!({"count": 2, "prefer": ["disk=ssd"]})).settle_without_offers();
     assert!(world.plan().is_empty());
-    world.submit("me", "web", json!({"count": 2, "override": [{"index": [1], "env": {"A": "b"}}]}));
+    world
+        .submit("me", "web", json!({"count": 2, "override": [{"index": [1], "env": {"A": "b"}}]}))
+        .settle_without_offers();
     assert_eq!(indexes(world.plan().stops.iter().map(|s| s.key)), [1]);
 }
 

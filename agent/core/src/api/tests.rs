@@ -115,7 +115,7 @@ fn task_rows() -> [TaskRow; 2] {
 
 fn node_rows() -> [NodeRow; 2] {
     let info = json!({
-        "id": "00000000000000ab", "name": "n1", "addr": "10.0.0.1:7411", "version": "0.1.0", "labels": {}, "capacity": {"cpu_milli": 4000},
+        "id": "00000000000000ab", "name": "n1", "addr": "10.0.0.1:7411", "version": "0.1.0", "ledger_level": 1, "labels": {}, "capacity": {"cpu_milli": 4000},
         "volumes": {"ann/db": {"2": {"generation": [1, 5, 9], "names": ["data", "log"], "bytes": 77}}}
     });
     let room = |n: u64| Resources::new(n, n << 20);

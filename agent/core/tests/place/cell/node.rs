@@ -156,7 +156,7 @@ impl Node {
                 Action::Update(amend) => {
                     let UpdateRun { run: id, version, to, .. } = *amend;
                     // By chance of its name: some containers cannot be changed.
-                    let result = if id.key.index == 2 { Err("luck".to_string()) } else { Ok(()) };
+                    let result = if id.key.index > 0 { Err("luck".to_string()) } else { Ok(()) };
                     if let Some(run) = self.runs.get_mut(&id).filter(|_| result.is_ok()) {
                         run.limit = to.limit;
                     }
