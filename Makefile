@@ -91,12 +91,12 @@ test-deb: deb
 test-programs:
 	$(needs) test
 	$(needs) build
-	cargo build --locked --workspace --tests --example shim --example responder
+	cargo build --locked --workspace --tests --example shim --example responder --example hello
 
 # Nothing follows the test runner's summary, which scripts read.
 test: test-programs
 	@$(SKIPPED)
-	@$(NEXTEST) --tests
+	@COVEY_HELLO=$(QUICK)/examples/hello $(NEXTEST) --tests
 
 # The tests that are marked as slow, with the optimised binary. NAME selects some of them.
 test-slow: build test-programs

@@ -69,6 +69,8 @@ const MAX_REPORTED_IMAGES: usize = 256;
 pub struct Timing {
     /// For the answer to a request.
     pub request_timeout: Duration,
+    /// Time to wait for further answers once every blob is located. They give more nodes to choose from.
+    pub extra_answers_timeout: Duration,
     /// For the first byte of a blob, and for each chunk of it (see `transfer`). Also the interval in which the rate of
     /// a node that passes on its pull is measured.
     pub chunk_timeout: Duration,
@@ -83,6 +85,7 @@ impl Default for Timing {
     fn default() -> Timing {
         Timing {
             request_timeout: Duration::from_secs(1),
+            extra_answers_timeout: Duration::from_millis(20),
             chunk_timeout: Duration::from_secs(5),
             retry_interval: Duration::from_millis(500),
             replica_check_interval: Duration::from_secs(60),

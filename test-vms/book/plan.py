@@ -41,7 +41,6 @@ IMAGES = ["app:1", "app:2", "alpine:3", "web:1"]
 # Commands that are not run, and why.
 NOT_RUN = {
     r": (make|cargo|git|export|UPDATE=1) ": "they build and test covey",
-    r"^upgrades\.md: covey (volume|snapshot) ": "they need covey 1.0.0; a test in cli/tests restores what that version has saved",
     r"^lab\.md: .* (up|down)\b": "the scenario's own lab does that",
 }
 

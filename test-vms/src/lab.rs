@@ -20,7 +20,7 @@ mod state;
 mod supervisor;
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use serde_json::Value;
@@ -134,9 +134,12 @@ impl Lab {
         if lock.is_some() {
             fs::remove_dir_all(files.dir()).map_err(Error::file("remove", files.dir()))?;
         }
-        // Removing the last lab also removes what all labs share; with other labs left, this fails.
-        Cgroups::find(host::LABS_CGROUP)?.remove_if_empty();
-        let _ = files.dir().parent().map(fs::remove_dir);
+        // The last lab also removes what all labs share. The directory of labs cannot be removed while it contains another one.
+        let _all_labs = state::lock_all_labs()?;
+        let _ = fs::remove_dir(state::LABS_DIR);
+        if !Path::new(state::LABS_DIR).exists() {
+            Cgroups::find(host::LABS_CGROUP)?.remove_if_empty();
+        }
         Ok(found)
     }
 

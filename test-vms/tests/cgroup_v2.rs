@@ -28,6 +28,7 @@ echo 512M > $slice/covey.service/memory.max
 # An I/O scheduler that supports weights.
 echo bfq > /sys/block/vda/queue/scheduler
 
+[ ! -e /small-hello ] || export COVEY_HELLO=/small-hello
 export COVEY_SOCKET=/run/covey/agent.sock
 (echo 0 > $slice/covey.service/cgroup.procs; exec covey dev >/tmp/agent.log 2>&1) &
 agent=$!
@@ -108,22 +109,33 @@ exit 0
 
 #[testing::needs(root, tools)]
 #[test]
+fn a_limited_container_on_pure_cgroup_v2() {
+    limited(&run_in_machine(&[LIMITED]));
+}
+
+#[test]
+#[ignore = "slow: run by make long"]
 fn bands_and_a_limited_container_on_pure_cgroup_v2() {
-    let script = [BEGIN, BANDS, LIMITED].concat();
+    let seen = run_in_machine(&[BANDS, LIMITED]);
+    bands(&seen);
+    limited(&seen);
+}
+
+/// Starts an agent in a virtual machine and runs these scripts. Returns the sections of their output.
+fn run_in_machine(scripts: &[&str]) -> BTreeMap<String, String> {
+    let script = [&[BEGIN], scripts].concat().concat();
     // A task with ports does not start unless they can be closed.
     let vm =
         ["nf_tables", "nft_ct", "nft_fib_inet", "nft_reject_inet"].into_iter().fold(Vm::new(), Vm::module);
     let vm = vm.file(binary::covey().unwrap(), "/usr/bin/covey").module("bfq").script(&script);
+    let vm = match std::env::var_os("COVEY_HELLO") {
+        Some(hello) => vm.file(hello, "/small-hello"),
+        None => vm,
+    };
     let output = vm.run(TIMEOUT).unwrap();
     println!("{}\n(took {:?})", output.text, output.took);
     assert_eq!(output.status, 0, "{}\n{}", output.text, output.console);
-    let seen = sections(&output.text);
-
-    bands(&seen);
-    limited(&seen);
-    for section in ["agent ended", "cgroups left", "next start"] {
-        assert_eq!(seen[section], "0", "{section}");
-    }
+    sections(&output.text)
 }
 
 /// Memory pressure evicts free tasks before batch tasks, and never production. Checks the cgroup
@@ -184,6 +196,9 @@ fn limited(seen: &BTreeMap<String, String>) {
     let killed: Value = serde_json::from_str(&seen["host"]).unwrap();
     assert_eq!(killed["exit"]["cause"], "oom.host");
     assert_eq!((seen["processes"].as_str(), seen["mounts"].as_str()), ("0", "0"));
+    for section in ["agent ended", "cgroups left", "next start"] {
+        assert_eq!(seen[section], "0", "{section}");
+    }
 }
 
 fn sections(output: &str) -> BTreeMap<String, String> {

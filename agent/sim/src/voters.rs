@@ -430,6 +430,7 @@ fn voters_follow_the_nodes_and_nothing_is_lost() {
 }
 
 #[test]
+#[ignore = "slow: run by make long"]
 fn the_same_seed_changes_voters_in_the_same_way() {
     for seed in 0..5 {
         assert_eq!(run(seed, scenario()), run(seed, scenario()), "seed {seed}");

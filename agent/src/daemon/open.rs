@@ -43,6 +43,10 @@ use crate::{
     store::{Store, StoredState},
 };
 
+/// Names another program for the image `hello:1` than the agent's own binary. `make test` sets it, because the unoptimised binary is so
+/// large that copying it into the image of each agent would take a third of the tests' time.
+const HELLO_VARIABLE: &str = "COVEY_HELLO";
+
 /// A clock that was set back further is reported. Certificates tolerate an hour.
 const MAX_SETBACK_MS: u64 = 3_600_000;
 /// The names of the links to containers begin with this.
@@ -310,7 +314,8 @@ async fn content(
     config: &Config,
     dir: &DataDir,
 ) -> Result<(Arc<oci::content::Store>, Option<String>), AgentError> {
-    let (exe, path) = (config.exe.clone(), dir.join("content"));
+    let exe = std::env::var_os(HELLO_VARIABLE).map_or_else(|| config.exe.clone(), Into::into);
+    let path = dir.join("content");
     let opened = spawn_blocking(move || {
         let store = oci::content::Store::open(&path)?;
         let name = HELLO.parse().map_err(AgentError::Hello)?;

@@ -1,6 +1,6 @@
 //! Requests about images to several nodes at once.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::collections::BTreeMap;
 
 use futures_util::{StreamExt, stream};
 use oci::digest::Digest;
@@ -18,8 +18,6 @@ use super::Images;
 
 /// Nodes that are asked at the same time.
 const MAX_PARALLEL_REQUESTS: usize = 16;
-/// Time to wait for further answers once every blob is located: they give more nodes to choose from.
-const EXTRA_ANSWERS_TIMEOUT: Duration = Duration::from_millis(20);
 
 /// Which nodes have which blobs.
 #[derive(Debug, Default)]
@@ -113,7 +111,7 @@ impl Images {
                 Some(Err(_)) => {}
             }
             if enough.is_none() && digests.iter().all(|digest| locations.nodes.contains_key(digest)) {
-                enough = Some(Instant::now() + EXTRA_ANSWERS_TIMEOUT);
+                enough = Some(Instant::now() + self.0.timing.extra_answers_timeout);
             }
         }
     }

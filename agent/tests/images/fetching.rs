@@ -1,16 +1,17 @@
 //! A node fetches missing blobs from other nodes, and resolves names to digests.
 
-use agent::images::{FetchError, FetchPhase};
+use agent::images::{FetchError, FetchPhase, Timing};
 use oci::digest::Digest;
 
 use super::{
     image::load,
-    node::{cell, is_over},
+    node::{TIMEOUT, cell, cell_timed, is_over, patient},
 };
 
 #[tokio::test(flavor = "multi_thread")]
 async fn many_callers_share_one_fetch_from_several_nodes() {
-    let nodes = cell(&["h1", "h2", "h3"]).await;
+    // On a busy machine the second node would otherwise respond too late to be chosen.
+    let nodes = cell_timed(&["h1", "h2", "h3"], Timing { extra_answers_timeout: TIMEOUT, ..patient() }).await;
     let layers = [300_000, 2_000_000, 700_000, 70_000];
     let image = load(&nodes[1], "web:1", 1, &layers);
     assert_eq!(load(&nodes[2], "web:1", 1, &layers), image);

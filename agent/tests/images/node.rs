@@ -127,6 +127,7 @@ pub(crate) fn timing() -> Timing {
         chunk_timeout: Duration::from_millis(300),
         retry_interval: Duration::from_millis(50),
         replica_check_interval: Duration::from_millis(200),
+        ..Timing::default()
     }
 }
 

@@ -192,6 +192,7 @@ fn root_on_a_worker_gets_nothing_of_other_tasks() {
 }
 
 #[testing::needs(root, tools)]
+#[ignore = "slow: run by make long"]
 #[test]
 fn the_placer_is_demoted_and_promoted_while_its_task_runs() {
     let temp = tempfile::tempdir().unwrap();
@@ -260,6 +261,7 @@ fn the_placer_is_demoted_and_promoted_while_its_task_runs() {
 }
 
 #[testing::needs(root, tools)]
+#[ignore = "slow: run by make long"]
 #[test]
 fn a_worker_that_was_off_follows_new_roles_and_is_told_how_to_return_after_a_rotation() {
     let temp = tempfile::tempdir().unwrap();

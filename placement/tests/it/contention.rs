@@ -69,6 +69,7 @@ fn check(cell: &Cell, plan: &Plan, seed: u64) -> usize {
 }
 
 #[test]
+#[ignore = "slow: run by make long"]
 fn bands_and_priorities_are_respected_in_a_thousand_random_cells() {
     let mut with_victims = 0;
     for seed in 0..1000 {

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::{Error, Result};
 
 /// The directory of all labs' disks and logs. `/run` is a tmpfs and may be too small for disks.
-const LABS_DIR: &str = "/var/lib/covey-lab";
+pub(super) const LABS_DIR: &str = "/var/lib/covey-lab";
 
 /// The resource limits of each host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -85,6 +85,14 @@ pub(super) struct Files {
     dir: PathBuf,
 }
 
+/// Keeps the last lab from removing the shared directory and cgroup while a new lab is being created in them.
+/// The lock is on the parent of [`LABS_DIR`], which always exists.
+pub(super) fn lock_all_labs() -> Result<File> {
+    let parent = Path::new(LABS_DIR).with_file_name("");
+    let locked = File::open(&parent).and_then(|directory| directory.lock().map(|()| directory));
+    locked.map_err(Error::file("lock", &parent))
+}
+
 impl Files {
     pub(super) fn of(lab: &str) -> Self {
         Self { dir: Path::new(LABS_DIR).join(lab) }
@@ -110,6 +118,7 @@ impl Files {
 
     /// Creates the lab's directory and locks it. Fails if the directory exists.
     pub(super) fn create(&self, lab: &str) -> Result<Lock> {
+        let _all_labs = lock_all_labs()?;
         fs::create_dir_all(LABS_DIR).map_err(Error::file("create", LABS_DIR))?;
         match fs::create_dir(&self.dir) {
             Err(why) if why.kind() == std::io::ErrorKind::AlreadyExists => {

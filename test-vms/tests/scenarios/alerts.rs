@@ -25,6 +25,7 @@ const ALERTMANAGER: &str = "prometheus-alertmanager";
 
 /// The placer's host, which also has the task, loses power. Then the cell loses its majority, and gets it back.
 #[testing::needs(root, tools)]
+#[ignore = "slow: run by make long"]
 #[test]
 fn alerts_outlive_the_placer_and_are_resolved_by_the_next() {
     let set = PackageSet::get("alertmanager-1", &[(ALERTMANAGER, "--version")], &|| {

@@ -7,6 +7,7 @@ const MIB: u64 = 1 << 20;
 /// Antagonists only harm themselves: a fork bomb stays within its process limit, and memory in a tmpfs counts as the
 /// task's.
 #[testing::needs(root, tools)]
+#[ignore = "slow: run by make long"]
 #[test]
 fn antagonists_stay_within_their_limits() {
     let cell = Cell::with_memory("unkind", 1, 1024 * MIB);

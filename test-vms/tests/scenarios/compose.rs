@@ -131,6 +131,7 @@ fn compose_files_run_on_three_hosts() {
 
 /// The example of a monitoring stack.
 #[testing::needs(root, tools)]
+#[ignore = "slow: run by make long"]
 #[test]
 fn prometheus_finds_each_task_by_the_name_of_its_service() {
     let (cell, image) = (Cell::new("monitoring", 1), prometheus_image());

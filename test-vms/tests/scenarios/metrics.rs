@@ -28,6 +28,7 @@ fn image() -> ImageLayout {
 
 /// The example with a real Prometheus. Debian has no Grafana, so the queries of its dashboard are sent by the test.
 #[testing::needs(root, tools)]
+#[ignore = "slow: run by make long"]
 #[test]
 fn prometheus_finds_agents_and_tasks_and_answers_each_query_of_the_dashboard() {
     let (image, cell) = (image(), Cell::with_config("metrics", 2, "[http]\nlisten = '0.0.0.0:7412'\n"));

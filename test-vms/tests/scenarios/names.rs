@@ -11,6 +11,7 @@ const RATE: u32 = 100;
 /// Programs find jobs by name, from and to both kinds of networks. They lose no request while the tasks are replaced, drained
 /// and restarted, and no connection when a node loses power.
 #[testing::needs(root, tools)]
+#[ignore = "slow: run by make long"]
 #[test]
 fn requests_by_name_survive_every_change() {
     let cell = Cell::new("names", 3);
@@ -122,6 +123,7 @@ fn names_need_neither_agent_nor_placer() {
 }
 
 #[testing::needs(root, tools)]
+#[ignore = "slow: run by make long"]
 #[test]
 fn the_stored_list_catches_up_with_a_large_service_that_has_grown() {
     let cell = Cell::new("names-stored", 1);
@@ -198,6 +200,7 @@ fn connections_follow_tasks_while_the_disk_is_full() {
 
 /// The same if the write does not end: nobody reads the pipe that has the file's name.
 #[testing::needs(root, tools)]
+#[ignore = "slow: run by make long"]
 #[test]
 fn connections_follow_tasks_while_a_write_hangs() {
     connections_follow_tasks("names-hang", |cell| {

@@ -95,6 +95,7 @@ fn a_survivor_recovers_the_cell_and_returning_voters_give_way() {
 
 /// The majority is alive behind a network failure, and goes on to accept jobs.
 #[testing::needs(root, tools)]
+#[ignore = "slow: run by make long"]
 #[test]
 fn a_recovery_beside_a_live_majority_loses_nothing() {
     let cell = Cell::new("recovery-split", 3);
@@ -121,6 +122,7 @@ fn a_recovery_beside_a_live_majority_loses_nothing() {
 
 /// Two survivors recover the cell at once: first without a connection to each other, then with one.
 #[testing::needs(root, tools)]
+#[ignore = "slow: run by make long"]
 #[test]
 fn of_two_recoveries_at_once_one_wins() {
     let cell = Cell::new("recovery-twice", 5);
@@ -172,6 +174,7 @@ fn the_second_of_two_nodes_recovers_by_itself_if_it_is_told_to() {
 
 /// All voters are lost, and the authority and the secrets with them.
 #[testing::needs(root, tools)]
+#[ignore = "slow: run by make long"]
 #[test]
 fn a_node_that_never_voted_recovers_the_cell_with_a_new_authority() {
     let cell = Cell::new("recovery-authority", 4);

@@ -3,6 +3,7 @@
 use crate::scenarios::fixture::Cell;
 
 #[testing::needs(root, tools)]
+#[ignore = "slow: run by make long"]
 #[test]
 fn examples_and_exports_equal_a_reference_with_two_of_five_nodes_dead() {
     let cell = Cell::new("sql", 5);

@@ -47,6 +47,7 @@ fn a_strict_singleton_ends_without_its_agent_before_it_starts_elsewhere() {
 
 /// The voters that a recovery has not heard may be a majority behind a network failure.
 #[testing::needs(root, tools)]
+#[ignore = "slow: run by make long"]
 #[test]
 fn after_a_recovery_a_strict_singleton_waits_until_the_others_are_off() {
     let cell = Cell::new("strict-recovery", 3);
@@ -70,6 +71,7 @@ fn after_a_recovery_a_strict_singleton_waits_until_the_others_are_off() {
 
 /// The old voters are a majority again, and know none of the nodes that are alive.
 #[testing::needs(root, tools)]
+#[ignore = "slow: run by make long"]
 #[test]
 fn old_voters_give_way_to_nodes_that_joined_after_the_recovery() {
     let cell = Cell::new("strict-strangers", 3);

@@ -8,6 +8,7 @@ use test_vms::{
 use crate::stock_images::servers::python_image;
 
 #[testing::needs(root, tools)]
+#[ignore = "slow: run by make long"]
 #[test]
 fn both_controllers_run_twenty_workers_once_and_remove_them() {
     let node = Node::start().unwrap();

@@ -34,6 +34,7 @@ http.server.HTTPServer(('', 8000), H).serve_forever()
 "#;
 
 #[testing::needs(root, tools)]
+#[ignore = "slow: run by make long"]
 #[test]
 fn the_web_application_runs() {
     let node = Node::start().unwrap();

@@ -79,6 +79,7 @@ pub(crate) fn python_image(name: &str, program: &str) -> ImageLayout {
 }
 
 #[testing::needs(root, tools)]
+#[ignore = "slow: run by make long"]
 #[test]
 fn python() {
     let server = "import http.server, os\nclass H(http.server.BaseHTTPRequestHandler):\n  def do_GET(self):\n    \
@@ -93,6 +94,7 @@ fn python() {
 }
 
 #[testing::needs(root, tools)]
+#[ignore = "slow: run by make long"]
 #[test]
 fn node() {
     let app = layer("nodejs", |_| {});
@@ -117,6 +119,7 @@ fn node() {
 }
 
 #[testing::needs(root, tools)]
+#[ignore = "slow: run by make long"]
 #[test]
 fn haproxy() {
     let app = layer("haproxy", |root| {
@@ -139,6 +142,7 @@ fn haproxy() {
 }
 
 #[testing::needs(root, tools)]
+#[ignore = "slow: run by make long"]
 #[test]
 fn memcached() {
     let app = layer("memcached", |root| add_user(root, "memcache", 11211, "/"));

@@ -3,10 +3,10 @@
 //! Searching for such a run takes minutes, so `planted_seeds.txt` stores one seed for each rule. A change to the simulation can
 //! make a stored seed harmless. `UPDATE=1` then searches for a new one.
 
-use std::{collections::BTreeMap, env, fs, sync::Mutex};
+use std::{collections::BTreeMap, env, fs};
 
-use super::{machine::NEWER, replay_command, rules::Rule, run_seeds, scenario, world::TraceMode};
-use crate::runtime::run;
+use super::{machine::NEWER, replay_command, rules::Rule, scenario, world::TraceMode};
+use crate::{runtime::run, seeds::run_seeds};
 
 const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/whole/planted_seeds.txt");
 /// A rule that no check misses in this many seeds is not checked well enough.
@@ -55,13 +55,13 @@ fn failure_without(rule: Rule, seed: u64) -> Option<String> {
     run(seed, scenario(seed, TraceMode::Off, Some(rule))).0.err()
 }
 
-/// Finds a seed that fails without the rule.
+/// Finds a seed that fails for the expected reason without the rule. Breaking one rule can also trip other checks first.
 fn search(rule: Rule) -> u64 {
-    let Some((seed, failure)) = run_seeds(0..MAX_SEEDS, &Mutex::default(), Some(rule)) else {
-        panic!("no check misses {rule:?}");
-    };
+    let found = run_seeds(0..MAX_SEEDS, |seed| {
+        failure_without(rule, seed).filter(|failure| is_expected(rule, failure)).map_or(Ok(()), Err)
+    });
+    let Some((seed, failure)) = found else { panic!("no check misses {rule:?}") };
     println!("{}\n  {failure:.200}", replay_command(seed, Some(rule)));
-    assert!(is_expected(rule, &failure), "without {rule:?}: {failure}");
     assert_eq!(
         failure_without(rule, seed),
         Some(failure),
