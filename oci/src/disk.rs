@@ -152,6 +152,7 @@ mod tests {
         assert_eq!(used(&[&upper, &log, Path::new("/nowhere")]) - empty, (400 << 10) + 2 * MIN_FILE_BYTES);
     }
 
+    #[testing::needs(root)]
     #[test]
     fn space_without_inodes_is_not_usable() {
         use nix::{mount, sched};

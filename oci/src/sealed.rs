@@ -53,6 +53,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
+    #[testing::needs(root)]
     #[test]
     fn a_sealed_binary_runs_and_root_cannot_write_to_it() {
         let dir = tempfile::tempdir().unwrap();

@@ -276,6 +276,7 @@ mod tests {
         assert_eq!(cgroup_mount("28 1 0:25 / /sys/fs/cgroup rw - tmpfs tmpfs rw,mode=755"), None);
     }
 
+    #[testing::needs(root)]
     #[test]
     fn processes_are_listed_and_killed() {
         let name = format!("covey-test-{}", std::process::id());

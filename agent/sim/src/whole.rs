@@ -106,7 +106,6 @@ fn replay_command(seed: u64, without: Option<Rule>) -> String {
 
 /// Runs the seeds. Returns the first one that failed, with its error.
 fn run_seeds(seeds: Range<u64>, all: &Mutex<Outcome>, without: Option<Rule>) -> Option<(u64, String)> {
-    ledger::assume_level(machine::NEWER);
     let telling = if seeds.clone().count() == 1 { TraceMode::Print } else { TraceMode::Off };
     seeds::run_seeds(seeds, |seed| {
         let outcome = run(seed, scenario(seed, telling, without)).0?;

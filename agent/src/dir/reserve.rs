@@ -81,6 +81,7 @@ mod tests {
 
     use super::*;
 
+    #[testing::needs(root)]
     #[test]
     fn the_reserve_pays_for_several_starts_on_a_full_disk() {
         let temp = tempfile::tempdir().unwrap();

@@ -101,6 +101,7 @@ mod tests {
     }
 
     /// Needs root.
+    #[testing::needs(root)]
     #[test]
     fn another_users_directory_is_taken_over_but_not_what_he_put_there() {
         let temp = tempfile::tempdir().unwrap();
@@ -120,6 +121,7 @@ mod tests {
     }
 
     /// Needs root.
+    #[testing::needs(root)]
     #[test]
     fn a_mount_of_its_own_gets_its_flags() {
         unshare(CloneFlags::CLONE_NEWNS).unwrap();

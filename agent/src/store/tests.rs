@@ -76,6 +76,7 @@ fn a_record_that_cannot_be_read_is_put_aside_and_named() {
     assert!(state.quarantined.is_empty() && state.records.is_empty());
 }
 
+#[testing::needs(root)]
 #[test]
 fn a_full_disk_refuses_and_the_store_goes_on_when_there_is_room() {
     let temp = tempfile::tempdir().unwrap();

@@ -21,6 +21,7 @@ async fn one_bad(sends: Sends) -> (Vec<Node>, Digest) {
     (nodes, image)
 }
 
+#[testing::needs(root)]
 #[tokio::test(flavor = "multi_thread")]
 async fn other_nodes_replace_one_that_fails() {
     let ways = [
@@ -43,6 +44,7 @@ async fn other_nodes_replace_one_that_fails() {
 
 /// One of two nodes that share a blob sends wrong bytes. Then each must send the whole blob, until it is known
 /// which one is wrong. The other may still interrupt its transfer.
+#[testing::needs(root)]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_wrong_blob_of_two_sources_is_fetched_from_one() {
     let (nodes, image) = one_bad(Sends::Wrong).await;
@@ -55,6 +57,7 @@ async fn a_wrong_blob_of_two_sources_is_fetched_from_one() {
 }
 
 /// A node that sends a part each time: no byte is transferred twice.
+#[testing::needs(root)]
 #[tokio::test(flavor = "multi_thread")]
 async fn an_interrupted_transfer_is_resumed() {
     let nodes = cell(&["h1", "h2"]).await;
@@ -67,6 +70,7 @@ async fn an_interrupted_transfer_is_resumed() {
     assert!(nodes[0].whole(&image));
 }
 
+#[testing::needs(root)]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failed_fetch_names_the_blob_and_leaves_nothing() {
     for sends in [Sends::Wrong, Sends::Short(0), Sends::Stuck(0)] {
@@ -89,6 +93,7 @@ async fn a_failed_fetch_names_the_blob_and_leaves_nothing() {
 }
 
 /// The only node with the image dies during the transfer, and another one gets the image later.
+#[testing::needs(root)]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_fetch_continues_when_another_node_gets_the_image() {
     let nodes = cell(&["h1", "h2", "h3"]).await;

@@ -23,6 +23,7 @@ fn age(node: &Node, image: &Digest) {
     File::options().write(true).open(path).unwrap().set_modified(long_ago).unwrap();
 }
 
+#[testing::needs(root)]
 #[tokio::test(flavor = "multi_thread")]
 async fn prune_removes_unused_images_on_all_nodes() {
     let nodes = cell(&["h1", "h2"]).await;
@@ -65,6 +66,7 @@ async fn collected(node: &Node) -> String {
     waited.await.expect("nothing was collected")
 }
 
+#[testing::needs(root)]
 #[tokio::test(flavor = "multi_thread")]
 async fn old_unused_images_are_collected() {
     let nodes = cell(&["h1"]).await;
@@ -92,6 +94,7 @@ async fn old_unused_images_are_collected() {
 /// Long enough that the new image stays, short enough for a check each second.
 const TEN: Duration = Duration::from_secs(10);
 
+#[testing::needs(root)]
 #[tokio::test(flavor = "multi_thread")]
 async fn disk_pressure_removes_old_images_and_keeps_recent_ones() {
     let nodes = cell(&["h1"]).await;

@@ -35,6 +35,7 @@ fn digest_of(node: &Node, name: &str) -> Option<Digest> {
     named.map(|named| named.digest)
 }
 
+#[testing::needs(root)]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_load_is_kept_on_three_nodes_in_different_racks() {
     let nodes = cell(&["h1/a", "h2/a", "h3/a", "h4/b", "h5/c"]).await;
@@ -69,6 +70,7 @@ async fn a_load_is_kept_on_three_nodes_in_different_racks() {
     assert_eq!(refusal.code, "not_found");
 }
 
+#[testing::needs(root)]
 #[tokio::test(flavor = "multi_thread")]
 async fn the_removal_of_an_image_names_the_nodes_that_are_away() {
     let mut nodes = cell(&["h1", "h2", "h3"]).await;
@@ -80,6 +82,7 @@ async fn the_removal_of_an_image_names_the_nodes_that_are_away() {
     assert_eq!(nodes[0].images.remove("web:1").await.unwrap().missing, ["h3"]);
 }
 
+#[testing::needs(root)]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_small_cell_has_fewer_copies_without_an_error() {
     let nodes = cell(&["h1", "h2"]).await;
@@ -90,6 +93,7 @@ async fn a_small_cell_has_fewer_copies_without_an_error() {
 }
 
 /// A node that cannot store a copy is replaced by another.
+#[testing::needs(root)]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_with_a_full_disk_is_replaced() {
     let nodes = cell(&["h1/a", "h2/b", "h3/c", "h4/a"]).await;
@@ -100,6 +104,7 @@ async fn a_node_with_a_full_disk_is_replaced() {
     assert_eq!(kept.nodes, ["h1", "h3", "h4"]);
 }
 
+#[testing::needs(root)]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lost_copy_is_replaced() {
     let mut nodes = cell(&["h1", "h2", "h3", "h4", "h5"]).await;
@@ -123,6 +128,7 @@ async fn a_lost_copy_is_replaced() {
 }
 
 /// A name that was given to another image means the new one on all nodes, also on those that were not told.
+#[testing::needs(root)]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_newer_image_replaces_the_name_on_all_nodes() {
     let nodes = cell(&["h1", "h2", "h3", "h4"]).await;

@@ -8,6 +8,7 @@ use super::{
     node::{TIMEOUT, cell, cell_timed, is_over, patient},
 };
 
+#[testing::needs(root)]
 #[tokio::test(flavor = "multi_thread")]
 async fn many_callers_share_one_fetch_from_several_nodes() {
     // On a busy machine the second node would otherwise respond too late to be chosen.
@@ -32,6 +33,7 @@ async fn many_callers_share_one_fetch_from_several_nodes() {
     assert_eq!(end, FetchPhase::Done(Default::default()));
 }
 
+#[testing::needs(root)]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_present_layer_is_not_fetched() {
     let nodes = cell(&["h1", "h2"]).await;
@@ -45,6 +47,7 @@ async fn a_present_layer_is_not_fetched() {
 
 /// The error names the nodes that were asked, and what the user can do. When a node gets the image, the fetch
 /// continues.
+#[testing::needs(root)]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_fetch_waits_until_a_node_has_the_image() {
     let nodes = cell(&["h1", "h2", "h3"]).await;
@@ -66,6 +69,7 @@ async fn a_fetch_waits_until_a_node_has_the_image() {
 }
 
 /// No node has one of the layers: the error names it, and nothing else is fetched.
+#[testing::needs(root)]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_missing_layer_is_named_and_nothing_stays() {
     let nodes = cell(&["h1", "h2"]).await;
@@ -84,6 +88,7 @@ async fn a_missing_layer_is_named_and_nothing_stays() {
     nodes[0].is_empty().await;
 }
 
+#[testing::needs(root)]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_layer_is_not_an_image() {
     let nodes = cell(&["h1", "h2"]).await;
@@ -95,6 +100,7 @@ async fn a_layer_is_not_an_image() {
     nodes[0].is_empty().await;
 }
 
+#[testing::needs(root)]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_name_has_the_same_digest_on_all_nodes() {
     let nodes = cell(&["h1", "h2", "h3"]).await;

@@ -63,6 +63,7 @@ impl Scene {
     }
 }
 
+#[testing::needs(root)]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_layer_is_passed_on_while_it_is_pulled() {
     let scene = Scene::new(&["h1", "h2"], &[LAYER_BYTES], patient()).await;
@@ -76,6 +77,7 @@ async fn a_layer_is_passed_on_while_it_is_pulled() {
     assert_eq!(scene.offsets(), [0]);
 }
 
+#[testing::needs(root)]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_slow_registry_delays_no_image_that_is_in_the_cell() {
     let scene = Scene::new(&["h1", "h2"], &[LAYER_BYTES; 6], patient()).await;
@@ -88,6 +90,7 @@ async fn a_slow_registry_delays_no_image_that_is_in_the_cell() {
 }
 
 /// More layers than a node transfers at a time.
+#[testing::needs(root)]
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_that_start_together_pull_each_layer_once() {
     let scene = Scene::new(&["h1", "h2", "h3", "h4", "h5"], &[1_100_000; 6], patient()).await;
@@ -100,6 +103,7 @@ async fn nodes_that_start_together_pull_each_layer_once() {
     assert_eq!(scene.offsets(), [0; 6]);
 }
 
+#[testing::needs(root)]
 #[tokio::test(flavor = "multi_thread")]
 async fn one_node_continues_a_pull_that_has_ended() {
     for is_lost in [false, true] {
@@ -121,6 +125,7 @@ async fn one_node_continues_a_pull_that_has_ended() {
 }
 
 /// Only the first connection to the registry is held back, and it stays so.
+#[testing::needs(root)]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_is_slower_than_the_registry_is_left() {
     let scene = Scene::new(&["h1", "h2"], &[LAYER_BYTES], timing()).await;
@@ -131,6 +136,7 @@ async fn a_node_that_is_slower_than_the_registry_is_left() {
     assert!(!is_over(&first.borrow()));
 }
 
+#[testing::needs(root)]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_is_not_left_if_the_registry_is_no_faster() {
     let scene = Scene::new(&["h1", "h2"], &[LAYER_BYTES], timing()).await;
@@ -153,6 +159,7 @@ async fn a_node_is_not_left_if_the_registry_is_no_faster() {
 }
 
 /// The disk of the node that pulls changes a byte, which that node does not notice.
+#[testing::needs(root)]
 #[tokio::test(flavor = "multi_thread")]
 async fn wrong_bytes_that_are_passed_on_are_replaced_from_the_registry() {
     let scene = Scene::new(&["h1", "h2", "h3"], &[LAYER_BYTES], patient()).await;

@@ -28,6 +28,7 @@ async fn pull(node: &Node, name: &str) {
     assert!(node.whole(&pulled.digest));
 }
 
+#[testing::needs(root)]
 #[tokio::test(flavor = "multi_thread")]
 async fn with_a_mirror_the_registry_is_not_needed() {
     let (registry, mirror, name, node) = mirrored().await;
@@ -36,6 +37,7 @@ async fn with_a_mirror_the_registry_is_not_needed() {
     assert_eq!(mirror.layers().len(), 1);
 }
 
+#[testing::needs(root)]
 #[tokio::test(flavor = "multi_thread")]
 async fn the_registry_replaces_a_mirror_that_fails() {
     let ways = [
@@ -53,6 +55,7 @@ async fn the_registry_replaces_a_mirror_that_fails() {
     }
 }
 
+#[testing::needs(root)]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_mirror_does_not_get_the_password_of_the_registry() {
     let (registry, mirror, name, node) = mirrored().await;

@@ -30,6 +30,7 @@ async fn pull(node: &Node, name: &str) -> Result<agent::images::PulledImage, pla
     node.images.pull_image(name, None, tell).await
 }
 
+#[testing::needs(root)]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pulled_image_has_a_name_and_an_event() {
     let (fake, name, image, nodes) = one_image(&["h1", "h2"]).await;
@@ -62,6 +63,7 @@ async fn a_pulled_image_has_a_name_and_an_event() {
 }
 
 /// As `covey run compose.yaml` does for `EXPOSE`.
+#[testing::needs(root)]
 #[tokio::test(flavor = "multi_thread")]
 async fn an_image_is_described_without_its_layers() {
     let (fake, name, image, nodes) = one_image(&["h1"]).await;
@@ -70,6 +72,7 @@ async fn an_image_is_described_without_its_layers() {
     assert_eq!((described.layers.len(), fake.layers().len()), (LAYERS.len(), 0));
 }
 
+#[testing::needs(root)]
 #[tokio::test(flavor = "multi_thread")]
 async fn an_interrupted_download_is_resumed() {
     for ranges in [true, false] {
@@ -99,6 +102,7 @@ async fn an_interrupted_download_is_resumed() {
     assert!(asked.iter().any(|range| range.starts_with("bytes=")), "{asked:?}");
 }
 
+#[testing::needs(root)]
 #[tokio::test(flavor = "multi_thread")]
 async fn wrong_content_is_deleted_and_requested_once_more() {
     let (fake, name, image, nodes) = one_image(&["h1"]).await;
@@ -117,6 +121,7 @@ async fn wrong_content_is_deleted_and_requested_once_more() {
     assert_eq!(std::fs::read_dir(partial).unwrap().count(), 0);
 }
 
+#[testing::needs(root)]
 #[tokio::test(flavor = "multi_thread")]
 async fn every_error_says_what_failed_and_why() {
     let (fake, name, _, nodes) = one_image(&["h1"]).await;
@@ -159,6 +164,7 @@ async fn every_error_says_what_failed_and_why() {
 }
 
 /// Token authentication, as on Docker Hub and most others. An expired token is requested again.
+#[testing::needs(root)]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_token_comes_from_the_service_that_the_registry_names() {
     let (fake, name, image, nodes) = one_image(&["h1"]).await;
@@ -172,6 +178,7 @@ async fn a_token_comes_from_the_service_that_the_registry_names() {
 }
 
 /// Users can name any registry, also a malicious one.
+#[testing::needs(root)]
 #[tokio::test(flavor = "multi_thread")]
 async fn endless_answers_are_read_up_to_a_limit() {
     let (fake, name, _, nodes) = one_image(&["h1"]).await;
@@ -190,6 +197,7 @@ async fn endless_answers_are_read_up_to_a_limit() {
     }
 }
 
+#[testing::needs(root)]
 #[tokio::test(flavor = "multi_thread")]
 async fn credentials_are_checked_and_sent_to_all_nodes_but_never_shown() {
     let (fake, name, image, nodes) = one_image(&["h1", "h2"]).await;
@@ -223,6 +231,7 @@ async fn credentials_are_checked_and_sent_to_all_nodes_but_never_shown() {
     assert!(none.message.contains("is not a registry's host[:port]"), "{none}");
 }
 
+#[testing::needs(root)]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_name_that_a_user_pulls_counts_for_him_alone() {
     let (_fake, name, his, nodes) = one_image(&["h1", "h2"]).await;
@@ -239,6 +248,7 @@ async fn a_name_that_a_user_pulls_counts_for_him_alone() {
     assert_eq!(nodes[0].images.resolve_for(&name, Some("ann")).await.unwrap(), newer.to_string());
 }
 
+#[testing::needs(root)]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_run_gives_a_name_only_to_the_image_that_has_it_at_the_registry() {
     let (_fake, name, real, nodes) = one_image(&["h1"]).await;

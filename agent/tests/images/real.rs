@@ -130,7 +130,8 @@ impl Registry {
     }
 }
 
-#[testing::needs(tools)]
+#[testing::needs(root)]
+#[testing::needs(root, tools)]
 #[tokio::test(flavor = "multi_thread")]
 async fn an_image_of_a_registry_without_tls() {
     let nodes = cell(&["elsewhere"]).await;
@@ -150,7 +151,8 @@ async fn an_image_of_a_registry_without_tls() {
     assert_eq!(elsewhere[0].images.resolve(&unknown).await.unwrap_err().code, "not_found");
 }
 
-#[testing::needs(tools)]
+#[testing::needs(root)]
+#[testing::needs(root, tools)]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_registry_with_tls_and_credentials() {
     let elsewhere = cell(&["elsewhere"]).await;

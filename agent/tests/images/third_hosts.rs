@@ -94,6 +94,7 @@ async fn pull_with_token_of(service: String) -> Refusal {
     .await
 }
 
+#[testing::needs(root)]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_token_may_have_either_name_or_both_but_not_any_length() {
     let answers: [(Value, &str); 5] = [
@@ -111,6 +112,7 @@ async fn a_token_may_have_either_name_or_both_but_not_any_length() {
     }
 }
 
+#[testing::needs(root)]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_host_that_redirects_to_itself_does_not_get_the_authorization() {
     let store = Host::start(None, |path, _| if path == "/first" { redirect("/second") } else { NOT_FOUND });
@@ -120,6 +122,7 @@ async fn a_host_that_redirects_to_itself_does_not_get_the_authorization() {
     assert_eq!(store.asked(), [("/first".into(), false), ("/second".into(), false)]);
 }
 
+#[testing::needs(root)]
 #[tokio::test(flavor = "multi_thread")]
 async fn only_the_registry_can_name_a_token_service() {
     let service = Host::start(None, |_, _| NOT_FOUND);
@@ -130,12 +133,14 @@ async fn only_the_registry_can_name_a_token_service() {
     assert_eq!((store.asked().len(), service.asked().len()), (1, 0));
 }
 
+#[testing::needs(root)]
 #[tokio::test(flavor = "multi_thread")]
 async fn redirects_end() {
     let refusal = pull(|_| redirect("/again")).await;
     assert!(refusal.message.contains("redirects more than 10 times"), "{refusal}");
 }
 
+#[testing::needs(root)]
 #[tokio::test(flavor = "multi_thread")]
 async fn the_token_service_of_a_registry_without_tls_is_verified() {
     let forged = rcgen::generate_simple_self_signed(["127.0.0.1".to_string()]).unwrap();

@@ -36,6 +36,7 @@ fn index(fake: &Fake, tag: &str, variants: &[(&str, Digest)]) -> (String, Digest
     (format!("{}/team/web:{tag}", fake.host), Digest::of(document.as_bytes()))
 }
 
+#[testing::needs(root)]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_name_stands_for_the_same_index_after_a_run_and_after_a_pull() {
     let (fake, amd, nodes) = registry().await;
@@ -60,6 +61,7 @@ async fn a_name_stands_for_the_same_index_after_a_run_and_after_a_pull() {
     }
 }
 
+#[testing::needs(root)]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_job_can_have_an_image_that_the_asked_node_cannot_pull() {
     let (fake, _, nodes) = registry().await;
@@ -77,6 +79,7 @@ async fn a_job_can_have_an_image_that_the_asked_node_cannot_pull() {
     assert!(refusal.message.ends_with("there is linux/s390x"), "{refusal}");
 }
 
+#[testing::needs(root)]
 #[tokio::test(flavor = "multi_thread")]
 async fn the_config_names_the_architecture_of_an_image_without_an_index() {
     let (fake, _, nodes) = registry().await;

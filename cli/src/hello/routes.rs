@@ -273,10 +273,14 @@ async fn alloc(state: Arc<State>, query: Query<'_>) -> Result<Answer, String> {
     let mib: usize = query.number("mib", None)?;
     // Writing to the memory can take long under memory pressure, and health checks must be answered meanwhile.
     aside(move || {
+        // Copying whole pages is fast in an unoptimised build too, unlike filling byte by byte.
+        let page = [1u8; 4096];
         for _ in 0..mib {
             let mut block = Vec::new();
             block.try_reserve_exact(MIB).map_err(|why| format!("no memory: {why}"))?;
-            block.resize(MIB, 1u8);
+            while block.len() < MIB {
+                block.extend_from_slice(&page);
+            }
             state.kept.lock().unwrap_or_else(PoisonError::into_inner).push(block);
             state.kept_bytes.fetch_add(MIB as u64, Ordering::Relaxed);
         }

@@ -122,7 +122,7 @@ fn a_snapshot_answers_as_the_cell_did() {
     let text = std::fs::read_to_string(&saved).unwrap();
     std::fs::write(&saved, &text[..text.len() / 2]).unwrap();
     assert_says(&node, &as_it_is, "is not a complete snapshot");
-    std::fs::write(&saved, text.replace("\"format\":1", "\"format\":2")).unwrap();
+    std::fs::write(&saved, text.replace("\"format\":2", "\"format\":3")).unwrap();
     assert_says(&node, &as_it_is, "newer format");
 }
 

@@ -303,6 +303,7 @@ mod tests {
         fs::read_to_string("/proc/thread-self/mountinfo").unwrap().lines().count()
     }
 
+    #[testing::needs(root)]
     #[test]
     fn options_in_one_page() {
         own_mounts();
@@ -314,6 +315,7 @@ mod tests {
         assert!(target.join("a").exists() && target.join("b").exists());
     }
 
+    #[testing::needs(root)]
     #[test]
     fn idmapped_layers_attached_for_a_moment() {
         own_mounts();

@@ -71,6 +71,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
+    #[testing::needs(root)]
     #[test]
     fn a_capability_is_restored() {
         let has = || get().unwrap()[0].effective & (1 << SYS_ADMIN) != 0;

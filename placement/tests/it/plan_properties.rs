@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::world::{World, ended, job, report};
+use placement::preemption::Victim;
 use placement::{
     ids::{NodeId, TaskKey, Uid},
     intent::Verdict,
@@ -197,9 +198,16 @@ fn present(world: &World) -> Vec<(TaskKey, String, bool)> {
         .collect()
 }
 
+/// What a plan adds to a node for one task, and the tasks that it preempts for that.
+struct Claim<'a> {
+    band: Band,
+    amounts: &'a Resources,
+    victims: &'a [Victim],
+}
+
 /// Production fits by its limits, whatever else runs. Other tasks fit beside the predicted usage and all earlier
-/// promises.
-fn enough(node: &NodeView, asked: Vec<(Band, &Resources)>) -> Result<(), TestCaseError> {
+/// promises, once their victims have ended.
+fn enough(node: &NodeView, claims: &[Claim<'_>]) -> Result<(), TestCaseError> {
     let Some(info) = &node.info else { return Ok(()) };
     for resource in [CPU, MEMORY] {
         let limit = |prod: bool| -> u64 {
@@ -211,9 +219,10 @@ fn enough(node: &NodeView, asked: Vec<(Band, &Resources)>) -> Result<(), TestCas
         let (mut prod, limits) = (limit(true), limit(true) + limit(false));
         let open = limits - node.allocations.limits().get(resource);
         let mut all = node.allocations.predicted.as_ref().map_or(limits, |p| p.peak.get(resource) + open);
-        for (band, amounts) in &asked {
+        for Claim { band, amounts, victims } in claims {
             let amount = amounts.get(resource);
-            all += amount;
+            let freed: u64 = victims.iter().map(|victim| node.tasks[&victim.key].limit.get(resource)).sum();
+            all = all.saturating_sub(freed) + amount;
             prod += if band.is_prod() { amount } else { 0 };
             let held = if band.is_prod() { prod } else { all };
             let fits = amount == 0 || held <= info.capacity.get(resource);
@@ -225,10 +234,16 @@ fn enough(node: &NodeView, asked: Vec<(Band, &Resources)>) -> Result<(), TestCas
 
 fn check(world: &World, plan: &Plan) -> Result<(), TestCaseError> {
     for (id, node) in &world.view.nodes {
-        let amends = plan.updates.iter().filter(|a| a.node == *id).map(|a| (a.spec.band, &a.added));
-        let offers = plan.offers.iter().filter(|o| o.node == *id).map(|o| (o.spec.band, &o.spec.limit));
-        let asked = amends.chain(offers).collect();
-        enough(node, asked)?;
+        let updates = plan.updates.iter().filter(|update| update.node == *id);
+        let updates =
+            updates.map(|update| Claim { band: update.spec.band, amounts: &update.added, victims: &[] });
+        let offers = plan.offers.iter().filter(|offer| offer.node == *id);
+        let offers = offers.map(|offer| Claim {
+            band: offer.spec.band,
+            amounts: &offer.spec.limit,
+            victims: &offer.victims,
+        });
+        enough(node, &updates.chain(offers).collect::<Vec<_>>())?;
     }
     let mut offered = BTreeSet::new();
     let present = present(world);

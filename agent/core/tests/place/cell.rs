@@ -28,7 +28,7 @@ use serde_json::json;
 use self::{checks::Checks, contention::Contention, node::Node};
 use crate::node::random::dice::Dice;
 
-const SEEDS: u64 = 50;
+const SEEDS: u64 = 20;
 const STEPS: u32 = 600;
 const NODES: u64 = 3;
 

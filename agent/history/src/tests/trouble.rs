@@ -41,6 +41,7 @@ fn a_damaged_file_is_replaced_and_its_copy_answers() {
     }
 }
 
+#[testing::needs(root)]
 #[test]
 fn the_history_gives_way_on_a_full_disk_and_goes_on_in_memory() {
     const KEPT_FREE: i64 = 2 << 20;

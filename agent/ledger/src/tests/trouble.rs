@@ -257,6 +257,7 @@ impl Drop for Small {
     }
 }
 
+#[testing::needs(root)]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_full_disk_refuses_and_goes_on_when_there_is_room() {
     let small = Small::new("6m");

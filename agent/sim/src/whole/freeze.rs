@@ -121,7 +121,6 @@ async fn scenario() -> Result<u64, String> {
 
 #[test]
 fn a_frozen_cell_does_only_what_is_asked_and_converges_after_the_thaw() {
-    ledger::assume_level(NEWER);
     let (seeds, orders) = (seeds(20), Mutex::new(0));
     let count = seeds.clone().count();
     let failed = run_seeds(seeds, |seed| {

@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeMap, env, fs};
 
-use super::{machine::NEWER, replay_command, rules::Rule, scenario, world::TraceMode};
+use super::{replay_command, rules::Rule, scenario, world::TraceMode};
 use crate::{runtime::run, seeds::run_seeds};
 
 const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/whole/planted_seeds.txt");
@@ -72,7 +72,6 @@ fn search(rule: Rule) -> u64 {
 
 #[test]
 fn without_any_one_rule_its_stored_seed_fails_a_check() {
-    ledger::assume_level(NEWER);
     let stored = fs::read_to_string(FILE).unwrap();
     let lines = stored.lines().map(|line| line.split_once(' ').unwrap());
     let mut seeds: BTreeMap<String, u64> =

@@ -46,6 +46,8 @@ impl Simulation {
     ) -> Simulation {
         let cell = Cell::of(size + late, placement::voters::target_size(size as usize) as u64).await;
         let world = World::new(cell.net.clone(), telling, remove);
+        // All simulated nodes share this process, so it must be able to read the entries of the newer ones.
+        ledger::assume_level(NEWER);
         let level = level.unwrap_or_else(|| if chance(750) { NEWER } else { 1 });
         let mut simulation = Simulation { cell, world, level, last_machine_group: 1 << 40 };
         let found = Command::CreateCell {

@@ -265,7 +265,6 @@ async fn faults(mode: TraceMode, bug: Option<Bug>) -> Result<Vec<(Fault, i64)>, 
 
 #[test]
 fn a_strict_singleton_never_runs_twice_and_soon_again() {
-    ledger::assume_level(NEWER);
     let (seeds, worst) = (seeds(5), Mutex::new(BTreeMap::<Fault, i64>::new()));
     let count = seeds.clone().count();
     let mode = if count == 1 { TraceMode::Print } else { TraceMode::Off };
@@ -286,7 +285,6 @@ fn a_strict_singleton_never_runs_twice_and_soon_again() {
 
 #[test]
 fn a_lease_that_is_not_kept_is_noticed() {
-    ledger::assume_level(NEWER);
     for bug in [Bug::ShimIgnoresLease, Bug::PlacerWaitsHalf] {
         let found = run_seeds(0..100, |seed| run(seed, faults(TraceMode::Off, Some(bug))).0.map(drop));
         // While the node is not gone, the check of all copies notices it first.

@@ -181,7 +181,7 @@ fn lies(attacker: &mut Attacker, n1: &Node<'_>, other: &Value) {
         })
     };
     let node = json!({
-        "id": attacker.placer.id, "name": "n1", "addr": "", "version": "liar", "labels": {"node": "n1", "node.role": "full", "zone": "safe"},
+        "id": attacker.placer.id, "name": "n1", "addr": "", "version": "liar", "ledger_level": 1, "labels": {"node": "n1", "node.role": "full", "zone": "safe"},
         "capacity": {"cpu_milli": 64_000, "memory_bytes": 1u64 << 40, "gpu": 8},
         "volumes": {"root/other": {"0": {"generation": newer, "names": ["data"]}}},
     });

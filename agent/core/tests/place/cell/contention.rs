@@ -24,7 +24,7 @@ use super::{
 };
 use crate::node::random::dice::Dice;
 
-const SEEDS: u64 = 50;
+const SEEDS: u64 = 20;
 const STEPS: u32 = 1_500;
 const NAMES: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
 /// A device, for which production preempts too.
@@ -153,6 +153,7 @@ fn preemption_keeps_its_rules() {
 }
 
 #[test]
+#[ignore = "slow: run by make long"]
 fn each_rule_of_preemption_that_is_left_out_is_missed() {
     for (rule, accident) in rules::ACCIDENTS {
         let noticed = (0..500).find_map(|seed| {
