@@ -145,6 +145,14 @@ pub(super) async fn catch_up(services: &Services) {
     let _ = timeout(CATCH_UP_TIMEOUT, caught_up).await;
 }
 
+/// Whether this node has just become the placer, and has not received its own report yet. The node flushes its promise to the
+/// new placer before it reports, which can take long on a busy disk.
+async fn awaits_own_report(services: &Services) -> bool {
+    let me = services.cell.me();
+    let status = services.placer.read(move |core| Some(core.view()?.1.nodes.get(&me)?.status));
+    status.await.flatten() == Some(NodeStatus::NotReported)
+}
+
 /// This node's answer, if it is the placer. It contains all changes that were acknowledged before (PROTOCOL 140).
 pub(super) async fn as_placer(services: &Services, read: &Read) -> Result<Value, ForwardError> {
     let cell = &services.cell;
@@ -154,6 +162,10 @@ pub(super) async fn as_placer(services: &Services, read: &Read) -> Result<Value,
     }
     let applied = services.cell.state().applied;
     catch_up(services).await;
+    if awaits_own_report(services).await {
+        // The caller falls back to the nodes' snapshots, which show this node's tasks as they are instead of as unknown.
+        return Err(not_placer());
+    }
     if let Read::Survey(part, reader) = read {
         let answer = survey::as_placer(services, part.clone(), reader.clone()).await;
         return Ok(answer.ok_or_else(not_placer)??);

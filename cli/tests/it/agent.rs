@@ -98,6 +98,27 @@ fn an_agent_adopts_running_containers_and_does_not_start_without_its_ledger() {
 
 #[testing::needs(root, tools)]
 #[test]
+fn an_agent_that_restarts_on_a_slow_disk_never_shows_its_own_task_as_unknown() {
+    let mut node = support::node::Node::start("cpu=1");
+    node.run_job("name = 'web'\ntask = { image = 'hello:1', settle = '0s', ports = ['http'] }");
+    kill(&node.agent, Signal::SIGKILL);
+    node.agent.wait().unwrap();
+
+    // strace delays each flush by 250 ms. With `--daemonize`, the child of this test is the agent and not strace.
+    let mut slow = Command::new("strace");
+    slow.args(["--daemonize", "--follow-forks", "--detach-on=execve", "--output=/dev/null"]);
+    slow.args(["--trace=fdatasync", "--inject=fdatasync:delay_enter=250ms", support::binary()]);
+    slow.args(agent(node.dir.path()).get_args()).env("COVEY_SOCKET", node.dir.path().join("agent.sock"));
+    node.agent = support::agent(&mut slow);
+    crate::access::until("the placer responds", || {
+        let task = node.json(&["task", "web/0", "--json"]);
+        assert_eq!(task["state"], "running", "{task}");
+        task["stale"] == false
+    });
+}
+
+#[testing::needs(root, tools)]
+#[test]
 fn the_next_agent_knows_which_tasks_are_ready() {
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path();
