@@ -6,7 +6,7 @@ use std::{
     process::{Child, Output},
 };
 
-use crate::support::{self, command, kill};
+use crate::support::{self, cgroups_of, command, kill};
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
@@ -46,23 +46,6 @@ fn processes_of(path: &str) -> Vec<String> {
         .map(|line| String::from_utf8_lossy(&line).replace('\0', " "))
         .filter(|line| line.contains(path))
         .collect()
-}
-
-/// Directories below the cgroup mounts whose names contain `id`.
-fn cgroups_of(id: &str) -> Vec<String> {
-    let mut found = Vec::new();
-    let mut open = vec![Path::new("/sys/fs/cgroup").to_path_buf()];
-    while let Some(dir) = open.pop() {
-        // Other tests create and delete cgroups at the same time.
-        let inner = fs::read_dir(&dir).into_iter().flatten().flatten();
-        for path in inner.filter(|e| e.file_type().is_ok_and(|kind| kind.is_dir())).map(|e| e.path()) {
-            if path.to_string_lossy().contains(id) {
-                found.push(path.display().to_string());
-            }
-            open.push(path);
-        }
-    }
-    found
 }
 
 #[testing::needs(root, tools)]

@@ -4,7 +4,7 @@
 pub(crate) mod node;
 
 use std::{
-    env,
+    env, fs,
     io::{BufRead, BufReader, Read},
     path::Path,
     process::{Child, Command, Output, Stdio},
@@ -69,4 +69,21 @@ pub(crate) fn kill(agent: &Child, signal: Signal) {
 
 pub(crate) fn json(output: &Output) -> Value {
     serde_json::from_slice(&output.stdout).unwrap_or_else(|why| panic!("{why}: {output:?}"))
+}
+
+/// Directories below the cgroup mounts whose paths contain `id`.
+pub(crate) fn cgroups_of(id: &str) -> Vec<String> {
+    let mut found = Vec::new();
+    let mut open = vec![Path::new("/sys/fs/cgroup").to_path_buf()];
+    while let Some(dir) = open.pop() {
+        // Other tests create and delete cgroups at the same time.
+        let inner = fs::read_dir(&dir).into_iter().flatten().flatten();
+        for path in inner.filter(|e| e.file_type().is_ok_and(|kind| kind.is_dir())).map(|e| e.path()) {
+            if path.to_string_lossy().contains(id) {
+                found.push(path.display().to_string());
+            }
+            open.push(path);
+        }
+    }
+    found
 }

@@ -47,15 +47,13 @@ impl Node {
         let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap();
         let bundles = data.join("bundles").display().to_string();
         left.extend(mounts.lines().filter(|line| line.contains(&bundles)).map(String::from));
+        let cgroups = super::cgroups_of(&tree);
         for band in ["monitoring", "production", "spare/batch", "spare/free"] {
-            for hierarchy in fs::read_dir("/sys/fs/cgroup").unwrap().flatten() {
-                let dir = hierarchy.path().join(&tree).join(band);
-                let runs = fs::read_dir(dir).into_iter().flatten().flatten();
-                left.extend(runs.filter(|e| e.path().is_dir()).map(|e| e.path().display().to_string()));
-            }
+            let in_band = format!("/{tree}/{band}/");
+            left.extend(cgroups.iter().filter(|path| path.contains(&in_band)).cloned());
             for process in fs::read_dir("/proc").unwrap().flatten() {
                 let cgroups = fs::read_to_string(process.path().join("cgroup")).unwrap_or_default();
-                if cgroups.contains(&format!("/{tree}/{band}/")) {
+                if cgroups.contains(&in_band) {
                     left.push(process.path().display().to_string());
                 }
             }

@@ -190,9 +190,9 @@ fn a_v2_host_shows_a_container_its_own_cgroup_and_no_other() {
 }
 
 /// The files in which the JVM, Go's runtime and others look for their limits.
-#[testing::needs(root, tools)]
+#[testing::needs(root, tools, cgroup_v1)]
 #[test]
-fn a_v1_host_shows_a_container_its_own_limits() {
+fn on_cgroup_v1_a_container_sees_its_own_limits() {
     let world = World::new();
     let run = world.run(
         "own",

@@ -8,10 +8,23 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use oci::cgroup::{Band, Limits, OutOfMemory, Placement};
+use oci::cgroup::{Band, Limits, OutOfMemory, Placement, UNIFIED};
 use oci::container;
 
 use crate::container::world::{Running, World, read};
+
+/// The kernel gives an idle cgroup this weight, on the scale of cgroup v1.
+const IDLE_SHARES: u64 = 3;
+
+/// The directory that contains the placement's band, in the hierarchy that has this controller.
+fn tree_of<'a>(placement: &'a Placement, controller: &str) -> &'a Path {
+    placement.trees.get(controller).unwrap_or_else(|| &placement.trees[UNIFIED])
+}
+
+/// Chooses the file name or value that applies to this machine's version of cgroups.
+fn by_version<T>(v1: T, v2: T) -> T {
+    if Path::new("/sys/fs/cgroup/cgroup.controllers").exists() { v2 } else { v1 }
+}
 
 #[testing::needs(root, tools)]
 #[test]
@@ -37,9 +50,10 @@ fn cpu_has_a_ceiling_and_a_weight() {
     run.config.limits.cpu_milli = Some(100);
     let placement = run.config.cgroup.clone();
     let running = run.start();
-    let cpu = placement.trees["cpu"].join("batch/spin");
-    assert_eq!(read(cpu.join("cpu.cfs_quota_us")), "10000\n");
-    assert_eq!(read(cpu.join("cpu.shares")), "102\n");
+    let cpu = tree_of(&placement, "cpu").join("batch/spin");
+    let quota = cpu.join(by_version("cpu.cfs_quota_us", "cpu.max"));
+    assert_eq!(read(&quota), by_version("10000\n", "10000 100000\n"));
+    assert_eq!(read(cpu.join(by_version("cpu.shares", "cpu.weight"))), by_version("102\n", "10\n"));
     let start = std::time::Instant::now();
     while placement.counters().throttled_us < Some(200_000) {
         assert!(start.elapsed().as_secs() < 60, "never held back");
@@ -53,13 +67,14 @@ fn cpu_has_a_ceiling_and_a_weight() {
     placement
         .apply(&Limits { cpu_milli: Some(500), memory_bytes: Some(128 << 20), ..Limits::default() })
         .unwrap();
-    assert_eq!(read(cpu.join("cpu.cfs_quota_us")), "50000\n");
-    let memory_limit = placement.trees["memory"].join("batch/spin/memory.limit_in_bytes");
+    assert_eq!(read(&quota), by_version("50000\n", "50000 100000\n"));
+    let memory = tree_of(&placement, "memory").join("batch/spin");
+    let memory_limit = memory.join(by_version("memory.limit_in_bytes", "memory.max"));
     assert_eq!(read(memory_limit.clone()), format!("{}\n", 128 << 20));
     placement.apply(&Limits { memory_bytes: Some(32 << 20), pids: Some(7), ..Limits::default() }).unwrap();
-    assert_eq!(read(cpu.join("cpu.cfs_quota_us")), "-1\n");
+    assert_eq!(read(&quota), by_version("-1\n", "max 100000\n"));
     assert_eq!(read(memory_limit), format!("{}\n", 32 << 20));
-    assert_eq!(read(placement.trees["pids"].join("batch/spin/pids.max")), "7\n");
+    assert_eq!(read(tree_of(&placement, "pids").join("batch/spin/pids.max")), "7\n");
     container::remove(&running.bundle).unwrap();
 }
 
@@ -108,9 +123,14 @@ fn the_tree_has_bands_with_weights_and_is_listed_killed_and_cleared() {
     let mut world = World::new();
     let running = world.run("one", "sleep 1000 & sleep 1000").start();
     let trees: BTreeSet<PathBuf> = world.tree.placement(Band::Batch, "one").trees.into_values().collect();
+    let production = world.tree.placement(Band::Production, "one");
     let shares = |band: &str| -> u64 {
-        let tree = world.tree.placement(Band::Production, "one").trees["cpu"].clone();
-        read(tree.join(band).join("cpu.shares")).trim().parse().unwrap()
+        let dir = tree_of(&production, "cpu").join(band);
+        if read(dir.join("cpu.idle")) == "1\n" {
+            return IDLE_SHARES;
+        }
+        let weight: u64 = read(dir.join(by_version("cpu.shares", "cpu.weight"))).trim().parse().unwrap();
+        by_version(weight, weight * 1024 / 100)
     };
     assert!(shares("monitoring") > shares("production"));
     assert!(shares("spare/batch") > shares("spare/free"));
@@ -171,11 +191,11 @@ fn devices_are_denied_by_a_list_or_by_a_program() {
             .unwrap();
     }
     // Hybrid hosts use the v1 controller, pure v2 hosts only the BPF program.
-    let v1 = world.tree.placement(Band::Batch, "devices");
-    assert!(v1.trees.contains_key("devices"));
-    let mut v2 = v1.clone();
-    v2.trees.retain(|key, _| key == "unified");
-    for placement in [v1, v2] {
+    let native = world.tree.placement(Band::Batch, "devices");
+    assert!(native.trees.contains_key(by_version("devices", UNIFIED)));
+    let mut only_v2 = native.clone();
+    only_v2.trees.retain(|key, _| key == UNIFIED);
+    for placement in [native, only_v2] {
         placement.create().unwrap();
         let open = |name: &str| {
             let inside = placement.clone();
@@ -196,8 +216,8 @@ fn devices_are_denied_by_a_list_or_by_a_program() {
 #[test]
 fn an_oom_kill_for_a_cgroup_above_is_not_blamed_on_the_run() {
     let world = World::new();
-    let band = world.tree.placement(Band::Batch, "all").trees["memory"].join("batch");
-    fs::write(band.join("memory.limit_in_bytes"), (96 << 20).to_string()).unwrap();
+    let band = tree_of(&world.tree.placement(Band::Batch, "all"), "memory").join("batch");
+    fs::write(band.join(by_version("memory.limit_in_bytes", "memory.max")), (96 << 20).to_string()).unwrap();
     let big = |name: &str, script: &str| {
         let mut run = world.run(name, script);
         run.config.limits.memory_bytes = Some(80 << 20);
@@ -213,7 +233,7 @@ fn an_oom_kill_for_a_cgroup_above_is_not_blamed_on_the_run() {
          until [ -e /tmp/go ]; do sleep 0.05; done; probe memory 60; exit $?",
     );
     cached.wait_for("cached\n");
-    let peak: u64 = read(band.join("cached/memory.max_usage_in_bytes")).trim().parse().unwrap();
+    let peak = cached.bundle.config().unwrap().cgroup.counters().memory_peak.unwrap();
     assert!(peak > 72 << 20, "{peak}");
     let holder = big("holder", "dd if=/dev/zero of=/dev/shm/file bs=1M count=50; echo held; sleep 1000");
     holder.wait_for("held\n");
@@ -261,7 +281,6 @@ fn said(program: &str, args: &[&str]) -> Option<String> {
 
 /// A task's memory is not swapped out when memory above it is short: it stays visible, and another task must free
 /// some.
-#[testing::needs(root, tools)]
 #[testing::needs(root, tools, swap)]
 #[test]
 fn memory_is_not_swapped_out() {
@@ -299,6 +318,7 @@ fn batch_and_free_tasks_cannot_take_all_processes_of_the_node() {
     let number = |path: &Path| read(path).trim().parse::<u64>().unwrap();
     let of_kernel = |name| number(&Path::new("/proc/sys/kernel").join(name));
     let all = of_kernel("pid_max").min(of_kernel("threads-max"));
-    let both = &world.tree.placement(Band::Free, "any").trees["pids"];
+    let placement = world.tree.placement(Band::Free, "any");
+    let both = tree_of(&placement, "pids");
     assert_eq!(["pids.max", "free/pids.max"].map(|file| number(&both.join(file))), [all / 2, all / 4]);
 }

@@ -43,7 +43,9 @@ impl World {
     pub fn new() -> World {
         let dir = tempfile::Builder::new().prefix("covey-oci-").tempdir().unwrap();
         let node = format!("test-{}-{}", std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
-        let (tree, warnings) = Tree::open(&node);
+        let (tree, mut warnings) = Tree::open(&node);
+        // On cgroup v2 the tests share a cgroup with the rest of the login session, so the tree is created further up.
+        warnings.retain(|warning| !warning.problem.starts_with("other processes share"));
         assert_eq!(warnings, []);
         let layer = dir.path().join("layer");
         for sub in ["bin", "etc", "tmp", "proc", "sys", "dev"] {
