@@ -66,7 +66,7 @@ static KNOWN: OnceLock<u32> = OnceLock::new();
 
 /// The newest ledger level that this process knows.
 pub fn known_level() -> u32 {
-    *KNOWN.get_or_init(|| LEVEL)
+    KNOWN.get().copied().unwrap_or(LEVEL)
 }
 
 /// Sets the newest level that this process knows. It must be called before a ledger is opened.

@@ -8,7 +8,6 @@ use std::net::IpAddr;
 use std::ops::Deref;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread::{panicking, sleep};
 use std::time::{Duration, Instant};
 
@@ -21,14 +20,11 @@ const TIMEOUT: Duration = Duration::from_secs(90);
 const VM_TIMEOUT: Duration = Duration::from_secs(240);
 /// Poll interval for conditions without a notification.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Scenarios in one process (`cargo test`) run one after another, because each needs the whole machine.
-static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
 
 /// A cell on the hosts of a lab, removed when dropped. If the test has failed, the state of all nodes is printed first.
 pub(crate) struct Cell {
     lab: Lab,
     timeout: Duration,
-    _alone: MutexGuard<'static, ()>,
 }
 
 /// A task as `covey tasks` lists it.
@@ -96,14 +92,13 @@ impl Cell {
         hosts: u32,
         timeout: Duration,
     ) -> Self {
-        let alone = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
         remove_leftovers(story);
         let name = format!("{story}-{}", std::process::id());
         let mut config = kind(&name, hosts, test_vms::binary::covey().unwrap());
         config.racks = 3;
         config.covey_lab = env!("CARGO_BIN_EXE_covey-lab").into();
         config.progress = |what| println!("{what}");
-        let cell = Self { lab: Lab::create(&config).unwrap(), timeout, _alone: alone };
+        let cell = Self { lab: Lab::create(&config).unwrap(), timeout };
         let times = cell.form_cell().unwrap();
         println!("formed: {times:?}");
         cell
