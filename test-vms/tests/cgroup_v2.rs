@@ -48,7 +48,8 @@ command = ["/hello", "--listen", ":${PORT_http}"]
 cpu     = "250m"
 memory  = "64MiB"
 ports   = ["http"]
-health  = { http = "/healthz", port = "http" }
+# The emulated server responds late while it allocates. A failed check would then stop it before the kernel does.
+health  = { http = "/healthz", port = "http", timeout = "60s", interval = "1h", start = "1h" }
 END
 covey run limited.toml --wait --timeout 240s || give_up "does not run"
 covey task limited/0 --json > /tmp/task
