@@ -35,6 +35,16 @@ fn passes(script: &str, kernel_args: &'static str) {
 
 #[test]
 #[ignore = "needs the package: make test-deb"]
+fn the_package_has_at_most_10_mb_and_its_binary_at_most_25_mb() {
+    let target = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target");
+    for (file, limit) in [("debian/covey_amd64.deb", 10_000_000), ("dist/covey-amd64", 25_000_000)] {
+        let size = target.join(file).metadata().unwrap().len();
+        assert!(size <= limit, "{file} has {size} bytes");
+    }
+}
+
+#[test]
+#[ignore = "needs the package: make test-deb"]
 fn the_package_works_with_cgroup_v2() {
     is_installed_upgraded_and_removed("");
 }

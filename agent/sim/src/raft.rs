@@ -178,7 +178,7 @@ fn nothing_acknowledged_is_lost_and_the_ledger_comes_back() {
     });
     let all = all.into_inner().unwrap();
     println!("{count} seeds: {all:?}");
-    if count > 100 {
+    if count >= 50 {
         // The runs must have tested something.
         assert!(all.acknowledged > 10 * count, "{all:?}");
         assert!(all.elections > 2 * count, "{all:?}");

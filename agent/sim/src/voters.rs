@@ -421,10 +421,12 @@ fn voters_follow_the_nodes_and_nothing_is_lost() {
     });
     let all = all.into_inner().unwrap();
     println!("{count} seeds: {all:?}");
-    if count >= 100 {
+    if count >= 10 {
         // The runs must have tested something.
         assert!(all.steps.done > 20 * count, "{all:?}");
         assert!(all.elections > 3 * count, "{all:?}");
+    }
+    if count >= 100 {
         assert!(all.steps.finished > 0, "no change was left half done: {all:?}");
     }
 }

@@ -86,6 +86,31 @@ fn the_socket_answers_root_as_the_command_line_does_and_refuses_others() {
     assert!(cell::text(&node.covey(&["ui", "--on-node"])).contains("start its agent with --http"));
 }
 
+/// The scenario `metrics` does this with a real Prometheus.
+#[testing::needs(root, tools)]
+#[test]
+fn a_metrics_token_reads_metrics_and_targets_but_no_jobs() {
+    own_network();
+    let temp = tempfile::tempdir().unwrap();
+    let options = ["--http", "127.0.0.1:7412"];
+    let node = cell::Node::start_version(temp.path(), "n1", "127.0.0.1:7411", &options, "", LEVEL);
+    node.together(&["n1"]);
+    let created = node.json(&["token", "--metrics", "--json"]);
+    let token = created["token"].as_str().unwrap();
+    let get = |path: &str, token: &str| {
+        let mut curl = curl();
+        curl.arg("--cacert").arg(temp.path().join("n1/http-cert.pem"));
+        curl.args(["--write-out", "status %{http_code}", "--oauth2-bearer", token]);
+        cell::text(&curl.arg(format!("https://127.0.0.1:7412{path}")).output().unwrap())
+    };
+    let metrics = get("/metrics", token);
+    assert!(metrics.contains("covey_cell_has_placer{node=\"n1\"} 1"), "{metrics}");
+    access::until("the node is a target", || get("/metrics/nodes", token).contains("\"127.0.0.1:7412\""));
+    assert!(get("/metrics", "wrong").ends_with("status 401"));
+    assert!(get("/v1/jobs", token).ends_with("status 401"));
+    node.end(Signal::SIGTERM);
+}
+
 #[testing::needs(root, tools)]
 #[test]
 fn keys_have_the_rights_of_their_maker_and_survive_a_restart_of_the_agent() {
