@@ -2,11 +2,13 @@
 
 use std::fmt::Write as _;
 use std::fs;
-use std::process::{Command, Stdio};
+use std::path::Path;
+use std::process::Command;
 use std::time::Instant;
 
 use test_vms::{Error, Result, binary, scratch};
 
+use crate::peers::output;
 use crate::report::{Row, Unit, millis};
 use crate::samples::Samples;
 
@@ -41,27 +43,31 @@ pub(crate) fn run(count: usize) -> Result<Vec<Row>> {
             writeln!(first, "job(service_{file}_{n}(\"7\"), name = \"job-{job}\", count = {})", job % 5 + 1);
     }
     write(dir.path(), "all.star", &first)?;
-    let mut times = Samples::default();
+    write(dir.path(), "one.star", "job(name = \"one\", task = dict(image = \"app:7\"))\n")?;
+    let mut large = Samples::default();
+    let mut small = Samples::default();
     for _ in 0..count {
-        let begun = Instant::now();
-        let output = Command::new(binary::covey()?)
-            .arg("render")
-            .arg(dir.path().join("all.star"))
-            .arg("--json")
-            .stdin(Stdio::null())
-            .output()
-            .map_err(|why| Error::Missing(format!("covey render: {why}")))?;
-        times.push(millis(begun.elapsed()));
-        let jobs = String::from_utf8_lossy(&output.stdout).matches("\"name\"").count();
-        if jobs != JOBS {
-            let said = String::from_utf8_lossy(&output.stderr).into_owned();
-            return Err(Error::Missing(format!("{jobs} jobs instead of {JOBS}: {said}")));
-        }
+        large.push(render_ms(&dir.path().join("all.star"), JOBS)?);
+        small.push(render_ms(&dir.path().join("one.star"), 1)?);
     }
     let what = format!("evaluation of {JOBS} jobs in 10,000 lines of Starlark, worst");
-    Ok(vec![Row::new(what, times.max(), Unit::Milliseconds).at_most(MAX_MS)])
+    let row = Row::new(what, large.max(), Unit::Milliseconds);
+    Ok(vec![row.against("one job in one line", small.max()).at_most(MAX_MS)])
 }
 
-fn write(dir: &std::path::Path, name: &str, text: &str) -> Result<()> {
+/// How long `covey render` takes for a file, which must define the expected number of jobs.
+fn render_ms(file: &Path, expected_jobs: usize) -> Result<f64> {
+    let mut command = Command::new(binary::covey()?);
+    let begun = Instant::now();
+    let documents = output(command.arg("render").arg(file).arg("--json"))?;
+    let took = millis(begun.elapsed());
+    let jobs = documents.matches("\"name\"").count();
+    if jobs != expected_jobs {
+        return Err(Error::Missing(format!("covey render printed {jobs} jobs instead of {expected_jobs}")));
+    }
+    Ok(took)
+}
+
+fn write(dir: &Path, name: &str, text: &str) -> Result<()> {
     fs::write(dir.join(name), text).map_err(|why| Error::Missing(format!("cannot write {name}: {why}")))
 }
