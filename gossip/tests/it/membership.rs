@@ -1,5 +1,7 @@
-//! Membership under faults, in virtual time. Figures: `cargo test -p gossip --test membership -- --nocapture figures`;
-//! with COVEY_SIM_NODES=1000 also for so many. One seed again: COVEY_SIM_SEED=N and the test's name.
+//! Membership under faults, in virtual time.
+//!
+//! `cargo nextest run --workspace --no-capture membership::figures` prints the measurements, and `COVEY_SIM_NODES=1000` adds
+//! a cell of that size. To repeat one seed of a test, set `COVEY_SIM_SEED=N`.
 
 use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 
@@ -58,7 +60,7 @@ fn faults(seed: u64, nodes: usize) -> u64 {
     let healed = sim.until(ms(40_000), Sim::complete);
     assert!(
         healed.is_some(),
-        "not complete 40 s after the last fault. Again: COVEY_SIM_SEED={seed} cargo test -p gossip --test membership\n{}",
+        "not complete 40 s after the last fault. Again: COVEY_SIM_SEED={seed} cargo nextest run --workspace membership::\n{}",
         sim.views()
     );
     sim.hash

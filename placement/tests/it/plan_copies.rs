@@ -311,9 +311,8 @@ fn a_job_that_cannot_be_read_keeps_what_runs_and_says_why() {
     assert!(texts[0].starts_with("its document cannot be read: "), "{texts:?}");
 }
 
-/// A thousand tasks on a hundred nodes. `make bench` measures the time; this test only detects a much worse algorithm.
 #[test]
-fn a_thousand_tasks_on_a_hundred_nodes() {
+fn one_plan_places_a_thousand_tasks_on_a_hundred_nodes() {
     let names: Vec<String> = (0..100).map(|i| format!("n{i}")).collect();
     let nodes: Vec<(&str, u64, u64)> = names.iter().map(|n| (n.as_str(), 16, 64)).collect();
     let mut world = World::new(&nodes);
@@ -326,9 +325,7 @@ fn a_thousand_tasks_on_a_hundred_nodes() {
         );
     }
     let intent = world.intent();
-    let start = std::time::Instant::now();
     let plan = placement::plan::plan(&intent, &world.view);
-    println!("planned {} in {:?}", plan.offers.len(), start.elapsed());
     assert_eq!(plan.offers.len(), 1_000);
 }
 

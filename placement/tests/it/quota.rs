@@ -198,7 +198,7 @@ fn production_needs_a_quota_or_a_right_and_a_team_has_jobs_in_common() {
 }
 
 #[test]
-fn a_removed_user_is_refused_and_his_name_is_taken_while_he_has_jobs() {
+fn a_removed_user_is_refused_and_their_name_is_taken_while_they_have_jobs() {
     let mut world = cell();
     let ann = user(&mut world, "ann");
     submit(&mut world, 2_000, "web", json!({})).unwrap();
