@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_of_an_older_agent_is_closed_with_all_in_it() {
+    fn a_directory_that_is_open_to_others_is_closed_with_all_in_it() {
         let temp = tempfile::tempdir().unwrap();
         let dir = temp.path().join("data");
         drop(DataDir::open(&dir).unwrap());

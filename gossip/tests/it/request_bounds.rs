@@ -9,7 +9,6 @@ use crate::client_wire::{name, requests};
 
 /// Every text, list and table of a request is refused if it is too long.
 #[test]
-#[ignore = "slow: run by make long"]
 fn each_text_and_list_of_a_request_has_a_bound() {
     // Longer than a secret, the longest text.
     let text = json!("a".repeat(1_500_000));

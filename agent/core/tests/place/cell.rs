@@ -28,7 +28,7 @@ use serde_json::json;
 use self::{checks::Checks, contention::Contention, node::Node};
 use crate::node::random::dice::Dice;
 
-const SEEDS: u64 = 20;
+const SEEDS: u64 = 100;
 const STEPS: u32 = 600;
 const NODES: u64 = 3;
 
@@ -39,19 +39,14 @@ fn random_cell() {
         return;
     }
     let seeds = env::var("SEEDS").map_or(SEEDS, |n| n.parse().unwrap());
-    let failed = (0..seeds).find(|seed| catch_unwind(AssertUnwindSafe(|| play(*seed, false))).is_err());
-    assert!(failed.is_none(), "seed {failed:?} failed: SEED=n plays one");
-}
-
-/// What the seeds have reached. Without this, a cell that does nothing would pass.
-#[test]
-fn random_cell_reaches_everything() {
     let mut reached: BTreeMap<String, u32> = BTreeMap::new();
-    for seed in 0..100 {
-        for (what, n) in play(seed, false) {
+    for seed in 0..seeds {
+        let played = catch_unwind(AssertUnwindSafe(|| play(seed, false)));
+        for (what, n) in played.unwrap_or_else(|_| panic!("SEED={seed} plays it alone")) {
             *reached.entry(what).or_default() += n;
         }
     }
+    // Without this check, a cell that does nothing would pass.
     let wanted = [
         "offer",
         "stop",

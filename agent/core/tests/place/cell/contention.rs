@@ -153,10 +153,10 @@ fn preemption_keeps_its_rules() {
 }
 
 #[test]
-#[ignore = "slow: run by make long"]
 fn each_rule_of_preemption_that_is_left_out_is_missed() {
-    for (rule, accident) in rules::ACCIDENTS {
-        let noticed = (0..500).find_map(|seed| {
+    for (rule, accident, stored_seed) in rules::ACCIDENTS {
+        // A change to the model can make the stored seed harmless. The search then prints a new one.
+        let noticed = [stored_seed].into_iter().chain(0..500).find_map(|seed| {
             let text = catch_unwind(|| play(seed, false, Some((rule, accident))))
                 .err()?
                 .downcast::<String>()

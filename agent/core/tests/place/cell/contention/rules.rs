@@ -48,20 +48,21 @@ pub(super) enum Rule {
 }
 
 /// What goes wrong without each rule.
-pub(super) const ACCIDENTS: [(Rule, Accident); 13] = [
-    (Rule::OneOrder, Accident::InVain),
-    (Rule::NodeKeepsPromise, Accident::InVain),
-    (Rule::OpenOffersCount, Accident::Overspent),
-    (Rule::StrictlyLower, Accident::InTurn),
-    (Rule::NeverProd, Accident::WrongVictim),
-    (Rule::AnyLower, Accident::Starves),
-    (Rule::Budget, Accident::Overspent),
-    (Rule::UnplacedAreFree, Accident::Starves),
-    (Rule::Stages, Accident::Starves),
-    (Rule::WaitForVictims, Accident::OverCapacity),
-    (Rule::Spare, Accident::Needless),
-    (Rule::StopWhileWaiting, Accident::StartsThoughStopped),
-    (Rule::PromiseEnds, Accident::Starves),
+/// The number is a seed in which the accident happens.
+pub(super) const ACCIDENTS: [(Rule, Accident, u64); 13] = [
+    (Rule::OneOrder, Accident::InVain, 0),
+    (Rule::NodeKeepsPromise, Accident::InVain, 9),
+    (Rule::OpenOffersCount, Accident::Overspent, 2),
+    (Rule::StrictlyLower, Accident::InTurn, 0),
+    (Rule::NeverProd, Accident::WrongVictim, 4),
+    (Rule::AnyLower, Accident::Starves, 41),
+    (Rule::Budget, Accident::Overspent, 2),
+    (Rule::UnplacedAreFree, Accident::Starves, 2),
+    (Rule::Stages, Accident::Starves, 2),
+    (Rule::WaitForVictims, Accident::OverCapacity, 0),
+    (Rule::Spare, Accident::Needless, 0),
+    (Rule::StopWhileWaiting, Accident::StartsThoughStopped, 4),
+    (Rule::PromiseEnds, Accident::Starves, 2),
 ];
 
 fn stop(session: SessionId, key: TaskKey, generation: Generation, reason: &str) -> ToAgent {
