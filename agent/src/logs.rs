@@ -13,6 +13,7 @@ use std::{
 use agent_core::event::RunId;
 use host::private_files;
 use placement::ids::{JobKey, TaskKey};
+use serde::{Deserialize, Serialize};
 
 use crate::dir::{DirError, if_found, io_error};
 
@@ -62,13 +63,26 @@ fn delete(kept: &Path, run: RunId) -> Result<(), DirError> {
     if_found(fs::remove_dir_all(&path)).map(drop).map_err(io_error("delete the logs in", &path))
 }
 
-/// A file beside the log's segments with the owner and name of the job. The run's id does not contain them.
+/// The file beside the log's segments that holds its [`Origin`].
 const JOB: &str = "job";
 
-/// Records the job that the log belongs to.
-pub(crate) fn record_job(log: &Path, job: &JobKey) -> Result<(), DirError> {
+/// Whose log it is. The run's id does not say that.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Origin {
+    pub(crate) job: JobKey,
+    /// The version of the job with which the run was started.
+    pub(crate) version: u64,
+}
+
+/// The origin of a log. `None`: the log has just been moved or deleted, or the file is damaged.
+pub(crate) fn origin(log: &Path) -> Option<Origin> {
+    serde_json::from_slice(&fs::read(log.join(JOB)).ok()?).ok()
+}
+
+/// Records the job and version that the log belongs to.
+pub(crate) fn record_origin(log: &Path, origin: &Origin) -> Result<(), DirError> {
     let path = log.join(JOB);
-    let made = serde_json::to_vec(job).map_err(io::Error::from).and_then(|text| {
+    let made = serde_json::to_vec(origin).map_err(io::Error::from).and_then(|text| {
         private_files::create_directory(log)?;
         fs::write(&path, text)
     });
@@ -84,8 +98,7 @@ pub(crate) fn runs_of_earlier_jobs(
     job: &JobKey,
 ) -> Result<Vec<(RunId, PathBuf)>, DirError> {
     let mut runs = runs_where(bundles, kept, |old| old.index == key.index && old.uid < key.uid)?;
-    let whose = |log: &Path| serde_json::from_slice::<JobKey>(&fs::read(log.join(JOB)).ok()?).ok();
-    runs.retain(|(_, log)| whose(log).as_ref() == Some(job));
+    runs.retain(|(_, log)| origin(log).is_some_and(|origin| origin.job == *job));
     Ok(runs)
 }
 
@@ -149,16 +162,16 @@ mod tests {
         {
             let log = bundles.join(run(task, 0).to_string()).join("log");
             fs::create_dir_all(&log).unwrap();
-            record_job(&log, &job(owner)).unwrap();
+            record_origin(&log, &Origin { job: job(owner), version: 3 }).unwrap();
             retain(&kept, run(task, 0), &log).unwrap();
         }
-        // Written by a version without this file.
+        // A log whose origin is lost.
         fs::create_dir(kept.join(run("1.4.0", 0).to_string())).unwrap();
         let before = runs_of_earlier_jobs(&bundles, &kept, "1.9.0".parse().unwrap(), &job("ann")).unwrap();
         let before: Vec<RunId> = before.into_iter().map(|(run, _)| run).collect();
         assert_eq!(before, [run("1.5.0", 0), run("1.7.0", 0)]);
         let text = fs::read_to_string(kept.join("1.7.0-1.2.3-0/job")).unwrap();
-        assert_eq!(text, r#"{"owner":"ann","name":"web"}"#, "a later release reads it");
+        assert_eq!(text, r#"{"job":{"owner":"ann","name":"web"},"version":3}"#, "a later release reads it");
     }
 
     #[test]

@@ -342,6 +342,8 @@ pub enum StoreChange {
 #[derive(Debug, Clone, PartialEq)]
 pub struct StartRun {
     pub run: RunId,
+    /// The version of the job that `spec` belongs to.
+    pub version: Version,
     /// The variables in its command are not yet expanded. The container's variables and ports are those below.
     pub spec: TaskSpec,
     /// The container's host name.

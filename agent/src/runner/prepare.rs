@@ -110,7 +110,8 @@ pub(super) async fn spawn(
         etc.write().map_err(transient)?;
         containers.files.create(&start, (&bundle, &config), &files)?;
         containers.create_identity(&start)?;
-        logs::record_job(&bundle.log(), &start.spec.job).map_err(transient)?;
+        let origin = logs::Origin { job: start.spec.job.clone(), version: start.version.number };
+        logs::record_origin(&bundle.log(), &origin).map_err(transient)?;
         if let Some((alloc, cpu_milli)) = start.alloc {
             config.cgroup.create().map_err(transient)?;
             containers

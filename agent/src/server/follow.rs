@@ -194,7 +194,10 @@ mod tests {
         let mut place = None;
         let mut sent = |run: &str, stream: LogStream, offset, text: &str, bytes: &[u8]| {
             let (run, text, bytes) = (run.to_string(), text.to_string(), bytes.to_vec());
-            advance(&mut place, &Reply::Log { run, stream, offset, text, bytes, lost: 0, time_ms: None });
+            advance(
+                &mut place,
+                &Reply::Log { run, stream, offset, text, bytes, lost: 0, time_ms: None, version: None },
+            );
             place.clone()
         };
         let at = |run: &str, stdout, stderr| Some(LogPosition { run: run.into(), stdout, stderr });

@@ -192,6 +192,8 @@ async fn over(services: &Services, task: TaskKey) -> bool {
 /// A position in the log of one run.
 struct Reader {
     run: RunId,
+    /// The version of the job with which the run was started.
+    version: Option<u64>,
     dir: PathBuf,
     from: StreamEnds,
     /// The marks that were not reached yet.
@@ -239,14 +241,18 @@ impl Reader {
 
     fn at(run: RunId, dir: PathBuf, from: StreamEnds) -> Reader {
         let (marks, times) = (time_index::order_marks(&dir), time_index::entries(&dir));
-        Reader { run, dir, from, marks, times, until: None }
+        let version = logs::origin(&dir).map(|origin| origin.version);
+        Reader { run, version, dir, from, marks, times, until: None }
     }
 
     /// Finds the log again if it was moved, which happens when the run has ended. Returns whether it was
     /// moved.
     fn find_again(&mut self, runs: &[(RunId, PathBuf)]) -> bool {
         let elsewhere = runs.iter().find(|(run, dir)| *run == self.run && *dir != self.dir);
-        elsewhere.map(|(_, dir)| self.dir.clone_from(dir)).is_some()
+        let Some((_, dir)) = elsewhere else { return false };
+        self.dir.clone_from(dir);
+        self.version = self.version.or_else(|| Some(logs::origin(dir)?.version));
+        true
     }
 
     /// The position after the output that was read.
@@ -259,7 +265,16 @@ impl Reader {
     fn starts(&self) -> Vec<Reply> {
         let empty = |(stream, offset)| {
             let (text, bytes, lost, time_ms) = Default::default();
-            Reply::Log { run: self.run.to_string(), stream, offset, text, bytes, lost, time_ms }
+            Reply::Log {
+                run: self.run.to_string(),
+                stream,
+                offset,
+                text,
+                bytes,
+                lost,
+                time_ms,
+                version: self.version,
+            }
         };
         let streams = [LogStream::Stdout, LogStream::Stderr].into_iter().zip(self.from);
         streams.filter(|(_, offset)| *offset > 0).map(empty).collect()
@@ -313,7 +328,17 @@ impl Reader {
                 // The last write can be earlier than the entry that saw it.
                 let time_ms = time_ms.into_iter().chain(written_ms).min();
                 let run = self.run.to_string();
-                out.send(&Reply::Log { run, stream, offset, text, bytes, lost, time_ms }).await?;
+                out.send(&Reply::Log {
+                    run,
+                    stream,
+                    offset,
+                    text,
+                    bytes,
+                    lost,
+                    time_ms,
+                    version: self.version,
+                })
+                .await?;
                 (offset, lost, rest) = (offset + length as u64, 0, later);
             }
         }

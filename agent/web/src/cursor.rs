@@ -190,6 +190,7 @@ mod tests {
             bytes,
             lost,
             time_ms: None,
+            version: None,
         };
         assert!(!cursor.advance(&start, 0));
         assert_eq!(cursor.id().unwrap(), "r,0,7");

@@ -7,7 +7,7 @@ use super::fake_agent::{FakeAgent, Finished, Step, end, item, refuse};
 
 fn log(run: &str, stream: LogStream, offset: u64, text: &str) -> Step {
     let (run, text) = (run.to_owned(), text.to_owned());
-    Step::Say(Reply::Log { run, stream, offset, text, bytes: vec![], lost: 0, time_ms: None })
+    Step::Say(Reply::Log { run, stream, offset, text, bytes: vec![], lost: 0, time_ms: None, version: None })
 }
 
 pub(super) fn out(run: &str, offset: u64, text: &str) -> Step {
@@ -28,8 +28,16 @@ fn stdout_and_stderr_are_printed_separately_and_unchanged() {
     let fake = with_log(|_| {
         let bytes = vec![0xff, b'\n'];
         let (run, text) = ("r0".to_owned(), "\u{fffd}\n".to_owned());
-        let raw =
-            Reply::Log { run, stream: LogStream::Stdout, offset: 4, text, bytes, lost: 0, time_ms: None };
+        let raw = Reply::Log {
+            run,
+            stream: LogStream::Stdout,
+            offset: 4,
+            text,
+            bytes,
+            lost: 0,
+            time_ms: None,
+            version: None,
+        };
         vec![out("r0", 0, "one\n"), err("r0", 0, "oh\n"), Step::Say(raw), err("r0", 3, "no\n"), end()]
     });
     let output = fake.command(&["logs", "--tail", "7", "--previous", "web/0"]).output().unwrap();
@@ -79,6 +87,7 @@ fn log_documents_have_their_position() {
             bytes: vec![],
             lost: 90,
             time_ms: None,
+            version: None,
         };
         vec![out("r0", 5, "a\n"), Step::Say(lossy), end()]
     });

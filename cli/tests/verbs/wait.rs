@@ -34,6 +34,20 @@ fn of_version(version: u64, settled: &str, tasks: &[Value]) -> Step {
     )
 }
 
+fn log_of(version: u64, text: &str) -> Vec<Step> {
+    let log = Reply::Log {
+        run: "r".to_owned(),
+        stream: LogStream::Stderr,
+        offset: 0,
+        text: text.to_owned(),
+        bytes: vec![],
+        lost: 0,
+        time_ms: None,
+        version: Some(version),
+    };
+    vec![Step::Say(log), end()]
+}
+
 /// An agent that accepts the job, and answers the n-th watch with `steps(n)`.
 fn fake(mut steps: impl FnMut(usize) -> Vec<Step> + Send + 'static) -> FakeAgent {
     let mut watches = 0;
@@ -46,15 +60,9 @@ fn fake(mut steps: impl FnMut(usize) -> Vec<Step> + Send + 'static) -> FakeAgent
             watches += 1;
             steps(watches - 1)
         }
-        Call::Logs { previous: false, .. } => vec![end()],
-        Call::Logs { previous: true, .. } => {
-            let text = "1\n2\n3\n4\n5\nno database\n".to_owned();
-            let (run, stream) = ("r".to_owned(), LogStream::Stderr);
-            vec![
-                Step::Say(Reply::Log { run, stream, offset: 0, text, bytes: vec![], lost: 0, time_ms: None }),
-                end(),
-            ]
-        }
+        // The newest run belongs to another version, as it does after a rollback.
+        Call::Logs { previous: false, .. } => log_of(7, "all is well\n"),
+        Call::Logs { previous: true, .. } => log_of(1, "1\n2\n3\n4\n5\nno database\n"),
         other => panic!("{other:?}"),
     })
 }

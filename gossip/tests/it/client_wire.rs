@@ -262,6 +262,7 @@ pub(crate) fn replies() -> Vec<Reply> {
         Reply::Progress { what: "loading".into(), done: 1, total: 2 },
         Reply::Log {
             time_ms: Some(1_790_000_000_000),
+            version: Some(1),
             run: "1.7.2-1.3.5-0".into(),
             stream: LogStream::Stderr,
             offset: 7,

@@ -33,6 +33,9 @@ pub enum Reply {
         /// When it was written, or a few seconds later, in milliseconds since 1970.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         time_ms: Option<u64>,
+        /// The version of the job with which the run was started, if the node knows it.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        version: Option<u64>,
     },
     End,
     Error(Refusal),

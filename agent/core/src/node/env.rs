@@ -17,6 +17,7 @@ impl NodeCore {
         let default_hostname = || format!("{}-{}", spec.job.name.replace('.', "-"), copy.key.index);
         Some(Action::Start(Box::new(StartRun {
             run,
+            version: task.record.version,
             spec: spec.clone(),
             hostname: spec.container.hostname.clone().unwrap_or_else(default_hostname),
             env: self.environment(task),

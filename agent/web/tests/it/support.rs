@@ -38,6 +38,7 @@ impl Backend for Script {
             bytes: vec![],
             lost: 0,
             time_ms: None,
+            version: None,
         };
         let job = json!({"name": "a", "task": {"image": "a", "env": {"A": "s3cret"}}});
         let replies = match &request.call {

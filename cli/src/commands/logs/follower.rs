@@ -67,7 +67,7 @@ pub(in crate::commands) async fn print_log(
 
 impl Follower<'_> {
     fn read(&mut self, part: Reply) -> Result<(), Failure> {
-        let Reply::Log { run, stream, offset, text, bytes, lost, time_ms } = part else { return Ok(()) };
+        let Reply::Log { run, stream, offset, text, bytes, lost, time_ms, .. } = part else { return Ok(()) };
         let raw = if bytes.is_empty() { text.as_bytes() } else { &bytes };
         let known = self.advance(&run, stream, offset, raw.len());
         let raw = &raw[known..];

@@ -21,32 +21,33 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 /// The runs of a task that can be of the version for which the command waits.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Runs {
+    version: u64,
     submitted: Option<SystemTime>,
-    /// The generation of the task's copy, and whether it has that version.
-    copy: Option<(String, bool)>,
+    /// The generation of the task's copy, if that copy has the version.
+    generation: Option<String>,
 }
 
 impl Runs {
     pub(super) fn of(details: &JobDetails, task: Option<&Task>, version: u64) -> Runs {
         let record = details.versions.iter().find(|record| record.version == version);
-        let placed = task.filter(|task| !task.state.is(State::Pending));
+        let copy = task.filter(|task| !task.state.is(State::Pending) && task.version == version);
         Runs {
+            version,
             submitted: record.and_then(|record| humantime::parse_rfc3339_weak(&record.time).ok()),
-            copy: placed.and_then(|task| Some((task.generation?.to_string(), task.version == version))),
+            generation: copy.and_then(|task| Some(task.generation?.to_string())),
         }
     }
 
-    /// `run`: `KEY-GENERATION-NUMBER`. `previous`: it is not the task's newest one.
-    fn have_written(&self, run: &str, previous: bool, time_ms: Option<u64>) -> bool {
+    /// Whether a part of a log comes from one of these runs. `run` has the form `KEY-GENERATION-NUMBER`.
+    fn have_written(&self, run: &str, started_with: Option<u64>, time_ms: Option<u64>) -> bool {
+        // An update in place changes the version of a copy without starting a new run.
+        if let Some(generation) = &self.generation {
+            return run.split('-').nth(1) == Some(generation);
+        }
+        // An earlier job with this name may have had the same version number.
         let is_recent =
             time_ms.is_none_or(|ms| UNIX_EPOCH.checked_add(Duration::from_millis(ms)) >= self.submitted);
-        let is_of = |generation: &str| run.split('-').nth(1) == Some(generation);
-        match &self.copy {
-            Some((generation, true)) => is_of(generation),
-            // An update in place keeps the generation, also when it goes back.
-            Some((generation, false)) => is_recent && (previous || !is_of(generation)),
-            None => is_recent,
-        }
+        started_with == Some(self.version) && is_recent
     }
 }
 
@@ -56,8 +57,8 @@ pub(super) async fn last_lines(job: &JobName, index: u32, runs: &Runs, session: 
         let (job, tail, mut log) = (job.clone(), Some(MAX_LINES as u64), String::new());
         let call = Call::Logs { job, index, follow: false, previous, tail, from: None, since_ms: None };
         let read = session.follow(call, |part, _| {
-            if let Reply::Log { run, text, time_ms, .. } = part
-                && runs.have_written(&run, previous, time_ms)
+            if let Reply::Log { run, text, time_ms, version, .. } = part
+                && runs.have_written(&run, version, time_ms)
             {
                 log.push_str(&text);
             }
