@@ -12,7 +12,7 @@ use tokio::{
 use super::{
     fake::{Answers, Fake},
     image::load,
-    node::{Node, TIMEOUT, cell, cell_timed, is_over, patient, timing},
+    node::{Node, TIMEOUT, cell, cell_timed, impatient, is_over, patient},
 };
 
 /// The registry holds a layer back after half of it. Most of that half is written by then.
@@ -128,7 +128,7 @@ async fn one_node_continues_a_pull_that_has_ended() {
 #[testing::needs(root)]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_is_slower_than_the_registry_is_left() {
-    let scene = Scene::new(&["h1", "h2"], &[LAYER_BYTES], timing()).await;
+    let scene = Scene::new(&["h1", "h2"], &[LAYER_BYTES], impatient()).await;
     let first = scene.begin(0).await;
     scene.fake.answers(Answers::Well);
     let mut second = scene.begin(1).await;
@@ -139,7 +139,7 @@ async fn a_node_that_is_slower_than_the_registry_is_left() {
 #[testing::needs(root)]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_is_not_left_if_the_registry_is_no_faster() {
-    let scene = Scene::new(&["h1", "h2"], &[LAYER_BYTES], timing()).await;
+    let scene = Scene::new(&["h1", "h2"], &[LAYER_BYTES], impatient()).await;
     let _first = scene.begin(0).await;
     scene.fake.answers(Answers::Stalled);
     let mut second = scene.begin(1).await;

@@ -121,10 +121,14 @@ pub(crate) fn patient() -> Timing {
     Timing { chunk_timeout: TIMEOUT, ..timing() }
 }
 
-pub(crate) fn timing() -> Timing {
+/// A node counts as stuck or slow after a moment. On a busy machine that can happen to a healthy node too.
+pub(crate) fn impatient() -> Timing {
+    Timing { chunk_timeout: Duration::from_millis(300), ..timing() }
+}
+
+fn timing() -> Timing {
     Timing {
         request_timeout: Duration::from_secs(5),
-        chunk_timeout: Duration::from_millis(300),
         retry_interval: Duration::from_millis(50),
         replica_check_interval: Duration::from_millis(200),
         ..Timing::default()
