@@ -10,9 +10,17 @@ use serde::{Deserialize, Serialize};
 use crate::os::{done, owned, tolerate};
 
 /// Open a pidfd for `pid`. It polls as readable once the process has ended.
+///
+/// # Errors
+/// `ESRCH` if no process has this pid.
 pub fn open(pid: i32) -> io::Result<OwnedFd> {
     // SAFETY: a plain system call; the descriptor it returns is new and ours.
-    unsafe { owned(libc::syscall(libc::SYS_pidfd_open, pid, 0)) }
+    let opened = unsafe { owned(libc::syscall(libc::SYS_pidfd_open, pid, 0)) };
+    opened.map_err(|error| match error.raw_os_error() {
+        // Depending on its version, the kernel returns these for a process that is just being reaped, and for the id of a thread.
+        Some(libc::EINVAL | libc::ENOENT) => io::Error::from_raw_os_error(libc::ESRCH),
+        _ => error,
+    })
 }
 
 /// Free the memory of a killed process at once. The process would do so itself, but only when it gets the CPU, and a
@@ -62,5 +70,17 @@ impl Process {
     /// Whether this process exists; a zombie does.
     pub fn exists(&self) -> bool {
         Process::from_pid(self.pid).as_ref() == Some(self)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn a_process_has_ended_if_a_thread_has_its_pid_now() {
+        let open = || Process { pid: nix::unistd::gettid().as_raw(), start_time: 0 }.open_pidfd();
+        assert!(std::thread::spawn(open).join().unwrap().unwrap().is_none());
     }
 }
