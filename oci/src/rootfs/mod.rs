@@ -152,12 +152,13 @@ impl Overlay<'_> {
             Err(Error::Overlay { source, .. })
                 if !clones.is_empty() && source.raw_os_error() == Some(libc::EINVAL) =>
             {
-                let _attached = attach(clones)?;
                 // A failed attempt may leave the mark of a volatile overlay, which the next one would refuse as left
                 // by a crash.
                 if let Some(work) = work {
                     if_found(fs::remove_dir_all(work.join("work"))).map_err(Error::io("empty", work))?;
                 }
+                // This comes last, because a clone hides the mounts below its directory, and `work` may be on one of them.
+                let _attached = attach(clones)?;
                 self.mount()
             }
             other => other,
