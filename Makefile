@@ -105,7 +105,7 @@ test-slow: build test-programs
 
 # The container tests, in a virtual machine that has only cgroup v2.
 test-cgroup-v2: build test-programs
-	@COVEY=$(COVEY) test-vms/scripts/on-cgroup-v2 $(NAME)
+	@COVEY=$(COVEY) COVEY_HELLO=$(QUICK)/examples/hello test-vms/scripts/on-cgroup-v2 $(NAME)
 
 # The end-to-end tests of `make test`, with emulated virtual machines instead of namespaces as hosts. Each takes minutes.
 SCENARIO ?= agent_killed all_off_and_on linearizable node_crashed placer_crashed split

@@ -11,7 +11,7 @@ use std::{
 
 use crate::support::{
     kill,
-    node::{Node, TIMEOUT, get},
+    node::{Node, TIMEOUT},
 };
 use nix::sys::signal::Signal;
 use serde_json::Value;
@@ -100,10 +100,11 @@ fn job(name: &str, band: &str) -> String {
     )
 }
 
+/// Adds a file to the writable layer of the job's task. Writing its bytes would take minutes in an emulated machine.
 fn writes(node: &Node, disk: &Disk, job: &str, mib: u64) -> Value {
     let task = node.task(&format!("{job}/0"));
     let before = disk.has().0;
-    get(&task, &format!("/write?mib={mib}&seconds=1"));
+    does("fallocate", &["-l", &format!("{mib}MiB"), &format!("/proc/{}/root/large", task["pid"])]);
     waits_for(|| disk.has().0 + (mib - 1) * MIB < before);
     task
 }

@@ -95,13 +95,14 @@ fn system_calls_are_filtered() {
 #[test]
 fn the_hosts_devices_and_kernel_are_out_of_reach() {
     let world = World::new();
-    let script = "ls /dev; wc -c < /proc/keys; ls /proc/acpi /sys/firmware 2>/dev/null; touch /sys/x; \
+    let script = "ls /dev; cat /proc/keys /dev/kcore 2>/dev/null | head -c 1 | wc -c; ls /proc/acpi /sys/firmware 2>/dev/null; touch /sys/x; \
                   echo 1 > /proc/sys/vm/swappiness; ls /sys/fs/cgroup; ls /sys/class/net; \
                   echo x > /dev/null; cat /dev/zero | head -c 3 | wc -c; echo shm > /dev/shm/x; cat /dev/shm/x";
     let (_, said) = world.run("host", script).finish();
     let expected =
         "fd\nfull\nmqueue\nnull\nptmx\npts\nrandom\nshm\nstderr\nstdin\nstdout\ntty\nurandom\nzero\n0\n";
-    assert!(said.starts_with(expected), "{said}");
+    // On a kernel with /proc/kcore, libcontainer adds a link to that file, which is masked.
+    assert!(said.replacen("kcore\n", "", 1).starts_with(expected), "{said}");
     assert!(said.contains("touch: /sys/x: Read-only file system"), "{said}");
     assert!(said.contains("/proc/sys/vm/swappiness: Read-only file system"), "{said}");
     assert!(said.contains("\nlo\n"), "the host's network: {said}");

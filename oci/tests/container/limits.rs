@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use oci::bundle::ExitRecord;
 use oci::cgroup::{Band, Limits, OutOfMemory, Placement, UNIFIED};
 use oci::container;
 
@@ -26,6 +27,13 @@ fn by_version<T>(v1: T, v2: T) -> T {
     if Path::new("/sys/fs/cgroup/cgroup.controllers").exists() { v2 } else { v1 }
 }
 
+/// On cgroup v1 the kernel kills the shell's child, and the shell reports that. On cgroup v2 it kills the whole container.
+#[track_caller]
+fn assert_shell_ran_out_of_memory(end: &ExitRecord) {
+    assert_eq!((end.code, end.signal), by_version((Some(137), None), (None, Some(libc::SIGKILL))));
+    assert!(end.oom, "{end:?}");
+}
+
 #[testing::needs(root, tools)]
 #[test]
 fn a_memory_hog_is_killed_for_its_limit_and_the_record_says_so() {
@@ -35,8 +43,13 @@ fn a_memory_hog_is_killed_for_its_limit_and_the_record_says_so() {
     assert_eq!((end.signal, end.oom), (Some(libc::SIGKILL), true));
     // The same through a shell, whose child was killed.
     let (end, _) = world.run("shell", "probe memory 1000; exit $?").finish();
-    assert_eq!((end.code, end.oom), (Some(137), true));
-    // An exit for another reason.
+    assert_shell_ran_out_of_memory(&end);
+}
+
+#[testing::needs(root, tools, cgroup_v1)]
+#[test]
+fn on_cgroup_v1_an_exit_for_another_reason_is_not_blamed_on_an_earlier_oom_kill() {
+    let world = World::new();
     let (end, said) = world.run("survivor", "probe memory 1000; probe memory 8; exit 0").finish();
     assert_eq!((end.code, end.oom), (Some(0), false));
     assert!(said.contains("held 8\n"), "{said}");
@@ -241,14 +254,13 @@ fn an_oom_kill_for_a_cgroup_above_is_not_blamed_on_the_run() {
         if running.bundle.dir().ends_with("cached") {
             fs::write(format!("/proc/{}/root/tmp/go", running.state().init.pid), "").unwrap();
         }
-        let end = running.wait();
-        assert_eq!((end.code, end.oom), (Some(137), true), "{}", running.output());
+        assert_shell_ran_out_of_memory(&running.wait());
         assert_eq!(whose(&running), Some(OutOfMemory::Host), "{:?}", running.bundle.dir());
     }
     assert_eq!(whose(&holder), None);
     container::remove(&holder.bundle).unwrap();
     let alone = big("alone", "probe memory 90; exit $?");
-    assert_eq!(alone.wait().code, Some(137));
+    assert_shell_ran_out_of_memory(&alone.wait());
     assert_eq!(whose(&alone), Some(OutOfMemory::Limit));
 }
 

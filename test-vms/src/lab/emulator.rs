@@ -44,13 +44,14 @@ const LOG_LINES: usize = 30;
 
 /// Kernel modules for the root, the disk and the network, then those for containers, which a stock system would load on
 /// demand.
-pub const MODULES: [&str; 28] = [
+pub const MODULES: [&str; 29] = [
     "virtio_pci",
     "virtio_blk",
     "virtio_net",
     "fuse",
     "virtiofs",
     "quota_v2",
+    "bfq",
     "overlay",
     "loop",
     "tun",
