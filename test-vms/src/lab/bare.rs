@@ -8,6 +8,9 @@ use super::{Lab, Limits, Result};
 use crate::Error;
 use crate::error::output_of;
 
+/// A host with this file in its directory gets its own `/etc`, `/usr` and `/var` at each boot.
+const MARKER: &str = "own-files";
+
 /// `$1` is the host's disk. It becomes the data directory, which cannot be on an overlay.
 const SCRIPT: &str = r#"
     mkdir /run/changes
@@ -65,6 +68,13 @@ impl Lab {
     /// When the host is powered off, or a mount fails.
     pub fn give_own_files(&self, host: &str) -> Result<()> {
         output_of(self.exec(host, "/bin/sh")?.args(["-ec", SCRIPT, "sh"]).arg(self.dir(host).join("data")))?;
-        Ok(())
+        let marker = self.dir(host).join(MARKER);
+        fs::write(&marker, "").map_err(Error::file("create", &marker))
+    }
+
+    /// Whether the host was [given its own files](Lab::give_own_files). The lab then leaves it to `covey init` or `covey join` to
+    /// start an agent there.
+    pub fn has_own_files(&self, host: &str) -> bool {
+        self.dir(host).join(MARKER).exists()
     }
 }

@@ -145,6 +145,12 @@ impl Lab {
             }
         }
         self.files.save(state)?;
+        // Without its own files, `covey init` on such a host would change this machine.
+        for (name, booted) in names.iter().zip(&booted) {
+            if booted.is_ok() && self.has_own_files(name) {
+                self.give_own_files(name)?;
+            }
+        }
         booted.into_iter().collect()
     }
 }

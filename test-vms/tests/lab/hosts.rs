@@ -26,6 +26,18 @@ fn a_host_has_its_own_name_address_run_and_disk() {
 
 #[testing::needs(root, tools)]
 #[test]
+fn a_bare_host_has_its_own_files_again_after_a_crash() {
+    let lab = TestLab::up("bare", 1);
+    lab.give_own_files("h1").unwrap();
+    lab.run("h1", "echo kept >/var/lib/covey/file");
+    lab.crash("h1").unwrap();
+    lab.power_on("h1", None).unwrap();
+    assert_eq!(lab.run("h1", "findmnt -n -o FSTYPE /etc"), "overlay");
+    assert_eq!(lab.run("h1", "cat /var/lib/covey/file"), "kept");
+}
+
+#[testing::needs(root, tools)]
+#[test]
 fn exec_returns_the_exit_code_of_the_command() {
     let lab = TestLab::up("exec", 1);
     let run = |args: &[&str]| {

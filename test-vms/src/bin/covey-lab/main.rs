@@ -64,6 +64,12 @@ fn run(name: &str, verb: Verb) -> Result<ExitCode> {
             lab.wait_agent_answers(&host)?;
         }
         Verb::Crash { host } => lab()?.crash(&host)?,
+        Verb::Boot { host, addr } if lab()?.has_own_files(&host) => {
+            lab()?.power_on(&host, addr)?;
+            eprintln!(
+                "{host} is a bare host without systemd: repeat `covey init` or `covey join` there to start its agent"
+            );
+        }
         Verb::Boot { host, addr } => {
             lab()?.boot(&host, addr)?;
             lab()?.wait_agent_answers(&host)?;
