@@ -3,7 +3,10 @@
 use serde_json::json;
 use wire::documents::cell::Cell;
 
-use super::{joined, optional, printable, tolerance::figures};
+use super::{
+    joined, optional, printable,
+    tolerance::{figures, lacks_placer},
+};
 
 pub(crate) fn cell(cell: &Cell) -> String {
     let mut text = format!("cell {}", optional(cell.name.as_ref()));
@@ -17,7 +20,9 @@ pub(crate) fn cell(cell: &Cell) -> String {
         line("generation", generation.to_string());
     }
     line("nodes", cell.nodes.to_string());
-    line("placer", optional(cell.placer.as_ref()));
+    // The ledger still names the last placer after that node has lost its quorum.
+    let has_placer = !cell.tolerance.as_ref().is_some_and(lacks_placer);
+    line("placer", optional(cell.placer.as_ref().filter(|_| has_placer)));
     line("voters", joined(&cell.voters, ", "));
     if let Some(tolerance) = &cell.tolerance {
         line("can lose", figures(tolerance));

@@ -1,17 +1,25 @@
 //! How many nodes the cell can lose, for `covey cell`, `covey doctor` and `covey join`.
 
-use wire::documents::tolerance::Tolerance;
+use wire::documents::tolerance::{GapKind, Tolerance};
 
 use super::{counted, printable};
 
+/// Whether no placer with a quorum has responded.
+pub(super) fn lacks_placer(tolerance: &Tolerance) -> bool {
+    tolerance.missing.iter().any(|gap| gap.kind.is(GapKind::NoPlacer))
+}
+
 /// Such as `1 node right now`, with the number that the cell's size allows if that is higher.
 pub(super) fn figures(tolerance: &Tolerance) -> String {
+    if lacks_placer(tolerance) {
+        return "no node, and accepts no changes right now".to_owned();
+    }
     let now = match tolerance.now {
         0 => "no node".to_owned(),
         count => counted(count, "node"),
     };
     match tolerance.allowed {
-        0 => format!("{now} (it takes three full nodes to survive the loss of one)"),
+        0 => format!("{now} (that takes three nodes, not counting workers)"),
         allowed if allowed > tolerance.now => format!("{now} right now (its size allows {allowed})"),
         _ => format!("{now} right now"),
     }
@@ -28,7 +36,7 @@ pub(crate) fn tolerance(tolerance: &Tolerance) -> String {
 
 #[cfg(test)]
 mod tests {
-    use wire::documents::tolerance::{Gap, GapKind};
+    use wire::documents::tolerance::Gap;
 
     use super::*;
 
@@ -38,8 +46,10 @@ mod tests {
         assert_eq!(of(2, 2, vec![]), "The cell can lose 2 nodes right now.\n");
         assert_eq!(
             of(0, 0, vec![]),
-            "The cell can lose no node (it takes three full nodes to survive the loss of one).\n"
+            "The cell can lose no node (that takes three nodes, not counting workers).\n"
         );
+        let no_placer = Gap { kind: GapKind::NoPlacer.into(), nodes: vec![], text: String::new() };
+        assert!(of(0, 1, vec![no_placer]).contains("accepts no changes"));
         let down = Gap { kind: GapKind::Down.into(), nodes: vec!["n3".into()], text: "n3 is down".into() };
         assert_eq!(
             of(0, 1, vec![down]),
