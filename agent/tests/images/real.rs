@@ -130,7 +130,6 @@ impl Registry {
     }
 }
 
-#[testing::needs(root)]
 #[testing::needs(root, tools)]
 #[tokio::test(flavor = "multi_thread")]
 async fn an_image_of_a_registry_without_tls() {
@@ -151,7 +150,6 @@ async fn an_image_of_a_registry_without_tls() {
     assert_eq!(elsewhere[0].images.resolve(&unknown).await.unwrap_err().code, "not_found");
 }
 
-#[testing::needs(root)]
 #[testing::needs(root, tools)]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_registry_with_tls_and_credentials() {

@@ -177,7 +177,6 @@ fn doctor_has_a_hint_about_the_disk(node: &Node) -> bool {
 }
 
 #[testing::needs(root, tools)]
-#[testing::needs(root, tools)]
 #[test]
 fn doctor_names_a_disk_whose_scheduler_has_no_weights() {
     let dir = tempfile::tempdir().unwrap();
@@ -187,7 +186,6 @@ fn doctor_names_a_disk_whose_scheduler_has_no_weights() {
     assert!(doctor_has_a_hint_about_the_disk(&node));
 }
 
-#[testing::needs(root, tools)]
 #[testing::needs(root, tools, bfq)]
 #[test]
 fn bands_and_classes_get_different_disk_weights() {

@@ -31,7 +31,6 @@ fn ledger_in(path: &Path) -> Value {
 }
 
 #[testing::needs(root, tools)]
-#[testing::needs(root, tools)]
 #[test]
 fn a_snapshot_and_a_volume_backup_of_1_0_0_are_restored() {
     let node = Node::start("cpu=2,memory=1GiB");
@@ -87,7 +86,6 @@ fn a_snapshot_and_a_volume_backup_of_1_0_0_are_restored() {
     assert_eq!(secret, "s3cret of 1.0.0");
 }
 
-#[testing::needs(root, tools)]
 #[testing::needs(root, tools)]
 #[test]
 fn a_data_directory_of_an_earlier_major_version_is_refused_and_left_as_it_is() {

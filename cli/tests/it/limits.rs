@@ -167,7 +167,6 @@ fn a_lack_of_memory_on_the_node_is_distinguished_from_the_tasks_own_limit() {
 }
 
 /// On cgroup v1 the kernel kills single processes, and the shell continues. On v2 the whole container ends.
-#[testing::needs(root, tools)]
 #[testing::needs(root, tools, cgroup_v1)]
 #[test]
 fn on_cgroup_v1_processes_that_are_killed_at_the_memory_limit_are_reported() {
@@ -197,7 +196,6 @@ fn on_cgroup_v1_processes_that_are_killed_at_the_memory_limit_are_reported() {
 }
 
 /// cgroup v1 does not throttle buffered writes, so covey does, and reports it.
-#[testing::needs(root, tools)]
 #[testing::needs(root, tools, cgroup_hybrid)]
 #[test]
 fn on_cgroup_v1_buffered_writes_are_limited_to_the_io_limit() {

@@ -62,7 +62,6 @@ fn seconds(cgroup: &Placement, disk: &Path, operations: u32, size: &str) -> f64 
     began.elapsed().as_secs_f64()
 }
 
-#[testing::needs(root, tools)]
 #[testing::needs(root, tools, io_controller)]
 #[test]
 fn direct_writes_are_held_to_the_limit_and_to_a_new_one() {
