@@ -19,8 +19,8 @@ pub(crate) fn run(count: usize) -> Result<Vec<Row>> {
             .against("another voter", figures.get("voter_percent")),
         row("connections of each voter", "connections", Unit::Count).at_least(count as f64),
         row("sessions that end in the steady state", "new_sessions", Unit::Count).at_most(0.0),
-        row("the placer is lost, to the next change accepted", "accepted_s", Unit::Seconds),
-        row("the placer is lost, to its successor acting on all jobs", "acts_s", Unit::Seconds)
+        row("from the loss of the placer to the next accepted change", "accepted_s", Unit::Seconds),
+        row("from the loss of the placer until its successor acts on all jobs", "acts_s", Unit::Seconds)
             .at_most(MAX_FAIL_OVER_SECONDS),
         Row::new(
             format!("{nodes}: running tasks that the successor places again"),
@@ -28,7 +28,7 @@ pub(crate) fn run(count: usize) -> Result<Vec<Row>> {
             Unit::Count,
         )
         .at_most(0.0),
-        row("a tenth of them is lost, to their tasks running elsewhere", "replaced_s", Unit::Seconds),
+        row("from the loss of a tenth of them until their tasks run elsewhere", "replaced_s", Unit::Seconds),
         row("elections during that loss", "loss_elections", Unit::Count),
     ])
 }

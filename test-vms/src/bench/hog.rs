@@ -60,8 +60,12 @@ pub(crate) fn run(count: usize) -> Result<Vec<Row>> {
     }
     let was_restarted = running_task(&node, "service")?["pid"] != service_pid;
     Ok(vec![
-        Row::new("a task takes all free memory, to its eviction, worst", eviction_times.max(), Unit::Seconds)
-            .at_most(GOAL.as_secs_f64()),
+        Row::new(
+            "time to evict a task that takes all free memory, worst",
+            eviction_times.max(),
+            Unit::Seconds,
+        )
+        .at_most(GOAL.as_secs_f64()),
         Row::new("p99 of the service on that node", p99.median(), Unit::Milliseconds)
             .against("the service alone", alone.p99_ms()),
         Row::expect_none("failed requests and restarts of the service", failed + usize::from(was_restarted)),

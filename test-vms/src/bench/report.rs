@@ -159,7 +159,7 @@ impl Outcome {
 }
 
 const NOT_MEASURED: &str = "not measured";
-const HEADER: &str = "| benchmark | what is measured | covey | compared with | its figure | ratio | goal | met |\n\
+const HEADER: &str = "| benchmark | what is measured | covey | compared with | its result | ratio | goal | met |\n\
                       |---|---|--:|---|--:|--:|--:|---|\n";
 
 /// The Markdown table of a run.

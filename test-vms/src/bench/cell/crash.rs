@@ -37,8 +37,8 @@ pub(crate) fn run(count: usize) -> Result<Vec<Row>> {
     let leader = swarm.leader()?;
     let swarm_time = swarm.crash_host(swarm.others(&leader)[0], &leader, "web", TASKS)?;
 
-    let node = "a machine loses power, to its tasks running elsewhere";
-    let placer = "the placer's machine loses power, to its tasks running elsewhere";
+    let node = "from a power loss until the tasks run elsewhere";
+    let placer = "from a power loss of the placer until its tasks run elsewhere";
     Ok(vec![
         Row::new(node, node_lost.median(), Unit::Seconds)
             .against(&swarm.name, swarm_time.as_secs_f64())

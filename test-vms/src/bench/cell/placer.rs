@@ -38,7 +38,7 @@ pub(crate) fn run(count: usize) -> Result<Vec<Row>> {
     let leader = swarm.leader()?;
     let swarm_time = swarm.crash_leader(&leader, swarm.others(&leader)[0], "next")?;
 
-    let what = "the leader is lost, to the next job accepted";
+    let what = "from the loss of the leader to the next accepted job";
     Ok(vec![
         Row::new(what, times.median(), Unit::Seconds)
             .against(&swarm.name, swarm_time.as_secs_f64())
