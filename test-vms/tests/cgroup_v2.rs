@@ -32,8 +32,8 @@ echo bfq > /sys/block/vda/queue/scheduler
 export COVEY_SOCKET=/run/covey/agent.sock
 (echo 0 > $slice/covey.service/cgroup.procs; exec covey dev >/tmp/agent.log 2>&1) &
 agent=$!
-# If kill -0 fails, the agent has ended.
-until covey nodes >/dev/null 2>&1; do kill -0 $agent || give_up "no agent"; sleep 0.1; done
+# If kill -0 fails, the agent has ended. Each poll starts covey, which takes CPU time from the emulated agent.
+until covey nodes >/dev/null 2>&1; do kill -0 $agent || give_up "no agent"; sleep 1; done
 find /sys/fs/cgroup -type d | sort > /tmp/before
 "#;
 
@@ -69,7 +69,7 @@ wget -qO- "http://127.0.0.1:$port/alloc?mib=256" 2>/dev/null
 tries=0
 until covey task limited/0 --json | grep -q '"cause": *"oom.limit"'; do
   tries=$((tries + 1)); [ $tries -lt 300 ] || give_up "no cause"
-  sleep 0.1
+  sleep 1
 done
 section oom; covey task limited/0 --json; echo
 
@@ -86,7 +86,7 @@ wget -qO- "http://127.0.0.1:$port/alloc?mib=128" 2>/dev/null
 tries=0
 until covey task limited/0 --json | grep -q '"cause": *"oom.host"'; do
   tries=$((tries + 1)); [ $tries -lt 300 ] || { covey task limited/0 --json; give_up "no cause"; }
-  sleep 0.1
+  sleep 1
 done
 section host; covey task limited/0 --json; echo
 
@@ -95,7 +95,7 @@ tries=0
 # A directory may disappear while find reads it.
 until find /sys/fs/cgroup -type d 2>/dev/null | sort | cmp -s - /tmp/before; do
   tries=$((tries + 1)); [ $tries -lt 300 ] || { find /sys/fs/cgroup -type d | sort | diff /tmp/before -; give_up "left over"; }
-  sleep 0.1
+  sleep 1
 done
 section processes; ps | grep -c '[/]hello'
 section mounts; grep -c overlay /proc/mounts

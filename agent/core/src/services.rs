@@ -207,6 +207,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow: run by make long"]
     fn a_list_of_any_size_is_sent_in_messages_that_are_small_enough() {
         /// Of a frame (`gossip`).
         const MAX_BYTES: usize = 8 << 20;

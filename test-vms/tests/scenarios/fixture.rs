@@ -18,8 +18,8 @@ use test_vms::lab::{self, Lab, LabConfig, voters_of};
 const TIMEOUT: Duration = Duration::from_secs(90);
 /// The same for virtual machines, which are at least ten times slower.
 const VM_TIMEOUT: Duration = Duration::from_secs(240);
-/// Poll interval for conditions without a notification.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Poll interval for conditions without a notification. Most polls start a `covey` process.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A cell on the hosts of a lab, removed when dropped. If the test has failed, the state of all nodes is printed first.
 pub(crate) struct Cell {

@@ -27,6 +27,7 @@ fn a_voter_with_a_damaged_ledger_gets_it_from_the_others() {
 /// Of two nodes one votes. It first loses its last changes, then its whole ledger.
 #[testing::needs(root, tools)]
 #[test]
+#[ignore = "slow: run by make long"]
 fn the_second_node_recovers_what_the_only_voter_has_lost() {
     let cell = Cell::new("ledger-behind", 2);
     let data = cell.dir("h1").join("data").display().to_string();

@@ -194,6 +194,7 @@ health = {{ http = "/healthz", port = "http", interval = "1s", timeout = "5s" }}
 /// A node that cannot write the file for DNS still leads connections to the tasks that run.
 #[testing::needs(root, tools)]
 #[test]
+#[ignore = "slow: run by make long"]
 fn connections_follow_tasks_while_the_disk_is_full() {
     connections_follow_tasks("names-disk", |cell| cell.fill_disk("h3").unwrap());
 }

@@ -4,6 +4,7 @@ use crate::scenarios::fixture::Cell;
 /// continues to work, and the node recovers when the fault is removed.
 #[testing::needs(root, tools)]
 #[test]
+#[ignore = "slow: run by make long"]
 fn a_node_that_cannot_send_does_not_block_the_cell() {
     goes_on("one-way", true);
 }

@@ -5,6 +5,7 @@ use crate::scenarios::fixture::Cell;
 /// The largest secret needs more than a heartbeat interval to reach the voters. The node of the task has no key.
 #[testing::needs(root, tools)]
 #[test]
+#[ignore = "slow: run by make long"]
 fn a_large_secret_reaches_a_task_over_slow_links_and_again_after_a_power_failure() {
     let cell = Cell::new("secrets", 4);
     let nodes = cell.nodes("h1").unwrap();

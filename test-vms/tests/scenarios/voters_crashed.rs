@@ -4,6 +4,7 @@ use crate::scenarios::fixture::Cell;
 /// manual steps down to two nodes. When the others return, each task runs once.
 #[testing::needs(root, tools)]
 #[test]
+#[ignore = "slow: run by make long"]
 fn voters_can_fail_one_after_another() {
     let cell = Cell::new("voters-crashed", 5);
     let web = cell.web_job("web", 2);

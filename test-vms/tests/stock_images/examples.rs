@@ -89,6 +89,7 @@ fn wait_for(at: SocketAddr, path: &str, wanted: &str) {
 
 #[testing::needs(root, tools)]
 #[test]
+#[ignore = "slow: run by make long"]
 fn the_compose_file_runs() {
     let node = Node::start().unwrap();
     let at = run_stack(&node, "compose", &[postgres_image(), redis_image(), python_image("app:1", APP)]);

@@ -75,6 +75,7 @@ impl Node {
 }
 
 #[test]
+#[ignore = "slow: run by make long"]
 fn a_node_with_a_thousand_allocs_accepts_only_prod() {
     let mut node = Node::new();
     (0..=1_000).for_each(|index| node.offer((1, index), Kind::Alloc, Band::Batch));
