@@ -38,7 +38,8 @@ pub fn needs(requirements: TokenStream, test: TokenStream) -> TokenStream {
     let reasons: Result<Vec<&str>, String> = names.map(|name| reason_to_skip(&name.to_string())).collect();
     let prefix = match reasons.map(|reasons| reasons.into_iter().find(|reason| !reason.is_empty())) {
         Ok(None) => return test,
-        Ok(Some(reason)) => format!("#[ignore = {reason:?}]"),
+        // A slow test has an `ignore` of its own, and the compiler would warn about the second one.
+        Ok(Some(reason)) => format!("#[allow(unused_attributes)] #[ignore = {reason:?}]"),
         Err(message) => format!("compile_error!({message:?});"),
     };
     prefix.parse::<TokenStream>().into_iter().chain([test]).collect()
