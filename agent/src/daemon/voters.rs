@@ -135,6 +135,8 @@ pub(super) async fn let_go(cell: Cell, who: IdentityHandle) {
         let Some(standing) = standing else { continue };
         let voters = standing.quorums.into_iter().flatten().collect();
         if may_drop_authority(me, &voters, standing.learners.contains(&me))
+            // This node may have been promoted while the response was on its way.
+            && !cell.ledger.voters().contains(&me)
             && let Err(error) = who.drop_authority()
         {
             tracing::warn!("the cell's authority stays on this node: {error}");
@@ -176,7 +178,8 @@ async fn raise_level(cell: &Cell, journal: &Journal, level: u32) {
 
 async fn take(cell: &Cell, who: &IdentityHandle, journal: &Journal, step: VoterStep) {
     // A node gets the authority's key before it becomes a voter: any voter may become the leader, which admits nodes.
-    if let VoterStep::AddLearner(node) = step
+    // The key is sent again before the promotion, because a former voter may have deleted it just before it became a learner.
+    if let VoterStep::AddLearner(node) | VoterStep::Promote(node) = step
         && let Err(error) = hand_authority(cell, who, node).await
     {
         return tracing::debug!("the authority was not handed over: {error}");
