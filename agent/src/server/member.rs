@@ -1,6 +1,6 @@
 //! Requests about the cell's nodes: labels, drain and removal.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use agent_core::{
     cell::{check_leave, check_remove},
@@ -152,16 +152,27 @@ fn has_key(services: &Services, node: NodeId) -> bool {
         || ledger.roster.get(&node).is_some_and(|member| member.leaving)
 }
 
-/// Before a node is removed by force: if it is the placer, or the other voters are no majority, it hands over as if it left.
+/// How long a forced removal waits for the demotion of a voter that the majority does not need. A compromised node must not be able
+/// to prevent its removal.
+const DEMOTION_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Takes the vote from a live node before it is removed by force. A removed voter could still be elected by voters that have not
+/// heard of its removal, and then make itself necessary for a majority.
 async fn take_vote(cx: &Context<'_>, node: NodeId) -> Result<(), ForwardError> {
     let cell = cx.cell;
     let (voters, alive) = (cell.ledger.voters(), cell.peers.alive());
     let stays = |voter: &&NodeId| **voter != node && cell.state().roster.contains_key(voter);
-    if node != cell.me() && voters.intersection(&alive).filter(stays).count() * 2 > voters.len() {
-        return Ok(());
+    let is_needed =
+        node == cell.me() || voters.intersection(&alive).filter(stays).count() * 2 <= voters.len();
+    let leave = Command::Drain { node, on: true, leaves: true };
+    if is_needed {
+        check_leave(&cell.state(), node, &alive)?;
+        give_up_vote(cx, node, leave).await
+    } else if voters.contains(&node) && alive.contains(&node) {
+        tokio::time::timeout(DEMOTION_TIMEOUT, give_up_vote(cx, node, leave)).await.unwrap_or(Ok(()))
+    } else {
+        Ok(())
     }
-    check_leave(&cell.state(), node, &alive)?;
-    give_up_vote(cx, node, Command::Drain { node, on: true, leaves: true }).await
 }
 
 /// Commits the command by which `node` gives up its vote, as a request of its own, and waits until it has handed over.
