@@ -100,6 +100,10 @@ class PageTest(unittest.TestCase):
 
 
 class Step1Reading(PageTest):
+    def test_a_file_that_fails_to_load_is_requested_again(self):
+        self.context.route("**/views/cell.js", lambda route: route.abort("connectionreset"), times=1)
+        expect(self.open().locator(".fresh")).to_have_text("live")
+
     def test_a_log_is_shown_as_text_without_terminal_codes(self):
         page = self.open()
         go(page, "task/root/talker/0")

@@ -5,7 +5,10 @@ use placement::ledger::Refusal;
 
 use crate::{connection::Tls, page::BUILD};
 
-const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:; \
+/// The hash allows the inline script of `page/index.html`.
+const POLICY: &str = "default-src 'none'; \
+                      script-src 'self' 'sha256-zMy/2LD//NDfX2uIR8w96HZ5wMRfMrccXqHGo+0Q63g='; \
+                      style-src 'self'; connect-src 'self'; img-src data:; \
                       frame-ancestors 'none'; base-uri 'none'; form-action 'none'";
 
 /// Where a server listens.
