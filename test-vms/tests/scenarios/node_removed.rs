@@ -1,5 +1,19 @@
 use crate::scenarios::fixture::{Cell, names};
 
+/// If a removed node still had its vote, voters that have not heard of the removal could elect it.
+#[testing::needs(root, tools)]
+#[test]
+fn a_live_voter_loses_its_vote_before_it_is_removed_by_force() {
+    let cell = Cell::new("forced", 3);
+    let placer = cell.placer("h1");
+    let voter = cell.others(&[&placer]).pop().unwrap();
+    cell.covey(&placer, &["node", "rm", &voter, "--force"]).unwrap();
+    let voters = cell.json(&placer, &["cell"]).unwrap()["voters"].take();
+    let remaining = cell.others(&[&voter]);
+    let is_member = |name: &serde_json::Value| remaining.iter().any(|host| name == host);
+    assert!(voters.as_array().unwrap().iter().all(is_member), "{voters}");
+}
+
 /// A node that is down is removed from the cell, and then returns. It must stop its old tasks, which run elsewhere, and
 /// `covey leave` on it resets it.
 #[testing::needs(root, tools)]
