@@ -1,5 +1,6 @@
 """What the page's tests and picture share: Debian's chromium, and `covey ui` for the hosts of a lab."""
 
+import ctypes
 import json
 import os
 import shutil
@@ -17,11 +18,23 @@ TIMEOUT_MS = 90_000
 expect.set_options(timeout=TIMEOUT_MS)
 
 
+def enter_own_network():
+    """Moves this process into a network namespace that has only loopback.
+
+    Chromium aborts its requests whenever an interface of its network changes, and other tests add interfaces to the machine."""
+    clone_newnet = 0x40000000
+    if ctypes.CDLL(None, use_errno=True).unshare(clone_newnet) != 0:
+        raise OSError(ctypes.get_errno(), "cannot create a network namespace")
+    subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
+
+
 @contextmanager
 def chromium():
+    """The browser. It reaches only servers that this process starts afterwards."""
     path = shutil.which("chromium")
     if not path:
         raise SystemExit("chromium is not in PATH: run test-vms/scripts/needs test")
+    enter_own_network()
     # Without a resolver for other names, the browser sends nothing beyond this machine.
     args = ["--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1", "--no-proxy-server", "--disable-gpu"]
     with sync_playwright() as playwright:
