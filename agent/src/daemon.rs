@@ -23,7 +23,7 @@ mod streams;
 mod voters;
 mod wait;
 
-use std::{env, fs, path::PathBuf, pin::Pin};
+use std::{env, fs, path::PathBuf, pin::Pin, sync::atomic::Ordering};
 
 use host::supervision::Supervisor;
 use nix::sys::stat::{Mode, umask};
@@ -104,6 +104,9 @@ async fn run_until_end(config: Config, ready: Box<dyn FnOnce(Ready) + '_>) -> Re
         Ok(path) = next_binary.wait_for(Option::is_some) => path.clone().map_or(End::Told, End::Upgrade),
         Some(why) = failures.recv() => End::Fault(why),
     };
+    if let End::Told = end {
+        running.services.containers.is_agent_ending.store(true, Ordering::Relaxed);
+    }
     running.requests.abort();
     let _ = fs::remove_file(&config.socket);
     running.end(end).await

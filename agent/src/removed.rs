@@ -97,6 +97,7 @@ pub(crate) fn admits(held: &IdentityHandle, call: &Call) -> Result<(), Refusal> 
             | Call::Doctor
             | Call::EndHttpKeys
             | Call::NodePrune { .. }
+            | Call::NodeShutdown
             | Call::Leave { .. }
     );
     let identity = held.identity();

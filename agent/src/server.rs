@@ -42,6 +42,7 @@ mod rotation;
 mod route;
 mod secret;
 pub(crate) mod self_check;
+mod shutdown;
 pub(crate) mod snapshot;
 mod sql;
 mod stop_here;

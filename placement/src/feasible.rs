@@ -33,6 +33,7 @@ impl NodeView {
     pub fn unavailable(&self, band: Band, free: &FreeCapacity) -> Option<Infeasible> {
         match self.status {
             NodeStatus::Live if self.draining => Some(Infeasible::Draining),
+            NodeStatus::Live if self.is_shutting_down() => Some(Infeasible::ShuttingDown),
             NodeStatus::Live if self.has_most_tasks(band) => {
                 let (resource, capacity) = (TASKS.into(), max_tasks_per_node(band) as u64);
                 Some(Infeasible::InsufficientResource { resource, wanted: 1, free: 0, capacity })

@@ -73,6 +73,9 @@ pub struct NodeInfo {
     /// What the checks of `covey doctor` have found on this node. Placement uses only `SLOW_NODE`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub findings: Vec<NodeFinding>,
+    /// Its machine is shutting down: it stops its tasks and accepts no new ones. The next agent reports without the flag.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub shutting_down: bool,
 }
 
 /// No machine has more: 65,536 cores, and 256 TiB of memory.

@@ -131,6 +131,8 @@ pub enum Infeasible {
     Frozen(FrozenStep),
     /// The node is being drained.
     Draining,
+    /// The node's machine is shutting down.
+    ShuttingDown,
     /// The same index of an older job of this name has not ended yet.
     OlderJob,
     /// The task may only start on the node that has the data of this volume.
@@ -275,6 +277,7 @@ impl fmt::Display for Obstacle {
             }
             Infeasible::Gone => write!(f, "{nodes} {is} gone"),
             Infeasible::Draining => write!(f, "{nodes} {is} being drained"),
+            Infeasible::ShuttingDown => write!(f, "{nodes} {is} shutting down"),
             Infeasible::After { job } => write!(f, "it starts after {job}, which is not ready yet"),
             Infeasible::AfterFailed { why } => write!(f, "{why}, and this job starts after it"),
             Infeasible::Untried => {

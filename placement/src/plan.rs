@@ -25,6 +25,7 @@ mod rebalance;
 mod replace;
 mod request;
 mod settle;
+mod shutdown;
 mod slow_nodes;
 mod start_first;
 mod strict;

@@ -94,6 +94,8 @@ pub enum Cause {
     NodeLost,
     /// The shim ended without an exit record.
     ShimLost,
+    /// Its machine shut down. Also an exit that the agent found only after the next boot: the shutdown may have caused it.
+    Shutdown,
 }
 
 /// The exit status of a run.
@@ -129,6 +131,7 @@ impl fmt::Display for Exit {
             Cause::Reclaimed => ": evicted",
             Cause::Preempted => ": preempted",
             Cause::NodeLost => ": its lease has ended",
+            Cause::Shutdown => ": its machine was shut down",
             Cause::Exited | Cause::Disk | Cause::ShimLost => "",
         })
     }

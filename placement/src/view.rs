@@ -230,6 +230,11 @@ impl NodeView {
         self.info.as_ref()?.findings.iter().find(|finding| finding.kind == SLOW_NODE)
     }
 
+    /// Whether the node's last report said that its machine is shutting down.
+    pub fn is_shutting_down(&self) -> bool {
+        self.info.as_ref().is_some_and(|info| info.shutting_down)
+    }
+
     /// Whether the deadline of its drain has passed.
     pub(crate) fn is_overdue(&self, wall_ms: u64) -> bool {
         self.drain_deadline_ms.is_some_and(|deadline_ms| deadline_ms <= wall_ms)

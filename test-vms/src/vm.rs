@@ -32,6 +32,7 @@ pub struct Vm {
     modules: Vec<&'static str>,
     debian: Option<PathBuf>,
     kernel_args: &'static str,
+    reboots: u32,
 }
 
 /// The result of the script.
@@ -74,6 +75,12 @@ impl Vm {
     /// Adds to the kernel's command line.
     pub fn kernel_args(mut self, args: &'static str) -> Self {
         self.kernel_args = args;
+        self
+    }
+
+    /// Lets the script reboot the machine so many times. The script runs again after each boot, with the same disk.
+    pub fn reboots(mut self, reboots: u32) -> Self {
+        self.reboots = reboots;
         self
     }
 
@@ -120,11 +127,19 @@ impl Vm {
             .arg(format!("file:{}", at("console").display()))
             .arg("-serial")
             .arg(format!("file:{}", at("output").display()));
-        run_emulator(&mut qemu, timeout, &at("console"))?;
+        let mut console = String::new();
+        let mut output = String::new();
+        // The emulator ends when the machine reboots.
+        for _ in 0..=self.reboots {
+            run_emulator(&mut qemu, timeout, &at("console"))?;
+            console += &read(&at("console"))?;
+            output += &read(&at("output"))?;
+            if split_status(&output).is_some() {
+                break;
+            }
+        }
         let took = begun.elapsed();
 
-        let console = read(&at("console"))?;
-        let output = read(&at("output"))?;
         let Some((output, status)) = split_status(&output) else {
             return Err(Error::Stopped { console: tail(&format!("{console}\n{output}"), CONSOLE_LINES) });
         };

@@ -3,7 +3,7 @@
 
 use std::{path::Path, process::Command, time::Duration};
 
-use test_vms::{debian, lab::MODULES, vm::Vm};
+use test_vms::{binary, controller::busybox_image, debian, lab::MODULES, vm::Vm};
 
 const TIMEOUT: Duration = Duration::from_secs(1800);
 const SCRIPT: &str = "touch /etc/covey-test-machine && bash /root/test /root/old.deb /root/new.deb";
@@ -67,4 +67,30 @@ fn the_package_works_with_cgroup_v1() {
 #[ignore = "needs the package: make test-deb"]
 fn the_cell_upgrades_an_agent_of_systemd() {
     passes("packaging/test-upgrade", "");
+}
+
+/// Installs the packaged units beside the binary under test, so that it needs no package and runs with any build.
+#[test]
+#[ignore = "needs Debian with systemd: make test-deb"]
+fn a_reboot_under_systemd_stops_the_tasks_in_order() {
+    let packaging = Path::new(env!("CARGO_MANIFEST_DIR")).join("../packaging");
+    let scratch = tempfile::tempdir().unwrap();
+    let archive = scratch.path().join("busybox.tar");
+    let image = busybox_image().unwrap();
+    run(Command::new("tar").arg("-C").arg(image.path()).arg("-cf").arg(&archive).arg("."));
+
+    let mut vm = MODULES.into_iter().fold(Vm::new(), Vm::module).debian(debian::bookworm().unwrap());
+    for unit in ["covey.service", "covey-tasks.service"] {
+        vm = vm.file(packaging.join(unit), &format!("/etc/systemd/system/{unit}"));
+    }
+    let output = vm
+        .file(binary::covey().unwrap(), "/usr/bin/covey")
+        .file(archive, "/root/busybox.tar")
+        .file(packaging.join("test-shutdown"), "/root/test")
+        .script(SCRIPT)
+        .reboots(1)
+        .run(TIMEOUT)
+        .unwrap();
+    println!("{}", output.text);
+    assert!(output.status == 0 && output.text.contains("== passed"), "{}", output.console);
 }

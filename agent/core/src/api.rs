@@ -83,6 +83,7 @@ pub(crate) fn node_state(status: NodeStatus, alive: bool, stale: bool) -> NodeSt
 pub fn node(row: &NodeRow, seen: &Seen) -> Node {
     let state = node_state(row.status, seen.alive.contains(&row.id) && !row.suspect, seen.stale);
     let admin = match seen.ledger.roster.get(&row.id).is_some_and(|member| member.draining) {
+        false if row.info.as_ref().is_some_and(|info| info.shutting_down) => AdminState::Shutdown,
         false => AdminState::Active,
         true if row.is_empty => AdminState::Drained,
         true => AdminState::Draining,

@@ -118,6 +118,8 @@ pub enum Event {
         copies: Vec<CopyId>,
         reason: String,
     },
+    /// The machine is shutting down: all containers are stopped, and none starts until the next agent (PROTOCOL 340).
+    Shutdown,
     /// The time of the last `SetTimer` has come.
     TimerFired,
 }
@@ -193,6 +195,8 @@ pub struct ContainerExit {
     pub shim_lost: bool,
     /// The shim killed it at the end of its lease.
     pub lease_ended: bool,
+    /// It ended before the machine's last boot, and no agent saw that (PROTOCOL 342).
+    pub before_boot: bool,
     /// Bytes of its log that were lost because the disk was full.
     pub log_bytes_lost: u64,
     /// For a container with several processes: which of them ended it, for users.

@@ -27,6 +27,7 @@ mod restore;
 mod run;
 mod serve;
 mod session;
+mod shutdown;
 mod strict;
 mod successor;
 mod task;
@@ -48,7 +49,6 @@ use placement::{
 };
 use wire::{AgentReport, PlacerCommand, ToAgent};
 
-pub use self::estimate::EstimatorConfig;
 pub(crate) use self::task::total_backoff_ms;
 use self::{
     estimate::Estimation,
@@ -56,6 +56,7 @@ use self::{
     session::{Opening, Session},
     task::{Run, Stored, Task, Writing},
 };
+pub use self::{estimate::EstimatorConfig, shutdown::ShutdownProgress};
 use crate::{
     device::Device,
     event::{Action, Event, RunId, StoreChange, Ticket},
@@ -212,6 +213,7 @@ impl NodeCore {
             Event::DiskPressure(kept) => self.on_disk_short(kept),
             Event::NodeRemoved => self.on_node_removed(),
             Event::StopHere { copies, reason } => self.give_up_all(copies, &reason),
+            Event::Shutdown => self.on_shutdown(),
             Event::TimerFired => {
                 self.wake_at = None;
                 self.write_promise_again();

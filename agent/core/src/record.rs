@@ -71,6 +71,8 @@ pub struct TaskRecord {
     /// The machine went down before that. It starts again only after a `Keep` (PROTOCOL 73).
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub machine_lost: bool,
+    /// Wall time at which a shutdown of the machine began to stop the current run. An exit after that is not the task's own.
+    pub shutdown_ms: Option<u64>,
     /// Set if it was started beside an older copy (PROTOCOL 50).
     pub trial: Option<Trial>,
     /// How the last successor of this copy failed (PROTOCOL 52).

@@ -10,6 +10,7 @@ pub(crate) fn offer_refusal(refused: &OfferRefusal) -> String {
         OfferRefusal::Stale { seen } => format!("the node has already seen generation {seen}"),
         OfferRefusal::Busy { generation } => format!("generation {generation} is still on the node"),
         OfferRefusal::NoAlloc => "its alloc is not on the node any more".to_string(),
+        OfferRefusal::ShuttingDown => "the node is shutting down".to_string(),
         OfferRefusal::Succeeded { .. } => "it has already succeeded on the node".to_string(),
         OfferRefusal::Store { why } => format!("cannot write the task's record: {why}"),
     }

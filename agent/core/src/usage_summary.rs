@@ -229,7 +229,9 @@ fn used(tasks: u32, usage: &Resources) -> BTreeMap<String, Option<u64>> {
 /// Counts the runs of these bands that the cell ended without a user's request.
 fn evicted(ended: &[EndedRuns], counts: impl Fn(Band) -> bool) -> Evictions {
     let mut evicted = Evictions::default();
-    for one in ended.iter().filter(|one| counts(one.band) && one.cause != Cause::Stopped) {
+    for one in
+        ended.iter().filter(|one| counts(one.band) && !matches!(one.cause, Cause::Stopped | Cause::Shutdown))
+    {
         let own = matches!(one.cause, Cause::OomLimit | Cause::Unhealthy | Cause::Disk | Cause::ShimLost);
         if !own {
             evicted.hour += one.hour;

@@ -167,6 +167,7 @@ fn info(config: &Config, identity: &Identity, tree: &Tree, addr: SocketAddr) -> 
         volumes: Default::default(),
         failures: Vec::new(),
         findings: Vec::new(),
+shutting_down: false,
     }
 }
 
@@ -225,5 +226,6 @@ fn containers(
         idmaps: idmaps.map_err(|error| error.to_string()),
         store: store.clone(),
         storage,
+        is_agent_ending: Default::default(),
     }))
 }

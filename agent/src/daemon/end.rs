@@ -59,8 +59,9 @@ pub(super) struct Running {
 }
 
 impl End {
-    fn record(&self, journal: &Journal) {
+    fn record(&self, journal: &Journal, is_shutting_down: bool) {
         let text = match self {
+            End::Told if is_shutting_down => "stopped for the shutdown of the machine",
             End::Told => "stopped on request; containers keep running",
             End::Upgrade(_) => "stopped for an upgrade; containers keep running",
             End::NewRole => "restarts with its new role; containers keep running",
@@ -85,7 +86,8 @@ impl Running {
         let Running { dir, record: _locked, discovery: service_discovery, driver, services, dev, .. } = self;
         let Services { node, cell, journal, containers, .. } = &*services;
         let (me, store, ledger) = (cell.me(), &containers.store, &cell.ledger);
-        end.record(journal);
+        let is_shutting_down = timeout(USAGE_WRITE_TIMEOUT, node.read(|core| core.is_shutting_down())).await;
+        end.record(journal, is_shutting_down == Ok(Some(true)));
         let _ = timeout(USAGE_WRITE_TIMEOUT, measure::learned::keep_now(node, store)).await;
         let _ = timeout(USAGE_WRITE_TIMEOUT, history_file::write(node, store)).await;
         // Each of these parts may be the one that has failed, so they have a timeout.

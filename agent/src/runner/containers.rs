@@ -4,7 +4,7 @@ use std::{
     fs,
     os::fd::AsFd,
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{Arc, atomic::AtomicBool},
     time::{Duration, Instant},
 };
 
@@ -62,6 +62,8 @@ pub struct Containers {
     /// Assigns a number to each job owner, from which the owner's user namespace range is derived.
     pub store: Store,
     pub storage: Storage,
+    /// The agent has received SIGTERM, and leaves the exits of containers to the next agent (PROTOCOL 342).
+    pub(crate) is_agent_ending: AtomicBool,
 }
 
 /// Images, volumes, logs and retained files on the node's disk.

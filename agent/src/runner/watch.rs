@@ -4,7 +4,7 @@ use std::{
     collections::BTreeMap,
     os::fd::{AsFd, OwnedFd},
     path::Path,
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, atomic::Ordering},
     time::Duration,
 };
 
@@ -120,6 +120,10 @@ impl Watched {
     }
 
     fn exited(&self, bundle: &Bundle) {
+        // The signal that ends the agent may have been sent to all processes. The next agent knows whether the machine went down.
+        if self.containers.is_agent_ending.load(Ordering::Relaxed) {
+            return;
+        }
         self.containers.identities.end(self.run);
         let ended = ended(bundle);
         // The failure may be caused by a child process that was killed since the last measurement.
@@ -229,6 +233,7 @@ pub(super) fn ended(bundle: &Bundle) -> ContainerExit {
             log_bytes_lost: record.log_bytes_lost,
             oom: record.oom.then(|| whose_memory(bundle)),
             shim_lost: false,
+            before_boot: has_no_cgroup(bundle),
             lease_ended: record.signal == Some(libc::SIGKILL) && bundle.has_lost_lease(),
             reason: (record.code != Some(0)).then(|| said(bundle)).flatten(),
             at_ms: record.finished_at_ms,

@@ -135,6 +135,9 @@ fn check_client(ledger: &Ledger, client: &Caller, action: &Action) -> Result<(),
     } else if action.verb == Verb::StopHere {
         let message = "only a command on the node itself may stop its copy of a task";
         Err(Refusal::denied(message, "run the command there as root, or leave out --here"))
+    } else if action.verb == Verb::NodeShutdown {
+        let message = "only a command on the node itself may prepare its shutdown";
+        Err(Refusal::denied(message, "run the command there as root, or use `covey drain`"))
     } else if action.verb.need() == Need::Local {
         let message = "only a command on the node itself may make images of its files";
         Err(Refusal::denied(message, "run the command there as root; any node can then run the image"))

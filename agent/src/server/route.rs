@@ -11,7 +11,7 @@ use wire::{
 use super::{
     Answered, Context, Out, Stopped, access, advise, audit, backups, change, doctor, endpoints, events,
     follow, gather, image, invalid, leave, locate::exists, log, orphans, past, reach, read::Read, recover,
-    registries, snapshot, stop_here, tolerance, upgrade, volume, watch,
+    registries, shutdown, snapshot, stop_here, tolerance, upgrade, volume, watch,
 };
 use crate::removed;
 
@@ -80,6 +80,7 @@ async fn answer(cx: &Context<'_>, client: &super::Caller, out: &mut Out) -> Answ
             out.item(json!(recover::trust(services, address, fingerprint, secret).await?)).await
         }
         Call::Rotation { wait_for } => super::rotation::show(services, wait_for, out).await,
+        Call::NodeShutdown => shutdown::shut_down(cx.services, out).await,
         Call::StopHere { job, index } => stop_here::stop(cx, key(job), index, out).await,
         Call::NodePrune { node } => out.item(orphans::prune(services, node.as_deref()).await?).await,
         Call::NewHttpKey(options) => out.item(super::http::new_key(services, client, options)?).await,

@@ -253,6 +253,7 @@ fn read_only_node(id: NodeId, name: &str) -> NodeHandle {
         volumes: Default::default(),
         failures: Vec::new(),
         findings: Vec::new(),
+        shutting_down: false,
     };
     let config = NodeConfig {
         node,

@@ -201,6 +201,14 @@ pub(crate) enum Node {
         #[arg(long)]
         force: bool,
     },
+    /// Stop this node's tasks, because its machine is about to shut down
+    ///
+    /// The packaged systemd unit runs this command at every reboot and power-off, so you need it only with another service
+    /// manager. Every container gets its stop signal and its grace period. Tasks without data move to other nodes, and all
+    /// others start here again after the boot. The node accepts no tasks until its agent starts again. The command needs no
+    /// other node, and does not power the machine off.
+    #[command(after_help = "Example: covey node shutdown")]
+    Shutdown,
     /// Make a worker a full node
     ///
     /// It gets the whole ledger, may vote, and its root becomes an admin of the cell. Its agent restarts; its tasks go on.

@@ -2,14 +2,14 @@
 
 use wire::{
     Call, ChangeCall,
-    documents::node::{Labelled, Left, Orphan, Pruned, Removed, RoleChanged},
+    documents::node::{Labelled, Left, Orphan, Pruned, Removed, RoleChanged, ShutDown},
     worker::WorkerChange,
 };
 
 use crate::{
     args::cell::{self, Node},
     failure::Failure,
-    output::{amounts, pairs, printable},
+    output::{amounts, counted, pairs, printable},
     session::Session,
 };
 
@@ -32,6 +32,7 @@ pub(super) async fn node(verb: Node, session: &Session) -> Result<(), Failure> {
         Node::Demote { name } => role(name, WorkerChange::Demote, session).await,
         Node::Capacity { name, capacity } => role(name, WorkerChange::Capacity(capacity.0), session).await,
         Node::Prune { name } => prune(name, session).await,
+        Node::Shutdown => shut_down(session).await,
     }
 }
 
@@ -87,6 +88,27 @@ async fn prune(node: Option<String>, session: &Session) -> Result<(), Failure> {
     })
 }
 
+async fn shut_down(session: &Session) -> Result<(), Failure> {
+    if !session.is_local() {
+        return Err(Failure::local_only(
+            "`covey node shutdown` stops the tasks of the node on which it runs",
+        ));
+    }
+    let progress = |what: &str, done, total| {
+        if !session.out.is_json() {
+            say!("covey: {}: {done} of {total}", printable(what));
+        }
+    };
+    let done = session.ask_with_progress(Call::NodeShutdown, progress).await?;
+    session.out.print(&done, |done: &ShutDown| {
+        format!(
+            "stopped {} on {}; the node runs tasks again when its agent restarts",
+            counted(done.stopped, "container"),
+            printable(&done.name)
+        )
+    })
+}
+
 pub(super) async fn leave(args: cell::Leave, session: &Session) -> Result<(), Failure> {
     if !session.is_local() {
         return Err(Failure::local_only("`covey leave` removes the node on which it runs"));
@@ -117,6 +139,7 @@ pub(super) fn describe(verb: &Node) -> String {
         Node::Promote { name } => format!("promote {name}"),
         Node::Demote { name } => format!("demote {name}"),
         Node::Capacity { name, .. } => format!("set the capacity of {name}"),
+        Node::Shutdown => "prepare the shutdown of this node".into(),
         Node::Prune { .. } => "stop orphaned containers".into(),
     }
 }

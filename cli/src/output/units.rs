@@ -94,6 +94,7 @@ pub(crate) fn describe_exit(exit: Option<&Exit>) -> Option<String> {
         Cause::Preempted => "preempted by a task of higher priority",
         Cause::Disk => "disk limit reached",
         Cause::NodeLost => "its lease has ended",
+        Cause::Shutdown => "its machine was shut down",
         Cause::ShimLost => "exit status unknown: its machine went down, or its shim was killed",
     };
     Some(format!("{how}: {cause}"))

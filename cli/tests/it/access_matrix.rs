@@ -137,6 +137,7 @@ const CALLS: &str = r#"
 {"recover": {"dry_run": true}}
 {"trust": {"address": "none:1", "fingerprint": ""}}
 {"change": {"resolve": {"verb": "drop", "names": ["none"]}}}
+"node_shutdown"
 {"leave": {}}
 "#;
 

@@ -128,6 +128,7 @@ fn told() -> Vec<PeerResponse> {
         images: BTreeSet::new(),
         volumes: Default::default(),
         failures: Vec::new(),
+        shutting_down: false,
         findings: vec![placement::node::NodeFinding {
             severity: Default::default(),
             kind: "no_connection".into(),

@@ -252,6 +252,7 @@ fn about_the_cell() -> Vec<Call> {
             names: vec!["web".into()],
             all: false,
         }),
+        Call::NodeShutdown,
         Call::StopHere { job: name(), index: Some(2) },
     ]
 }

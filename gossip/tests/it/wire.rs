@@ -151,6 +151,7 @@ fn reports() -> Vec<FromAgent> {
         volumes: Default::default(),
         failures: Vec::new(),
         findings: Vec::new(),
+        shutting_down: false,
     };
     let delta = || Delta {
         allocations: allocations.clone(),

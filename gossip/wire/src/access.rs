@@ -155,6 +155,7 @@ verbs! {
     ImageLogin: "image login", Admin, AtEnd;
     ImageLogout: "image logout", Admin, AtEnd;
     StopHere: "stop --here", Local, AtEnd;
+    NodeShutdown: "node shutdown", Local, AtStart;
     ImageLoad: "image load", Local, AtEnd;
     FileImage: "run file://", Local, AtEnd;
 }

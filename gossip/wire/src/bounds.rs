@@ -122,6 +122,7 @@ impl Call {
             | Call::NewHttpKey(_)
             | Call::EndHttpKeys
             | Call::Snapshot
+            | Call::NodeShutdown
             | Call::Leave { deadline_ms: _ } => Ok(()),
             Call::StopHere { job, index: _ } | Call::Watch { job } => job.check(),
             Call::Advise { job, risk: _, enough_ms: _ } | Call::Endpoints { job, follow: _ } => {

@@ -196,6 +196,9 @@ pub enum Call {
         job: JobName,
         index: Option<u32>,
     },
+    /// The node that takes the request stops all its containers, because its machine is shutting down. `Progress` frames, then a
+    /// `documents::node::ShutDown`.
+    NodeShutdown,
     /// The node that takes the request leaves the cell: it is drained, gives up its vote and is removed, and its agent
     /// exits. Tasks that found no other node until the deadline are stopped. `Progress` frames, then a
     /// `documents::node::Left`.

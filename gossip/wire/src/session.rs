@@ -252,6 +252,8 @@ pub enum OfferRefusal {
     },
     /// The alloc that the offer names is not on the node, or is ending (PROTOCOL 102).
     NoAlloc,
+    /// The node's machine is shutting down (PROTOCOL 340).
+    ShuttingDown,
     /// The index has already succeeded here (PROTOCOL 24).
     Succeeded {
         exit: Exit,

@@ -13,6 +13,7 @@ use super::{
     node_avoidance,
     request::Request,
     settle::JobProgress,
+    shutdown,
     start_first::{self, Start},
     strict,
 };
@@ -40,6 +41,7 @@ pub(super) fn replace(budgets: &mut Budgets<'_, '_>, nodes: &mut Nodes, plan: &m
     order.iter().for_each(|at| replace_allocs(budgets, *at, nodes, plan));
     for at in &order {
         let now = &mut budgets.open[*at];
+        shutdown::evacuate(now, nodes, plan);
         // PROTOCOL 11: a replacement is a new generation, too.
         let may_start = now.cell.knows_copies(now.wanted);
         let may_leave = |copy: &&Copy<'_>| may_start && copy.is_connected();

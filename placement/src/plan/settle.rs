@@ -11,7 +11,7 @@ use super::{
     max_per::Occupancy,
     missing, node_avoidance,
     planner::OpenJob,
-    slow_nodes, start_first,
+    shutdown, slow_nodes, start_first,
 };
 use crate::{
     change::Change,
@@ -44,6 +44,8 @@ pub(super) struct JobProgress<'a> {
     pub(super) failing: Vec<Copy<'a>>,
     /// Should leave a node that has become slow.
     pub(super) on_slow_nodes: Vec<Copy<'a>>,
+    /// Are on a node that is shutting down, and have no data there.
+    pub(super) evacuating: Vec<Copy<'a>>,
     /// Are being stopped, and their successors have no place yet.
     pub(super) stopping: Vec<Copy<'a>>,
     /// Have ended or are ending on a drained node, and start again once their nodes have forgotten them.
@@ -70,6 +72,7 @@ impl<'a> JobProgress<'a> {
             restart: Vec::new(),
             failing: Vec::new(),
             on_slow_nodes: Vec::new(),
+            evacuating: Vec::new(),
             stopping: Vec::new(),
             ended: Vec::new(),
             preempting: Vec::new(),
@@ -83,7 +86,7 @@ impl<'a> JobProgress<'a> {
     fn listed(&self) -> usize {
         let lists =
             [&self.update, &self.outdated, &self.restart, &self.failing, &self.stopping, &self.preempting];
-        lists.iter().map(|list| list.len()).sum::<usize>() + self.on_slow_nodes.len()
+        lists.iter().map(|list| list.len()).sum::<usize>() + self.on_slow_nodes.len() + self.evacuating.len()
     }
 
     pub(super) fn needs_nodes(&self) -> bool {
@@ -308,6 +311,12 @@ fn settle_copy<'a>(
         // No drain may count on the place that it will take.
         now.stopping.push(*copy);
         now.down.add(key.index, DownCause::Ordered);
+    } else if copy.node.is_shutting_down() {
+        // Its node is stopping it, so there is nothing to update or restart until the node is back.
+        now.down.add(key.index, DownCause::Ordered);
+        if shutdown::may_move(now.wanted, copy) {
+            now.evacuating.push(*copy);
+        }
     } else {
         settle_staying(now, here, copy, (change, is_kept), plan);
     }

@@ -41,6 +41,7 @@ impl Node {
             volumes: Default::default(),
             failures: Vec::new(),
             findings: Vec::new(),
+            shutting_down: false,
         }
     }
 }

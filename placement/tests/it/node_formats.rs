@@ -93,6 +93,7 @@ fn names_and_amounts() {
         Cause::Disk,
         Cause::NodeLost,
         Cause::ShimLost,
+        Cause::Shutdown,
     ];
     let states = [
         State::Pending,
@@ -128,6 +129,7 @@ fn names_and_amounts() {
         volumes: Default::default(),
         failures: vec![bad],
         findings: Vec::new(),
+        shutting_down: false,
     };
     let refusal = Refusal::new("conflict", "web is at version 2, not at 1", Some("look again"));
     let all = json!({
@@ -139,7 +141,7 @@ fn names_and_amounts() {
         "constraint": "zone in (a,b)".parse::<placement::job::Constraint>().unwrap(),
     });
     frozen("nouns", &all);
-    assert_eq!(serde_json::from_value::<[Cause; 10]>(all["causes"].clone()).unwrap(), causes);
+    assert_eq!(serde_json::from_value::<[Cause; 11]>(all["causes"].clone()).unwrap(), causes);
     assert_eq!(serde_json::from_value::<[State; 8]>(all["states"].clone()).unwrap(), states);
     assert_eq!(serde_json::from_value::<[Band; 4]>(all["bands"].clone()).unwrap(), Band::ALL);
     assert_eq!(serde_json::from_value::<Allocations>(all["allocations"].clone()).unwrap(), allocations);

@@ -113,6 +113,7 @@ impl World {
                 volumes: Default::default(),
                 failures: Vec::new(),
                 findings: Vec::new(),
+                shutting_down: false,
             };
             let node = NodeView {
                 name: name.to_string(),

@@ -21,6 +21,8 @@ use crate::wait;
 pub(super) const SOCKET: &str = "/run/covey/agent.sock";
 /// How long an agent may take to answer on a busy machine.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a shutdown waits for processes after SIGTERM. The power-off ends the rest.
+const TERMINATE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long execve(2) may take.
 const EXEC_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -111,6 +113,35 @@ impl RunningHost {
         }
         let line = |pid| fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
         Ok(self.cgroups.processes().into_iter().map(|pid| (pid, line(pid))).collect())
+    }
+
+    /// The processes that the agent has started: shims, containers and helpers.
+    pub(super) fn agent_cgroup_processes(&self) -> Result<Vec<i32>> {
+        if !self.is_vm {
+            return Ok(self.cgroups.existing_child(AGENT_CGROUP).processes());
+        }
+        let mut shell = self.command("sh")?;
+        shell.args(["-c", "find /sys/fs/cgroup/system.slice -name cgroup.procs -exec cat {} + || true"]);
+        let listed = output_of(shell.stdin(Stdio::null()))?;
+        Ok(listed.lines().filter_map(|pid| pid.parse().ok()).collect())
+    }
+
+    /// Sends SIGTERM to processes of the host, and gives them some seconds to end.
+    pub(super) fn terminate(&self, pids: &[i32]) -> Result<()> {
+        if self.is_vm {
+            let mut shell = self.command("sh")?;
+            shell.args(["-c", "kill -TERM \"$@\" || true", "sh"]).args(pids.iter().map(i32::to_string));
+            output_of(shell.stdin(Stdio::null()))?;
+        } else {
+            for pid in pids {
+                let _ = kill(Pid::from_raw(*pid), Signal::SIGTERM);
+            }
+        }
+        let deadline = Instant::now() + TERMINATE_TIMEOUT;
+        while self.command_lines()?.iter().any(|(pid, _)| pids.contains(pid)) && Instant::now() < deadline {
+            sleep(if self.is_vm { emulator::POLL_INTERVAL } else { wait::KERNEL_POLL_INTERVAL });
+        }
+        Ok(())
     }
 
     /// Kills the agent with SIGKILL and waits until it has ended; its containers keep running. Nothing restarts it.

@@ -1,12 +1,15 @@
 //! Adding hosts, and powering hosts and agents on and off.
 
 use std::net::Ipv4Addr;
-use std::time::Instant;
+use std::process::Stdio;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
 
 use super::host::RunningHost;
 use super::network::Network;
 use super::{Error, Host, Lab, Result, State, emulator, state};
 use crate::cgroups::Cgroups;
+use crate::error::output_of;
 use crate::threads::in_parallel;
 
 impl Lab {
@@ -33,6 +36,39 @@ impl Lab {
             host.power = false;
         }
         self.files.save(&state)
+    }
+
+    /// Shuts a host down in the order of systemd with covey's packaged unit: `covey node shutdown`, SIGTERM for the agent, SIGTERM
+    /// for all remaining processes, and power off.
+    ///
+    /// # Errors
+    /// When the host is powered off already, or its agent cannot stop the tasks.
+    pub fn shut_down(&self, host: &str) -> Result<()> {
+        let machine = self.running_host(&self.state()?, host)?;
+        machine.stop_supervisor()?;
+        if let Some(agent) = machine.agent_pid() {
+            self.covey(host, &["node", "shutdown"])?;
+            machine.terminate(&[agent])?;
+        }
+        machine.terminate(&machine.agent_cgroup_processes()?)?;
+        if machine.is_vm {
+            output_of(machine.command("sync")?.stdin(Stdio::null()))?;
+        }
+        self.crash(host)
+    }
+
+    /// Shuts a host down, leaves it off for the time `down`, and boots it.
+    ///
+    /// # Errors
+    /// As [`Lab::shut_down`] and [`Lab::boot`].
+    pub fn reboot(&self, host: &str, down: Duration) -> Result<()> {
+        self.shut_down(host)?;
+        sleep(down);
+        if self.has_own_files(host) {
+            return self.power_on(host, None);
+        }
+        self.boot(host, None)?;
+        self.wait_agent_answers(host)
     }
 
     /// Powers a host on, with the same disk, an empty `/run`, and the previous address unless a new one is given. Does

@@ -41,6 +41,7 @@ mod recovery;
 mod remote_access;
 mod rotation;
 mod secrets;
+mod shutdown;
 mod split;
 mod sql;
 mod standby_reports;

@@ -64,6 +64,7 @@ impl NodeCore {
             awaited_run: None,
             watched: false,
             machine_lost: false,
+            shutdown_ms: None,
             trial: beside.map(|_| Trial::On),
             failed_successor: None,
             newer: None,
@@ -130,6 +131,9 @@ impl NodeCore {
             // The lower bound of the promised placer's generations.
             let Activation { cell, index } = self.promise;
             return Err(OfferRefusal::Stale { seen: Generation { cell, activation: index, seq: 0 } });
+        }
+        if self.is_shutting_down() {
+            return Err(OfferRefusal::ShuttingDown);
         }
         if let Some(older) = beside {
             self.admit_successor(copy, older, spec)?;

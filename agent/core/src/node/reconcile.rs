@@ -167,6 +167,9 @@ impl NodeCore {
 
     /// Starts a run if nothing prevents it. The run's number is written first.
     fn start_when_due(&mut self, copy: CopyId) {
+        if self.is_shutting_down() {
+            return self.wait_for(copy, WaitsFor::Boot);
+        }
         let Some(task) = self.tasks.get(&copy) else { return };
         if self.now.mono_ms < task.not_before || self.waits_for_capacity(copy) {
             return;
@@ -198,6 +201,7 @@ impl NodeCore {
         }
         task.stored = Stored::UsedRun;
         task.goal = Goal::Run;
+        task.record.shutdown_ms = None;
         if task.waits_for.take().is_some() | task.depends_since.take().is_some() {
             task.record.reason = None;
             self.dirty.insert(copy.key);

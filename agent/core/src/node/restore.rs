@@ -48,6 +48,7 @@ impl NodeCore {
             core.adopt_run(id.copy(), found);
         }
         core.restore_trials();
+        core.finish_interrupted_shutdown();
         core.defer_victims();
         core.end_tasks_of_lost_devices();
         core.reconcile_all();

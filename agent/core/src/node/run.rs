@@ -115,8 +115,12 @@ impl NodeCore {
     fn on_start_failed(&mut self, copy: CopyId, why: String, fault: Fault) {
         let Some(task) = self.tasks.get_mut(&copy) else { return };
         task.run = None;
+        task.record.shutdown_ms = None;
         if task.goal == Goal::Restart(Cause::Reclaimed) {
             return self.after_eviction(copy, "its start was cancelled: evicted");
+        }
+        if task.goal == Goal::Restart(Cause::Shutdown) {
+            return self.after_shutdown(copy, "its start was cancelled: the machine is shutting down");
         }
         self.record_event(copy, "start_failed", why.clone());
         self.after_failure(copy, fault, 0, &why);
@@ -136,6 +140,7 @@ impl NodeCore {
             return self.after_failure(copy, Fault::External, 0, &why);
         };
         task.record.ports.extend(others);
+        task.record.shutdown_ms = None;
         if let Goal::Restart(_) = task.goal {
             task.goal = Goal::Run;
         }
@@ -165,6 +170,7 @@ impl NodeCore {
         task.need.ended();
         task.pressure = None;
         task.record.exit = Some(exit.clone());
+        task.record.shutdown_ms = None;
         let (batch, goal, run) = (task.is_batch(), task.goal, copy.run(number));
         self.stop_probes(run);
         let how = match (ended.reason, over) {
@@ -173,6 +179,9 @@ impl NodeCore {
             }
             (_, Some(why)) if matches!(cause, Cause::Disk | Cause::Reclaimed) => {
                 format!("{exit}: {why}")
+            }
+            _ if cause == Cause::Shutdown && ended.before_boot => {
+                format!("{exit} before covey saw the exit, so it does not count")
             }
             _ => exit.to_string(),
         };
@@ -197,6 +206,7 @@ impl NodeCore {
             _ if batch && exit.success() => self.end_with(copy, State::Succeeded, None),
             Goal::Remove => {}
             _ if cause == Cause::NodeLost => self.give_up(copy, LEASE_ENDED_REASON.to_string()),
+            _ if cause == Cause::Shutdown => self.after_shutdown(copy, &how),
             Goal::Restart(Cause::Stopped) if cause == Cause::Stopped => {
                 self.tasks.entry(copy).and_modify(|task| task.schedule_restart(now.mono_ms));
             }

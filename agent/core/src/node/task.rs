@@ -57,6 +57,8 @@ pub(crate) enum WaitsFor {
     Disk,
     /// The lease of a strict singleton.
     Lease,
+    /// The next start of the agent, after a shutdown.
+    Boot,
 }
 
 impl fmt::Display for WaitsFor {
@@ -67,6 +69,7 @@ impl fmt::Display for WaitsFor {
                 "the machine went down soon after this version had started here; waits for the placer's decision"
             }
             WaitsFor::Lease => "waits for its lease, which it gets when every earlier copy has certainly ended",
+            WaitsFor::Boot => "its machine is shutting down; it starts again after the boot",
             WaitsFor::Memory => "evicted for memory; no other node has capacity for it yet",
             WaitsFor::Disk => "evicted for disk space; no other node has capacity for it yet",
         })
@@ -360,12 +363,17 @@ impl Task {
             Cause::ShimLost
         } else if ended.lease_ended || self.lease.has_ended && ended.signal == Some(9) {
             Cause::NodeLost
+        } else if self.record.shutdown_ms.is_some_and(|began| !is_before(ended.at_ms, began)) {
+            Cause::Shutdown
         } else if told_ms.is_some_and(|told| !is_before(ended.at_ms, told)) {
             match (self.goal, self.preempted_by()) {
                 (_, Some(_)) => Cause::Preempted,
                 (Goal::Restart(cause), None) => cause,
                 (Goal::Run | Goal::Remove, None) => Cause::Stopped,
             }
+        } else if ended.before_boot {
+            // The shutdown's SIGTERM may have caused the exit, whatever its code (PROTOCOL 342).
+            ended.oom.unwrap_or(Cause::Shutdown)
         } else {
             ended.oom.unwrap_or(Cause::Exited)
         }

@@ -131,6 +131,7 @@ impl Active {
         let name = &node.name;
         let ended = || report.reason.clone().or_else(|| report.exit.as_ref().map(ToString::to_string));
         Some(match (node.status, planned.or_else(ended)) {
+            _ if node.is_shutting_down() => format!("from {name}, which was shut down"),
             (NodeStatus::Gone, _) => format!("from {name}, which was gone"),
             _ if node.draining => format!("from {name}, which is being drained"),
             (_, Some(why)) => format!("from {name}: {}", why.trim_start_matches(STOPPING_PREFIX)),

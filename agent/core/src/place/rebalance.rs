@@ -48,9 +48,10 @@ impl Active {
     pub(super) fn update_rebalancing(&mut self, now: Now) -> bool {
         let Returns { away, back_ms, backlog, next_ms, .. } = &mut self.returns;
         for (id, node) in self.watched.iter().filter_map(|id| self.view.nodes.get_key_value(id)) {
-            if node.status == NodeStatus::Live && !node.draining {
+            let is_emptied = node.draining || node.is_shutting_down();
+            if node.status == NodeStatus::Live && !is_emptied {
                 back_ms.extend(away.take(id).map(|id| (id, now.mono_ms)));
-            } else if back_ms.remove(id).is_some() || node.draining || node.status == NodeStatus::Gone {
+            } else if back_ms.remove(id).is_some() || is_emptied || node.status == NodeStatus::Gone {
                 away.insert(*id);
             }
         }

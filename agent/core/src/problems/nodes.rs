@@ -174,7 +174,10 @@ impl Cell<'_> {
 
     fn gone(&self, subject: String, nodes: BTreeSet<NodeId>) -> Found {
         let (is, its) = if nodes.len() == 1 { ("is", "its") } else { ("are", "their") };
-        let cause = format!("{} {is} gone", self.list(&nodes));
+        let mut cause = format!("{} {is} gone", self.list(&nodes));
+        if nodes.iter().filter_map(|id| self.view.nodes.get(id)).all(|node| node.is_shutting_down()) {
+            cause += " after a shutdown";
+        }
         let is_planned = nodes.iter().filter_map(|id| self.view.nodes.get(id)).all(|node| node.draining);
         let mut found = Found::new(Broken, ProblemKind::NodesGone, subject, cause);
         match self.add_silent(&mut found, nodes) {

@@ -67,6 +67,7 @@ pub fn part(id: u64, tasks: Vec<Report>, ended: Vec<EndedRuns>) -> NodeSnapshot 
         volumes: BTreeMap::new(),
         failures: Vec::new(),
         findings: Vec::new(),
+        shutting_down: false,
     };
     let (books, usage, promise) = (Allocations::default(), Resources::default(), Activation::default());
     NodeSnapshot {

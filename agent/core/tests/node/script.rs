@@ -28,7 +28,7 @@ use crate::node::{
 };
 
 /// Number of scripts, so that none can vanish unnoticed.
-const SCRIPTS: usize = 101;
+const SCRIPTS: usize = 104;
 
 #[test]
 fn scripts() {
@@ -93,6 +93,7 @@ pub(crate) fn config() -> NodeConfig {
             volumes: Default::default(),
             failures: Vec::new(),
             findings: Vec::new(),
+            shutting_down: false,
         },
         cell: "lab".into(),
         epoch: 1,
@@ -248,6 +249,7 @@ impl Stage {
             log_bytes_lost: 0,
             oom: None,
             shim_lost: false,
+            before_boot: false,
             lease_ended: false,
             reason: None,
             at_ms: self.now.wall_ms,
@@ -257,6 +259,7 @@ impl Stage {
                 "lease" => (ended.lease_ended, ended.signal) = (true, Some(9)),
                 "oom" => (ended.oom, ended.signal) = (Some(Cause::OomLimit), Some(9)),
                 "oom-host" => (ended.oom, ended.signal) = (Some(Cause::OomHost), Some(9)),
+                "before-boot" => ended.before_boot = true,
                 "lost" => ended.shim_lost = true,
                 word if word.starts_with("sig") => ended.signal = word[3..].parse().ok(),
                 word if word.starts_with("unlogged=") => ended.log_bytes_lost = word[9..].parse().unwrap(),
@@ -301,6 +304,7 @@ impl Stage {
                 Event::StopHere { copies, reason: "stopped here".into() }
             }
             "beat" => Event::Command(ToAgent::new(*self.sessions.last().unwrap(), PlacerCommand::Heartbeat)),
+            "shutdown" => Event::Shutdown,
             "node-removed" => Event::NodeRemoved,
             // `gate RUN THOUSANDTHS`, or why there is no figure.
             "gate" => {

@@ -36,6 +36,7 @@ impl NodeModel {
             volumes: Default::default(),
             failures: Vec::new(),
             findings: Vec::new(),
+            shutting_down: false,
         };
         NodeModel {
             info,

@@ -23,7 +23,7 @@ use wire::{AgentReport, Delta, FromAgent, OfferRefusal, SessionId};
 use crate::place::models::NodeModel;
 
 /// Number of scripts, so that none can vanish unnoticed.
-const SCRIPTS: usize = 41;
+const SCRIPTS: usize = 42;
 
 #[test]
 fn scripts() {
@@ -281,6 +281,12 @@ impl Script {
             "forgets" => {
                 let node = self.nodes.get_mut(&name).unwrap();
                 node.info.failures.clear();
+                let delta = Delta { node: Some(node.info.clone()), ..node.delta(&[]) };
+                self.say(&name, AgentReport::Delta(delta))?;
+            }
+            "shutdown" | "booted" => {
+                let node = self.nodes.get_mut(&name).unwrap();
+                node.info.shutting_down = words[0] == "shutdown";
                 let delta = Delta { node: Some(node.info.clone()), ..node.delta(&[]) };
                 self.say(&name, AgentReport::Delta(delta))?;
             }

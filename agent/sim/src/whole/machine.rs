@@ -131,6 +131,7 @@ impl Machine {
             volumes: Default::default(),
             failures: Vec::new(),
             findings: Vec::new(),
+            shutting_down: false,
         };
         Machine {
             power: None,

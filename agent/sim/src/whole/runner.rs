@@ -237,6 +237,7 @@ impl World {
             log_bytes_lost: 0,
             oom: None,
             shim_lost: false,
+            before_boot: false,
             lease_ended: signal.is_some() && this.lease.is_some_and(|lease| lease.has_ended),
             reason: None,
             at_ms,

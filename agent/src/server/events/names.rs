@@ -21,7 +21,7 @@ const KINDS: &str = "\
     preempted quota_set readopted ready recovered refused registry_login reload_failed reloaded removed \
     rotation_done rotation_started \
     restarted restarting rules_restored scaled schedule_paused schedule_resumed secret_removed \
-    secret_set session start_failed started started_up stopped stopping store_failed submitted succeeded \
+    secret_set session shutdown start_failed started started_up stopped stopping store_failed submitted succeeded \
     successor_failed taken_back thawed token_made token_removed took_over triggered undrain unhealthy \
     unknown_container unpacked update_halted update_paused update_promoted update_resumed user_removed \
     upgrade_aborted upgrade_done upgrade_failed upgrade_started upgraded upgrading \

@@ -72,6 +72,7 @@ pub(in crate::server) fn admits(services: &Services, client: &Caller, call: &Cal
             | Call::Trust { .. }
             | Call::StopHere { .. }
             | Call::NodePrune { node: None }
+            | Call::NodeShutdown
             | Call::Leave { .. }
     );
     match !services.cell.peers.is_worker_here() || is_about_itself && client.login.is_none() {

@@ -6,9 +6,10 @@ use wire::{Call, ChangeCall, ReadCall, WhatIfCall};
 
 use crate::support::{FULL, Site};
 
-/// Streams of bytes in both directions; and a key must not make or end other keys, or change which authority a node trusts.
-const WITHOUT_ROUTE: [&str; 6] =
-    ["attach", "upgrade_upload", "image_upload", "new_http_key", "end_http_keys", "trust"];
+/// Streams of bytes in both directions; and a key must not make or end other keys, or change which authority a node trusts. Only
+/// the machine's service manager announces a shutdown.
+const WITHOUT_ROUTE: [&str; 7] =
+    ["attach", "upgrade_upload", "image_upload", "new_http_key", "end_http_keys", "trust", "node_shutdown"];
 
 fn example(schema: &Value) -> Value {
     match schema["type"].as_str().or(schema["type"][0].as_str()) {

@@ -67,6 +67,7 @@ impl Action {
             Call::Rotation { .. } => by.asks(Verb::Cell),
             Call::NodePrune { node } => by.asks(Verb::NodePrune).each("", node),
             Call::StopHere { job, index } => by.on(Verb::StopHere, job, *index),
+            Call::NodeShutdown => by.asks(Verb::NodeShutdown),
             Call::Leave { .. } => by.asks(Verb::Leave),
             Call::Recover(call) => by.asks(Verb::Recover).fields(call),
             Call::Trust { address, fingerprint, .. } => {

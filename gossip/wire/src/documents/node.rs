@@ -93,6 +93,8 @@ pub enum AdminState {
     Draining,
     /// No task is left there.
     Drained,
+    /// Its machine is shutting down, or was shut down. The node is active again when its agent starts.
+    Shutdown,
 }
 
 /// What a task may still ask for, by its band.
@@ -178,6 +180,15 @@ pub struct Left {
     pub name: String,
     /// How many tasks ended with the agent, as they had not moved within the deadline.
     pub ended: usize,
+}
+
+/// `covey node shutdown`.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct ShutDown {
+    pub name: String,
+    /// The number of containers that were stopped.
+    pub stopped: usize,
 }
 
 /// `covey node prune`.

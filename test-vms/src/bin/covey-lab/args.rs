@@ -17,6 +17,7 @@ Examples:
   covey-lab exec h2 -- covey nodes         run a command on a host; covey uses that host's agent
   covey-lab crash h3                       power off: agent, containers and network end at once
   covey-lab boot h3                        power on: same disk, empty /run
+  covey-lab reboot h3 --down 10            shut down in order, and boot 10 seconds later
   covey-lab cut h1,h2 h3,h4,h5             split the network, until covey-lab heal
   covey-lab down                           remove everything
   covey-lab up --vm --hosts 3              the same with virtual machines; takes about a minute
@@ -99,6 +100,18 @@ pub(crate) enum Verb {
         /// New address of the host, from 10.77.0.0/16 [default: the previous address]
         #[arg(long, value_name = "IP")]
         addr: Option<Ipv4Addr>,
+    },
+    /// Shut a host down in the order of systemd, and boot it again
+    ///
+    /// As with covey's packaged unit, the agent first stops its tasks (`covey node shutdown`). Then the agent gets SIGTERM, then
+    /// all remaining processes do, and the host powers off.
+    #[command(after_help = "Example: covey-lab reboot h3 --down 10")]
+    Reboot {
+        /// Name of the host: h1, h2 …
+        host: String,
+        /// How long the host stays off
+        #[arg(long, value_name = "SECONDS", default_value = "0")]
+        down: u64,
     },
     /// Drop all packets between two sets of hosts; several cuts can be in force
     #[command(after_help = "Example: covey-lab cut h1,h2 h3,h4,h5")]

@@ -22,6 +22,7 @@ mod units;
 mod up;
 
 use std::process::ExitCode;
+use std::time::Duration;
 
 use clap::Parser;
 use test_vms::lab::{Lab, find_covey};
@@ -74,6 +75,7 @@ fn run(name: &str, verb: Verb) -> Result<ExitCode> {
             lab()?.boot(&host, addr)?;
             lab()?.wait_agent_answers(&host)?;
         }
+        Verb::Reboot { host, down } => lab()?.reboot(&host, Duration::from_secs(down))?,
         Verb::Cut { from, to, one_way } => {
             lab()?.cut(&Vec::from_iter(from.split(',')), &Vec::from_iter(to.split(',')), one_way)?;
         }

@@ -64,6 +64,7 @@ impl World {
             log_bytes_lost: 0,
             oom: None,
             shim_lost: false,
+            before_boot: false,
             lease_ended: false,
             reason: None,
             at_ms,

@@ -80,6 +80,7 @@ pub(crate) fn config(id: NodeId, capacity: Resources) -> NodeConfig {
         volumes: Default::default(),
         failures: Vec::new(),
         findings: Vec::new(),
+        shutting_down: false,
     };
     NodeConfig {
         node,
@@ -236,6 +237,7 @@ impl Node {
             log_bytes_lost: 0,
             oom: None,
             shim_lost: false,
+            before_boot: false,
             lease_ended: false,
             reason: None,
             at_ms: 0,

@@ -1,0 +1,63 @@
+//! `covey node shutdown`: stops the node's containers before the machine goes down (PROTOCOL 340). The packaged unit calls it.
+
+use std::time::Duration;
+
+use agent_core::{event::Event, node::ShutdownProgress};
+use placement::ledger::Refusal;
+use serde_json::json;
+use tokio::time::{Instant, sleep};
+use wire::documents::node::ShutDown;
+
+use super::{Answered, Out, Services};
+use crate::recording;
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(20);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+/// How long the exits may take to reach the disk. A full or broken disk must not block the shutdown.
+const RECORD_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the placer may take to move the stopped tasks. The node cannot tell whether another node has room for them.
+const PLACER_TIMEOUT: Duration = Duration::from_secs(1);
+/// Timeout for sending the last events to the nodes that keep copies of the history.
+const HISTORY_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Responds when all containers have ended. Only their grace periods can make that take long. The shutdown continues if the
+/// client disconnects.
+pub(super) async fn shut_down(services: &Services, out: &mut Out) -> Answered {
+    let total = progress(services).await?.running;
+    services.node.tell(Event::Shutdown);
+    let mut shown = Instant::now();
+    while let running @ 1.. = progress(services).await?.running {
+        if shown.elapsed() >= PROGRESS_INTERVAL {
+            shown = Instant::now();
+            out.progress("containers that have ended", total.saturating_sub(running) as u64, total as u64)
+                .await?;
+        }
+        sleep(CHECK_INTERVAL).await;
+    }
+    wait_until(services, RECORD_TIMEOUT, |progress| progress.is_recorded).await?;
+    wait_until(services, PLACER_TIMEOUT, |progress| !progress.awaits_placer).await?;
+    // Otherwise nobody could read why the tasks ended until this node is back.
+    let copied = recording::copy_now(services.journal.history(), &services.cell);
+    let _ = tokio::time::timeout(HISTORY_TIMEOUT, copied).await;
+    out.item(json!(ShutDown { name: services.name(), stopped: total })).await
+}
+
+/// Returns when the condition holds, or after the timeout.
+async fn wait_until(
+    services: &Services,
+    timeout: Duration,
+    holds: fn(ShutdownProgress) -> bool,
+) -> Result<(), Refusal> {
+    let deadline = Instant::now() + timeout;
+    while !holds(progress(services).await?) && Instant::now() < deadline {
+        sleep(CHECK_INTERVAL).await;
+    }
+    Ok(())
+}
+
+async fn progress(services: &Services) -> Result<ShutdownProgress, Refusal> {
+    let progress = services.node.read(|core| core.shutdown_progress()).await;
+    progress.ok_or_else(|| {
+        Refusal::new("failed", "the agent is ending", Some("start it, and repeat the command"))
+    })
+}

@@ -1,0 +1,42 @@
+//! Moves tasks off a node whose machine is shutting down (PROTOCOL 341).
+//!
+//! The node stops all its containers by itself, and keeps their records. The placer takes away only the tasks that can run
+//! elsewhere. All others start again on the same node after the boot.
+
+use alloc::format;
+
+use super::{
+    Plan, PlannedStop,
+    copies::Copy,
+    replace::{Target, reserve_for_successor},
+    settle::JobProgress,
+};
+use crate::{intent::DesiredJob, job::Kind, search::Nodes};
+
+/// Whether nothing ties the copy to its node. An alloc stays, because the tasks in it may have data.
+pub(super) fn may_move(wanted: &DesiredJob, copy: &Copy<'_>) -> bool {
+    let template = wanted.template(copy.report.key.index);
+    let has_data = template.is_none_or(|task| task.container.kept_volumes().next().is_some());
+    let is_in_alloc = copy.report.kind == Kind::Alloc || copy.report.alloc.is_some();
+    !has_data && !is_in_alloc && !wanted.is_system()
+}
+
+/// Stops the copies that have a place on another node. The limit for disruptions does not apply: they are down anyway.
+pub(super) fn evacuate(now: &mut JobProgress<'_>, nodes: &mut Nodes, plan: &mut Plan) {
+    let copies = core::mem::take(&mut now.evacuating);
+    if !now.cell.knows_copies(now.wanted) {
+        return;
+    }
+    for copy in copies.iter().filter(|copy| copy.is_connected()) {
+        // The copy's own node is not available, so the place is on another one.
+        if reserve_for_successor(now, copy, Target::HereFirst, nodes).is_ok() {
+            plan.stops.push(PlannedStop {
+                node: copy.id,
+                key: copy.report.key,
+                generation: copy.report.generation,
+                reason: format!("{} is shutting down: the task moves to another node", copy.node.name),
+                if_down: false,
+            });
+        }
+    }
+}
