@@ -26,7 +26,7 @@ pub mod join;
 pub mod journal;
 mod labels;
 pub mod limits;
-mod logs;
+pub mod logs;
 mod machine;
 mod measure;
 mod memory;

@@ -1,6 +1,7 @@
 //! Logs of runs. They are in the run's bundle, and are moved to a directory of their own when the bundle is
 //! deleted.
 
+mod retained;
 pub(crate) mod time_index;
 
 use std::{
@@ -15,52 +16,12 @@ use host::private_files;
 use placement::ids::{JobKey, TaskKey};
 use serde::{Deserialize, Serialize};
 
+pub use self::retained::RetainedLogs;
 use crate::dir::{DirError, if_found, io_error};
-
-/// Most ended runs whose logs are kept.
-const MAX_RUNS: usize = 200;
-/// Most ended runs of one task whose logs are kept: the previous one, and one more while the current one is
-/// being replaced.
-const MAX_RUNS_PER_TASK: usize = 2;
-
-/// Moves a run's logs to the retained ones, and deletes those beyond the limits.
-pub(crate) fn retain(kept: &Path, run: RunId, log: &Path) -> Result<(), DirError> {
-    private_files::create_directory(kept).map_err(io_error("create a directory for the logs in", kept))?;
-    let aside = kept.join(run.to_string());
-    if if_found(fs::rename(log, &aside)).map_err(io_error("move the logs in", log))?.is_some() {
-        // The age is counted from the end of the run.
-        fs::File::open(&aside)
-            .and_then(|dir| dir.set_modified(SystemTime::now()))
-            .map_err(io_error("set the time of the logs in", &aside))?;
-    }
-    let mut runs = list_runs(kept).map_err(io_error("list the logs in", kept))?;
-    runs.sort_by_key(|(_, ended)| std::cmp::Reverse(*ended));
-    let mut same_task = 0;
-    for (place, (old, _)) in runs.into_iter().enumerate() {
-        same_task += usize::from(old.key == run.key);
-        let too_many = place >= MAX_RUNS || (old.key == run.key && same_task > MAX_RUNS_PER_TASK);
-        if too_many {
-            delete(kept, old)?;
-        }
-    }
-    Ok(())
-}
-
-/// Deletes the logs of runs that ended longer ago than `after`.
-pub(crate) fn delete_older_than(kept: &Path, after: Duration) -> Result<(), DirError> {
-    let runs = list_runs(kept).map_err(io_error("list the logs in", kept))?;
-    older_than(runs, after).try_for_each(|old| delete(kept, old))
-}
 
 /// The runs that ended longer ago than `after`.
 pub(crate) fn older_than(runs: Vec<(RunId, SystemTime)>, after: Duration) -> impl Iterator<Item = RunId> {
     runs.into_iter().filter_map(move |(run, ended)| (ended.elapsed().ok()? > after).then_some(run))
-}
-
-/// Deletes retained logs. They may be gone already: other runs may end at the same time.
-fn delete(kept: &Path, run: RunId) -> Result<(), DirError> {
-    let path = kept.join(run.to_string());
-    if_found(fs::remove_dir_all(&path)).map(drop).map_err(io_error("delete the logs in", &path))
 }
 
 /// The file beside the log's segments that holds its [`Origin`].
@@ -146,6 +107,8 @@ pub(crate) fn list_runs(dir: &Path) -> io::Result<Vec<(RunId, SystemTime)>> {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
+    use agent_core::event::RunOutcome;
+
     use super::*;
 
     fn run(task: &str, number: u32) -> RunId {
@@ -163,7 +126,7 @@ mod tests {
             let log = bundles.join(run(task, 0).to_string()).join("log");
             fs::create_dir_all(&log).unwrap();
             record_origin(&log, &Origin { job: job(owner), version: 3 }).unwrap();
-            retain(&kept, run(task, 0), &log).unwrap();
+            RetainedLogs::new(kept.clone()).retain(run(task, 0), &log, RunOutcome::Normal).unwrap();
         }
         // A log whose origin is lost.
         fs::create_dir(kept.join(run("1.4.0", 0).to_string())).unwrap();
@@ -178,12 +141,13 @@ mod tests {
     fn the_newest_of_a_task_are_kept_and_all_are_bounded() {
         let temp = tempfile::tempdir().unwrap();
         let (bundles, kept) = (temp.path().join("bundles"), temp.path().join("logs"));
+        let retained = RetainedLogs::new(kept.clone());
         for number in 0..4 {
             let log = bundles.join(run("1.7.0", number).to_string()).join("log");
             fs::create_dir_all(&log).unwrap();
             fs::write(log.join("x"), number.to_string()).unwrap();
             if number < 3 {
-                retain(&kept, run("1.7.0", number), &log).unwrap();
+                retained.retain(run("1.7.0", number), &log, RunOutcome::Failed).unwrap();
             }
         }
         let of = runs_of_task(&bundles, &kept, "1.7.0".parse().unwrap()).unwrap();
@@ -191,19 +155,22 @@ mod tests {
             of.iter().map(|(_, dir)| fs::read_to_string(dir.join("x")).unwrap()).collect();
         assert_eq!(texts, ["1", "2", "3"], "of bundles that are not gone yet too");
 
-        // Many runs end at the same time and delete the same old logs.
+        // After a restart of the agent, many runs end at the same time and delete the same old logs.
+        let retained = RetainedLogs::new(kept.clone());
         std::thread::scope(|scope| {
             for thread in 0..8 {
-                let (kept, log) = (&kept, temp.path().join(format!("log{thread}")));
+                let retained = &retained;
+                let log = temp.path().join(format!("log{thread}"));
                 scope.spawn(move || {
-                    for task in 0..MAX_RUNS as u32 / 4 {
+                    for task in 0..50 {
                         fs::create_dir_all(&log).unwrap();
-                        retain(kept, run(&format!("1.8.{}", task * 8 + thread), 0), &log).unwrap();
+                        let run = run(&format!("1.8.{}", task * 8 + thread), 0);
+                        retained.retain(run, &log, RunOutcome::Normal).unwrap();
                     }
                 });
             }
         });
-        retain(&kept, run("1.9.0", 0), &temp.path().join("none")).unwrap();
-        assert_eq!(fs::read_dir(&kept).unwrap().count(), MAX_RUNS);
+        assert_eq!(fs::read_dir(&kept).unwrap().count(), 202);
+        assert!(kept.join("1.7.0-1.2.3-1").exists(), "the log of a failed run stays");
     }
 }

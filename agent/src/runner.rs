@@ -23,7 +23,9 @@ use std::{
     time::Duration,
 };
 
-use agent_core::event::{ContainerExit, Event, FoundRun, PortsNeeded, RunEvent, RunId, Signal, StartRun};
+use agent_core::event::{
+    ContainerExit, Event, FoundRun, PortsNeeded, RunEvent, RunId, RunOutcome, Signal, StartRun,
+};
 use host::clock;
 use oci::{
     bundle::{Bundle, Process},
@@ -259,14 +261,14 @@ impl Runner {
 
     /// Removes a run and retries until that succeeds: its resources are not free while any part of it
     /// remains.
-    pub fn remove(&mut self, run: RunId, own: bool) {
+    pub fn remove(&mut self, run: RunId, own: bool, outcome: RunOutcome) {
         self.unprobe(run);
         locked(&self.inits).remove(&run);
         let (containers, node) = (self.containers.clone(), self.node.clone());
         tokio::spawn(async move {
             loop {
                 let containers = containers.clone();
-                match spawn_blocking(move || containers.remove(run, own)).await {
+                match spawn_blocking(move || containers.remove(run, own, outcome)).await {
                     Ok(Ok(())) => break,
                     Ok(Err(why)) => tracing::warn!("cannot remove {run} yet: {why}"),
                     Err(_) => tracing::warn!("the removal of {run} was interrupted"),

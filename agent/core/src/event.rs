@@ -184,6 +184,15 @@ pub enum RunEvent {
     Withdrawn,
 }
 
+/// Whether somebody is likely to need the log of an ended run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum RunOutcome {
+    /// It succeeded, or was stopped on purpose.
+    Normal,
+    /// It failed, or it is unknown how it ended.
+    Failed,
+}
+
 /// How a container ended, as recorded by its shim.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ContainerExit {
@@ -289,6 +298,8 @@ pub enum Action {
     Remove {
         run: RunId,
         own_volumes: bool,
+        /// Decides how long its log is retained.
+        outcome: RunOutcome,
     },
     /// Start health checks; results come as `RunEvent::Health`. `Check::Startup` ends with its first success.
     StartProbe {

@@ -6,7 +6,7 @@
 //! say about themselves.
 //!
 //! A module uses only modules further up in this list: `text`, `metrics`, `gate`, `scraped`, `exposition`,
-//! `record`, `event`, `eviction`, `history`, `usage_summary`, `refusal`,
+//! `record`, `event`, `log_retention`, `eviction`, `history`, `usage_summary`, `refusal`,
 //! `services`, `standby`, `node`, `place`, `api`, `alerts`, `recovery`, `domains`, `doctor`, `tolerance`, `upgrade`, `problems`, `summary`.
 
 pub mod alerts;
@@ -21,6 +21,7 @@ pub mod eviction;
 pub mod exposition;
 pub mod gate;
 pub mod history;
+pub mod log_retention;
 pub mod metrics;
 pub mod node;
 pub mod place;

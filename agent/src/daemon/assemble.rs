@@ -32,7 +32,9 @@ use crate::{
     https,
     identity::{Identity, IdentityHandle},
     images::{Images, Timing, registry::Registries},
-    labels, machine, measure, removed,
+    labels,
+    logs::RetainedLogs,
+    machine, measure, removed,
     retained::RetainedFiles,
     runner::{Containers, Runner, Storage, TaskFiles},
     server::{Intake, Services},
@@ -167,7 +169,7 @@ fn info(config: &Config, identity: &Identity, tree: &Tree, addr: SocketAddr) -> 
         volumes: Default::default(),
         failures: Vec::new(),
         findings: Vec::new(),
-shutting_down: false,
+        shutting_down: false,
     }
 }
 
@@ -201,7 +203,7 @@ fn containers(
         images,
         volumes: Volumes::new(dir.join("volumes")),
         anonymous: AnonymousVolumes::new(dir.join("anonymous")),
-        logs,
+        logs: RetainedLogs::new(logs),
         retained: RetainedFiles::new(dir.join("left")),
     };
     Ok(Arc::new(Containers {

@@ -2,18 +2,15 @@
 //! collects its own images. Images of jobs in the ledger and of runs on this node are kept, and so are running
 //! transfers.
 
-use std::{
-    collections::BTreeSet,
-    path::{Path, PathBuf},
-    time::Duration,
-};
+use std::{collections::BTreeSet, path::Path, time::Duration};
 
+use agent_core::log_retention::{DiskNeed, MaxAges};
 use host::clock;
 use oci::{
     content::{self, Store, StoredImage},
     digest::Digest,
 };
-use placement::ledger::Refusal;
+use placement::{ledger::Refusal, text::counted};
 use tokio::{
     task::spawn_blocking,
     time::{Instant, sleep},
@@ -24,7 +21,7 @@ use wire::{
 };
 
 use super::{Images, format_bytes, join_names};
-use crate::{logs, retained::RetainedFiles};
+use crate::{logs::RetainedLogs, retained::RetainedFiles};
 
 /// When unused images, and what ended runs have left, are removed.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -33,6 +30,8 @@ pub struct GcPolicy {
     pub max_unused_age: Duration,
     /// The logs and files of a run are kept for this time after its end.
     pub max_ended_age: Duration,
+    /// The log of a failed run is kept for this time, but at least as long as other logs.
+    pub max_failed_age: Duration,
     /// Usage of the data directory's file system, in percent. Above the high threshold, the images that were
     /// unused for the longest time are removed until usage is below the low one.
     pub high_threshold_percent: u8,
@@ -44,6 +43,7 @@ impl Default for GcPolicy {
         GcPolicy {
             max_unused_age: Duration::from_secs(7 * 24 * 3600),
             max_ended_age: Duration::from_secs(24 * 3600),
+            max_failed_age: Duration::from_secs(7 * 24 * 3600),
             high_threshold_percent: 85,
             low_threshold_percent: 75,
         }
@@ -61,7 +61,7 @@ const MIN_UNUSED_AGE_MS: u64 = 10 * 60_000;
 pub async fn collect_garbage(
     images: Images,
     policy: GcPolicy,
-    kept_logs: PathBuf,
+    kept_logs: RetainedLogs,
     retained_files: RetainedFiles,
 ) {
     let every = (policy.max_unused_age.min(policy.max_ended_age) / 10)
@@ -116,7 +116,12 @@ impl Images {
         pruned
     }
 
-    async fn collect_unused(&self, policy: &GcPolicy, kept_logs: &Path, retained_files: &RetainedFiles) {
+    async fn collect_unused(
+        &self,
+        policy: &GcPolicy,
+        kept_logs: &RetainedLogs,
+        retained_files: &RetainedFiles,
+    ) {
         // Running images count as used until now.
         self.mark_images_in_use().await;
         let unused = u64::try_from(policy.max_unused_age.as_millis()).unwrap_or(u64::MAX);
@@ -125,8 +130,10 @@ impl Images {
             Ok(pruned) => self.log_pruned(&pruned, "unused for a long time"),
             Err(refusal) => tracing::warn!("cannot remove unused images: {refusal}"),
         }
-        let (kept, age) = (kept_logs.to_path_buf(), policy.max_ended_age);
-        if let Ok(Err(error)) = spawn_blocking(move || logs::delete_older_than(&kept, age)).await {
+        let age = policy.max_ended_age;
+        let ages = MaxAges { normal: age, failed: policy.max_failed_age };
+        let kept_logs = kept_logs.clone();
+        if let Ok(Err(error)) = spawn_blocking(move || kept_logs.delete_expired(ages)).await {
             tracing::warn!("cannot delete old logs: {error}");
         }
         let retained_files = retained_files.clone();
@@ -140,7 +147,7 @@ impl Images {
         &self,
         policy: &GcPolicy,
         was_full: bool,
-        kept_logs: &Path,
+        kept_logs: &RetainedLogs,
         retained_files: &RetainedFiles,
     ) -> bool {
         let used = async || self.blocking(|store| Ok(disk_usage_percent(store.root()))).await.ok().flatten();
@@ -148,10 +155,9 @@ impl Images {
             return false;
         };
         let below = policy.low_threshold_percent;
-        let enough = || disk_usage_percent(self.0.store.root()).is_none_or(|used| used <= below);
-        let removed = self
-            .free_until(enough, kept_logs, retained_files, Duration::from_millis(MIN_UNUSED_AGE_MS))
-            .await;
+        let root = self.0.store.root().to_path_buf();
+        let enough = move || disk_usage_percent(&root).is_none_or(|used| used <= below);
+        let removed = self.free_until(enough, kept_logs, retained_files, DiskNeed::Tidy).await;
         let now = used().await.unwrap_or(before);
         self.log_pruned(&removed, &format!("because the disk was {before} % full; now it is {now} % full"));
         if now > policy.high_threshold_percent && !was_full {
@@ -169,21 +175,21 @@ impl Images {
     /// of ended runs.
     pub(crate) async fn free_disk_space(
         &self,
-        kept_logs: &Path,
+        kept_logs: &RetainedLogs,
         retained_files: &RetainedFiles,
-        enough: impl Fn() -> bool + Send + Sync,
+        enough: impl Fn() -> bool + Send + Sync + 'static,
     ) {
-        let removed = self.free_until(enough, kept_logs, retained_files, Duration::ZERO).await;
+        let removed = self.free_until(enough, kept_logs, retained_files, DiskNeed::Urgent).await;
         self.log_pruned(&removed, "because of disk pressure");
     }
 
-    /// Removes unused images, the oldest first, then retained files and logs older than `age`, until `enough`.
+    /// Removes unused images, the oldest first, then retained files, then expendable logs, until `enough`.
     async fn free_until(
         &self,
-        enough: impl Fn() -> bool + Send + Sync,
-        kept_logs: &Path,
+        enough: impl Fn() -> bool + Send + Sync + 'static,
+        kept_logs: &RetainedLogs,
         retained_files: &RetainedFiles,
-        age: Duration,
+        need: DiskNeed,
     ) -> NodePruned {
         self.mark_images_in_use().await;
         let mut removed = NodePruned::default();
@@ -202,11 +208,27 @@ impl Images {
             }
         }
         if !enough() {
-            let (kept, retained_files) = (kept_logs.to_path_buf(), retained_files.clone());
-            let _ = spawn_blocking(move || {
-                (retained_files.delete_older_than(age).is_ok(), logs::delete_older_than(&kept, age).is_ok())
-            })
-            .await;
+            let min_age = match need {
+                DiskNeed::Tidy => Duration::from_millis(MIN_UNUSED_AGE_MS),
+                DiskNeed::Urgent => Duration::ZERO,
+            };
+            let kept_logs = kept_logs.clone();
+            let retained_files = retained_files.clone();
+            let deleted = spawn_blocking(move || {
+                if let Err(error) = retained_files.delete_older_than(min_age) {
+                    tracing::warn!("cannot delete files of ended containers: {error}");
+                }
+                kept_logs.free_space(need, min_age, enough)
+            });
+            match deleted.await {
+                Ok(Ok(count @ 1..)) => {
+                    let text =
+                        format!("deleted the logs of {} to free disk space", counted(count, "ended run"));
+                    self.0.journal.node("logs_deleted", text);
+                }
+                Ok(Err(error)) => tracing::warn!("cannot delete logs of ended runs: {error}"),
+                Ok(Ok(0)) | Err(_) => {}
+            }
         }
         removed
     }

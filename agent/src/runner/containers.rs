@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use agent_core::event::RunId;
+use agent_core::event::{RunId, RunOutcome};
 use host::ticks::tick;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use oci::{
@@ -23,6 +23,7 @@ use tokio::{sync::Notify, task::spawn_blocking};
 use crate::{
     cell::Cell,
     images::Images,
+    logs::RetainedLogs,
     machine::is_disk_short,
     retained::RetainedFiles,
     store::Store,
@@ -73,7 +74,7 @@ pub struct Storage {
     pub volumes: Volumes,
     pub anonymous: AnonymousVolumes,
     /// Logs of ended runs.
-    pub logs: PathBuf,
+    pub logs: RetainedLogs,
     /// Files of ended runs.
     pub retained: RetainedFiles,
 }
@@ -91,13 +92,13 @@ impl Containers {
 
     /// Kills the run's remaining processes, removes its cgroup and bundle, and retains its logs and files.
     /// `own`: also removes the data that belongs to this copy alone.
-    pub(super) fn remove(&self, run: RunId, own: bool) -> Result<(), String> {
+    pub(super) fn remove(&self, run: RunId, own: bool, outcome: RunOutcome) -> Result<(), String> {
         self.deadlines.forget(run);
         self.identities.end(run);
         if own && let Err(error) = self.remove_own(run) {
             tracing::warn!("the data that {run} leaves cannot be removed: {error}");
         }
-        self.remove_run(run)?;
+        self.remove_run(run, outcome)?;
         self.files.remove(run)?;
         self.tree.leave_group(&run.to_string()).map_err(|e| e.to_string())?;
         self.storage.anonymous.run_ended();
@@ -115,14 +116,14 @@ impl Containers {
         container::delete_tree(&dir).map_err(|e| format!("{}: {e}", dir.display()))
     }
 
-    fn remove_run(&self, run: RunId) -> Result<(), String> {
+    fn remove_run(&self, run: RunId, outcome: RunOutcome) -> Result<(), String> {
         let bundle = self.bundle(run);
         let name = run.to_string();
         // Detach before the bundle is removed: if the agent restarts in between, the new agent finds the
         // attachment in the bundle.
         self.networks.detach(&name).map_err(|e| e.to_string())?;
         if bundle.dir().exists() {
-            crate::logs::retain(&self.storage.logs, run, &bundle.log()).map_err(|e| e.to_string())?;
+            self.storage.logs.retain(run, &bundle.log(), outcome).map_err(|e| e.to_string())?;
             let config = bundle.config().ok();
             if config.is_none() {
                 // Without the configuration the cgroup paths are unknown, but the cgroups have the run's

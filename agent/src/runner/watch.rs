@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use agent_core::event::{ContainerExit, Event, Fault, RunEvent, RunId, StartRun};
+use agent_core::event::{ContainerExit, Event, Fault, RunEvent, RunId, RunOutcome, StartRun};
 use host::clock;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use oci::{
@@ -147,7 +147,9 @@ impl Watched {
         if failure.fault != Fault::Job && is_disk_full(&containers.bundles) {
             failure = transient(format!("the node's disk is full: {}", failure.why));
         }
-        if let Ok(Err(error)) = spawn_blocking(move || containers.remove(run, false)).await {
+        if let Ok(Err(error)) =
+            spawn_blocking(move || containers.remove(run, false, RunOutcome::Failed)).await
+        {
             tracing::warn!("after a start that failed: {error}");
         }
         self.tell(RunEvent::StartFailed { reason: failure.why, fault: failure.fault });

@@ -169,7 +169,7 @@ fn last_line_in(dir: &Path) -> Result<String, segments::Error> {
 
 /// The runs of the task that have logs; with `earlier`, those of earlier jobs of that name.
 async fn stored_runs(services: &Services, task: TaskKey, earlier: Option<JobKey>) -> Result<Runs, Refusal> {
-    let (bundles, kept) = (services.containers.bundles.clone(), services.storage.logs.clone());
+    let (bundles, kept) = (services.containers.bundles.clone(), services.storage.logs.dir().to_path_buf());
     let list = move || match earlier {
         Some(job) => logs::runs_of_earlier_jobs(&bundles, &kept, task, &job),
         None => logs::runs_of_task(&bundles, &kept, task),

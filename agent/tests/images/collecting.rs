@@ -7,6 +7,7 @@ use std::{
 
 use agent::{
     images::{GcPolicy, collect_garbage},
+    logs::RetainedLogs,
     retained::RetainedFiles,
 };
 use oci::digest::Digest;
@@ -77,13 +78,14 @@ async fn old_unused_images_are_collected() {
     let policy = GcPolicy {
         max_unused_age: TEN,
         max_ended_age: TEN,
+        max_failed_age: TEN,
         high_threshold_percent: 100,
         low_threshold_percent: 100,
     };
     let tidying = tokio::spawn(collect_garbage(
         nodes[0].images.clone(),
         policy,
-        nodes[0].dir.path().join("logs"),
+        RetainedLogs::new(nodes[0].dir.path().join("logs")),
         RetainedFiles::new(nodes[0].dir.path().join("left")),
     ));
     let text = collected(&nodes[0]).await;
@@ -105,13 +107,14 @@ async fn disk_pressure_removes_old_images_and_keeps_recent_ones() {
     let policy = GcPolicy {
         max_unused_age: TEN,
         max_ended_age: TEN,
+        max_failed_age: TEN,
         high_threshold_percent: 0,
         low_threshold_percent: 0,
     };
     let tidying = tokio::spawn(collect_garbage(
         nodes[0].images.clone(),
         policy,
-        nodes[0].dir.path().join("logs"),
+        RetainedLogs::new(nodes[0].dir.path().join("logs")),
         RetainedFiles::new(nodes[0].dir.path().join("left")),
     ));
     collected(&nodes[0]).await;

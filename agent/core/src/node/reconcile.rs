@@ -158,11 +158,12 @@ impl NodeCore {
 
     fn remove_run(&mut self, copy: CopyId) {
         let Some(task) = self.tasks.get_mut(&copy) else { return };
+        let outcome = task.last_outcome();
         let Some(run) = task.run.as_mut() else { return };
         run.stage = Stage::Ended { removing: true };
         // After an eviction for disk space, its volumes must go too.
         let own_volumes = task.evicted_for == Some(EvictedFor::Disk);
-        self.out.push(Action::Remove { run: copy.run(run.number), own_volumes });
+        self.out.push(Action::Remove { run: copy.run(run.number), own_volumes, outcome });
     }
 
     /// Starts a run if nothing prevents it. The run's number is written first.

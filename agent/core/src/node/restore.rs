@@ -10,7 +10,7 @@ use super::{
     task::{Goal, Run, Stage, Task},
 };
 use crate::{
-    event::{Action, FoundRun, RunId},
+    event::{Action, FoundRun, RunId, RunOutcome},
     record::{CopyId, TaskRecord, Trial},
 };
 
@@ -60,7 +60,8 @@ impl NodeCore {
     /// recorded, or that never started.
     fn remove_orphan(&mut self, id: RunId) {
         self.orphans.insert(id);
-        self.out.push(Action::Remove { run: id, own_volumes: false });
+        let outcome = self.tasks.get(&id.copy()).map_or(RunOutcome::Failed, Task::last_outcome);
+        self.out.push(Action::Remove { run: id, own_volumes: false, outcome });
         if self.copies(id.key).next().is_none() {
             let text = format!("removing container {id}: it has no record");
             self.record_node_event("unknown_container", text);

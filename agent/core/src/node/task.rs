@@ -15,7 +15,7 @@ use super::{
     estimate::TaskNeed, gate::GateState, health::Checks, oom::Killed, serve::Withdrawal, strict::LeaseState,
 };
 use crate::{
-    event::{ContainerExit, Fault, RunId, Ticket},
+    event::{ContainerExit, Fault, RunId, RunOutcome, Ticket},
     record::TaskRecord,
 };
 
@@ -377,6 +377,24 @@ impl Task {
         } else {
             ended.oom.unwrap_or(Cause::Exited)
         }
+    }
+
+    /// How its last run ended. A service that exits by itself has failed, whatever the exit code.
+    pub(crate) fn last_outcome(&self) -> RunOutcome {
+        let Some(exit) = &self.record.exit else { return RunOutcome::Normal };
+        let is_normal = match exit.cause {
+            Cause::Exited => self.is_batch() && exit.success(),
+            // A batch task is stopped when it hangs or misses its deadline, and its log may say why.
+            Cause::Stopped => !self.is_batch(),
+            Cause::Shutdown | Cause::Preempted | Cause::Reclaimed => true,
+            Cause::Unhealthy
+            | Cause::OomLimit
+            | Cause::OomHost
+            | Cause::Disk
+            | Cause::NodeLost
+            | Cause::ShimLost => false,
+        };
+        if is_normal { RunOutcome::Normal } else { RunOutcome::Failed }
     }
 
     /// For a run that the node stopped with SIGTERM: whether it ended by itself or had its whole grace period.

@@ -50,7 +50,7 @@ pub(in crate::server) async fn newest(
     let (left, bundles, logs) = (
         services.storage.retained.clone(),
         services.containers.bundles.clone(),
-        services.storage.logs.clone(),
+        services.storage.logs.dir().to_path_buf(),
     );
     let look = move || {
         left.newest(task).or_else(|| {

@@ -14,7 +14,7 @@ const KINDS: &str = "\
     device_lost devices disk_full disk_short disk_well drain dropped duplicate_node evicted exec exited \
     failed fetched file_changed frozen gate_failed gave_way granted healthy held image_copied image_kept \
     image_loaded image_mismatch image_pulled image_removed image_resolved image_superseded \
-    images_collected initializing killed labelled leased ledger_behind ledger_level log_lost moved \
+    images_collected initializing killed labelled leased ledger_behind ledger_level log_lost logs_deleted moved \
     names_restored new_authority no_notice node_alive node_avoided node_drained node_gone node_removed \
     node_described node_demoted node_promoted capacity_set worker_refused \
     not_changed not_ready oom_kill orphans_ended over_disk placer placer_failed port_busy port_forward \

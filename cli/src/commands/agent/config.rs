@@ -88,6 +88,8 @@ struct CollectTable {
     unused: Option<String>,
     /// The logs and files of an ended task are kept for this time, unless the disk is short. Default `24h`.
     ended: Option<String>,
+    /// The log of a failed run is kept for this time, but at least as long as `ended`. Default `7d`.
+    failed: Option<String>,
     /// If the disk is fuller than this, in percent, the longest unused images are removed. Default 85.
     above: Option<u8>,
     /// They are removed until the disk is below this, in percent. Default 75.
@@ -230,6 +232,7 @@ impl CollectTable {
         };
         let max_unused_age = time("unused", self.unused, usual.max_unused_age)?;
         let max_ended_age = time("ended", self.ended, usual.max_ended_age)?;
+        let max_failed_age = time("failed", self.failed, usual.max_failed_age)?;
         let above = self.above.unwrap_or(usual.high_threshold_percent);
         let below = self.below.unwrap_or(usual.low_threshold_percent);
         if above > 100 || below > above {
@@ -240,6 +243,7 @@ impl CollectTable {
         Ok(GcPolicy {
             max_unused_age,
             max_ended_age,
+            max_failed_age,
             high_threshold_percent: above,
             low_threshold_percent: below,
         })

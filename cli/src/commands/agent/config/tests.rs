@@ -100,6 +100,8 @@ fn registries_and_image_collection_are_configured_in_the_file() {
     );
     let ended = written("[collect]\nended = \"3d\"\n").unwrap().collect.max_ended_age;
     assert_eq!(ended, Duration::from_secs(3 * 86_400));
+    let failed = written("[collect]\nfailed = \"30d\"\n").unwrap().collect.max_failed_age;
+    assert_eq!(failed, Duration::from_secs(30 * 86_400));
     let why = written("[collect]\nabove = 50\n").unwrap_err();
     assert!(why.contains("collect.above = 50, collect.below = 75"), "{why}");
     assert!(
