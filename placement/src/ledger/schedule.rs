@@ -2,6 +2,7 @@
 //! steps name the state that they were computed from, so each takes effect once.
 
 use alloc::{collections::BTreeSet, format, string::String, sync::Arc, vec::Vec};
+use core::cmp::Reverse;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -16,6 +17,8 @@ use crate::{
 };
 
 const MAX_SKIPPED: usize = 5;
+/// So many of the last failed runs stay, however many successes follow them.
+const MAX_KEPT_FAILURES: usize = 5;
 /// Most schedules of an owner with more than one time in a minute. Each run is two entries of the ledger.
 const MAX_FAST_SCHEDULES: usize = 10;
 
@@ -274,10 +277,18 @@ impl Ledger {
         })?;
         self.change_schedule(key, |state| state.runs = number);
         let ended = self.jobs.range(key.runs()).filter(|(_, run)| run.is_ended());
-        let mut ended: Vec<_> = ended.map(|(name, run)| (run.uid, name.clone())).collect();
-        ended.sort();
-        for (_, name) in ended.iter().rev().skip(schedule.keep_runs as usize) {
-            self.jobs.remove(name);
+        let mut ended: Vec<_> = ended.map(|(name, run)| (name.clone(), run.clone())).collect();
+        ended.sort_by_key(|(_, run)| Reverse(run.uid));
+        let keep = schedule.keep_runs as usize;
+        let mut failed_runs = 0;
+        for (position, (name, run)) in ended.iter().enumerate() {
+            let has_failed = run.first_failure().is_some();
+            failed_runs += usize::from(has_failed);
+            // Without its record, nobody could find a failed run or read its log.
+            let is_recent_failure = has_failed && failed_runs <= keep.min(MAX_KEPT_FAILURES);
+            if position >= keep && !is_recent_failure {
+                self.jobs.remove(name);
+            }
         }
         Ok(answer)
     }

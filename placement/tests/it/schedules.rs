@@ -91,6 +91,16 @@ fn control(verb: UpdateVerb) -> Command {
 }
 
 #[test]
+fn successes_do_not_push_out_a_failed_run() {
+    let mut world = cell(json!({"schedule": "@hourly", "keep_runs": 2}));
+    for hour in 1..=8 {
+        at(&mut world, hour * HOUR);
+        end(&mut world, &format!("a.{hour}"), i32::from(hour <= 3));
+    }
+    assert_eq!(hours(&world), [2, 3, 6, 7, 8]);
+}
+
+#[test]
 fn each_time_gets_one_run_and_old_runs_are_deleted() {
     let mut world = cell(json!({"schedule": "@hourly", "keep_runs": 2}));
     assert!(world.plan().is_empty());

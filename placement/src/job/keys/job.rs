@@ -51,7 +51,11 @@ pub static JOB: Keys = Keys {
             Form::Choice(&["last", "all", "skip"]),
             "Which times of the schedule get a run although they are more than a minute ago. Default `last`.",
         ),
-        key("keep_runs", Form::Whole, "How many ended runs of the schedule are kept. Default 20."),
+        key(
+            "keep_runs",
+            Form::Whole,
+            "How many ended runs of the schedule are kept. The last 5 failed runs stay longer. Default 20.",
+        ),
         key(
             "after_failure",
             Form::Choice(&["wait", "fail", "start"]),
