@@ -72,7 +72,7 @@ pub(crate) use self::{
     overcommit::{overcommit, scored_resource},
     packing::{Packing, packing},
     past_usage::past_usage,
-    problems::problems,
+    problems::{problem_list, problems},
     progress::bar,
     recovery::{recovered, resolved},
     rotation::rotation,

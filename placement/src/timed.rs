@@ -129,6 +129,48 @@ fn of_schedule(intent: &Intent, view: &View, wanted: &DesiredJob) -> Option<Next
     })
 }
 
+/// A run that keeps later runs of its schedule from starting.
+#[derive(Debug, Clone, Copy)]
+pub struct BlockingRun<'a> {
+    /// The oldest run that has not ended.
+    pub run: &'a DesiredJob,
+    /// The first time that got no run, in milliseconds since 1970.
+    pub since_ms: u64,
+    /// How many times got no run, at most [`MAX_COUNTED_MISSES`].
+    pub missed: usize,
+}
+
+/// Counting stops here, because each time has to be computed.
+pub const MAX_COUNTED_MISSES: usize = 1_000;
+
+/// The run that blocks the schedule of a job at `now_ms`, if at least one time has passed without a run because of it.
+pub fn blocking_run<'a>(intent: &'a Intent, wanted: &'a DesiredJob, now_ms: u64) -> Option<BlockingRun<'a>> {
+    let schedule = wanted.schedule()?;
+    let state = wanted.record.schedule.as_ref()?;
+    let open: Vec<&DesiredJob> = intent.runs(&wanted.key).filter(|run| !run.record.is_ended()).collect();
+    let is_blocked = match schedule.overlap {
+        Overlap::Wait | Overlap::Skip => !open.is_empty(),
+        Overlap::Allow => open.len() >= MAX_OPEN_RUNS,
+        Overlap::Replace => false,
+    };
+    // A pause or a freeze would hold the runs anyway.
+    if !is_blocked || wanted.next_run_ms.is_none() || intent.freeze.is_some() {
+        return None;
+    }
+    let blocked_ms = open.iter().map(|run| run.record.created_ms).max()?;
+    let calendar = &schedule.calendar()?;
+    let skipped = state.skipped.iter().map(|times| times.first_ms..=times.last_ms);
+    let overdue = state.until_ms.saturating_add(1)..=now_ms;
+    let times = skipped.chain([overdue]).flat_map(|range| {
+        let first = calendar.next(range.start().saturating_sub(1).max(blocked_ms));
+        core::iter::successors(first, |ms| calendar.next(*ms)).take_while(move |ms| ms <= range.end())
+    });
+    let mut times = times.take(MAX_COUNTED_MISSES);
+    let since_ms = times.next()?;
+    let run = open.into_iter().min_by_key(|run| run.uid())?;
+    Some(BlockingRun { run, since_ms, missed: 1 + times.count() })
+}
+
 /// Whether the job may have ended although the ledger does not say so yet.
 fn may_have_ended(view: &View, job: &DesiredJob) -> bool {
     !view.all_reported()

@@ -10,12 +10,13 @@ use wire::{
     documents::{
         List,
         doctor::{Doctor, Severity},
-        job::JobSummary,
+        job::{JobDetails, JobSummary},
         why::Why,
     },
     selector::Selector,
     series::UsageSinceCall,
     sql::SqlCall,
+    summary::JobOverview,
 };
 
 use super::context;
@@ -98,7 +99,14 @@ pub(super) async fn why(target: Target, session: &Session) -> Result<(), Failure
     if session.out.is_json() {
         return session.out.print_json(&document);
     }
-    let job = session.ask(ReadCall::Job { job: target.job }).await?;
+    let job = session.ask(ReadCall::Job { job: target.job.clone() }).await?;
+    if document::read::<JobDetails>(&job)?.schedule.is_some() {
+        // Only its runs have tasks, so their problems are the answer.
+        let overview: JobOverview =
+            session.read(ReadCall::JobOverview { job: target.job, index: None }).await?;
+        let problems = output::problem_list(&overview.problems, SystemTime::now());
+        return session.out.print(&job, |job| output::why_no_tasks(job) + &problems);
+    }
     // A job that was stopped has no tasks, nor has one with a count of 0.
     if document::read::<List<Why>>(&document)?.items.is_empty() {
         return session.out.print(&job, output::why_no_tasks);

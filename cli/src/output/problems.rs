@@ -17,7 +17,7 @@ pub(crate) fn problems(all: &Problems, now: SystemTime) -> String {
         (0, _) => format!("{waiting} waiting\n"),
         _ => format!("{broken} broken, {waiting} waiting\n"),
     };
-    lines.extend(all.items.iter().map(|one| problem(one, now)));
+    lines.push_str(&problem_list(&all.items, now));
     let more = (broken as usize + waiting as usize).saturating_sub(all.items.len());
     if more > 0 {
         lines.push_str(&format!("\nand {more} more; `covey jobs` lists all jobs\n"));
@@ -28,6 +28,11 @@ pub(crate) fn problems(all: &Problems, now: SystemTime) -> String {
     );
     // The problems name the nodes that do not answer.
     lines + &notes(&Coverage { missing: Vec::new(), ..all.coverage.clone() })
+}
+
+/// Each problem with its fixes, after an empty line.
+pub(crate) fn problem_list(problems: &[Problem], now: SystemTime) -> String {
+    problems.iter().map(|one| problem(one, now)).collect()
 }
 
 fn problem(problem: &Problem, now: SystemTime) -> String {

@@ -91,6 +91,8 @@ pub enum ProblemKind {
     Failing,
     /// Tasks of a batch job have failed and are not started again.
     Failed,
+    /// A scheduled run has not ended, and later runs were missed because of it.
+    ScheduleBlocked,
     /// Tasks have no node.
     Pending,
     /// Tasks run, but their health checks fail.

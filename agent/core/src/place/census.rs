@@ -9,6 +9,7 @@ use placement::{
     obstacle::Obstacle,
     plan::{Pending, is_current},
     task::{Report, State},
+    timed::{self, BlockingRun},
     view::{NodeStatus, NodeView},
 };
 use wire::{
@@ -197,6 +198,11 @@ impl<'a> Census<'a> {
     pub(crate) fn is_superseded(&self) -> bool {
         let is_later = |run: &DesiredJob| run.uid() > self.wanted.uid() && run.record.is_finished();
         self.wanted.record.run.is_some() && self.active.intent.runs(&self.wanted.key.base()).any(is_later)
+    }
+
+    /// Of a job with a schedule: the run that keeps later ones from starting.
+    pub(crate) fn blocking_run(&self, wall_ms: u64) -> Option<BlockingRun<'a>> {
+        timed::blocking_run(&self.active.intent, self.wanted, wall_ms)
     }
 
     /// Why a system job or a schedule gets no tasks.

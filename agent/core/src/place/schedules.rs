@@ -3,6 +3,7 @@
 use placement::{
     ids::JobKey,
     intent::DesiredJob,
+    job::timing::Overlap,
     ledger::{Command, Skipped, TimedStep},
     time::Now,
     timed,
@@ -56,6 +57,9 @@ impl Active {
         Some(match wanted.next_run_ms {
             Some(_) if self.intent.freeze.is_some() => {
                 (usual, "no runs start while the cell is frozen".into())
+            }
+            Some(ms) if is_running && ms < self.view.wall_ms && schedule.overlap == Overlap::Wait => {
+                (usual, format!("the run for {} waits until the earlier run has ended", calendar.format(ms)))
             }
             Some(ms) => (usual, format!("next run at {}", calendar.format(ms))),
             None if state.paused => (JobState::Paused, "its schedule is paused".into()),

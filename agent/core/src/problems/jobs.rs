@@ -10,6 +10,7 @@ use placement::{
     resources::{CPU, DISK, MEMORY},
     task::Cause,
     time::Now,
+    timed::{BlockingRun, MAX_COUNTED_MISSES},
     view::{NodeStatus, View},
     why::exact_amount,
 };
@@ -61,7 +62,8 @@ pub(crate) fn of_job(census: &Census<'_>, view: &View, now: Now) -> Vec<Found> {
     let update = job.lacks_published_port().or(update);
     let unhealthy = job.unhealthy().or_else(|| job.not_ready());
     let restarting = job.restarting().or_else(|| job.loses_processes());
-    let all = [job.blocked(), job.failing(), job.failed(), job.pending(), unhealthy, restarting, update];
+    let blocked = job.blocked().or_else(|| job.schedule_blocked());
+    let all = [blocked, job.failing(), job.failed(), job.pending(), unhealthy, restarting, update];
     all.into_iter().flatten().collect()
 }
 
@@ -133,6 +135,31 @@ impl<'a> Job<'a> {
         let mut found = self.problem(ProblemKind::Pending, self.census.blocked()?);
         found.fix(format!("covey job {}", self.key), "shows the job, and why it has no tasks");
         Some(Found { severity: Broken, ..found })
+    }
+
+    fn schedule_blocked(&self) -> Option<Found> {
+        let BlockingRun { run, since_ms, missed } = self.census.blocking_run(self.now.wall_ms)?;
+        let at_least = if missed >= MAX_COUNTED_MISSES { "at least " } else { "" };
+        let cause = format!(
+            "the run {} has not ended and blocks the schedule, which has missed {at_least}{}",
+            run.key.name,
+            super::counted(missed, "run")
+        );
+        let mut found = self.problem(ProblemKind::ScheduleBlocked, cause);
+        found.since_ms = Some(since_ms);
+        // A single late run is usual for a job whose duration varies.
+        if missed > 1 {
+            found.severity = Broken;
+        }
+        found.fix(format!("covey logs {}", run.key), "shows what the run is doing");
+        found.fix(format!("covey stop {}", run.key), "ends the run, so that the schedule continues");
+        if self.census.wanted.job.as_ref().is_ok_and(|job| job.timing.deadline_ms.is_none()) {
+            found.fix(
+                format!("covey set {} deadline=1h", self.key),
+                "ends later runs that take longer than that",
+            );
+        }
+        Some(found)
     }
 
     fn failing(&self) -> Option<Found> {

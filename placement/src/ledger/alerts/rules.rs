@@ -33,7 +33,7 @@ const DEFAULTS: [(&str, &[&str], u64); 7] = [
     ("node-problem", &["finding"], 120),
     ("job-failing", &["failing", "failed", "restarting"], 20),
     ("job-unhealthy", &["unhealthy"], 300),
-    ("job-pending", &["pending"], 600),
+    ("job-pending", &["pending", "schedule_blocked"], 600),
     ("update-failed", &["update_failed"], 0),
 ];
 

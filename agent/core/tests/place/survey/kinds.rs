@@ -41,3 +41,18 @@ fn an_alloc_and_its_tasks_are_summed_once() {
     assert_eq!(cell.survey().summary(ALL).sums.limit.cpu_milli, 4000);
     assert_eq!(cell.job("web", None, ALL).job.sums.limit.cpu_milli, 1000);
 }
+
+#[test]
+fn a_run_that_blocks_its_schedule_is_a_problem_with_the_number_of_missed_runs() {
+    for overlap in ["wait", "skip"] {
+        let mut cell = Cell::new(3);
+        cell.submit("hung", 1, "1", json!({"kind": "batch", "schedule": "@every 2s", "overlap": overlap}));
+        cell.pass(1_000);
+        assert_eq!(cell.problems(), [""; 0]);
+        (0..6).for_each(|_| cell.pass(1_000));
+        let problem = cell.only_problem();
+        assert!(problem.starts_with("broken hung,") && problem.contains("missed 3 runs"), "{problem}");
+        let of_job = cell.job("hung", None, ALL).problems;
+        assert!(of_job[0].fixes.iter().any(|fix| fix.command == "covey stop ann/hung.1"), "{of_job:?}");
+    }
+}
