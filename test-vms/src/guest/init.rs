@@ -96,6 +96,11 @@ fn prepare(host: &Path) -> io::Result<Settings> {
     mount_at("/dev/vda", &settings.data, "ext4", Ms::empty(), "prjquota")?;
     let none = None::<&str>;
     mount(Some(&settings.names), "/etc/hosts", none, Ms::MS_BIND, none)?;
+    // The machine's files are read-only here, so the host's own `/srv` is on its disk. The disk is the agent's data directory,
+    // and `lost+found` is the only foreign entry that a new agent accepts there.
+    let srv = settings.data.join("lost+found/srv");
+    fs::create_dir_all(&srv).map_err(with_path(&srv))?;
+    mount(Some(&srv), "/srv", none, Ms::MS_BIND, none)?;
     // The systemd default: mounts propagate to other mount namespaces.
     mount(none, "/", none, Ms::MS_REC | Ms::MS_SHARED, none)?;
     sethostname(&settings.name)?;

@@ -20,6 +20,8 @@ const EXEC_CGROUP: &str = "exec";
 pub(super) const AGENT_CGROUP: &str = "agent";
 /// The hidden `covey-lab` command that runs a command in a virtual machine.
 const PASS_ON_COMMAND: &str = "pass-on";
+/// The directory among a host's files that is its `/srv`.
+const SRV: &str = "srv";
 /// The parent of the cgroups of all labs.
 pub(super) const LABS_CGROUP: &str = "covey-lab";
 
@@ -59,6 +61,8 @@ impl RunningHost {
         let dir = files.host(name);
         let mounts = || -> Result<Self> {
             fs::create_dir_all(dir.join("data")).map_err(Error::file("create", &dir))?;
+            fs::create_dir_all(dir.join(SRV)).map_err(Error::file("create", &dir))?;
+            fs::create_dir_all("/srv").map_err(Error::file("create", "/srv"))?;
             let disk = create_disk(&dir, limits.disk_bytes, is_vm)?;
             let cgroups = lab.child(name)?;
             let overhead = if is_vm { emulator::EMULATOR_OVERHEAD_BYTES } else { 0 };
@@ -68,13 +72,16 @@ impl RunningHost {
             if is_vm {
                 return Ok(machine);
             }
-            // The host has its own empty `/run` and the lab's `/etc/hosts`; its disk is not visible outside.
+            // The host has its own empty `/run`, its own `/srv` and the lab's `/etc/hosts`; its disk is not visible outside.
             let script = r#"
                 mount -t tmpfs -o mode=755,size=64m run /run
                 mount --bind "$1" /etc/hosts
-                mount -o loop "$2" "$3""#;
+                mount -o loop "$2" "$3"
+                if [ -n "$5" ]; then mkdir -p "$4/$5"; mount --rbind "/srv/$5" "$4/$5"; fi
+                mount --rbind "$4" /srv"#;
             let mut shell = machine.namespaces.command("/bin/sh", None)?;
             shell.args(["-ec", script, "sh"]).arg(files.hosts_file()).arg(&disk).arg(dir.join("data"));
+            shell.arg(dir.join(SRV)).arg(checkout_in_srv().unwrap_or_default());
             output_of(&mut shell)?;
             Ok(machine)
         };
@@ -154,6 +161,13 @@ impl RunningHost {
             .current_dir("/");
         Ok(command)
     }
+}
+
+/// The entry of this machine's `/srv` that contains the running program, if any. Hosts must still see it, because `covey` is there too.
+fn checkout_in_srv() -> Option<OsString> {
+    let program = std::env::current_exe().ok()?;
+    let entry = program.strip_prefix("/srv").ok()?.parent()?.iter().next()?;
+    Some(entry.to_owned())
 }
 
 /// Creates a file system in a sparse file, unless it exists. A host that is not a virtual machine needs no journal,

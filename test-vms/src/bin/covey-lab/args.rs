@@ -22,8 +22,8 @@ Examples:
   covey-lab down                           remove everything
   covey-lab up --vm --hosts 3              the same with virtual machines; takes about a minute
 
-A host has its own network, host name, mounts, /run, disk and cgroups, with limits on CPU and memory. It shares
-the kernel and all files outside of its data directory with this machine. A virtual machine also has its own
+A host has its own network, host name, mounts, /run, /srv, disk and cgroups, with limits on CPU and memory. It
+shares the kernel and all other files with this machine. A virtual machine also has its own
 kernel, a stock Debian one, with cgroup v2 only.";
 
 /// Create hosts on this machine
