@@ -9,7 +9,7 @@ use std::{
     path::{self, Path, PathBuf},
 };
 
-use compose::{Facts, ImageFacts, Input, Message, Place, Stack};
+use compose::{Facts, ImageFacts, Input, Message, OtherJob, Place, Stack};
 use futures_util::{StreamExt as _, stream};
 use placement::{
     job::{
@@ -20,11 +20,11 @@ use placement::{
 };
 use serde_json::Value;
 use wire::{
-    Call, ReadCall,
+    Call, JobName, ReadCall,
     documents::{
         List,
         image::ImagePorts,
-        job::{JobState, JobSummary},
+        job::{JobDetails, JobState, JobSummary},
         volume::{Volumes, volumes_of},
     },
 };
@@ -128,6 +128,10 @@ pub(crate) async fn read(
     let jobs = match cell {
         Ok((jobs, _)) => {
             check_names(&draft, &jobs)?;
+            if draft.has_node_paths() {
+                facts.other_jobs = jobs_of_other_stacks(&draft, &jobs, session).await?;
+                compose::convert(&input, &disk, &facts).map_err(failure)?;
+            }
             if purpose == Purpose::Run {
                 build::all(&draft, session).await?;
             }
@@ -196,6 +200,29 @@ async fn ask_cell(
     let held = held.items.into_iter().map(|item| item.volumes).filter(|volumes| volumes.owner == owner);
     let volumes = held.flat_map(|of| of.names.into_iter().map(move |name| (of.job.clone(), name)));
     Ok((jobs.items.into_iter().filter(|job| job.owner == owner).collect(), volumes.collect()))
+}
+
+/// The jobs that belong to another stack and have not ended. `jobs`: all of the owner.
+async fn jobs_of_other_stacks(
+    stack: &Stack,
+    jobs: &[JobSummary],
+    session: &Session,
+) -> Result<Vec<OtherJob>, Failure> {
+    let mut others = Vec::new();
+    for job in jobs.iter().filter(|job| !job.has_ended()) {
+        let Some(of_stack) = job.labels.get(STACK_LABEL).filter(|name| **name != stack.name) else {
+            continue;
+        };
+        let name = JobName { owner: Some(job.owner.clone()), name: job.name.clone() };
+        let details: JobDetails = session.read(ReadCall::Job { job: name }).await?;
+        others.push(OtherJob {
+            name: job.name.clone(),
+            stack: of_stack.clone(),
+            document: details.document,
+            node: details.tasks.into_iter().find_map(|task| task.node),
+        });
+    }
+    Ok(others)
 }
 
 /// No job of another stack, or of none, is replaced.

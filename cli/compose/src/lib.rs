@@ -2,11 +2,12 @@
 //! as [`Facts`]. Whether a document is a valid job is not checked here; [`Job::place_of`] finds the line of such an error.
 //!
 //! `yaml` and `variables` read a file into a tree, `load` merges the trees, `service` converts the keys of one service, and
-//! `stack` what concerns several.
+//! `stack` what concerns several. `paths` has the rules for paths of the node that several services mount.
 
 mod load;
 mod merge;
 mod message;
+mod paths;
 mod service;
 mod stack;
 mod units;
@@ -61,6 +62,18 @@ pub struct Facts {
     pub images: BTreeMap<String, ImageFacts>,
     /// The owner's volumes: job and name.
     pub volumes: BTreeSet<(String, String)>,
+    /// The jobs of the owner's other stacks. They are needed only if [`Stack::has_node_paths`].
+    pub other_jobs: Vec<OtherJob>,
+}
+
+/// A job of another stack of the same owner.
+#[derive(Debug, Clone, Default)]
+pub struct OtherJob {
+    pub name: String,
+    pub stack: String,
+    pub document: Value,
+    /// The node of its first task, if it has one.
+    pub node: Option<String>,
 }
 
 impl Facts {
@@ -90,6 +103,13 @@ pub struct Stack {
     pub secrets: BTreeMap<String, Vec<u8>>,
     /// What covey does otherwise than Compose, or not at all.
     pub notes: Vec<Message>,
+}
+
+impl Stack {
+    /// Whether a service mounts a path of the node that another stack might mean too.
+    pub fn has_node_paths(&self) -> bool {
+        self.jobs.iter().any(|job| !paths::node_paths(&job.document).is_empty())
+    }
 }
 
 /// The job of one service.

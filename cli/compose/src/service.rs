@@ -14,6 +14,7 @@ use serde_json::{Map, Value, json};
 use crate::{
     Build, Disk, Facts, Job,
     message::{Message, Place, Result},
+    paths::{self, NodePath, PATHS_KEY, PER_NODE},
     units::{self, label},
     variables::Variables,
     yaml::{Data, Node},
@@ -204,6 +205,24 @@ impl<'a> Service<'a> {
         Ok(self.job)
     }
 
+    /// The value that `x-covey` will give to a key when the service is finished.
+    fn overridden<'p>(&'p self, key: &str, project: &'p Project<'_>) -> Option<&'p str> {
+        [self.node, project.top].into_iter().find_map(|node| node.get("x-covey")?.get(key)?.as_text())
+    }
+
+    /// The number of its tasks.
+    pub(crate) fn count(&self, project: &Project<'_>) -> u64 {
+        let overridden = self.overridden("count", project).and_then(|count| count.parse().ok());
+        overridden.or(self.job.document["count"].as_u64()).unwrap_or(1)
+    }
+
+    /// The paths of the node that tie it to other services.
+    pub(crate) fn node_paths(&self, project: &Project<'_>) -> Vec<NodePath> {
+        let is_exempt = self.overridden("kind", project) == Some("system")
+            || self.overridden(PATHS_KEY, project) == Some(PER_NODE);
+        if is_exempt { Vec::new() } else { paths::node_paths(&self.job.document) }
+    }
+
     /// `x-covey` holds keys of a job file.
     fn override_keys<'n>(&mut self, path: &mut Vec<&'n str>, keys: &'n Node) -> Result {
         for (key, node) in keys.entries()? {
@@ -212,6 +231,17 @@ impl<'a> Service<'a> {
                 _ if ["name", "stack"].contains(&path[0]) || path[..] == ["task", "image"] => {
                     return Err(node.at.says(format!("`x-covey` cannot change `{key}`")));
                 }
+                _ if path[..] == [PATHS_KEY] => match node.text()? {
+                    PER_NODE => self.set(&["labels", PATHS_KEY], PER_NODE, &node.at),
+                    "shared" => {
+                        let labels = self.job.document.get_mut("labels").and_then(Value::as_object_mut);
+                        labels.into_iter().for_each(|labels| _ = labels.remove(PATHS_KEY));
+                    }
+                    other => {
+                        let hint = format!("use shared (the default) or {PER_NODE}");
+                        return node.at.refuse(format!("`{PATHS_KEY}` cannot be `{other}`"), hint);
+                    }
+                },
                 Data::Map(_) => self.override_keys(path, node)?,
                 _ => self.set(path, plain(node, path.contains(&"env") || path.contains(&"labels")), &node.at),
             }

@@ -8,6 +8,7 @@ use crate::{
     Disk, Facts, Input, Job, Stack,
     load::{MAX_SERVICES, PROJECT_NAME, load},
     message::{Message, Result},
+    paths::{self, NodePath, STAY_VOLUME, shared_path},
     service::{Project, Service},
     units::label,
     yaml::Node,
@@ -34,6 +35,10 @@ pub fn convert(input: &Input, disk: &dyn Disk, facts: &Facts) -> Result<Stack, V
     let mut finished: Vec<Job> = Vec::new();
     for service in services {
         finished.extend(service.finish(&mut project).map_err(|error| errors.push(error)).ok());
+    }
+    errors.extend(paths::unite_requirements(&mut finished));
+    if errors.is_empty() {
+        errors = paths::check_other_stacks(&mut finished, &facts.other_jobs);
     }
     if !errors.is_empty() {
         return Err(sorted(errors));
@@ -200,18 +205,61 @@ fn circle(services: &[Service<'_>]) -> Message {
         .hint("remove one of these dependencies")
 }
 
-/// Services that share a volume use the volumes of one of them: of the one that has data, else of the first to start.
-fn share_volumes(services: &mut [Service<'_>], project: &mut Project<'_>) -> Result {
-    let mut groups: Vec<(BTreeSet<usize>, BTreeSet<String>)> = Vec::new();
-    for (n, service) in services.iter().enumerate().filter(|(_, service)| !service.volumes.is_empty()) {
-        let mut own = (BTreeSet::from([n]), service.volumes.clone());
-        for (members, names) in groups.extract_if(.., |(_, names)| !names.is_disjoint(&service.volumes)) {
-            own.0.extend(members);
-            own.1.extend(names);
+/// Services that must run on one node, with the volumes and the paths of the node that they mount.
+struct Group {
+    /// Positions in the order of starts.
+    members: BTreeSet<usize>,
+    names: BTreeSet<String>,
+    paths: Vec<NodePath>,
+}
+
+/// Groups the services that share a volume or a path of the node, directly or through another service.
+fn groups(services: &[Service<'_>], project: &Project<'_>) -> Vec<Group> {
+    let mut groups: Vec<Group> = Vec::new();
+    for (n, service) in services.iter().enumerate() {
+        let paths = service.node_paths(project);
+        let mut own =
+            Group { members: BTreeSet::from([n]), names: service.volumes.clone(), paths: paths.clone() };
+        let is_tied = |other: &mut Group| {
+            !other.names.is_disjoint(&service.volumes) || shared_path(&other.paths, &paths).is_some()
+        };
+        for other in groups.extract_if(.., is_tied) {
+            own.members.extend(other.members);
+            own.names.extend(other.names);
+            own.paths.extend(other.paths);
         }
         groups.push(own);
     }
-    for (members, names) in groups {
+    // Tasks that only read a path do not depend on each other.
+    groups.retain(|group| !group.names.is_empty() || group.paths.iter().any(|path| path.write));
+    groups
+}
+
+/// The member that chooses the node of a new group. All others wait for its start, so it must not wait for any of them, and it must
+/// not need a path that another member creates.
+fn first_to_start(
+    members: &BTreeSet<usize>,
+    services: &[Service<'_>],
+    project: &Project<'_>,
+) -> Option<usize> {
+    let mut waiting = BTreeSet::new();
+    for service in services {
+        let is_member = |name: &str| members.iter().any(|n| services[*n].name == name);
+        if service.needs.iter().any(|need| is_member(need.service) || waiting.contains(need.service)) {
+            waiting.insert(service.name);
+        }
+    }
+    members.iter().copied().min_by_key(|n| {
+        let service = &services[*n];
+        let reads_path = service.node_paths(project).iter().any(|path| !path.write);
+        (service.count(project) == 0, waiting.contains(service.name), reads_path)
+    })
+}
+
+/// Services that share a volume or a path of the node use the volumes of one of them, and so its node: of the one that has data, else
+/// of the first to start.
+fn share_volumes(services: &mut [Service<'_>], project: &mut Project<'_>) -> Result {
+    for Group { members, names, .. } in groups(services, project) {
         let jobs: Vec<String> = members.iter().map(|n| services[*n].job.name.clone()).collect();
         let at = members.first().map(|n| services[*n].node.at.clone()).unwrap_or_default();
         let mut holders = BTreeSet::new();
@@ -228,13 +276,30 @@ fn share_volumes(services: &mut [Service<'_>], project: &mut Project<'_>) -> Res
                 at.says(format!("{one} and {other} are to share volumes, and both have data already"));
             return Err(error.hint("save one's data with `covey cp`, and delete it with `covey volume rm`"));
         }
-        let Some(holder) = holders.first().copied().or(jobs.first()) else { continue };
+        let staying = project
+            .facts
+            .volumes_of(&project.name)
+            .filter(|(job, name)| name == STAY_VOLUME && jobs.contains(job));
+        holders.extend(staying.map(|(job, _)| job));
+        if let [one, other, ..] = holders.iter().collect::<Vec<_>>()[..] {
+            let error = at.says(format!(
+                "{one} and {other} must now run on one node, but each has been tied to a node of its own"
+            ));
+            return Err(error.hint(format!(
+                "collect the files on one node, stop the other job, and release it with `covey volume rm JOB/0/{STAY_VOLUME}`; \
+                 or keep separate directories with `x-covey: {{ paths: per-node }}`"
+            )));
+        }
+        let first = first_to_start(&members, services, project).map(|n| services[n].job.name.clone());
+        let Some(holder) = holders.first().copied().or(first.as_ref()) else { continue };
+        let shared = if names.is_empty() { "a path of the node" } else { "volumes" };
         for n in members {
             let service = &mut services[n];
-            if jobs.len() > 1 || service.job.document["count"].as_u64() > Some(1) {
+            if jobs.len() > 1 || service.count(project) > 1 {
                 let at = service.node.at.clone();
                 service.set(&["task", "volumes_of"], json!(holder), &at);
-                service.remark_that_it(&at, &format!("shares volumes, so it runs on the node of {holder}/0"));
+                service
+                    .remark_that_it(&at, &format!("shares {shared}, so it runs on the node of {holder}/0"));
             }
         }
     }

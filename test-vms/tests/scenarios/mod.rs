@@ -41,6 +41,7 @@ mod recovery;
 mod remote_access;
 mod rotation;
 mod secrets;
+mod shared_paths;
 mod shutdown;
 mod split;
 mod sql;

@@ -1,6 +1,7 @@
 //! Compose files in, documents and messages out.
 #![allow(clippy::unwrap_used)]
 
+mod paths;
 mod variables;
 
 use std::{io, path::Path};

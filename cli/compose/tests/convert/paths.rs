@@ -1,0 +1,105 @@
+//! Paths of the node that several services mount.
+
+use compose::{Facts, OtherJob, Stack};
+use serde_json::json;
+
+use super::{job, with};
+
+/// Converts the services `a`, `b` … with these keys.
+fn convert(services: &[&str], facts: &Facts) -> Result<Stack, String> {
+    let lines = services.iter().zip('a'..).map(|(keys, name)| format!("  {name}: {{ image: i, {keys} }}\n"));
+    with(&[("c.yaml", &format!("services:\n{}", lines.collect::<String>()))], facts, |_| {})
+}
+
+/// For each service, in the order of their names: the service on whose node it runs, or `-`.
+fn leaders(stack: &Stack) -> String {
+    let mut jobs: Vec<_> = stack.jobs.iter().collect();
+    jobs.sort_by_key(|job| &job.name);
+    let leaders = jobs.iter().map(|job| job.document["task"]["volumes_of"].as_str().unwrap_or("-"));
+    leaders.map(|name| name.trim_start_matches("shop-")).collect()
+}
+
+const WRITES: &str = "volumes: ['/srv/app:/data']";
+const READS: &str = "volumes: ['/srv/app:/data:ro']";
+
+#[test]
+fn services_that_see_what_another_writes_run_on_one_node() {
+    let cases: &[(&[&str], &str)] = &[
+        (&[WRITES, WRITES], "aa"),
+        (&[WRITES, "volumes: ['/srv/app/db/:/db:ro']"], "aa"),
+        (&["volumes: ['/srv/app/db:/db']", READS], "aa"),
+        // The writer starts first, because it creates the directory; but not if it waits for the reader.
+        (&[READS, WRITES], "bb"),
+        (&[READS, "depends_on: [a], volumes: ['/srv/app:/data']"], "aa"),
+        (&["scale: 0, volumes: ['/srv/app:/data']", WRITES], "bb"),
+        (&["volumes: ['/srv/a:/a']", "volumes: ['/srv/b:/b']", "volumes: ['/srv:/all:ro']"], "aaa"),
+        (&["volumes: ['/srv/app:/a', './v:/v']", "volumes: ['./v:/v']", READS], "aaa"),
+        (&["scale: 2, volumes: ['/srv/app:/data']"], "a"),
+        // These stay apart.
+        (&[READS, READS], "--"),
+        (&["scale: 2, volumes: ['/srv/app:/data:ro']"], "-"),
+        (&[WRITES, "volumes: ['/srv/application:/data']"], "--"),
+        (&["volumes: ['/etc/localtime:/etc/localtime']"; 2], "--"),
+        (&[WRITES, "deploy: { mode: global }, volumes: ['/srv/app:/data']"], "--"),
+        (&[WRITES, "x-covey: { kind: system }, volumes: ['/srv/app:/data']"], "--"),
+        (&[WRITES, "scale: 2, x-covey: { paths: per-node }, volumes: ['/srv/app:/data']"], "--"),
+    ];
+    for (services, wanted) in cases {
+        assert_eq!(leaders(&convert(services, &Facts::default()).unwrap()), *wanted, "{services:?}");
+    }
+}
+
+#[test]
+fn a_new_service_joins_the_one_that_has_the_files() {
+    let staying = |jobs: &[&str]| Facts {
+        volumes: jobs.iter().map(|job| (job.to_string(), "host-paths".to_owned())).collect(),
+        ..Facts::default()
+    };
+    assert_eq!(leaders(&convert(&[WRITES, WRITES], &staying(&["shop-b"])).unwrap()), "bb");
+    let error = convert(&[WRITES, WRITES], &staying(&["shop-a", "shop-b"])).unwrap_err();
+    assert!(error.contains("covey volume rm JOB/0/host-paths"), "{error}");
+}
+
+fn requires(constraint: &str) -> String {
+    format!("{WRITES}, x-covey: {{ require: ['{constraint}'] }}")
+}
+
+#[test]
+fn the_constraints_of_all_services_choose_the_node() {
+    let stack = convert(&[WRITES, &requires("node=h2")], &Facts::default()).unwrap();
+    assert_eq!(job(&stack, "shop-a")["require"], json!(["node=h2"]));
+
+    for other in ["node=h2", "node != h1", "node in (h2, h3)"] {
+        let error = convert(&[&requires("node=h1"), &requires(other)], &Facts::default()).unwrap_err();
+        assert!(error.starts_with("c.yaml:3: shop-a and shop-b must run on one node"), "{error}");
+        assert!(error.contains("/srv/app") && error.contains("paths: per-node"), "{error}");
+    }
+    for other in ["node=h1", "node!=h2", "node in (h1,h2)", "rack=r2", "kernel>=5"] {
+        convert(&[&requires("node=h1"), &requires(other)], &Facts::default()).unwrap();
+    }
+    let error = convert(&["x-covey: { paths: own }"], &Facts::default()).unwrap_err();
+    assert!(error.contains("use shared (the default) or per-node"), "{error}");
+}
+
+#[test]
+fn two_stacks_cannot_require_different_nodes_for_one_path() {
+    let existing = |keys: &str, node: Option<&str>| {
+        let document = convert(&[keys], &Facts::default()).unwrap().jobs.remove(0).document;
+        let other =
+            OtherJob { name: "blog-a".into(), stack: "blog".into(), document, node: node.map(Into::into) };
+        Facts { other_jobs: vec![other], ..Facts::default() }
+    };
+    let opted_out = format!("{WRITES}, x-covey: {{ require: [node=h2], paths: per-node }}");
+    for facts in [existing(&requires("node=h1"), None), existing(WRITES, Some("h1"))] {
+        let error = convert(&[&requires("node=h2")], &facts).unwrap_err();
+        assert!(error.contains("blog-a of the stack blog") && error.contains("paths: per-node"), "{error}");
+        convert(&[&opted_out], &facts).unwrap();
+        let warns = |keys: &str| {
+            let stack = convert(&[keys], &facts).unwrap();
+            stack.jobs[0].remarks.iter().any(|remark| remark.text.contains("also mounts /srv/app"))
+        };
+        assert!(warns(WRITES) && !warns(&requires("node=h1")));
+    }
+    // The first stack can still be run again after the second one has opted out.
+    convert(&[&requires("node=h1")], &existing(&opted_out, Some("h2"))).unwrap();
+}
