@@ -231,6 +231,11 @@ impl<'a> Job<'a> {
         let name = format!("{}/{}", self.key, task.index);
         let Some((node, report)) = self.census.last_report(task).filter(|(_, report)| report.exit.is_some())
         else {
+            // A new placer has no report of a task that has ended, but the task's node still has the log.
+            let completion = self.census.wanted.record.finished.get(&task.index);
+            if completion.is_some_and(|done| done.exit.code.or(done.exit.signal).is_some()) {
+                return found.fix(format!("covey logs {name}"), "shows the output of a failed run");
+            }
             return found.fix(format!("covey why {name}"), "shows what would make it run");
         };
         let exceeded = match report.exit.as_ref().map(|exit| exit.cause) {
