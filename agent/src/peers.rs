@@ -36,7 +36,7 @@ const MAX_LEDGER_BYTES: usize = 4 << 30;
 const KEEP_OPEN_INTERVAL: Duration = Duration::from_secs(10);
 
 const NOT_FOR_WORKERS: &str = "the node is a worker, and is not trusted with this";
-const NO_BACKUPS: &str = "volumes are not copied to or from a worker: it would need the password of the store, which opens all backups";
+const NO_BACKUPS: &str = "volumes are not copied to or from a worker: a backup needs the password of the store, and a move the right to stop tasks";
 
 /// A request to another node has failed.
 #[derive(Debug, thiserror::Error)]

@@ -11,6 +11,7 @@
 
 pub(crate) mod anonymous;
 mod copies;
+mod moves;
 mod remove;
 mod retention;
 
@@ -101,6 +102,10 @@ impl Volumes {
         let _ = fs::remove_file(self.job_dir(job).join(ENDED_FILE));
         let dir = self.index_dir(job, index);
         private_files::create_directory(&dir)?;
+        let _ = fs::remove_file(dir.join(moves::ARRIVED_FILE));
+        // A move or a restore may have given the volumes a generation that the placer's counter has not reached yet.
+        let before = read_json::<LastUse>(&dir.join(LAST_USE_FILE));
+        let generation = before.map_or(generation, |before| before.generation.max(generation));
         write_json(&dir.join(LAST_USE_FILE), &LastUse { generation })
     }
 

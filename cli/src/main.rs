@@ -20,6 +20,8 @@ fn main() -> ExitCode {
         Some(render::child::SUBCOMMAND) => render::child::main(),
         Some(query::child::SUBCOMMAND) => query::child::main(),
         Some(backup::child::SUBCOMMAND) => backup::child::main(),
+        Some(backup::transfer::SEND_SUBCOMMAND) => backup::transfer::send_main(env::args_os().nth(2)),
+        Some(backup::transfer::RECEIVE_SUBCOMMAND) => backup::transfer::receive_main(env::args_os().nth(2)),
         _ => cli::main(env::args_os()),
     }
 }

@@ -93,7 +93,7 @@ REPLACE = [
 ]
 
 # Pages that have no job `web` at their start, and variables for their commands.
-WITHOUT_WEB = r"^(quick-start|from-.*|jobs|batch|singletons|identity|compose|configurations|secrets|placement|lab|domains|volumes|backups|metrics|alerts|workers)\.md"
+WITHOUT_WEB = r"^(quick-start|from-.*|jobs|batch|singletons|identity|compose|configurations|secrets|placement|lab|domains|volumes|moving-volumes|backups|metrics|alerts|workers)\.md"
 VARIABLES = {"quick-start.md": {"COVEY_SOCKET": "/run/dev.sock"}}
 
 # Shell commands that run on n1 before a command, until they succeed; with the prompt `lab` on this machine.
@@ -146,6 +146,7 @@ BEFORE = {
 AFTER = {
     "install.md": ["test $(covey nodes --json | jq '[.items[] | select(.state == \"alive\")] | length') = 2"],
     "backups.md": ["restic --no-cache -r store/cell -p password dump latest --tag covey /cell/snapshot.json > cell.json && covey snapshot show cell.json", "covey snapshot schedule never && covey volume store rm"],
+    "moving-volumes.md": ["covey stop notes"],
     "users.md": ["covey quota rm shop production", "covey quota rm ann production || true"],
     "metrics.md": ["covey secret rm metrics-token"],
     "nodes.md": ["covey undrain n2", "covey cell set host-network=all lost-after=1s"],

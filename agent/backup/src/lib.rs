@@ -3,6 +3,7 @@
 //! The agent starts a process for each [`Request`] (see [`child`]). `save` makes a backup: `scan` lists the files, `stage` copies the
 //! changing ones on the local disk, and `pause` freezes their writers for the last pass. `restore` writes a backup into a new directory.
 //! `repository` lists and deletes backups, and `store` reads and writes the files of a repository.
+//! [`transfer`] copies a directory to another node instead, without a repository.
 
 pub mod child;
 mod nodes;
@@ -17,6 +18,7 @@ mod stage;
 mod store;
 #[cfg(test)]
 mod tests;
+pub mod transfer;
 
 use std::{fmt::Display, io, path::Path, path::PathBuf};
 
@@ -84,8 +86,6 @@ pub struct Restore {
     pub backup: Option<String>,
     /// An empty directory that nobody else writes to.
     pub into: PathBuf,
-    /// The id of a backup, and the directory into which it was restored before. Files are moved from there, and only patched.
-    pub base: Option<(String, PathBuf)>,
 }
 
 /// A complete backup.

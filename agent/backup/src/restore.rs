@@ -34,7 +34,7 @@ use rustic_core::{
 use crate::{
     Backup, Error, Restore, Result, nodes, parallel,
     repository::{Indexed, Repo, describe},
-    scan::is_kept_attribute,
+    scan::Attributes,
     space,
     stage::{PAGE_BYTES, write_differences},
 };
@@ -51,16 +51,12 @@ struct Piece<'a> {
     path: &'a Path,
     offset: u64,
     blob: DataId,
-    /// The file has other data there, and not a hole.
-    overwrites: bool,
 }
 
 struct Writer<'a> {
     repo: &'a Repo,
     indexed: &'a Indexed,
     into: &'a Path,
-    /// The files of the base that can be moved here, by their relative paths: where they are, and their nodes.
-    base: HashMap<PathBuf, (PathBuf, Node)>,
     /// The first name of each file with several, by its device and inode.
     linked: HashMap<(u64, u64), PathBuf>,
     pieces: Vec<Piece<'a>>,
@@ -75,9 +71,7 @@ pub(crate) fn restore(repo: &Repo, restore: &Restore) -> Result<Backup> {
     if let Some((path, _)) = nodes.iter().find(is_misplaced) {
         return Err(Error::local(format_args!("the backup is damaged: {path:?} is not a volume")));
     }
-    let base = restore.base.iter().flat_map(|(id, dir)| base(repo, &indexed, id, dir)).flatten().collect();
-    let mut writer =
-        Writer { repo, indexed: &indexed, into, base, linked: HashMap::new(), pieces: Vec::new() };
+    let mut writer = Writer { repo, indexed: &indexed, into, linked: HashMap::new(), pieces: Vec::new() };
     let mut created = Vec::new();
     for (path, node) in &nodes {
         created.extend(writer.create(path, node)?.then_some((path, node)));
@@ -89,15 +83,6 @@ pub(crate) fn restore(repo: &Repo, restore: &Restore) -> Result<Backup> {
     }
     File::open(into).and_then(|dir| Ok(syncfs(dir.as_raw_fd())?)).map_err(Error::file("flush", into))?;
     Ok(describe(&snapshot))
-}
-
-/// Without it, all data is fetched.
-fn base(repo: &Repo, indexed: &Indexed, id: &str, dir: &Path) -> Option<HashMap<PathBuf, (PathBuf, Node)>> {
-    let nodes = nodes::list(repo, indexed, repo.find(Some(id)).ok()?.tree).ok()?;
-    let is_plain =
-        |node: &Node| node.is_file() && node.meta.links <= 1 && node.meta.extended_attributes.is_empty();
-    let plain = nodes.into_iter().filter(|(_, node)| is_plain(node));
-    Some(plain.map(|(path, node)| (path.clone(), (dir.join(path), node))).collect())
 }
 
 impl<'a> Writer<'a> {
@@ -122,22 +107,11 @@ impl<'a> Writer<'a> {
     }
 
     fn create_file(&mut self, path: &'a Path, node: &Node) -> Result<()> {
-        let (to, failed) = (self.into.join(path), || Error::file("restore", path));
+        let to = self.into.join(path);
         let (blobs, size) = self.blobs(node)?;
-        File::options().write(true).create_new(true).mode(0o600).open(&to).map_err(failed())?;
-        let old = self.base.remove(path).and_then(|(from, old)| {
-            let blobs = self.blobs(&old).ok()?;
-            fs::rename(from, &to).ok().map(|()| blobs)
-        });
-        let (old, old_size) = old.unwrap_or_default();
-        File::options().write(true).open(&to).and_then(|file| file.set_len(size)).map_err(failed())?;
-        let new = blobs.into_iter().filter(|blob| old.binary_search(blob).is_err());
-        self.pieces.extend(new.map(|(offset, blob)| Piece {
-            path,
-            offset,
-            blob,
-            overwrites: offset < old_size,
-        }));
+        let file = File::options().write(true).create_new(true).mode(0o600).open(to);
+        file.and_then(|file| file.set_len(size)).map_err(Error::file("restore", path))?;
+        self.pieces.extend(blobs.into_iter().map(|(offset, blob)| Piece { path, offset, blob }));
         Ok(())
     }
 
@@ -161,10 +135,7 @@ impl<'a> Writer<'a> {
                 return if is_due { File::open(path)?.sync_data() } else { Ok(()) };
             }
             let file = File::options().write(true).open(path)?;
-            match piece.overwrites {
-                true => file.write_all_at(&data, piece.offset)?,
-                false => drop(write_differences(&file, piece.offset, &data, &vec![0; data.len()])?),
-            }
+            write_differences(&file, piece.offset, &data, &vec![0; data.len()])?;
             // The disk begins now, and not with the flush at the end.
             // SAFETY: the descriptor is open.
             unsafe {
@@ -205,7 +176,9 @@ fn write_directly(path: &Path, offset: u64, data: &[u8]) -> bool {
 fn settle(path: &Path, node: &Node) -> io::Result<()> {
     lchown(path, node.meta.uid, node.meta.gid)?;
     if !node.is_symlink() {
-        for attribute in node.meta.extended_attributes.iter().filter(|it| is_kept_attribute(&it.name)) {
+        for attribute in
+            node.meta.extended_attributes.iter().filter(|it| Attributes::OfBackup.keeps(&it.name))
+        {
             xattr::set(path, &attribute.name, attribute.value.as_deref().unwrap_or_default())?;
         }
         fs::set_permissions(path, Permissions::from_mode(nodes::mode(node)))?;

@@ -87,7 +87,7 @@ impl Bounds {
         let why = if length > MAX_PATH_BYTES || path.components().count() > MAX_DEPTH {
             format!("a path may have {MAX_PATH_BYTES} bytes and {MAX_DEPTH} directories")
         } else if self.entries > MAX_ENTRIES || self.text_bytes > MAX_TEXT_BYTES {
-            format!("a backup may have {MAX_ENTRIES} files, with {} MiB of names", MAX_TEXT_BYTES >> 20)
+            format!("the volumes may have {MAX_ENTRIES} files, with {} MiB of names", MAX_TEXT_BYTES >> 20)
         } else {
             return Ok(());
         };
@@ -95,9 +95,36 @@ impl Bounds {
     }
 }
 
-/// Whether an extended attribute is part of a backup. Others belong to the node, or give privileges.
-pub(crate) fn is_kept_attribute(name: &str) -> bool {
-    name.starts_with("user.") || name.starts_with("system.posix_acl_")
+/// Which extended attributes are copied.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Attributes {
+    /// Those of users, and ACLs. Whoever can write to the store must not be able to give privileges to a file.
+    OfBackup,
+    /// Also file capabilities and `trusted.*`. The labels of security modules belong to the node.
+    OfMove,
+}
+
+impl Attributes {
+    pub(crate) fn keeps(self, name: &str) -> bool {
+        name.starts_with("user.")
+            || name.starts_with("system.posix_acl_")
+            || self == Attributes::OfMove && (name == "security.capability" || name.starts_with("trusted."))
+    }
+
+    /// The names of a file's attributes that are copied. Does not follow a symbolic link.
+    pub(crate) fn names(self, path: &Path) -> io::Result<Vec<String>> {
+        let names = match xattr::list(path) {
+            Err(why) if why.raw_os_error() == Some(libc::ENOTSUP) => return Ok(Vec::new()),
+            names => names?,
+        };
+        Ok(names.filter_map(|name| name.into_string().ok()).filter(|name| self.keeps(name)).collect())
+    }
+
+    fn read(self, path: &Path) -> io::Result<Vec<(String, Vec<u8>)>> {
+        let with_value =
+            |name: String| Ok((name.clone(), xattr::get(path, name)?.ok_or(ErrorKind::NotFound)?));
+        self.names(path)?.into_iter().map(with_value).collect()
+    }
 }
 
 /// Whether an error means that a file was removed or replaced after it was listed.
@@ -119,7 +146,10 @@ pub(crate) fn track_writes(file: &File) -> bool {
 }
 
 /// The directory whose subdirectories are copied.
-pub(crate) struct Source(File);
+pub(crate) struct Source {
+    dir: File,
+    attributes: Attributes,
+}
 
 struct Listing {
     entries: Vec<Entry>,
@@ -130,13 +160,19 @@ struct Listing {
 
 impl Source {
     pub(crate) fn open(path: &Path) -> Result<Source> {
-        File::open(path).map(Source).map_err(Error::file("open", path))
+        let dir = File::open(path).map_err(Error::file("open", path))?;
+        Ok(Source { dir, attributes: Attributes::OfBackup })
     }
 
-    fn resolve(&self, path: &Path, flags: OFlag) -> io::Result<File> {
+    pub(crate) fn with_attributes(self, attributes: Attributes) -> Source {
+        Source { attributes, ..self }
+    }
+
+    /// Returns an `O_PATH` descriptor. Fails if the path contains a symbolic link, or leads out of the source.
+    pub(crate) fn resolve(&self, path: &Path, flags: OFlag) -> io::Result<File> {
         let rules = ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_SYMLINKS;
         let how = OpenHow::new().flags(flags | OFlag::O_PATH | OFlag::O_CLOEXEC).resolve(rules);
-        let fd = openat2(self.0.as_raw_fd(), &Path::new(".").join(path), how)?;
+        let fd = openat2(self.dir.as_raw_fd(), &Path::new(".").join(path), how)?;
         // SAFETY: the descriptor is new.
         Ok(unsafe { File::from_raw_fd(fd) })
     }
@@ -186,7 +222,7 @@ impl Source {
         for child in fs::read_dir(path_of(&dir))? {
             let child = child?;
             let name = child.file_name();
-            let found = match entry(path.join(&name), &child, listing.begun) {
+            let found = match entry(path.join(&name), &child, listing.begun, self.attributes) {
                 Err(why) if is_gone(&why) => None,
                 found => found?,
             };
@@ -205,16 +241,16 @@ impl Source {
 }
 
 /// A path by descriptor, which no symbolic link can redirect.
-fn path_of(file: &File) -> PathBuf {
+pub(crate) fn path_of(file: &File) -> PathBuf {
     format!("/proc/self/fd/{}", file.as_raw_fd()).into()
 }
 
 /// `child`: in a directory that is given by descriptor. The last part of its path is never followed.
-fn entry(path: PathBuf, child: &DirEntry, now: Duration) -> io::Result<Option<Entry>> {
+fn entry(path: PathBuf, child: &DirEntry, now: Duration, kept: Attributes) -> io::Result<Option<Entry>> {
     let (at, meta) = (&child.path(), child.metadata()?);
     let (kind, attributes) = match meta.file_type() {
-        kind if kind.is_dir() => (Kind::Directory, attributes(at)?),
-        kind if kind.is_file() => (Kind::File, attributes(at)?),
+        kind if kind.is_dir() => (Kind::Directory, kept.read(at)?),
+        kind if kind.is_file() => (Kind::File, kept.read(at)?),
         kind if kind.is_symlink() => (Kind::Link(fs::read_link(at)?), Vec::new()),
         kind if kind.is_fifo() => (Kind::Pipe, Vec::new()),
         _ => return Ok(None),
@@ -238,13 +274,4 @@ fn entry(path: PathBuf, child: &DirEntry, now: Duration) -> io::Result<Option<En
         links: meta.nlink(),
         attributes,
     }))
-}
-
-fn attributes(path: &Path) -> io::Result<Vec<(String, Vec<u8>)>> {
-    let names = match xattr::list(path) {
-        Err(why) if why.raw_os_error() == Some(libc::ENOTSUP) => return Ok(Vec::new()),
-        names => names?,
-    };
-    let kept = names.filter_map(|name| name.into_string().ok()).filter(|name| is_kept_attribute(name));
-    kept.map(|name| Ok((name.clone(), xattr::get(path, name)?.ok_or(ErrorKind::NotFound)?))).collect()
 }

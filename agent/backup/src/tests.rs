@@ -89,9 +89,9 @@ impl Site {
         self.try_save(thresholds, 60_000, &mut writers).unwrap()
     }
 
-    fn restore(&self, into: &str, base: Option<(String, PathBuf)>) -> Result<Backup> {
+    fn restore(&self, into: &str) -> Result<Backup> {
         fs::create_dir(self.path(into)).unwrap();
-        restore::restore(&self.repo, &Restore { backup: None, into: self.path(into), base })
+        restore::restore(&self.repo, &Restore { backup: None, into: self.path(into) })
     }
 
     /// All that a backup keeps of a volume.
@@ -112,7 +112,6 @@ fn a_backup_has_the_files_of_its_pause_and_restic_reads_it() {
     site.shell(FILES);
     let changes =
         "echo y | dd of=a/big bs=1 seek=2000000 conv=notrunc; rm -f gone; echo z >> new; mv a.b c; mv c a.b";
-    let mut first = None;
     for (round, thresholds) in [&DIRECT, &save::USUAL, &TRUSTING].into_iter().enumerate() {
         let (mut state, mut pauses) = (String::new(), 0);
         let backup = site.save(thresholds, |moment| match moment {
@@ -122,27 +121,15 @@ fn a_backup_has_the_files_of_its_pause_and_restic_reads_it() {
         });
         assert_eq!((pauses > 1, &backup.names[..]), (round == 0, &["data".to_owned()][..]));
         assert_eq!(backup.added_bytes > 3_000_000, round == 0, "{backup:?}");
-        // The last one is made of the first.
-        let base = first.clone().filter(|_| round == 2).map(|id| (id, site.path("r0")));
-        assert_eq!(site.restore(&format!("r{round}"), base).unwrap(), backup);
+        assert_eq!(site.restore(&format!("r{round}")).unwrap(), backup);
         assert_eq!(site.state(&format!("r{round}")), state);
         if round == 2 {
             site.shell("restic -q --no-cache check --read-data; restic -q --no-cache restore latest --target ../../restic");
             assert_eq!(site.state("restic"), state);
         }
-        first = Some(backup.id).filter(|_| round == 1).or(first);
-        if round == 1 {
-            fs::remove_dir_all(site.path("r0"))
-                .and_then(|()| fs::rename(site.path("r1"), site.path("r0")))
-                .unwrap();
-        }
     }
     assert_eq!(site.repo.snapshots().unwrap().len(), 2);
-    assert!(
-        !site.path("r0/data/sparse").exists()
-            && !site.path("r2/data/null").exists()
-            && !site.path("r2/.used").exists()
-    );
+    assert!(!site.path("r2/data/null").exists() && !site.path("r2/.used").exists());
     assert!(fs::metadata(site.path("r2/data/sparse")).unwrap().blocks() < 1000);
 }
 
@@ -175,7 +162,7 @@ fn writes_to_mapped_pages_are_found() {
         site.save(&patient, |moment| {
             at_pause.filter(|_| moment == Moment::BeforePause).into_iter().for_each(set)
         });
-        site.restore(round, None).unwrap();
+        site.restore(round).unwrap();
         assert_eq!(fs::read(site.path(round).join("data/mapped")).unwrap()[0], expected);
     }
 }
@@ -238,7 +225,7 @@ fn a_hostile_backup_writes_nothing_outside() {
             .unwrap()
             .archive(&options, &Forged(Mutex::new(attack)), snapshot, &paths)
             .unwrap();
-        assert_eq!(site.restore(&number.to_string(), None).unwrap_err().fault, Fault::Local, "{number}");
+        assert_eq!(site.restore(&number.to_string()).unwrap_err().fault, Fault::Local, "{number}");
         assert_eq!(fs::read_dir(site.path("outside")).unwrap().count(), 0, "{number}");
     }
 }

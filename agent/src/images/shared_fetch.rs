@@ -77,16 +77,21 @@ impl Images {
         watched
     }
 
-    /// Fetches and unpacks an image that a task will need soon. It gives up at the first failure, which the start of the task
-    /// then reports: a worker gets no image before it has the task.
-    pub async fn prefetch(&self, name: &str, digest: Digest) {
+    /// Fetches and unpacks an image that a task will need soon.
+    ///
+    /// # Errors
+    /// The first failure. Unlike the start of a task, this does not wait for the image to become available.
+    pub async fn prefetch(&self, name: &str, digest: Digest) -> Result<(), String> {
         let mut phase = self.fetch(name, digest);
-        let ended = phase.wait_for(|it| !matches!(it, FetchPhase::Locating | FetchPhase::Fetching(_)));
-        if ended.await.is_ok_and(|it| matches!(*it, FetchPhase::Done(_))) {
-            let store = self.0.store.clone();
-            store.mark_used(&digest);
-            let _ = tokio::task::spawn_blocking(move || store.ensure_unpacked(&digest)).await;
+        let ended = phase.wait_for(|it| !matches!(it, FetchPhase::Locating | FetchPhase::Fetching(_))).await;
+        let ended = ended.map(|it| it.clone()).map_err(|why| why.to_string())?;
+        if let FetchPhase::Waiting(why) | FetchPhase::Failed(why) = ended {
+            return Err(why.to_string());
         }
+        let store = self.0.store.clone();
+        store.mark_used(&digest);
+        let unpacked = tokio::task::spawn_blocking(move || store.ensure_unpacked(&digest)).await;
+        unpacked.map_err(|why| why.to_string())?.map(drop).map_err(|why| why.to_string())
     }
 
     async fn run_fetch(&self, name: &str, digest: Digest, phase: watch::Sender<FetchPhase>) {

@@ -1,7 +1,8 @@
 //! Backups of volumes, and snapshots in the store (docs/backups.md).
 //!
-//! `volumes` and `moving` answer a client with steps on the nodes that have the volumes. `step` does one on this node, in a process
-//! that `process` runs. `store` gets what opens the store, `snapshots` keeps the cell's snapshots there, and `schedule` starts what is due.
+//! `volumes` answers a client with steps on the nodes that have the volumes. `step` does one on this node, in a process that `process`
+//! runs. `store` gets what opens the store, `snapshots` keeps the cell's snapshots there, and `schedule` starts what is due. `moving`
+//! copies volumes to another node, without the store.
 
 mod moving;
 mod process;
@@ -32,6 +33,7 @@ use wire::{
     peer_request::{PeerRequest, PeerResponse},
 };
 
+use self::moving::Destination;
 use super::{
     Answered, Context, Out, Services, Stopped, blocking, failed,
     snapshot::{self, Extra},
@@ -50,12 +52,15 @@ type Index = (JobKey, u32);
 pub(crate) struct State {
     /// For work that outlives its request. Set when what an earlier agent has left is removed.
     services: watch::Sender<Weak<Services>>,
-    /// What is being worked on: repositories, and moves.
+    /// What is being worked on: the volumes of an index, or the cell, by the path of their repository.
     busy: Arc<Mutex<BTreeSet<String>>>,
     /// Neither lists nor scheduled backups wait for the copies that users ask for.
     lists: process::Turns,
     commands: process::Turns,
     scheduled: process::Turns,
+    /// Moves from and to this node. They are separate, so that two nodes never wait for each other.
+    moves: process::Turns,
+    arrivals: process::Turns,
     pub(super) statuses: schedule::Statuses,
 }
 
@@ -161,11 +166,10 @@ pub(super) async fn answer(cx: &Context<'_>, call: BackupCall, out: &mut Out) ->
                     with_progress(out, volumes::restore(cx, &index, (backup, on, replace))).await
                 }
                 VolumeVerb::Move { to } => {
-                    let (request, stamp) = (cx.forwarded.request.clone(), cx.stamp.clone());
-                    let moved = |services: Arc<Services>, cancel| async move {
-                        moving::run(&Context::new(&services, request, stamp), index, &to, cancel).await
-                    };
-                    with_progress(out, detached(services, moved)).await
+                    with_progress(out, moving::request(cx, index, Destination::Node(to))).await
+                }
+                VolumeVerb::MoveOff { from } => {
+                    with_progress(out, moving::request(cx, index, Destination::AwayFrom(from))).await
                 }
             };
             json!(copied?)
@@ -230,11 +234,18 @@ fn handle(
         }
         BackupRequest::Holders { job, index } => Box::pin(volumes::holders_here(services, (job, index))),
         BackupRequest::Step { job, index, step, by } => Box::pin(step::run(services, (job, index), step, by)),
+        BackupRequest::Move { job, index, to, by } => Box::pin(moving::run(services, (job, index), to, by)),
+        BackupRequest::Receive { .. } => {
+            Box::pin(async { Err(failed("a node cannot move volumes to itself")) })
+        }
     }
 }
 
 /// Answers another node.
 pub(crate) async fn serve(services: &Services, from: NodeId, request: BackupRequest, mut stream: Stream) {
+    if let BackupRequest::Receive { job, index } = request {
+        return Box::pin(moving::receive(services, from, (job, index), stream)).await;
+    }
     let mut work = handle(services, from, request);
     let answer = loop {
         match timeout(WORKING_INTERVAL, &mut work).await {

@@ -77,7 +77,8 @@ impl Volumes {
         private_files::create_directory(&dir)?;
         let _ = fs::remove_file(self.job_dir(job).join(super::ENDED_FILE));
         renameat2(None, new, None, &dir, RenameFlags::RENAME_EXCHANGE)?;
-        File::open(self.job_dir(job))?.sync_all()
+        // The directories of the job and of its owner may be new too.
+        dir.ancestors().skip(1).take(3).try_for_each(|parent| File::open(parent)?.sync_all())
     }
 
     /// All indexes that have a directory here.

@@ -48,6 +48,7 @@ impl Volumes {
         delete_removed(&home)?;
         if subdirectories(&home).is_empty() {
             let _ = fs::remove_file(home.join(LAST_USE_FILE));
+            let _ = fs::remove_file(home.join(super::moves::ARRIVED_FILE));
             // Fails if the directory contains anything else. Then it is kept.
             let _ = fs::remove_dir(&home);
         }

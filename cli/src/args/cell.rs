@@ -162,13 +162,15 @@ pub(crate) struct Label {
 /// when the drain has begun, and says what blocks it; with --wait, when no task is left on the node. `covey nodes` shows the
 /// same. `covey undrain` cancels the drain and its deadline.
 ///
-/// At the deadline all remaining tasks are stopped, with their grace periods, and wait for a place. One with data in a volume
-/// waits for this node: `covey volume move` takes it to another one with its data.
+/// At the deadline all remaining tasks are stopped, with their grace periods, and wait for a place. A task with volumes
+/// waits for this node, unless you give --move-volumes.
 ///
 /// A node that is a voter keeps its vote if no other node can take it; the command then says what shutting the node down would
 /// mean.
 #[derive(Debug, Args)]
-#[command(after_help = "Examples:\n  covey drain n2 --wait\n  covey drain n2 --deadline 10m")]
+#[command(
+    after_help = "Examples:\n  covey drain n2 --wait\n  covey drain n2 --move-volumes --wait\n  covey drain n2 --deadline 10m"
+)]
 pub(crate) struct Drain {
     /// Name of the node
     #[arg(value_name = "NODE")]
@@ -176,6 +178,9 @@ pub(crate) struct Drain {
     /// Stop tasks that have not moved after this time [default: as before, at first none]
     #[arg(long, value_name = "DURATION")]
     pub(crate) deadline: Option<DurationArg>,
+    /// First move the node's volumes with their tasks to other nodes, one at a time, as `covey volume move` does
+    #[arg(long)]
+    pub(crate) move_volumes: bool,
     /// Show the progress, and return when no task is left on the node
     #[arg(long)]
     pub(crate) wait: bool,

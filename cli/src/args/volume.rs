@@ -57,8 +57,9 @@ pub(crate) enum Volume {
     },
     /// Move a task with its volumes to another node
     ///
-    /// The data goes through the cell's store while the task runs. Then it is stopped, the changes follow, and it starts on the
-    /// new node. The old volumes are deleted last. If anything fails, it stays where it was.
+    /// covey copies the volumes directly to the new node while the task runs. Then it stops the task, copies the last changes, and
+    /// starts the task there. Tasks that share the volumes move with it. The old volumes are deleted last. If the copy fails, the
+    /// task stays on its node.
     #[command(after_help = "Example: covey volume move db/0 h2")]
     Move {
         /// The task

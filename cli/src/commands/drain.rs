@@ -1,13 +1,15 @@
 //! `covey drain` and `covey undrain`.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use serde_json::Value;
 use tokio::time::sleep;
 use wire::{
-    ChangeCall, ReadCall,
+    Call, ChangeCall, JobName, ReadCall,
+    backup::{BackupCall, VolumeVerb},
     documents::{
         List,
+        backup::VolumesCopied,
         node::{AdminState, Drained, Node, NodeState},
     },
 };
@@ -17,7 +19,7 @@ use crate::{
     args::cell,
     document,
     failure::Failure,
-    output::{drain_notes, printable},
+    output::{drain_notes, printable, volumes_moved},
     session::Session,
 };
 
@@ -26,9 +28,19 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const POLL_INTERVAL_PER_NODE: Duration = Duration::from_millis(2);
 
 pub(super) async fn drain(args: cell::Drain, session: &Session) -> Result<(), Failure> {
-    let cell::Drain { name: node, deadline, wait, timeout } = args;
+    let cell::Drain { name: node, deadline, move_volumes, wait, timeout } = args;
+    let mut tried = BTreeSet::new();
+    if move_volumes {
+        // A drained node starts no tasks. So the volumes go first, and the task of a failed move can still return to this node.
+        move_volumes_off(&node, &mut tried, session).await?;
+    }
     let deadline_ms = deadline.map(|deadline| deadline.millis());
-    let mut answer = session.ask(ChangeCall::Drain { node, on: true, leaves: false, deadline_ms }).await?;
+    let call = ChangeCall::Drain { node: node.clone(), on: true, leaves: false, deadline_ms };
+    let mut answer = session.ask(call).await?;
+    if move_volumes {
+        // The placer may have started new tasks on the node during the moves.
+        move_volumes_off(&node, &mut tried, session).await?;
+    }
     if !wait {
         return session.out.print(&answer, |done| begun(done, false));
     }
@@ -51,6 +63,41 @@ pub(super) async fn drain(args: cell::Drain, session: &Session) -> Result<(), Fa
     })
 }
 
+/// Moves all volumes of a node that are not in `tried`, and adds them to it. Stops at the first move that fails.
+async fn move_volumes_off(
+    node: &str,
+    tried: &mut BTreeSet<String>,
+    session: &Session,
+) -> Result<(), Failure> {
+    let nodes: List<Node> = session.read(ReadCall::Nodes).await?;
+    let found = nodes.items.into_iter().filter(|it| it.name == node || it.id.to_string() == node);
+    for volumes in found.flat_map(|it| it.volumes) {
+        let task = printable(&format!("{}/{}/{}", volumes.owner, volumes.job, volumes.index)).into_owned();
+        if !tried.insert(task.clone()) {
+            continue;
+        }
+        say!("moving the volumes of {task}");
+        let job = JobName { owner: Some(volumes.owner), name: volumes.job };
+        let verb = VolumeVerb::MoveOff { from: node.to_owned() };
+        match session
+            .read::<VolumesCopied>(Call::Backup(BackupCall::Volumes { job, index: volumes.index, verb }))
+            .await
+        {
+            Ok(moved) => say!("{}", volumes_moved(&moved).trim_end()),
+            // This copy is outdated, or its task is tied to the node. The drain reports such a task as blocked.
+            Err(Failure::Refused(why)) if why.code == "not_found" || why.code == "invalid" => {
+                say!("note: the volumes of {task} stay: {}", printable(&why.message));
+            }
+            Err(Failure::Refused(why)) => {
+                let message = format!("the volumes of {task} were not moved: {}", why.message);
+                return Err(Failure::Refused(placement::ledger::Refusal { message, ..why }));
+            }
+            Err(why) => return Err(why),
+        }
+    }
+    Ok(())
+}
+
 pub(super) async fn undrain(node: String, session: &Session) -> Result<(), Failure> {
     let call = ChangeCall::Drain { node, on: false, leaves: false, deadline_ms: None };
     session.out.print(&session.ask(call).await?, |done: &Drained| {
@@ -70,7 +117,9 @@ fn begun(done: &Drained, waits: bool) -> String {
     text.extend(done.next_loss.iter().map(|next_loss| format!("note: {}\n", printable(next_loss))));
     text.extend(done.drain.iter().map(|drain| drain_notes(&done.name, drain)));
     if done.drain.as_ref().is_some_and(|drain| drain.deadline.is_none() && !drain.blocked.is_empty()) {
-        text += "`covey volume move JOB/INDEX NODE` moves a task that has volumes, with its data\n";
+        text += &format!(
+            "`covey drain {name} --move-volumes` also moves the tasks that have volumes, with their data\n"
+        );
         text += &format!("`covey drain {name} --deadline 10m` stops what has not moved by then\n");
     }
     if !waits {

@@ -119,6 +119,7 @@ const CALLS: &str = r#"
 {"backup": {"volumes": {JOB, "index": 0, "verb": "list"}}}
 {"backup": {"volumes": {JOB, "index": 0, "verb": {"restore": {"on": "none", "replace": false}}}}}
 {"backup": {"volumes": {JOB, "index": 0, "verb": {"move": {"to": "none"}}}}}
+{"backup": {"volumes": {JOB, "index": 0, "verb": {"move_off": {"from": "none"}}}}}
 {"backup": "store"}
 {"backup": "store_snapshot"}
 {"backup": "list_snapshots"}

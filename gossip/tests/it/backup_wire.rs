@@ -8,8 +8,8 @@ use placement::{
 use wire::{
     Call, ChangeCall, JobName, Secret,
     backup::{
-        BackupCall, BackupChange, BackupRequest, BackupResponse, Holder, MissedBackup, NewStore, Step,
-        VolumeVerb,
+        BackupCall, BackupChange, BackupRequest, BackupResponse, CopySummary, Holder, MissedBackup, NewStore,
+        Step, Upload, VolumeVerb,
     },
     peer_request::{PeerRequest, PeerResponse},
     snapshot::{SavedSecret, SavedSecrets},
@@ -28,7 +28,13 @@ fn job() -> JobKey {
 
 fn calls() -> Vec<Call> {
     let restore = VolumeVerb::Restore { backup: Some("4b".into()), on: Some("n2".into()), replace: true };
-    let verbs = [VolumeVerb::Backup, VolumeVerb::List, restore, VolumeVerb::Move { to: "n2".into() }];
+    let verbs = [
+        VolumeVerb::Backup,
+        VolumeVerb::List,
+        restore,
+        VolumeVerb::Move { to: "n2".into() },
+        VolumeVerb::MoveOff { from: "n1".into() },
+    ];
     let volumes = verbs.map(|verb| BackupCall::Volumes {
         job: JobName { owner: None, name: "db".into() },
         index: 0,
@@ -57,22 +63,16 @@ fn calls() -> Vec<Call> {
 #[test]
 fn the_wire_is_as_it_was() {
     let (by, generation) = (Principal("ops".into()), Generation { cell: 1, activation: 2, seq: 3 });
-    let restore = Step::Restore { backup: None, base: Some("4b".into()), generation, replace: false };
-    let steps = [
-        Step::Save,
-        Step::SaveForMove,
-        Step::Prepare { backup: "4b".into() },
-        Step::Discard,
-        restore,
-        Step::Look,
-        Step::CheckRoom { bytes: 9 },
-    ];
+    let restore = Step::Restore { backup: None, generation, replace: false };
+    let steps = [Step::Save, Step::Discard { generation }, restore, Step::Look, Step::CheckRoom { bytes: 9 }];
     let steps = steps.map(|step| BackupRequest::Step { job: job(), index: 0, step, by: Some(by.clone()) });
-    let secrets = BackupRequest::Secrets { recipient: "age1".into(), after: Some(job()), by };
+    let secrets = BackupRequest::Secrets { recipient: "age1".into(), after: Some(job()), by: by.clone() };
     let requests = steps.into_iter().chain([
         BackupRequest::Store,
         secrets,
         BackupRequest::Holders { job: job(), index: 0 },
+        BackupRequest::Move { job: job(), index: 0, to: Some(NodeId(7)), by: by.clone() },
+        BackupRequest::Receive { job: job(), index: 0 },
     ]);
     let responses = [
         BackupResponse::Store(store()),
@@ -86,11 +86,16 @@ fn the_wire_is_as_it_was() {
         BackupResponse::Working,
         BackupResponse::Copied { backup: Default::default(), warning: None },
         BackupResponse::InUse(true),
+        BackupResponse::Ready,
+        BackupResponse::Flushed(CopySummary { names: vec!["data".into()], bytes: 9, sent_bytes: 1 }),
+        BackupResponse::Installed,
+        BackupResponse::Moved(Default::default()),
     ];
     let all = [
         lines(calls()),
         lines(requests.map(PeerRequest::Backup).collect()),
         lines(responses.map(|it| PeerResponse::Backup(it.into())).into()),
+        lines(vec![Upload::Data { bytes: 9 }, Upload::Hurry, Upload::Install { generation }]),
         lines(vec![MissedBackup { task: Some((job(), 0)), failure: Some("full".into()), last_ms: Some(1) }]),
         lines(vec![SavedSecrets {
             count: 1,

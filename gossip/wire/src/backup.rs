@@ -6,7 +6,10 @@ use placement::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::{JobName, Secret, documents::backup::Backup};
+use crate::{
+    JobName, Secret,
+    documents::backup::{Backup, VolumesCopied},
+};
 
 /// A request of a client. Those that take long are answered by `Progress` frames first.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,6 +46,10 @@ pub enum VolumeVerb {
     },
     Move {
         to: String,
+    },
+    /// Moves them to any node that fits. Refused with `not_found` unless their current copy is on this node.
+    MoveOff {
+        from: String,
     },
 }
 
@@ -83,6 +90,34 @@ pub enum BackupRequest {
     Holders { job: JobKey, index: u32 },
     /// Answered by any number of `Working`, then as the step says. It is cancelled when the stream ends.
     Step { job: JobKey, index: u32, step: Step, by: Option<Principal> },
+    /// To the node that has the volumes. Answered by any number of `Working`, then by `Moved`. Without `to`, that node chooses one.
+    Move { job: JobKey, index: u32, to: Option<NodeId>, by: Principal },
+    /// From the source of a move to its target. After the response `Ready`, the source sends [`Upload`] frames. The target responds with
+    /// `Flushed` to each pass, and with `Installed` at the end. It sends `Working` in between.
+    Receive { job: JobKey, index: u32 },
+}
+
+/// What the source of a move sends to the target.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Upload {
+    /// So many raw bytes for the receiving process follow this frame.
+    Data { bytes: u32 },
+    /// The tasks are stopped, so the copy gets priority over other work.
+    Hurry,
+    /// Makes the copy the volumes of the index, with this generation.
+    Install { generation: Generation },
+}
+
+/// One pass of a move.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CopySummary {
+    /// The names of the volumes.
+    pub names: Vec<String>,
+    /// The size of their files.
+    pub bytes: u64,
+    /// How much of that the pass has sent.
+    pub sent_bytes: u64,
 }
 
 /// What one node does with the volumes of an index.
@@ -91,14 +126,11 @@ pub enum BackupRequest {
 pub enum Step {
     /// Makes a backup. Answered by `Copied`.
     Save,
-    /// The same for a move: without `before_backup`, and no old backup is deleted.
-    SaveForMove,
-    /// Restores a backup beside the volumes, as the `base` of a later `Restore`. Answered by `Copied`.
-    Prepare { backup: String },
-    /// Deletes what `Prepare` has left. Answered by `InUse`.
-    Discard,
+    /// Deletes the volumes that a move has installed with this generation, unless a task has used them. Answered by `InUse`, which says
+    /// whether one has.
+    Discard { generation: Generation },
     /// Replaces the volumes, which then count as used by a copy of this generation. Answered by `Copied`.
-    Restore { backup: Option<String>, base: Option<String>, generation: Generation, replace: bool },
+    Restore { backup: Option<String>, generation: Generation, replace: bool },
     /// Answered by `InUse`.
     Look,
     /// The same, but refused if the disk has no room for so many bytes.
@@ -128,6 +160,11 @@ pub enum BackupResponse {
     },
     /// Whether a task on the node uses the volumes.
     InUse(bool),
+    /// The target of a move has the images, and waits for the files.
+    Ready,
+    Flushed(CopySummary),
+    Installed,
+    Moved(VolumesCopied),
 }
 
 /// A node that has volumes of an index.

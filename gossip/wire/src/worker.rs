@@ -127,15 +127,11 @@ impl PeerRequest {
             PeerRequest::Backup(request) => match request {
                 BackupRequest::Step { step: Step::Look, .. } => ToWorker,
                 BackupRequest::Step {
-                    step:
-                        Step::Save
-                        | Step::SaveForMove
-                        | Step::Prepare { .. }
-                        | Step::CheckRoom { .. }
-                        | Step::Discard
-                        | Step::Restore { .. },
+                    step: Step::Save | Step::CheckRoom { .. } | Step::Discard { .. } | Step::Restore { .. },
                     ..
                 }
+                | BackupRequest::Move { .. }
+                | BackupRequest::Receive { .. }
                 | BackupRequest::Store
                 | BackupRequest::Secrets { .. }
                 | BackupRequest::Holders { .. } => Never,

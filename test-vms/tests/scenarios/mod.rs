@@ -53,4 +53,5 @@ mod updates;
 mod upgrade;
 mod virtual_machines;
 mod volume;
+mod volume_moves;
 mod voters_crashed;

@@ -56,7 +56,7 @@ pub(super) struct Turns(FairTurns<MAX_PROCESSES, MAX_OWNER_PROCESSES>);
 
 impl Turns {
     /// `repository`: `volumes/OWNER/…`, or that of the cell.
-    async fn take(&self, repository: &str) -> Option<Turn> {
+    pub(super) async fn take(&self, repository: &str) -> Option<Turn> {
         let owner = Principal(repository.split('/').nth(1).unwrap_or_default().into());
         self.0.take(&owner).await
     }
@@ -77,17 +77,11 @@ pub(super) async fn run(
     cancel: &Cancel,
 ) -> Result<Outcome, Refusal> {
     let _turn = cancel.or(turns.take(&request.repository)).await?;
-    // Not the path of the binary: an upgrade may have replaced that.
-    let mut command = Command::new("/proc/self/exe");
-    command.arg0(&services.containers.exe).arg(SUBCOMMAND).current_dir("/").process_group(0);
-    let child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true).spawn();
-    let mut child =
-        child.map_err(|why| failed(format_args!("cannot start the process that copies: {why}")))?;
-    let pid = child.id().unwrap_or_default();
-    let cgroup = services.containers.tree.placement(Band::Production, &format!("{CGROUP_PREFIX}{pid}"));
+    let mut child = spawn(&mut command(services, SUBCOMMAND))?;
+    let cgroup = join_cgroup(services, &child).await;
     let mut process = Process { containers: services.containers.clone(), cgroup, frozen: Vec::new() };
     let most = if matches!(request.work, Work::List | Work::Prepare) { LIST_TIMEOUT } else { COPY_TIMEOUT };
-    let outcome = cancel.or(timeout(most, process.attend(&mut child, pid, &request))).await;
+    let outcome = cancel.or(timeout(most, process.attend(&mut child, &request))).await;
     let _ = child.start_kill();
     // At once, since it may hang on a disk; and again, since it may have been about to freeze.
     process.thaw();
@@ -123,6 +117,44 @@ pub(super) async fn run(
     Err(Refusal::new(code, format_args!("on {node}: {text}"), hint))
 }
 
+/// The command for a process that copies, with pipes for its input and output.
+pub(super) fn command(services: &Services, subcommand: &str) -> Command {
+    // Not the path of the binary: an upgrade may have replaced that.
+    let mut command = Command::new("/proc/self/exe");
+    command.arg0(&services.containers.exe).arg(subcommand).current_dir("/").process_group(0);
+    command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
+    command
+}
+
+pub(super) fn spawn(command: &mut Command) -> Result<Child, Refusal> {
+    command.spawn().map_err(|why| failed(format_args!("cannot start the process that copies: {why}")))
+}
+
+/// Moves a process into a new cgroup with a low CPU weight, which the caller must remove. If that fails, the process stays in the
+/// agent's cgroup.
+pub(super) async fn join_cgroup(services: &Services, child: &Child) -> Placement {
+    let pid = child.id().unwrap_or_default();
+    let cgroup = services.containers.tree.placement(Band::Production, &format!("{CGROUP_PREFIX}{pid}"));
+    let new = cgroup.clone();
+    let join = move || {
+        new.create().map_err(io::Error::other)?;
+        new.dirs().iter().try_for_each(|dir| fs::write(dir.join("cgroup.procs"), pid.to_string()))
+    };
+    let _ = blocking(join).await;
+    set_weight(&cgroup, false);
+    cgroup
+}
+
+/// `is_urgent`: a task waits for the process.
+pub(super) fn set_weight(cgroup: &Placement, is_urgent: bool) {
+    for dir in cgroup.dirs() {
+        // A hierarchy has at most one of the files.
+        WEIGHTS
+            .iter()
+            .for_each(|(file, values)| drop(fs::write(dir.join(file), values[usize::from(is_urgent)])));
+    }
+}
+
 async fn send(to: &mut ChildStdin, message: &impl Serialize) -> Result<(), Refusal> {
     let line = serde_json::to_string(message).map_err(failed)? + "\n";
     // If it has ended, the next read shows that.
@@ -135,20 +167,11 @@ impl Process {
     async fn attend(
         &mut self,
         child: &mut Child,
-        pid: u32,
         request: &Request,
     ) -> Result<Option<Result<Outcome, backup::Error>>, Refusal> {
         let (Some(mut input), Some(output)) = (child.stdin.take(), child.stdout.take()) else {
             return Ok(None);
         };
-        let cgroup = self.cgroup.clone();
-        // Where that fails, it runs in the agent's cgroup.
-        let join = move || {
-            cgroup.create().map_err(io::Error::other)?;
-            cgroup.dirs().iter().try_for_each(|dir| fs::write(dir.join("cgroup.procs"), pid.to_string()))
-        };
-        let _ = blocking(join).await;
-        self.set_weight(false);
         send(&mut input, request).await?;
         let (mut output, mut patience) = (BufReader::new(output), COPY_TIMEOUT);
         loop {
@@ -171,18 +194,9 @@ impl Process {
             if moment == Moment::BeforePause && !writers.is_empty() {
                 self.containers.pauses.begin(writers.iter().map(|(run, _)| *run));
                 (self.frozen, patience) = (writers, Duration::from_millis(save.max_pause_ms) + PAUSE_MARGIN);
-                self.set_weight(true);
+                set_weight(&self.cgroup, true);
             }
             send(&mut input, &cgroups).await?;
-        }
-    }
-
-    fn set_weight(&self, is_urgent: bool) {
-        for dir in self.cgroup.dirs() {
-            // A hierarchy has at most one of the files.
-            WEIGHTS
-                .iter()
-                .for_each(|(file, values)| drop(fs::write(dir.join(file), values[usize::from(is_urgent)])));
         }
     }
 
@@ -196,7 +210,7 @@ impl Process {
         if !self.frozen.is_empty() {
             self.thaw();
             self.containers.pauses.end(self.frozen.drain(..).map(|(run, _)| run));
-            self.set_weight(false);
+            set_weight(&self.cgroup, false);
         }
     }
 }

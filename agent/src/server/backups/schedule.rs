@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use tokio::{task::spawn_blocking, time::sleep};
 use wire::backup::{MissedBackup, Step};
 
-use super::{Index, blocking, process, snapshots, step, volumes::holders};
+use super::{Index, blocking, moving, process, snapshots, step, volumes::holders};
 use crate::{server::Services, sync::locked, volumes::Volumes};
 
 /// The time between two looks, at least and at most.
@@ -121,6 +121,7 @@ pub(crate) async fn run(services: Arc<Services>) {
     });
     let mut stored: Vec<(Target, Status)> = stored.await.ok().flatten().unwrap_or_default();
     locked(&state.statuses.all).extend(stored.clone());
+    moving::resume_interrupted(&services).await;
     state.services.send_replace(Arc::downgrade(&services));
     let mut applied = services.cell.ledger.applied_index();
     loop {

@@ -139,7 +139,7 @@ pub(super) async fn fetch(services: &Services, backup: Option<String>) -> Result
         let (_claim, store) = (services.backups.claim("fetched")?, store::open(&services).await?);
         let into = services.storage.volumes.work_dir("fetched");
         empty_dir(&into).await?;
-        let work = Work::Restore(Restore { backup, into: into.clone(), base: None });
+        let work = Work::Restore(Restore { backup, into: into.clone() });
         let request = Request { store, repository: FIRST_REPOSITORY.into(), work };
         let restored = process::run(&services, &services.backups.lists, request, &cancel).await;
         let text = blocking(move || (read(&into.join(FILE)), delete_tree(&into)).0).await;

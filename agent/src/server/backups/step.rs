@@ -18,9 +18,7 @@ use wire::{
 };
 
 use super::{Cancel, Index, blocking, detached, document, failed, process, store, unexpected};
-use crate::{
-    images::own_manifest, journal::of_job, machine, probe, server::Services, volumes::relative_path,
-};
+use crate::{journal::of_job, machine, probe, server::Services, volumes::relative_path};
 
 /// Of `before_backup`.
 const COMMAND_TIMEOUT_MS: u64 = 3_600_000;
@@ -40,6 +38,9 @@ pub(super) async fn run(
     if let Step::CheckRoom { bytes } = step {
         check_room(services, bytes).await?;
     }
+    if let Step::Discard { generation } = step {
+        return discard(services, index, generation).await.map(BackupResponse::InUse);
+    }
     if matches!(step, Step::Look | Step::CheckRoom { .. }) {
         return is_in_use(services, &index).await.map(BackupResponse::InUse);
     }
@@ -48,11 +49,25 @@ pub(super) async fn run(
         let here = Here { services, index, by, cancel };
         let work = here.services.storage.volumes.work_dir(&repository(&here.index));
         let done = here.step(&step, &work).await;
-        if done.is_err() || !matches!(step, Step::Prepare { .. }) {
-            let _ = blocking(move || delete_tree(&work)).await.inspect_err(|why| tracing::warn!("{why}"));
-        }
+        let _ = blocking(move || delete_tree(&work)).await.inspect_err(|why| tracing::warn!("{why}"));
         here.record(&step, &done);
         done
+    })
+    .await
+}
+
+/// Deletes the copy of a failed move. Returns true instead if a task has used the copy, or is about to.
+async fn discard(services: &Services, of: Index, generation: Generation) -> Result<bool, Refusal> {
+    let volumes = services.storage.volumes.clone();
+    let quiet = volumes.block_starts().await;
+    if is_in_use(services, &of).await? {
+        return Ok(true);
+    }
+    let (job, index) = of;
+    blocking(move || {
+        // This thread goes on if the request is cancelled.
+        let _quiet = quiet;
+        volumes.discard_moved(&job, index, generation)
     })
     .await
 }
@@ -108,24 +123,15 @@ struct Here {
 
 impl Here {
     async fn step(&self, step: &Step, work: &Path) -> Result<BackupResponse, Refusal> {
-        // Ids come from other nodes, and become names of directories.
-        let base_dir = |id: &str| work.join(id.replace(|c: char| !c.is_ascii_hexdigit(), "_") + ".base");
         let Outcome { backups, warning } = match step {
-            Step::Look | Step::CheckRoom { .. } | Step::Discard => {
+            Step::Look | Step::CheckRoom { .. } | Step::Discard { .. } => {
                 return is_in_use(&self.services, &self.index).await.map(BackupResponse::InUse);
             }
-            Step::Save | Step::SaveForMove => self.save(work, *step == Step::Save).await?,
-            Step::Prepare { backup } => {
-                self.cancel.or(self.prefetch_images()).await?;
-                empty_dir(work).await?;
-                self.fetch(Restore { backup: Some(backup.clone()), into: base_dir(backup), base: None })
-                    .await?
-            }
-            Step::Restore { backup, base, generation, replace } => {
+            Step::Save => self.save(work).await?,
+            Step::Restore { backup, generation, replace } => {
                 self.check_replaceable(*replace).await?;
-                let (into, base) = (work.join("new"), base.as_ref().map(|id| (id.clone(), base_dir(id))));
-                let outcome =
-                    self.fetch(Restore { backup: backup.clone(), into: into.clone(), base }).await?;
+                let into = work.join("new");
+                let outcome = self.fetch(Restore { backup: backup.clone(), into: into.clone() }).await?;
                 self.replace(&into, *generation, *replace).await?;
                 outcome
             }
@@ -134,20 +140,6 @@ impl Here {
             backup: document(backups.into_iter().next().ok_or_else(unexpected)?),
             warning,
         })
-    }
-
-    /// Gets the images of the task while it still runs on its old node.
-    async fn prefetch_images(&self) {
-        let (key, index) = &self.index;
-        let record = self.services.cell.state().jobs.get(key).cloned();
-        let spec = record.and_then(|it| it.job().ok()?.task_spec(*index, key, &it.images, 0).ok());
-        let Some(spec) = spec else { return };
-        let own = own_manifest(&spec.image, spec.pinned()).ok().map(|digest| (&*spec.image, digest));
-        let mut all = Vec::from_iter(own);
-        all.extend(spec.container.images().filter_map(|(name, digest)| Some((name, digest.parse().ok()?))));
-        for (name, digest) in all {
-            self.services.storage.images.prefetch(name, digest).await;
-        }
     }
 
     async fn origin(&self) -> Result<Option<String>, Refusal> {
@@ -163,7 +155,7 @@ impl Here {
         process::run(&self.services, turns, request, &self.cancel).await
     }
 
-    async fn save(&self, work: &Path, is_backup: bool) -> Result<Outcome, Refusal> {
+    async fn save(&self, work: &Path) -> Result<Outcome, Refusal> {
         let (services, (job, index)) = (&*self.services, &self.index);
         let host = services.name();
         let nothing = || Refusal::new("not_found", format!("{job}/{index} has no volumes on {host}"), None);
@@ -171,9 +163,9 @@ impl Here {
         let record = services.cell.state().jobs.get(job).cloned();
         let policy = record.as_ref().and_then(|record| record.job().ok()).map(|job| job.backup);
         // Of a job that was deleted it is not known how many are wanted.
-        let keep = policy.as_ref().map(|policy| policy.keep).filter(|_| is_backup);
+        let keep = policy.as_ref().map(|policy| policy.keep);
         let BackupPolicy { before, max_pause_ms, .. } = policy.unwrap_or_default();
-        if let Some(record) = record.filter(|_| is_backup && !before.is_empty()) {
+        if let Some(record) = record.filter(|_| !before.is_empty()) {
             self.cancel.or(self.run_before(TaskKey { uid: record.uid, index: *index }, before)).await??;
         }
         empty_dir(work).await?;

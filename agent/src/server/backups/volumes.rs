@@ -17,11 +17,11 @@ use super::{Index, ask, step, unexpected};
 use crate::server::{Context, Services, forward::CHANGE_TIMEOUT, member::find, no_quorum};
 
 /// How long the placer may take to learn of a change of volumes.
-const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The same for volumes that a task has created just now.
 const NEW_VOLUME_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a stop may take beyond the task's grace period.
-const STOP_MARGIN: Duration = Duration::from_secs(10);
+pub(super) const STOP_MARGIN: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Waits until `look` says yes. Returns false if the time is over before.
@@ -108,12 +108,7 @@ pub(super) async fn home(services: &Services, of: &Index) -> Result<NodeId, Refu
 }
 
 /// Has a node do a step that copies.
-pub(super) async fn copy(
-    cx: &Context<'_>,
-    of: &Index,
-    node: NodeId,
-    step: Step,
-) -> Result<VolumesCopied, Refusal> {
+async fn copy(cx: &Context<'_>, of: &Index, node: NodeId, step: Step) -> Result<VolumesCopied, Refusal> {
     let (job, index) = of.clone();
     let request = BackupRequest::Step { job: job.clone(), index, step, by: Some(cx.stamp.principal.clone()) };
     let BackupResponse::Copied { backup, warning } = ask(cx.services, node, request).await? else {
@@ -130,7 +125,7 @@ pub(super) async fn look(services: &Services, of: &Index, node: NodeId, step: St
 }
 
 /// Returns when no task on the node uses the volumes. Waits only for a task that was stopped.
-pub(super) async fn wait_unused(services: &Services, of: &Index, node: NodeId) -> Result<(), Refusal> {
+async fn wait_unused(services: &Services, of: &Index, node: NodeId) -> Result<(), Refusal> {
     let record = services.cell.state().jobs.get(&of.0).cloned();
     let grace = |job: Job| Duration::from_millis(job.template(of.1).grace_ms);
     let patience = match record {
@@ -143,19 +138,25 @@ pub(super) async fn wait_unused(services: &Services, of: &Index, node: NodeId) -
     }
 }
 
-/// Restores a backup on a node, and makes that node the index's home. `base`: what `Step::Prepare` has left there.
-pub(super) async fn settle(
+/// A generation above those of all copies so far, also of those on nodes that were gone before this placer began.
+pub(super) async fn next_generation(services: &Services, of: &Index) -> Result<Generation, Refusal> {
+    let newest = holders(services, of).await?.pop();
+    let placer = services.cell.state().activation;
+    let first = Generation { cell: placer.cell, activation: placer.index, seq: 0 };
+    let newest = newest.map_or(first, |holder| holder.generation.max(first));
+    Ok(Generation { seq: newest.seq.saturating_add(1), ..newest })
+}
+
+/// Restores a backup on a node, and makes that node the index's home.
+async fn settle(
     cx: &Context<'_>,
     of: &Index,
     node: NodeId,
-    (backup, base, replace): (Option<String>, Option<String>, bool),
+    backup: Option<String>,
+    replace: bool,
 ) -> Result<VolumesCopied, Refusal> {
-    // Above all copies so far, also those on nodes that were gone before this placer began.
-    let placer = cx.ledger().activation;
-    let first = Generation { cell: placer.cell, activation: placer.index, seq: 0 };
-    let newest = holders(cx.services, of).await?.last().map_or(first, |holder| holder.generation.max(first));
-    let generation = Generation { seq: newest.seq.saturating_add(1), ..newest };
-    let mut copied = copy(cx, of, node, Step::Restore { backup, base, generation, replace }).await?;
+    let generation = next_generation(cx.services, of).await?;
+    let mut copied = copy(cx, of, node, Step::Restore { backup, generation, replace }).await?;
     let is_known = |holder: &Holder| holder.node == node && holder.generation >= generation;
     let reported = until(REPORT_TIMEOUT, || async {
         Ok(holders(cx.services, of).await.is_ok_and(|all| all.iter().any(is_known)))
@@ -187,5 +188,5 @@ pub(super) async fn restore(
         return Err(step::exists(of, &cx.cell.name(*node)));
     }
     let node = on.or(alive.last().copied()).unwrap_or(cx.cell.me());
-    settle(cx, of, node, (backup, None, replace)).await
+    settle(cx, of, node, backup, replace).await
 }

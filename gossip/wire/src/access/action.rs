@@ -284,6 +284,7 @@ impl Asker<'_> {
                         .each("--on ", node)
                         .flag("--replace", *replace),
                     VolumeVerb::Move { to } => on(Verb::VolumeMove).with(to),
+                    VolumeVerb::MoveOff { from } => on(Verb::VolumeMove).with("away from").with(from),
                 }
             }
             BackupCall::SaveSnapshot { .. } => self.asks(Verb::SnapshotSave).with("with secrets"),

@@ -29,6 +29,7 @@ impl BackupCall {
                     each(on, |node| text("on", node, MAX_NAME))
                 }
                 VolumeVerb::Move { to } => text("to", to, MAX_NAME),
+                VolumeVerb::MoveOff { from } => text("from", from, MAX_NAME),
             }),
         }
     }

@@ -46,6 +46,7 @@ pub struct VolumesCopied {
     pub index: u32,
     /// The name of the node that has the volumes now.
     pub node: String,
+    /// A move makes no backup. Its `id` and `origin` are empty, its `node` is the source, and `added_bytes` is how much was sent, before compression.
     pub backup: Backup,
     /// Of a move: from the stop of the task until its new node has accepted it. Null: it did not run.
     pub stopped_ms: Option<u64>,

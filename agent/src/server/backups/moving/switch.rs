@@ -1,0 +1,491 @@
+//! The part of a move during which the tasks are down (PROTOCOL 351 to 353).
+//!
+//! The source records each phase on its disk before it acts. [`Switch::conclude`] needs only that record, so a move ends in the same
+//! way after success, after a failure, and after a restart of the agent.
+
+use std::{
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
+
+use placement::{
+    ids::{Generation, JobKey, NodeId, Principal, Uid},
+    ledger::{JobRecord, Refusal},
+};
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep, timeout};
+use wire::{Call, ChangeCall, EventRecord, JobName, backup::Step, peer_request::VolumeSelector};
+
+use super::{check::Task, on_behalf};
+use crate::{
+    journal::of_job,
+    server::{
+        Services,
+        backups::{
+            Claim, Index,
+            step::{self, is_in_use},
+            volumes::{REPORT_TIMEOUT, STOP_MARGIN, holders, look, next_generation, until},
+        },
+        blocking, change, failed, no_quorum, volume,
+    },
+};
+
+/// How long the target may take to accept the task.
+const PLACEMENT_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long the stopped tasks wait for a target that has already failed once.
+const FAILED_TARGET_TIMEOUT: Duration = Duration::from_secs(2);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A move whose tasks are stopped, or are about to be.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Switch {
+    job: JobKey,
+    index: u32,
+    to: NodeId,
+    by: Principal,
+    /// The generation of the target's copy. It is above that of every other copy.
+    generation: Generation,
+    tasks: Vec<StoppedTask>,
+    /// The longest grace period of the tasks.
+    grace_ms: u64,
+    /// When a task had last started with the volumes before the last pass. A later start makes the target's copy outdated.
+    last_start: Option<SystemTime>,
+    phase: Phase,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct StoppedTask {
+    job: JobKey,
+    uid: Uid,
+    index: u32,
+    /// The last restart before the move.
+    restart_at: u64,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Phase {
+    /// The target has not been asked to install its copy.
+    Copying,
+    /// The target may have installed its copy.
+    Installing,
+    /// The placer knows the target's copy, and the tasks may have started there.
+    Starting,
+    /// The source's copy counts, whatever the target has.
+    Returning,
+}
+
+/// How a move has ended.
+pub(super) enum Ending {
+    Moved {
+        /// When the target accepted a task. `None`: no task was running.
+        accepted_at: Option<Instant>,
+        warning: Option<String>,
+    },
+    /// The tasks use the source's volumes again.
+    Stayed {
+        /// Whether the copy was complete, and only the placement on the target has failed.
+        was_not_placed: bool,
+        /// Set if the ledger has refused to start a task again.
+        not_restarted: Option<Refusal>,
+    },
+    /// The target has failed after the tasks were sent to it. They may have written there, so they cannot simply return.
+    TargetLost(Refusal),
+}
+
+impl Ending {
+    /// The error for the client of a move that has not succeeded. `copy_error`: why the last pass has failed.
+    pub(super) fn refusal(
+        self,
+        services: &Services,
+        (job, index): &Index,
+        copy_error: Option<Refusal>,
+    ) -> Refusal {
+        let source = services.name();
+        match self {
+            Ending::Moved { .. } => failed("the move has succeeded"),
+            Ending::TargetLost(why) => {
+                let message = format!(
+                    "the new node has a complete copy, but has failed while it took over the task: {why}; \
+                     {source} keeps the volumes as they were when the task stopped"
+                );
+                Refusal::new(
+                    "unreachable",
+                    message,
+                    Some(&format!("`covey why {job}` shows where the task is")),
+                )
+            }
+            Ending::Stayed { was_not_placed, not_restarted } => {
+                let why = match copy_error {
+                    Some(why) => why,
+                    None if was_not_placed => Refusal::conflict(
+                        "the placer did not start the task on the new node",
+                        "the node must fit all placement rules of the job, and have room for its limits",
+                    ),
+                    None => Refusal::conflict(
+                        "a task has started during the move, or the placer has not learned of the new copy",
+                        "repeat the command",
+                    ),
+                };
+                let message = format!("{}; the volumes stay on {source}", why.message);
+                let me = services.cell.me();
+                let hint = match not_restarted {
+                    Some(refusal) => Some(format!(
+                        "the task is stopped ({refusal}); covey restart {job}/{index} starts it"
+                    )),
+                    None if services.cell.state().roster.get(&me).is_some_and(|member| member.draining) => {
+                        Some(format!(
+                            "{source} is drained, so the task waits for another move, or for: covey undrain {source}"
+                        ))
+                    }
+                    None => why.hint,
+                };
+                Refusal { code: why.code, message, hint }
+            }
+        }
+    }
+}
+
+/// Ends the moves that an earlier agent of this node has left unfinished. Must be called before this agent accepts moves.
+pub(in crate::server::backups) async fn resume_interrupted(services: &Arc<Services>) {
+    let volumes = services.storage.volumes.clone();
+    for switch in blocking(move || Ok(volumes.read_moves::<Switch>())).await.unwrap_or_default() {
+        if let Ok(claim) = services.backups.claim(&step::repository(&switch.of())) {
+            tokio::spawn(switch.conclude_patiently(services.clone(), claim));
+        }
+    }
+}
+
+impl Switch {
+    /// Needs a placer, so that a move without one fails before it stops anything.
+    pub(super) async fn new(
+        services: &Services,
+        of: &Index,
+        to: NodeId,
+        by: &Principal,
+        tasks: &[Task],
+    ) -> Result<Switch, Refusal> {
+        let stopped = |task: &Task| StoppedTask {
+            job: task.key.clone(),
+            uid: task.record.uid,
+            index: task.index,
+            restart_at: task.record.restart_at(task.index),
+        };
+        Ok(Switch {
+            job: of.0.clone(),
+            index: of.1,
+            to,
+            by: by.clone(),
+            generation: next_generation(services, of).await?,
+            tasks: tasks.iter().map(stopped).collect(),
+            grace_ms: tasks.iter().map(|task| task.job.template(task.index).grace_ms).max().unwrap_or(0),
+            last_start: None,
+            phase: Phase::Copying,
+        })
+    }
+
+    fn of(&self) -> Index {
+        (self.job.clone(), self.index)
+    }
+
+    /// Records the phase on the disk.
+    async fn enter(&mut self, services: &Services, phase: Phase) -> Result<(), Refusal> {
+        let volumes = services.storage.volumes.clone();
+        let next = Switch { phase, ..self.clone() };
+        let written = blocking(move || volumes.write_move(&next.job, next.index, &next)).await;
+        written.map_err(|why| {
+            failed(format_args!("{} cannot record the move on its disk: {why}", services.name()))
+        })?;
+        self.phase = phase;
+        Ok(())
+    }
+
+    /// Returns when no task uses the volumes any more.
+    pub(super) async fn stop_tasks(&mut self, services: &Services) -> Result<(), Refusal> {
+        if let Err(why) = self.enter(services, Phase::Copying).await {
+            // Nothing was stopped, so nothing must be restarted.
+            self.tasks.clear();
+            return Err(why);
+        }
+        // The owner of the volumes stops last, because the others may be its clients.
+        for task in self.tasks.iter().rev() {
+            self.submit(services, ChangeCall::Stop { job: task.name(), index: Some(task.index) }).await?;
+        }
+        let of = self.of();
+        let patience = Duration::from_millis(self.grace_ms) + STOP_MARGIN;
+        if !until(patience, || async { Ok(!is_in_use(services, &of).await?) }).await? {
+            return Err(Refusal::conflict(
+                "a task still uses the volumes",
+                "repeat the command when it has ended",
+            ));
+        }
+        self.last_start = self.read_last_start(services).await?;
+        self.check_unused(services).await
+    }
+
+    /// To be called after the last pass. Returns the generation with which the target may install its copy.
+    pub(super) async fn allow_install(&mut self, services: &Services) -> Result<Generation, Refusal> {
+        self.check_unused(services).await?;
+        self.generation = self.generation.max(next_generation(services, &self.of()).await?);
+        self.enter(services, Phase::Installing).await?;
+        Ok(self.generation)
+    }
+
+    async fn read_last_start(&self, services: &Services) -> Result<Option<SystemTime>, Refusal> {
+        let volumes = services.storage.volumes.clone();
+        let (job, index) = self.of();
+        blocking(move || Ok(volumes.last_start(&job, index))).await
+    }
+
+    /// Fails if a task has used the source's volumes since the last pass began, for example after `covey restart`.
+    async fn check_unused(&self, services: &Services) -> Result<(), Refusal> {
+        if is_in_use(services, &self.of()).await? || self.read_last_start(services).await? != self.last_start
+        {
+            let message = format!("a task has started on {} during the move", services.name());
+            return Err(Refusal::conflict(message, "repeat the command"));
+        }
+        Ok(())
+    }
+
+    /// Starts the tasks again: on the target if the placer knows its copy, and on the source otherwise.
+    ///
+    /// # Errors
+    /// No placer answers, or the disk fails. The tasks may still be stopped, and the call must be repeated.
+    pub(super) async fn conclude(&mut self, services: &Services) -> Result<Ending, Refusal> {
+        if self.phase == Phase::Installing {
+            let is_complete =
+                self.target_reports_copy(services).await? && self.check_unused(services).await.is_ok();
+            self.enter(services, if is_complete { Phase::Starting } else { Phase::Returning }).await?;
+        }
+        let ending = match self.phase {
+            Phase::Starting => self.start_on_target(services).await?,
+            Phase::Copying | Phase::Installing | Phase::Returning => {
+                if self.phase == Phase::Returning {
+                    self.go_back_to_source(services).await?;
+                }
+                Ending::Stayed { was_not_placed: false, not_restarted: self.restart_tasks(services).await? }
+            }
+        };
+        self.forget(services).await?;
+        self.record(services, &ending);
+        Ok(ending)
+    }
+
+    /// Repeats [`Switch::conclude`] until it succeeds. Holds the claim on the volumes until then.
+    pub(super) async fn conclude_patiently(mut self, services: Arc<Services>, _claim: Claim) {
+        while let Err(why) = self.conclude(&services).await {
+            tracing::warn!("cannot finish the move of {}/{} yet: {why}", self.job, self.index);
+            sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    /// Whether the placer has learned of the target's copy. Waits for the report only while the target is alive.
+    async fn target_reports_copy(&self, services: &Services) -> Result<bool, Refusal> {
+        let is_known = || async {
+            let newest = holders(services, &self.of()).await?.pop();
+            Ok::<_, Refusal>(newest.is_some_and(|it| it.node == self.to && it.generation >= self.generation))
+        };
+        until(REPORT_TIMEOUT, || async { Ok(is_known().await? || !services.cell.peers.is_alive(self.to)) })
+            .await?;
+        is_known().await
+    }
+
+    async fn start_on_target(&mut self, services: &Services) -> Result<Ending, Refusal> {
+        let not_restarted = self.restart_tasks(services).await?;
+        let mut accepted_at = None;
+        if not_restarted.is_none() && !self.tasks.is_empty() {
+            match self.wait_accepted(services).await {
+                Ok(true) => accepted_at = Some(Instant::now()),
+                Ok(false) => {
+                    self.enter(services, Phase::Returning).await?;
+                    self.go_back_to_source(services).await?;
+                    return Ok(Ending::Stayed { was_not_placed: true, not_restarted });
+                }
+                Err(why) => return Ok(Ending::TargetLost(why)),
+            }
+        }
+        // A resumed move could decide to return to a copy that is half deleted.
+        self.forget(services).await?;
+        let not_deleted = self.delete_source_copy(services).await.err();
+        let warnings = [
+            not_restarted.map(|why| format!("a task is still stopped: {why}")),
+            not_deleted.map(|why| format!("the old volumes on {} were not deleted: {why}", services.name())),
+        ];
+        Ok(Ending::Moved {
+            accepted_at,
+            warning: warnings.into_iter().flatten().reduce(|a, b| a + "; " + &b),
+        })
+    }
+
+    /// Returns false if the target has not accepted a task in time. In that case, it has deleted its copy, which no task had used.
+    async fn wait_accepted(&self, services: &Services) -> Result<bool, Refusal> {
+        let of = self.of();
+        let is_done = |task: &StoppedTask| {
+            task.record(services).is_some_and(|it| it.finished.contains_key(&task.index))
+        };
+        let is_accepted = || async {
+            Ok(look(services, &of, self.to, Step::Look).await? || self.tasks.iter().all(is_done))
+        };
+        Ok(until(PLACEMENT_TIMEOUT, is_accepted).await? || self.discard_target_copy(services).await?)
+    }
+
+    /// Has the target delete its copy. Returns true instead if that copy must stay: a task has used it, or somebody has deleted the
+    /// source's copy.
+    async fn discard_target_copy(&self, services: &Services) -> Result<bool, Refusal> {
+        let volumes = services.storage.volumes.clone();
+        let (job, index) = self.of();
+        let me = services.cell.me();
+        if blocking(move || Ok(volumes.origin(&job, index, me))).await?.is_none() {
+            return Ok(true);
+        }
+        look(services, &self.of(), self.to, Step::Discard { generation: self.generation }).await
+    }
+
+    /// After this, a restart of the agent no longer resumes the move.
+    async fn forget(&self, services: &Services) -> Result<(), Refusal> {
+        let volumes = services.storage.volumes.clone();
+        let (job, index) = self.of();
+        blocking(move || volumes.delete_move(&job, index)).await
+    }
+
+    /// Deletes the source's copy, unless it may have data that the target lacks.
+    async fn delete_source_copy(&self, services: &Services) -> Result<(), Refusal> {
+        self.check_unused(services).await?;
+        if holders(services, &self.of()).await?.last().is_none_or(|newest| newest.node != self.to) {
+            return Err(failed("the placer does not report the new ones"));
+        }
+        let all = VolumeSelector { job: self.job.clone(), index: self.index, name: None };
+        volume::here(services, &all, true).await.map(drop)
+    }
+
+    /// Makes the source's copy the current one again, also if the target reports its copy later.
+    async fn go_back_to_source(&self, services: &Services) -> Result<(), Refusal> {
+        let of = self.of();
+        if services.cell.peers.is_alive(self.to) {
+            let discard = self.discard_target_copy(services);
+            if timeout(FAILED_TARGET_TIMEOUT, discard).await.is_ok_and(|is_used| is_used == Ok(true)) {
+                // Somebody has started a task on the target, so its copy has the newest data. Both copies stay.
+                return Ok(());
+            }
+        }
+        let volumes = services.storage.volumes.clone();
+        let generation = Generation { seq: self.generation.seq.saturating_add(1), ..self.generation };
+        let (job, index) = self.of();
+        blocking(move || volumes.mark_used(&job, index, generation).map(|()| volumes.request_report()))
+            .await?;
+        let me = services.cell.me();
+        let is_known = || async {
+            Ok(holders(services, &of).await?.iter().any(|it| it.node == me && it.generation >= generation))
+        };
+        match until(REPORT_TIMEOUT, is_known).await? {
+            true => Ok(()),
+            false => Err(no_quorum("the placer has not received this node's report".into())),
+        }
+    }
+
+    /// Restarts the tasks that nobody has restarted or replaced meanwhile. Returns the last refusal that a retry would not change.
+    async fn restart_tasks(&self, services: &Services) -> Result<Option<Refusal>, Refusal> {
+        // After a restart of the agent, its copy of the ledger is empty until a placer answers.
+        holders(services, &self.of()).await?;
+        services.cell.catch_up().await;
+        if services.cell.state().cell.is_none() {
+            return Err(no_quorum("this node has no copy of the ledger yet".into()));
+        }
+        let mut refused = None;
+        for task in &self.tasks {
+            // A stop may be committed although this node does not see it yet, so a task that seems to run is restarted too.
+            let is_left = |record: Arc<JobRecord>| {
+                !record.stopped
+                    && record.restart_at(task.index) == task.restart_at
+                    && !record.has_succeeded(task.index)
+            };
+            if !task.record(services).is_some_and(is_left) {
+                continue;
+            }
+            match self
+                .submit(services, ChangeCall::Restart { job: task.name(), index: Some(task.index) })
+                .await
+            {
+                Err(why) if why.code == "no_quorum" => return Err(why),
+                restarted => refused = restarted.err().or(refused),
+            }
+        }
+        Ok(refused)
+    }
+
+    async fn submit(&self, services: &Services, call: ChangeCall) -> Result<(), Refusal> {
+        change::submit(&on_behalf(services, &self.by, Call::Change(call.clone()))?, &call).await.map(drop)
+    }
+
+    fn record(&self, services: &Services, ending: &Ending) {
+        let source = services.name();
+        let target = services.cell.name(self.to);
+        let event = match ending {
+            Ending::Moved { warning, .. } => {
+                let warning = warning.as_ref().map(|warning| format!("; {warning}")).unwrap_or_default();
+                of_job(
+                    "volume_moved",
+                    &self.job,
+                    format!("its volumes were moved from {source} to {target}{warning}"),
+                )
+            }
+            Ending::Stayed { .. } => {
+                let text = format!("the move to {target} has failed, so its volumes stay on {source}");
+                of_job("move_failed", &self.job, text)
+            }
+            Ending::TargetLost(_) => {
+                let text = format!(
+                    "{target} has failed while it took over the task; {source} keeps its older volumes"
+                );
+                of_job("move_failed", &self.job, text)
+            }
+        };
+        services.journal.by(&self.by, EventRecord { index: Some(self.index), ..event });
+    }
+}
+
+impl StoppedTask {
+    fn name(&self) -> JobName {
+        JobName { owner: Some(self.job.owner.clone()), name: self.job.name.clone() }
+    }
+
+    /// `None`: the job was deleted, or a new one has its name.
+    fn record(&self, services: &Services) -> Option<Arc<JobRecord>> {
+        services.cell.state().jobs.get(&self.job).filter(|record| record.uid == self.uid).cloned()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    /// The agent that finishes a move may be of a later version.
+    #[test]
+    fn the_record_of_a_move_is_as_it_was() {
+        let job = JobKey { owner: "ann".into(), name: "db".into() };
+        let task = StoppedTask {
+            job: job.clone(),
+            uid: Uid { cell: 1, index: 7, part: 0 },
+            index: 0,
+            restart_at: 9,
+        };
+        let switch = Switch {
+            job,
+            index: 0,
+            to: NodeId(2),
+            by: Principal("ann".into()),
+            generation: Generation { cell: 1, activation: 2, seq: 3 },
+            tasks: vec![task],
+            grace_ms: 10_000,
+            last_start: Some(SystemTime::UNIX_EPOCH),
+            phase: Phase::Installing,
+        };
+        let golden = concat!(
+            r#"{"job":{"owner":"ann","name":"db"},"index":0,"to":"0000000000000002","by":"ann","generation":[1,2,3],"#,
+            r#""tasks":[{"job":{"owner":"ann","name":"db"},"uid":"1.7","index":0,"restart_at":9}],"grace_ms":10000,"#,
+            r#""last_start":{"secs_since_epoch":0,"nanos_since_epoch":0},"phase":"installing"}"#
+        );
+        assert_eq!(serde_json::to_string(&switch).unwrap(), golden);
+    }
+}

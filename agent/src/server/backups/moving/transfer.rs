@@ -1,0 +1,357 @@
+//! Connects the two processes of `backup::transfer` through a stream from the source to the target (PROTOCOL 350).
+
+use std::{future::pending, path::Path, process::Stdio, sync::Arc, time::Duration};
+
+use backup::transfer::{COPY_DIR, Flushed, Pass, RECEIVE_SUBCOMMAND, SEND_SUBCOMMAND};
+use gossip::{frame, transport::Stream};
+use oci::{cgroup::Placement, container::delete_tree};
+use placement::{
+    ids::{Generation, NodeId},
+    ledger::Refusal,
+};
+use tokio::{
+    io::{AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWriteExt as _, BufReader},
+    process::{Child, ChildStdin, ChildStdout},
+    sync::mpsc,
+    time::{sleep, timeout},
+};
+use wire::{
+    backup::{BackupRequest, BackupResponse, CopySummary, Upload},
+    peer_request::{PeerRequest, PeerResponse},
+};
+
+use super::check;
+use crate::{
+    images::own_manifest,
+    server::{
+        Services,
+        backups::{
+            Cancel, Index, SILENCE_TIMEOUT, WORKING_INTERVAL, detached, process,
+            step::{self, empty_dir, is_in_use},
+            unexpected,
+        },
+        blocking, failed,
+        request_limits::Turn,
+    },
+};
+
+const CHUNK_BYTES: usize = 256 << 10;
+const MAX_ERROR_BYTES: u64 = 16 << 10;
+const MAX_LINE_BYTES: u64 = 1 << 20;
+const LIVENESS_INTERVAL: Duration = Duration::from_millis(100);
+
+/// A process of `backup::transfer`.
+struct Copier {
+    child: Child,
+    cgroup: Placement,
+}
+
+/// The pipes of a [`Copier`].
+struct Pipes {
+    input: ChildStdin,
+    output: ChildStdout,
+}
+
+impl Copier {
+    async fn start(services: &Services, subcommand: &str, dir: &Path) -> Result<(Copier, Pipes), Refusal> {
+        let mut child =
+            process::spawn(process::command(services, subcommand).arg(dir).stderr(Stdio::piped()))?;
+        let (Some(input), Some(output)) = (child.stdin.take(), child.stdout.take()) else {
+            return Err(failed("the process that copies has no pipes"));
+        };
+        let cgroup = process::join_cgroup(services, &child).await;
+        Ok((Copier { child, cgroup }, Pipes { input, output }))
+    }
+
+    /// Why the process has closed its output.
+    async fn failure(&mut self, services: &Services) -> Refusal {
+        let mut text = String::new();
+        if let Some(errors) = self.child.stderr.take() {
+            let _ = errors.take(MAX_ERROR_BYTES).read_to_string(&mut text).await;
+        }
+        if text.trim().is_empty() {
+            let status =
+                self.child.wait().await.map_or_else(|why| why.to_string(), |status| status.to_string());
+            text = format!("the process that copies has ended: {status}");
+        }
+        failed(format_args!("on {}: {}", services.name(), text.trim()))
+    }
+
+    async fn end(mut self) {
+        let _ = self.child.kill().await;
+        let _ = blocking(move || self.cgroup.remove().map_err(std::io::Error::other)).await;
+    }
+}
+
+/// Returns when the membership says that a node is gone. That is much sooner than its connection would time out.
+pub(super) async fn gone(services: &Services, node: NodeId) -> Refusal {
+    while services.cell.peers.is_alive(node) {
+        sleep(LIVENESS_INTERVAL).await;
+    }
+    lost(services, node, "it is gone")
+}
+
+fn lost(services: &Services, node: NodeId, why: impl std::fmt::Display) -> Refusal {
+    let message = format!("the connection to {} was lost during the copy: {why}", services.cell.name(node));
+    Refusal::new(
+        "unreachable",
+        message,
+        Some("repeat the command when `covey nodes` shows that the node is alive"),
+    )
+}
+
+/// The source's side of a transfer. It must be ended with [`Transfer::end`].
+pub(super) struct Transfer<'a> {
+    services: &'a Services,
+    to: NodeId,
+    stream: Stream,
+    sender: Copier,
+    pipes: Pipes,
+    _turn: Option<Turn>,
+}
+
+impl<'a> Transfer<'a> {
+    /// Returns when the target has the images of the tasks, and is ready for the files.
+    pub(super) async fn begin(
+        services: &'a Services,
+        of: &Index,
+        to: NodeId,
+    ) -> Result<Transfer<'a>, Refusal> {
+        let turn = services.backups.moves.take(&step::repository(of)).await;
+        let request = PeerRequest::Backup(BackupRequest::Receive { job: of.0.clone(), index: of.1 });
+        let begun = timeout(SILENCE_TIMEOUT, services.cell.peers.begin(to, &request)).await;
+        let begun = begun.map_err(|_| lost(services, to, "it does not answer"))?;
+        let mut stream = begun.map_err(|why| lost(services, to, why.of_it()))?.stream;
+        if response(services, to, &mut stream.incoming).await? != BackupResponse::Ready {
+            return Err(unexpected());
+        }
+        let source = services.storage.volumes.index_dir(&of.0, of.1);
+        let (sender, pipes) = Copier::start(services, SEND_SUBCOMMAND, &source).await?;
+        Ok(Transfer { services, to, stream, sender, pipes, _turn: turn })
+    }
+
+    /// Returns when the target has flushed the pass to its disk.
+    pub(super) async fn pass(&mut self, pass: Pass) -> Result<CopySummary, Refusal> {
+        let Transfer { services, to, stream, sender, pipes, .. } = self;
+        if pass == Pass::Last {
+            process::set_weight(&sender.cgroup, true);
+            let _ = stream.write(&Upload::Hurry).await;
+        }
+        let line = serde_json::to_string(&pass).map_err(failed)? + "\n";
+        // If the process has ended, its output shows that.
+        let _ = pipes.input.write_all(line.as_bytes()).await;
+        let forward = async {
+            let mut chunk = vec![0; CHUNK_BYTES];
+            while let Ok(length @ 1..) = pipes.output.read(&mut chunk).await {
+                let is_sent =
+                    frame::write(&mut stream.outgoing, &Upload::Data { bytes: length as u32 }).await.is_ok()
+                        && stream.outgoing.write_all(&chunk[..length]).await.is_ok();
+                if !is_sent {
+                    // The target's response says why it has stopped reading.
+                    return pending().await;
+                }
+            }
+            sender.failure(services).await
+        };
+        // The target responds only after it has got everything, so `forward` is not cancelled in the middle of a chunk.
+        tokio::select! {
+            why = forward => Err(why),
+            response = response(services, *to, &mut stream.incoming) => match response? {
+                BackupResponse::Flushed(summary) => Ok(summary),
+                _ => Err(unexpected()),
+            },
+        }
+    }
+
+    /// Has the target make its copy the volumes of the index. After an error, it is unknown whether it has done so.
+    pub(super) async fn install(&mut self, generation: Generation) -> Result<(), Refusal> {
+        let _ = self.stream.write(&Upload::Install { generation }).await;
+        match response(self.services, self.to, &mut self.stream.incoming).await? {
+            BackupResponse::Installed => Ok(()),
+            _ => Err(unexpected()),
+        }
+    }
+
+    /// Closes the stream. The target then deletes a copy that it has not installed.
+    pub(super) async fn end(self) {
+        drop(self.stream);
+        self.sender.end().await;
+    }
+}
+
+/// The target's next response, apart from signs of life.
+async fn response(
+    services: &Services,
+    target: NodeId,
+    incoming: &mut (impl AsyncRead + Unpin),
+) -> Result<BackupResponse, Refusal> {
+    let read = async {
+        loop {
+            match timeout(SILENCE_TIMEOUT, frame::read(incoming)).await {
+                Ok(Ok(Some(PeerResponse::Backup(response)))) if *response == BackupResponse::Working => {}
+                Ok(Ok(Some(PeerResponse::Backup(response)))) => return Ok(*response),
+                Ok(Ok(Some(PeerResponse::Refused(refusal)))) => return Err(refusal),
+                Ok(Ok(Some(_))) => return Err(unexpected()),
+                Ok(Ok(None)) => return Err(lost(services, target, "it has closed the stream")),
+                Ok(Err(why)) => return Err(lost(services, target, why)),
+                Err(_) => return Err(lost(services, target, "it does not answer")),
+            }
+        }
+    };
+    tokio::select! {
+        response = read => response,
+        why = gone(services, target) => Err(why),
+    }
+}
+
+/// The target's side of a transfer.
+pub(in crate::server::backups) async fn receive(
+    services: &Services,
+    source: NodeId,
+    of: Index,
+    stream: Stream,
+) {
+    let Stream { mut outgoing, incoming } = stream;
+    let (responses, mut queued) = mpsc::channel(1);
+    let mut work = std::pin::pin!(detached(services, |services, cancel| async move {
+        Arrival { services, source, of, responses }.run(incoming, cancel).await
+    }));
+    let last = loop {
+        let response = tokio::select! {
+            biased;
+            Some(response) = queued.recv() => response,
+            done = &mut work => break done,
+            () = sleep(WORKING_INTERVAL) => BackupResponse::Working,
+        };
+        if frame::write(&mut outgoing, &PeerResponse::Backup(response.into())).await.is_err() {
+            return;
+        }
+    };
+    let last =
+        last.map_or_else(PeerResponse::Refused, |()| PeerResponse::Backup(BackupResponse::Installed.into()));
+    if frame::write(&mut outgoing, &last).await.is_ok() && outgoing.finish().is_ok() {
+        let _ = outgoing.stopped().await;
+    }
+}
+
+/// Volumes that are moving to this node.
+struct Arrival {
+    services: Arc<Services>,
+    source: NodeId,
+    of: Index,
+    responses: mpsc::Sender<BackupResponse>,
+}
+
+impl Arrival {
+    async fn run(&self, mut incoming: impl AsyncRead + Unpin, cancel: Cancel) -> Result<(), Refusal> {
+        let services = &*self.services;
+        let repository = step::repository(&self.of);
+        let claim = services.backups.claim(&repository)?;
+        let _turn = cancel.or(services.backups.arrivals.take(&repository)).await?;
+        cancel.or(self.fetch_images()).await??;
+        let work = services.storage.volumes.work_dir(&repository);
+        empty_dir(&work).await?;
+        let (mut receiver, pipes) = Copier::start(services, RECEIVE_SUBCOMMAND, &work).await?;
+        let copied = tokio::select! {
+            copied = cancel.or(self.copy(&mut incoming, &mut receiver, pipes)) => copied.flatten(),
+            why = gone(services, self.source) => Err(why),
+        };
+        let installed = match copied {
+            Ok(generation) => self.install(&work.join(COPY_DIR), generation).await,
+            Err(why) => Err(why),
+        };
+        // The source's tasks may be waiting for the response, and deleting a large copy takes long.
+        tokio::spawn(async move {
+            receiver.end().await;
+            let _ = blocking(move || delete_tree(&work)).await.inspect_err(|why| tracing::warn!("{why}"));
+            drop(claim);
+        });
+        installed
+    }
+
+    /// Fetches and unpacks the images of the tasks while they still run on the source.
+    async fn fetch_images(&self) -> Result<(), Refusal> {
+        let services = &*self.services;
+        services.cell.catch_up().await;
+        for task in check::tasks(&services.cell.state(), &self.of) {
+            let Ok(spec) = task.job.task_spec(task.index, &task.key, &task.record.images, 0) else {
+                continue;
+            };
+            let mut images = vec![(&*spec.image, own_manifest(&spec.image, spec.pinned())?)];
+            images.extend(
+                spec.container.images().filter_map(|(name, digest)| Some((name, digest.parse().ok()?))),
+            );
+            for (name, digest) in images {
+                let fetched = services.storage.images.prefetch(name, digest).await;
+                fetched.map_err(|why| {
+                    failed(format_args!("{} cannot get the image {name}: {why}", services.name()))
+                })?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns when the source has asked to install a complete copy.
+    async fn copy(
+        &self,
+        incoming: &mut (impl AsyncRead + Unpin),
+        receiver: &mut Copier,
+        Pipes { mut input, output }: Pipes,
+    ) -> Result<Generation, Refusal> {
+        let services = &*self.services;
+        let cgroup = receiver.cgroup.clone();
+        let _ = self.responses.send(BackupResponse::Ready).await;
+        let feed = async {
+            let mut chunk = vec![0; CHUNK_BYTES];
+            loop {
+                match frame::read(incoming).await.map_err(|why| lost(services, self.source, why))? {
+                    Some(Upload::Data { bytes }) => {
+                        let chunk = chunk.get_mut(..bytes as usize).ok_or_else(unexpected)?;
+                        incoming.read_exact(chunk).await.map_err(|why| lost(services, self.source, why))?;
+                        if input.write_all(chunk).await.is_err() {
+                            // `report` finds out why the process has ended.
+                            return pending().await;
+                        }
+                    }
+                    Some(Upload::Hurry) => process::set_weight(&cgroup, true),
+                    Some(Upload::Install { generation }) => return Ok(generation),
+                    None => return Err(lost(services, self.source, "it has given up the move")),
+                }
+            }
+        };
+        let mut is_complete = false;
+        let report = async {
+            let mut output = BufReader::new(output);
+            loop {
+                let mut line = String::new();
+                let _ = (&mut output).take(MAX_LINE_BYTES).read_line(&mut line).await;
+                let Ok(Flushed { pass, names, bytes, sent_bytes }) = serde_json::from_str(&line) else {
+                    return receiver.failure(services).await;
+                };
+                is_complete = pass == Pass::Last;
+                let _ = self
+                    .responses
+                    .send(BackupResponse::Flushed(CopySummary { names, bytes, sent_bytes }))
+                    .await;
+            }
+        };
+        let generation = tokio::select! {
+            generation = feed => generation?,
+            why = report => return Err(why),
+        };
+        if is_complete { Ok(generation) } else { Err(failed("the copy is not complete")) }
+    }
+
+    async fn install(&self, copy: &Path, generation: Generation) -> Result<(), Refusal> {
+        let services = &*self.services;
+        let volumes = services.storage.volumes.clone();
+        let _quiet = volumes.block_starts().await;
+        let (job, index) = self.of.clone();
+        if is_in_use(services, &self.of).await? {
+            return Err(failed(format_args!("a task on {} uses volumes of {job}/{index}", services.name())));
+        }
+        let copy = copy.to_owned();
+        let installed = blocking(move || volumes.install_moved(&job, index, &copy, generation)).await;
+        installed.map_err(|why| failed(format_args!("{} cannot install the volumes: {why}", services.name())))
+    }
+}
