@@ -220,7 +220,7 @@ impl Keeper {
             return Ok(());
         }
         let key = SecretKey { owner: ROOT.into(), name: name.into() };
-        let command = secrets::change(&self.cell, &self.identity, key, value)?;
+        let command = secrets::change(&self.cell, &self.identity, key, value, false)?;
         self.cell.commit(command, |why| Refusal::new("no_quorum", why, None)).await.map(drop)
     }
 

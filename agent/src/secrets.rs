@@ -81,6 +81,7 @@ pub(crate) fn change(
     who: &IdentityHandle,
     secret: SecretKey,
     value: &[u8],
+    by_run: bool,
 ) -> Result<Command, Refusal> {
     if value.len() > MAX_SECRET_BYTES {
         let message = format!("the secret {secret} has more than {} MiB", MAX_SECRET_BYTES >> 20);
@@ -89,7 +90,7 @@ pub(crate) fn change(
     let old =
         find(cell, who, &secret).ok().filter(|old| open(who, &old.sealed).is_ok_and(|old| old == value));
     let sealed = old.map_or_else(|| seal(who, value), |old| Ok(old.sealed.clone()))?;
-    Ok(Command::SetSecret { secret, sealed, bytes: value.len() as u64 })
+    Ok(Command::SetSecret { secret, sealed, bytes: value.len() as u64, by_run })
 }
 
 /// Without the line break that `echo` and editors add.

@@ -38,6 +38,7 @@ mod roster;
 mod rotation;
 mod schedule;
 mod sealed;
+mod secret_rollback;
 mod secrets;
 mod service_address;
 mod settings;
@@ -86,6 +87,7 @@ pub use restore::{
 pub use roster::Member;
 pub use rotation::{NewAuthority, Rotation, RotationStage, RotationStep};
 pub use schedule::{RunTime, ScheduleState, ScheduledRun, Skipped, TimedAction, TimedStep};
+pub use secret_rollback::{EarlierValue, JobVersion};
 pub use secrets::{MAX_SECRET_BYTES, Sealed, SecretKey, SecretRecord, Secrets};
 pub use settings::{HostNetwork, NodeLossSettings, Settings};
 pub use several::Submission;

@@ -92,7 +92,7 @@ async fn execute(cx: &Context<'_>, call: &ChangeCall) -> Decided {
         &ChangeCall::Freeze { for_ms } => freeze::change(cx, Command::Freeze { for_ms }).await,
         ChangeCall::Thaw => freeze::change(cx, Command::Thaw { until_ms: None }).await,
         ChangeCall::Rotate(call) => super::rotation::change(cx, *call).await,
-        ChangeCall::SetSecret { secret, value } => secret::set(cx, key(secret), value).await,
+        ChangeCall::SetSecret { secret, value, by_run } => secret::set(cx, key(secret), value, *by_run).await,
         ChangeCall::RemoveSecret { secret } => secret::remove(cx, key(secret)).await,
         ChangeCall::Backup(change) => super::backups::store::change(cx, change).await,
         ChangeCall::SetAlerts { owner, document } => alerts::set(cx, owner.as_ref(), document).await,

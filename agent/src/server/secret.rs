@@ -20,11 +20,11 @@ use wire::{
 use super::{Context, Decided, Services, invalid};
 use crate::{api, journal::of_cell, secrets};
 
-pub(super) async fn set(cx: &Context<'_>, key: SecretKey, value: &Secret) -> Decided {
+pub(super) async fn set(cx: &Context<'_>, key: SecretKey, value: &Secret, by_run: bool) -> Decided {
     let value = value.decode().ok_or_else(|| invalid("the value is not base64"))?;
     check_variables(&cx.ledger(), &key, &value)?;
     // Also if the value is the same here: this node may not be the placer any more.
-    let command = secrets::change(cx.cell, &cx.services.identity, key.clone(), &value)?;
+    let command = secrets::change(cx.cell, &cx.services.identity, key.clone(), &value, by_run)?;
     let (_, changed) = cx.propose(command).await?;
     Ok(done(cx, key, changed))
 }

@@ -14,21 +14,26 @@ use crate::{args::secret::Secret, failure::Failure, output, session::Session};
 pub(super) async fn secret(args: Secret, session: &Session) -> Result<(), Failure> {
     let done = match args {
         Secret::Ls => return session.show(Call::SecretLs, output::secrets).await,
-        Secret::Set { secret } => serde_json::json!(set(session, secret, &read_value()?).await?),
+        Secret::Set { secret } => serde_json::json!(set(session, secret, &read_value()?, false).await?),
         Secret::Rm { secret } => session.ask(ChangeCall::RemoveSecret { secret }).await?,
     };
     session.out.print(&done, output::secret_changed)
 }
 
-/// Gives a secret this value.
-pub(crate) async fn set(session: &Session, secret: JobName, value: &[u8]) -> Result<SecretChanged, Failure> {
+/// Gives a secret this value. `by_run`: the jobs that need the value are submitted next.
+pub(crate) async fn set(
+    session: &Session,
+    secret: JobName,
+    value: &[u8],
+    by_run: bool,
+) -> Result<SecretChanged, Failure> {
     if value.len() > MAX_SECRET_BYTES {
         let message =
             format!("the value has more than {} MiB, the most for a secret", MAX_SECRET_BYTES >> 20);
         let hint = "encrypt the data, put it into an image or a volume, and make its key the secret";
         return Err(Failure::new("invalid", message, Some(hint)));
     }
-    session.read(ChangeCall::SetSecret { secret, value: wire::Secret::encode(value) }).await
+    session.read(ChangeCall::SetSecret { secret, value: wire::Secret::encode(value), by_run }).await
 }
 
 /// Reads standard input, but at most one byte more than a secret may have.

@@ -42,7 +42,7 @@ pub(super) async fn prepare(
         update::changes(&jobs, owner.clone(), session).await.map_err(|why| places.add_to(why))?;
         for (name, value) in secrets {
             let shown = printable(&name).to_string();
-            if secret::set(session, JobName { owner: owner.clone(), name }, &value).await?.changed {
+            if secret::set(session, JobName { owner: owner.clone(), name }, &value, true).await?.changed {
                 say!("the secret {shown} has a new value");
             }
         }

@@ -176,7 +176,7 @@ fn about_images_secrets_and_alerts() -> Vec<Call> {
         Call::ImageLogout { registry: "r.example.org".into() },
         Call::VolumeRm { job: name(), index: 2, name: Some("data".into()), on: None },
         Call::SecretLs,
-        Call::Change(ChangeCall::SetSecret { secret: name(), value: Secret::encode(b"p") }),
+        Call::Change(ChangeCall::SetSecret { secret: name(), value: Secret::encode(b"p"), by_run: true }),
         Call::Change(ChangeCall::RemoveSecret { secret: name() }),
         Call::Read(ReadCall::Alerts),
         Call::Metrics { job: name(), index: 0, select: Some("up".into()) },

@@ -67,6 +67,9 @@ impl Ledger {
         let jobs = growing_jobs(&entry.command);
         let before = self.freeze.is_some().then(|| self.jobs.clone());
         let mut answer = self.within_quota(&jobs, |ledger| ledger.execute(&at, &entry.command));
+        if matches!(answer, Ok(Answer::Done { .. })) {
+            self.follow_versions_with_secrets(&at, &entry.command);
+        }
         if let (Some(before), Ok(answer)) = (before, &mut answer) {
             self.note_asked(&at, &entry.command, &before, answer);
         }
@@ -140,7 +143,9 @@ impl Ledger {
             Command::Restart { job, index } => self.restart(at, job, *index),
             Command::Scale { job, count, expect } => self.scale(at, job, *count, expect),
             Command::Rebalancing(open) => Ok(store(&mut self.rebalancing, *open)),
-            Command::SetSecret { secret, sealed, bytes } => self.set_secret(at, secret, (sealed, *bytes)),
+            Command::SetSecret { secret, sealed, bytes, by_run } => {
+                self.set_secret(at, secret, sealed, *bytes, *by_run)
+            }
             Command::RemoveSecret { secret } => self.remove_secret(secret),
             Command::Monitoring(command) => self.monitor(at, command),
             Command::Recovery(step) => self.step_recovery(at, step),

@@ -227,6 +227,9 @@ pub enum Command {
         secret: SecretKey,
         sealed: Sealed,
         bytes: u64,
+        /// `covey run` sets it from a Compose file, and submits the jobs next. A rollback of those jobs restores the replaced value.
+        #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+        by_run: bool,
     },
     /// Deletes a secret that no job needs.
     RemoveSecret {

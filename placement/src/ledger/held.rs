@@ -360,7 +360,7 @@ impl Ledger {
             Item::Quota(owner, bands) => drop(self.quotas.insert(owner, bands)),
             Item::Token(hash, token) => drop(self.tokens.insert(hash, token)),
             Item::Settings(settings) => self.settings = settings,
-            Item::Secret(key, new) => drop(self.set_secret(at, &key, (&new.sealed, new.bytes))),
+            Item::Secret(key, new) => drop(self.set_secret(at, &key, &new.sealed, new.bytes, false)),
         }
     }
 

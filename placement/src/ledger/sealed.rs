@@ -44,7 +44,7 @@ impl Command {
 impl Ledger {
     /// All values that this authority can open.
     pub fn sealed_to<'a>(&'a self, authority: &'a CellId) -> impl Iterator<Item = &'a Sealed> {
-        let secrets = self.secrets.iter().map(|(_, record)| &record.sealed);
+        let secrets = self.secrets.iter().flat_map(|(_, record)| record.all_sealed());
         let keys = self.domains.values().filter_map(key_of);
         let held = self.recoveries.held.values().flat_map(|held| of_held(held));
         let all = secrets.chain(keys).chain(of_settings(&self.settings)).chain(held);
@@ -87,8 +87,14 @@ impl Ledger {
 }
 
 pub(super) fn replace_in_secret(record: &mut Arc<SecretRecord>, replace: Replace<'_>) {
-    if let Some(new) = replace(&record.sealed) {
-        Arc::make_mut(record).sealed = new;
+    if record.all_sealed().all(|sealed| replace(sealed).is_none()) {
+        return;
+    }
+    let SecretRecord { sealed, earlier, .. } = Arc::make_mut(record);
+    for sealed in earlier.iter_mut().map(|value| &mut value.sealed).chain([sealed]) {
+        if let Some(new) = replace(sealed) {
+            *sealed = new;
+        }
     }
 }
 
@@ -103,7 +109,7 @@ fn of_settings(settings: &Settings) -> impl Iterator<Item = &Sealed> {
 
 fn of_held(held: &Held) -> Vec<&Sealed> {
     match &held.item {
-        Item::Secret(_, record) => [&record.sealed].into(),
+        Item::Secret(_, record) => record.all_sealed().collect(),
         Item::Settings(settings) => of_settings(settings).collect(),
         Item::Job(..) | Item::Node(..) | Item::User(..) | Item::Quota(..) | Item::Token(..) => Vec::new(),
     }

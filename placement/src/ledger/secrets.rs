@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{
-    Answer, JobRecord, Ledger, Refusal,
+    Answer, EarlierValue, JobRecord, Ledger, Refusal,
     apply::{CHANGED, Context, UNCHANGED},
     sealed::{Replace, replace_in_secret},
 };
@@ -44,7 +44,7 @@ pub struct Sealed {
     pub text: String,
 }
 
-/// The present version of a secret. Earlier values are not kept.
+/// The present version of a secret.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SecretRecord {
     /// Counts from 1.
@@ -58,6 +58,19 @@ pub struct SecretRecord {
     /// The size of the value.
     pub bytes: u64,
     pub sealed: Sealed,
+    /// Whether the value comes from a Compose file, which `covey run` can read again.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub by_run: bool,
+    /// The values that a rollback can restore, oldest first. `covey secret set` deletes them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub earlier: Vec<EarlierValue>,
+}
+
+impl SecretRecord {
+    /// The present value and the earlier ones.
+    pub(super) fn all_sealed(&self) -> impl Iterator<Item = &Sealed> {
+        self.earlier.iter().map(|value| &value.sealed).chain([&self.sealed])
+    }
 }
 
 /// All secrets. A clone shares them, and is compared at once.
@@ -160,14 +173,22 @@ impl Ledger {
         &mut self,
         at: &Context<'_>,
         key: &SecretKey,
-        (sealed, bytes): (&Sealed, u64),
+        sealed: &Sealed,
+        bytes: u64,
+        by_run: bool,
     ) -> Result<Answer, Refusal> {
         let owner = &key.owner;
         if !is_label(owner) || !is_secret_name(&key.name) {
             let message = format!("a secret cannot be named `{}`", key.to_string().escape_debug());
             return Err(Refusal::invalid(message).with_hint(SECRET_NAME_RULE));
         }
-        if self.secrets.get(key).is_some_and(|old| old.sealed == *sealed) {
+        if let Some(old) = self.secrets.get(key).filter(|old| old.sealed == *sealed) {
+            // A user who sets the present value confirms it, so no rollback may replace it.
+            let earlier = if by_run { old.earlier.clone() } else { Vec::new() };
+            let confirmed = SecretRecord { by_run, earlier, ..SecretRecord::clone(old) };
+            if confirmed != **old {
+                self.secrets.insert(key, confirmed);
+            }
             return Ok(UNCHANGED);
         }
         let others = self.secrets.of(owner).filter(|(other, _)| other != key);
@@ -181,7 +202,9 @@ impl Ledger {
         }
         let version = self.secrets.get(key).map_or(0, |old| old.version) + 1;
         let (by, sealed) = (at.by.cloned(), sealed.clone());
-        let record = SecretRecord { version, index: at.index, at_ms: at.ms, by, bytes, sealed };
+        let earlier = if by_run { self.earlier_values_after_run(key) } else { Vec::new() };
+        let record =
+            SecretRecord { version, index: at.index, at_ms: at.ms, by, bytes, sealed, by_run, earlier };
         self.secrets.insert(key, record);
         // Tasks wait for the first version, so it restarts none.
         if version > 1 {
@@ -190,7 +213,7 @@ impl Ledger {
         Ok(CHANGED)
     }
 
-    fn restart_for(&mut self, at: &Context<'_>, secret: &SecretKey) {
+    pub(super) fn restart_for(&mut self, at: &Context<'_>, secret: &SecretKey) {
         let jobs =
             self.jobs_of(&secret.owner).map(|(job, record)| (job.clone(), record.restarted_by(&secret.name)));
         for (job, indexes) in jobs.filter(|(_, indexes)| !indexes.is_empty()).collect::<Vec<_>>() {

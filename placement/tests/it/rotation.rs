@@ -38,7 +38,7 @@ fn step(ledger: &mut Ledger, step: RotationStep) -> String {
 }
 
 fn set(name: &str, sealed: Sealed) -> Command {
-    Command::SetSecret { secret: job("ann", name), sealed, bytes: 1 }
+    Command::SetSecret { secret: job("ann", name), sealed, bytes: 1, by_run: false }
 }
 
 /// The entries up to the stage `Switch`, which one node does not reach.

@@ -9,7 +9,9 @@ use placement::{
         Job,
         document::{difference, hide_env},
     },
-    ledger::{Answer, Command, Entry, Ledger, RecoveryStep, Sealed},
+    ledger::{
+        Answer, Command, Entry, Expect, Ledger, RecoveryStep, Sealed, Submission, UpdateStep, UpdateVerb,
+    },
     task::TaskSpec,
 };
 use serde_json::{Value, json};
@@ -21,7 +23,7 @@ use crate::{
 
 fn set(name: &str, text: &str, bytes: u64) -> Command {
     let sealed = Sealed { authority: CellId("c".into()), text: text.into() };
-    Command::SetSecret { secret: job("ann", name), sealed, bytes }
+    Command::SetSecret { secret: job("ann", name), sealed, bytes, by_run: false }
 }
 
 fn remove(name: &str) -> Command {
@@ -120,7 +122,7 @@ fn a_held_value_of_a_lost_authority_does_not_replace_one_that_was_set_again() {
     let (mut old, mut new) = (copy.clone(), copy.recovered(&copy, (2, NodeId(1)), &BTreeSet::new(), 0));
     apply(&mut old, set("pw", "b", 1));
     let sealed = Sealed { authority: CellId("new".into()), text: "c".into() };
-    apply(&mut new, Command::SetSecret { secret: job("ann", "pw"), sealed, bytes: 1 });
+    apply(&mut new, Command::SetSecret { secret: job("ann", "pw"), sealed, bytes: 1, by_run: false });
     for held in old.surplus(NodeId(2), &new).held {
         apply(&mut new, Command::Recovery(RecoveryStep::Hold(held)));
     }
@@ -197,4 +199,111 @@ fn formats() {
     let written = frozen("secrets", &json!({"entries": entries, "secrets": ledger.secrets, "spec": spec}));
     assert_eq!(serde_json::from_value::<TaskSpec>(written["spec"].clone()).unwrap(), spec);
     assert_eq!(ledger.secrets, serde_json::from_value(written["secrets"].clone()).unwrap());
+}
+
+/// A job `app` that needs the secret `pw`, as a Compose file has them.
+struct Stack(Ledger);
+
+impl Stack {
+    /// Its first version has passed with the value `one`.
+    fn new() -> Stack {
+        let mut stack = Stack(cell().ledger);
+        stack.run(1, "one");
+        let version = stack.0.jobs[&job("ann", "app")].version;
+        stack.step(UpdateStep::Passed { version });
+        stack
+    }
+
+    /// What `covey run` does.
+    fn run(&mut self, release: u32, value: &str) {
+        let sealed = Sealed { authority: CellId("c".into()), text: value.into() };
+        apply(&mut self.0, Command::SetSecret { secret: job("ann", "pw"), sealed, bytes: 1, by_run: true });
+        let keys = json!({"env": {"RELEASE": release.to_string()}, "secrets": [{"name": "pw", "env": "PW"}]});
+        let submission = Submission {
+            job: job("ann", "app"),
+            document: json!({"name": "app", "task": task(keys)}),
+            images: [("hello:1".into(), "sha256:0".into())].into(),
+            expect: Expect::Any,
+            origin: None,
+        };
+        apply(&mut self.0, Command::SubmitAll { jobs: vec![submission], again: true, force: false });
+    }
+
+    fn step(&mut self, step: UpdateStep) {
+        let record = &self.0.jobs[&job("ann", "app")];
+        let update = record.open_update().cloned().unwrap_or_default();
+        let command = Command::StepUpdate { uid: record.uid, update: update.id, seq: update.seq, step };
+        assert_eq!(apply(&mut self.0, command), "changed");
+    }
+
+    fn finish(&mut self) {
+        self.step(UpdateStep::Release { indexes: [0].into(), withdrawn: BTreeSet::new() });
+        self.step(UpdateStep::Finish);
+    }
+
+    fn control(&mut self, verb: UpdateVerb) {
+        assert_eq!(apply(&mut self.0, Command::ControlUpdate { job: job("ann", "app"), verb }), "changed");
+    }
+
+    fn value(&self) -> &str {
+        &self.0.secrets.get(&job("ann", "pw")).unwrap().sealed.text
+    }
+}
+
+#[test]
+fn a_failed_update_restores_the_secret_and_restarts_the_tasks_that_have_it_as_a_variable() {
+    let mut stack = Stack::new();
+    stack.run(2, "two");
+    stack.run(3, "three");
+    stack.step(UpdateStep::GoBack { reason: "it failed".into(), index: None });
+    assert_eq!(stack.value(), "one");
+    let app = &stack.0.jobs[&job("ann", "app")];
+    assert_eq!(app.restart_at(0), stack.0.applied);
+    let reason = app.update.as_ref().unwrap().reason.as_deref();
+    assert_eq!(reason, Some("it failed; the secret pw has its earlier value again"));
+}
+
+#[test]
+fn each_rollback_restores_the_value_of_its_version() {
+    let mut stack = Stack::new();
+    for (release, value) in [(2, "two"), (3, "two"), (4, "four")] {
+        stack.run(release, value);
+        stack.finish();
+    }
+    stack.run(5, "five");
+    stack.control(UpdateVerb::Abort);
+    assert_eq!(stack.value(), "four");
+    for wanted in ["two", "two", "one"] {
+        stack.control(UpdateVerb::Rollback { to: None });
+        assert_eq!(stack.value(), wanted);
+    }
+}
+
+#[test]
+fn a_rollback_keeps_a_value_that_somebody_has_set_since() {
+    for value in ["manual", "two"] {
+        let mut stack = Stack::new();
+        stack.run(2, "two");
+        apply(&mut stack.0, set("pw", value, 1));
+        stack.control(UpdateVerb::Abort);
+        assert_eq!(stack.value(), value);
+    }
+}
+
+#[test]
+fn a_rollback_keeps_a_value_that_another_run_has_set() {
+    let mut stack = Stack::new();
+    stack.run(1, "two");
+    stack.run(2, "two");
+    stack.control(UpdateVerb::Abort);
+    assert_eq!(stack.value(), "two");
+}
+
+#[test]
+fn few_earlier_values_are_kept_and_a_rotation_finds_them() {
+    let mut stack = Stack::new();
+    (2..20).for_each(|release| stack.run(release, &release.to_string()));
+    let authority = CellId("c".into());
+    let values: Vec<_> = stack.0.sealed_to(&authority).map(|sealed| sealed.text.as_str()).collect();
+    assert_eq!(values, ["14", "15", "16", "17", "18", "19"]);
 }

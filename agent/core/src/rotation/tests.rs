@@ -42,7 +42,12 @@ impl Cell {
         all.for_each(|node| cell.apply(Command::Admit { node, name: format!("n{}", node.0) }));
         for name in ["a", "b"] {
             let (secret, text) = (JobKey { owner: "ann".into(), name: name.into() }, name.into());
-            cell.apply(Command::SetSecret { secret, sealed: Sealed { authority: old(), text }, bytes: 1 });
+            cell.apply(Command::SetSecret {
+                secret,
+                sealed: Sealed { authority: old(), text },
+                bytes: 1,
+                by_run: false,
+            });
         }
         cell.apply(Command::Rotation(RotationStep::Start { old: old(), grace_ms: 10_000 }));
         cell

@@ -20,7 +20,7 @@ pub(super) fn routes() -> Vec<Route> {
             base64: bool = false,
         ) -> SecretChanged, |c| {
             let value = if base64 { Secret(value) } else { Secret::encode(value.as_bytes()) };
-            ChangeCall::SetSecret { secret: c.job()?, value }
+            ChangeCall::SetSecret { secret: c.job()?, value, by_run: false }
         }),
         route!(DELETE "/v1/secrets/{owner}/{name}", "Deletes a secret that no job needs", () -> SecretChanged,
             |c| ChangeCall::RemoveSecret { secret: c.job()? }),

@@ -65,6 +65,7 @@ pub(super) async fn restore(args: Restore, session: &Session) -> Result<(), Fail
     let set = |SavedSecret { owner, name, value }| ChangeCall::SetSecret {
         secret: JobName { owner: Some(owner), name },
         value,
+        by_run: false,
     };
     // Before the jobs, so that each task starts once, and with the right values.
     let first = changes.len().min(1);

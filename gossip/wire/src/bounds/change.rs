@@ -20,7 +20,7 @@ impl ChangeCall {
                 each(acme_ca, |pem| text("acme_ca", pem, MAX_AUTHORITIES))?;
                 each(proxy_image, |image| text("proxy_image", image, MAX_IMAGE))
             }
-            ChangeCall::SetSecret { secret, value: Secret(value) } => {
+            ChangeCall::SetSecret { secret, value: Secret(value), by_run: _ } => {
                 secret_name(secret)?;
                 over("value", value.trim_end_matches('=').len() * 3 / 4, "bytes", MAX_SECRET_BYTES)
             }

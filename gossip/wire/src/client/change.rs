@@ -82,6 +82,9 @@ pub enum ChangeCall {
         secret: JobName,
         /// In base64.
         value: Secret,
+        /// `covey run` sets it from a Compose file, and submits the jobs next. A rollback of those jobs restores the replaced value.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        by_run: bool,
     },
     /// Deletes a secret that no job needs. Answered like `SetSecret`.
     RemoveSecret {

@@ -81,7 +81,19 @@ impl Ledger {
         let version = |key: SecretKey| {
             let SecretRecord { version, index, at_ms, bytes, ref sealed, .. } = **self.secrets.get(&key)?;
             let sealed = Sealed { authority: sealed.authority.clone(), text: String::new() };
-            Some((key, SecretRecord { version, index, at_ms, by: None, bytes, sealed }))
+            Some((
+                key,
+                SecretRecord {
+                    version,
+                    index,
+                    at_ms,
+                    by: None,
+                    bytes,
+                    sealed,
+                    by_run: false,
+                    earlier: Vec::new(),
+                },
+            ))
         };
         keys.filter_map(version).collect()
     }
