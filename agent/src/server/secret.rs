@@ -95,6 +95,7 @@ pub(super) async fn list(services: &Services, reader: Principal) -> Result<Value
             bytes: record.bytes,
             set: clock::rfc3339(record.at_ms),
             by: record.by.clone().map(|by| by.0),
+            by_run: record.by_run,
             lost: secrets::is_value_lost(&who, &record.sealed),
         });
         items.collect::<Vec<_>>()

@@ -95,9 +95,18 @@ pub(super) async fn stack(args: Stack, session: &Session) -> Result<(), Failure>
         let of_owner =
             secrets["items"].as_array().into_iter().flatten().filter(|secret| secret["owner"] == owner);
         let prefix = format!("{}.", stack.name);
-        for name in
-            of_owner.filter_map(|secret| secret["name"].as_str()).filter(|name| name.starts_with(&prefix))
-        {
+        for secret in of_owner {
+            let Some(name) = secret["name"].as_str().filter(|name| name.starts_with(&prefix)) else {
+                continue;
+            };
+            // The cell may have the only copy of a value that did not come from the file.
+            if secret["by_run"] != true {
+                let name = printable(name);
+                say!(
+                    "the secret {name} stays, because the stack's file has not set it; `covey secret rm {name}` deletes it"
+                );
+                continue;
+            }
             match session.ask(ChangeCall::RemoveSecret { secret: named(name) }).await {
                 Err(Failure::Refused(why)) => {
                     say!("the secret {} stays: {}", printable(name), printable(&why.message))

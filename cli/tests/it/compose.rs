@@ -135,8 +135,12 @@ secrets: { pw: { file: pw } }
     let said = run();
     assert!(said.contains("the secret shop.pw has a new value"), "{said}");
     assert!(!run().contains("has a new value"));
+    let mut set = ann.command(&["secret", "set", "shop.own"]);
+    set.stdin(File::open(&file).unwrap());
+    done(set);
     let said = text(&ann.command(&["stack", "rm", "shop"]).output().unwrap());
     assert!(said.contains("the secret shop.pw is deleted"), "{said}");
+    assert!(done(ann.command(&["secret", "ls"])).contains("shop.own"));
 }
 
 #[testing::needs(root, tools)]

@@ -17,6 +17,8 @@ pub struct KnownSecret {
     pub set: String,
     /// Who has set it. None: covey itself.
     pub by: Option<String>,
+    /// Whether `covey run` has set the value from a Compose file.
+    pub by_run: bool,
     /// Names of the owner's jobs that need it.
     pub jobs: Vec<String>,
     /// It was sealed for an authority that the cell has lost, and must be set again.
