@@ -261,14 +261,14 @@ impl Runner {
 
     /// Removes a run and retries until that succeeds: its resources are not free while any part of it
     /// remains.
-    pub fn remove(&mut self, run: RunId, own: bool, outcome: RunOutcome) {
+    pub fn remove(&mut self, run: RunId, outcome: RunOutcome) {
         self.unprobe(run);
         locked(&self.inits).remove(&run);
         let (containers, node) = (self.containers.clone(), self.node.clone());
         tokio::spawn(async move {
             loop {
                 let containers = containers.clone();
-                match spawn_blocking(move || containers.remove(run, own, outcome)).await {
+                match spawn_blocking(move || containers.remove(run, outcome)).await {
                     Ok(Ok(())) => break,
                     Ok(Err(why)) => tracing::warn!("cannot remove {run} yet: {why}"),
                     Err(_) => tracing::warn!("the removal of {run} was interrupted"),

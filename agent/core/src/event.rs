@@ -162,6 +162,8 @@ pub enum RunEvent {
     /// The container's address in the node's private network. Sent before the container runs, or when a new agent finds it
     /// running.
     Address(Ipv4Addr),
+    /// Its image declares volumes for which the job has none. They exist only on this node, and only as long as the copy does.
+    HasImageVolumes,
     /// It never ran, and is cleaned up.
     StartFailed { reason: String, fault: Fault },
     /// Another process uses an allotted port; nothing was started.
@@ -293,11 +295,9 @@ pub enum Action {
     /// Kill the processes left in the run's cgroup (a lost shim may leave some), wait until it is empty, remove cgroup and
     /// bundle, retry until that is done, then send `Removed`. A run without a bundle is `Removed` at once. After that, a scan
     /// at the agent's start does not find it. The logs of a key's two newest runs are retained, so that `logs --previous`
-    /// works; the agent decides how long they stay after the key's record is deleted. `own_volumes`: also delete the volumes
-    /// that belong to this copy alone, which otherwise stay until the copy is removed.
+    /// works; the agent decides how long they stay after the key's record is deleted.
     Remove {
         run: RunId,
-        own_volumes: bool,
         /// Decides how long its log is retained.
         outcome: RunOutcome,
     },

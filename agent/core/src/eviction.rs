@@ -3,6 +3,7 @@
 
 pub mod cpu_throttle;
 pub mod disk_pressure;
+pub mod disk_victims;
 pub mod memory_pressure;
 pub mod snapshot;
 pub mod victims;

@@ -159,7 +159,7 @@ impl NodeLoop {
                 Action::SetLease { run, kill_at_ms } => self.runner.set_lease(run, kill_at_ms),
                 Action::CancelStart { run } => self.runner.abandon(run),
                 Action::Update(update) => self.runner.update(*update),
-                Action::Remove { run, own_volumes: own, outcome } => self.runner.remove(run, own, outcome),
+                Action::Remove { run, outcome } => self.runner.remove(run, outcome),
                 Action::StartProbe { run, check, health, port, known_healthy: good } => {
                     self.runner.probe(run, check, health, port, good);
                 }

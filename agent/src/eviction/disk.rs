@@ -1,18 +1,19 @@
 //! The disk evictor: frees disk before production or the agent's own records find it full. It deletes history, unused images and
-//! old logs first, then evicts the batch and free tasks that have written most.
+//! old logs first, then evicts batch and free tasks if that frees enough.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     path::Path,
     sync::Arc,
     time::{Duration, Instant},
 };
 
 use agent_core::{
-    event::{Event, RunId},
+    event::Event,
     eviction::{
         disk_pressure::DiskPressure,
-        victims::{Candidate, Shortage, VictimSelector},
+        disk_victims::{DiskUsage, DiskVictims},
+        victims::{Candidate, Shortage},
     },
 };
 use history::History;
@@ -25,7 +26,6 @@ use crate::{
     machine::{cgroup_band, disk, is_disk_short},
     node_handle::NodeHandle,
     runner::{Containers, Storage},
-    volumes::anonymous::AnonymousVolumes,
 };
 
 /// How long deleting unused files may take before a task is evicted.
@@ -47,8 +47,8 @@ pub(crate) async fn run(
     changed: impl Fn(),
 ) {
     let mut pressure = DiskPressure::default();
-    let (victims, evicted) = (VictimSelector::default(), BTreeMap::new());
-    let mut evictor = DiskEvictor { containers, tasks, node, history, victims, evicted, collected: None };
+    let victims = DiskVictims::default();
+    let mut evictor = DiskEvictor { containers, tasks, node, history, victims, collected: None };
     let mut reported = false;
     let mut pause = Duration::from_millis(0);
     loop {
@@ -80,27 +80,22 @@ struct DiskEvictor {
     tasks: Snapshots,
     node: NodeHandle,
     history: History,
-    victims: VictimSelector,
-    /// Evicted tasks whose bundles are not deleted yet: their files still take up disk.
-    evicted: BTreeMap<RunId, Candidate>,
+    victims: DiskVictims,
     /// The last collection, and whether the disk was short after it. If not, it may have left files that can be deleted.
     collected: Option<(Instant, bool)>,
 }
 
 impl DiskEvictor {
     async fn relieve(&mut self, shortage: &Shortage) {
-        let (bundles, anonymous) =
-            (self.containers.bundles.clone(), self.containers.storage.anonymous.clone());
-        let before = self.evicted.len();
-        self.evicted.retain(|run, _| bundles.join(run.to_string()).exists());
-        if self.evicted.len() < before {
+        let bundles = self.containers.bundles.clone();
+        if self.victims.forget_deleted(|run| bundles.join(run.to_string()).exists()) {
             // The logs of these runs can be deleted now.
             self.collected = None;
         }
         let is_due = |(at, was_short): (Instant, bool)| {
             at.elapsed() >= COLLECT_INTERVAL || !was_short && is_disk_short(&bundles)
         };
-        if self.evicted.is_empty() && self.collected.is_none_or(is_due) {
+        if !self.victims.is_evicting() && self.collected.is_none_or(is_due) {
             let limit = if shortage.urgent { URGENT_COLLECT_TIMEOUT } else { COLLECT_TIMEOUT };
             let (containers, until) = (self.containers.clone(), bundles.clone());
             let history = self.history.clone();
@@ -119,41 +114,28 @@ impl DiskEvictor {
         }
         let mut candidates: Vec<Candidate> =
             self.tasks.borrow().preemptible.iter().map(|task| task.disk_candidate()).collect();
-        let ended = |run: &RunId| !candidates.iter().any(|candidate| candidate.run == *run);
-        let deleting: Vec<Candidate> = self.evicted.values().filter(|t| ended(&t.run)).cloned().collect();
         let tree = self.containers.tree.clone();
         let measured = spawn_blocking(move || {
             let processes =
                 |task: &Candidate| tree.placement(cgroup_band(task.band), &task.run.to_string()).processes();
-            measure(&bundles, &anonymous, processes, &mut candidates);
-            candidates
+            measure(&bundles, processes, &mut candidates);
+            Some(DiskUsage { at_ms: clock::now().mono_ms, disk: disk(&bundles)?, tasks: candidates })
         });
-        let mut candidates = measured.await.unwrap_or_default();
-        candidates.extend(deleting);
-        for eviction in self.victims.select(clock::now().mono_ms, shortage, &candidates) {
-            if let Some(candidate) = candidates.iter().find(|candidate| candidate.run == eviction.run) {
-                self.evicted.insert(eviction.run, candidate.clone());
-            }
+        let Ok(Some(usage)) = measured.await else { return };
+        for eviction in self.victims.select(usage, shortage) {
             self.node.tell(Event::Evict(eviction));
         }
     }
 }
 
-/// Measures what each task has written that is deleted with it: its root file system, its log and anonymous volumes. Volumes
-/// that the job names stay.
-fn measure(
-    bundles: &Path,
-    anonymous: &AnonymousVolumes,
-    processes: impl Fn(&Candidate) -> BTreeSet<i32>,
-    candidates: &mut [Candidate],
-) {
+/// Measures what an eviction would free of each task: its root file system and its log. All its volumes stay.
+fn measure(bundles: &Path, processes: impl Fn(&Candidate) -> BTreeSet<i32>, candidates: &mut [Candidate]) {
     let until = Instant::now() + MEASURE_TIMEOUT;
     for candidate in candidates {
         if Instant::now() < until {
             let bundle = Bundle::at(bundles.join(candidate.run.to_string()));
-            candidate.used =
-                oci::disk::used(&[&bundle.upper(), &bundle.log(), &anonymous.copy_dir(candidate.run)])
-                    + oci::disk::used_by_deleted(&processes(candidate));
+            candidate.used = oci::disk::used(&[&bundle.upper(), &bundle.log()])
+                + oci::disk::used_by_deleted(&processes(candidate));
         }
         if candidate.used < MIN_WRITTEN {
             candidate.used = 0;
@@ -166,6 +148,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use std::fs;
 
+    use agent_core::event::RunId;
     use placement::job::Band;
 
     use super::*;
@@ -173,8 +156,7 @@ mod tests {
     #[test]
     fn what_goes_with_a_run_counts_and_what_stays_does_not() {
         let dir = tempfile::tempdir().unwrap();
-        let (bundles, anonymous) =
-            (dir.path().join("bundles"), AnonymousVolumes::new(dir.path().join("anonymous")));
+        let bundles = dir.path().join("bundles");
         let writes = |at: &Path, mib: u64| {
             fs::create_dir_all(at).unwrap();
             fs::write(at.join("file"), vec![1; usize::try_from(mib << 20).unwrap()]).unwrap();
@@ -183,7 +165,6 @@ mod tests {
         let bundle = Bundle::at(bundles.join(runs[0].to_string()));
         writes(&bundle.upper().join("var"), 2);
         writes(&bundle.log(), 1);
-        writes(&anonymous.path(runs[0], Path::new("/var/lib/x")), 4);
         writes(&dir.path().join("volumes/ann/web/0/data"), 8);
         let candidate = |run: RunId| Candidate {
             run,
@@ -194,7 +175,7 @@ mod tests {
             since_ms: 0,
         };
         let mut candidates = runs.map(candidate);
-        measure(&bundles, &anonymous, |_| BTreeSet::new(), &mut candidates);
-        assert_eq!(candidates.map(|candidate| candidate.used >> 20), [7, 0]);
+        measure(&bundles, |_| BTreeSet::new(), &mut candidates);
+        assert_eq!(candidates.map(|candidate| candidate.used >> 20), [3, 0]);
     }
 }

@@ -91,29 +91,14 @@ impl Containers {
     }
 
     /// Kills the run's remaining processes, removes its cgroup and bundle, and retains its logs and files.
-    /// `own`: also removes the data that belongs to this copy alone.
-    pub(super) fn remove(&self, run: RunId, own: bool, outcome: RunOutcome) -> Result<(), String> {
+    pub(super) fn remove(&self, run: RunId, outcome: RunOutcome) -> Result<(), String> {
         self.deadlines.forget(run);
         self.identities.end(run);
-        if own && let Err(error) = self.remove_own(run) {
-            tracing::warn!("the data that {run} leaves cannot be removed: {error}");
-        }
         self.remove_run(run, outcome)?;
         self.files.remove(run)?;
         self.tree.leave_group(&run.to_string()).map_err(|e| e.to_string())?;
         self.storage.anonymous.run_ended();
         Ok(())
-    }
-
-    /// Must run before the bundle is removed, because the run's resources count as free after that. The
-    /// processes are killed first, so that none of them writes to the directory.
-    fn remove_own(&self, run: RunId) -> Result<(), String> {
-        let dir = self.storage.anonymous.copy_dir(run);
-        if !dir.exists() {
-            return Ok(());
-        }
-        self.tree.kill(&run.to_string()).map_err(|e| e.to_string())?;
-        container::delete_tree(&dir).map_err(|e| format!("{}: {e}", dir.display()))
     }
 
     fn remove_run(&self, run: RunId, outcome: RunOutcome) -> Result<(), String> {

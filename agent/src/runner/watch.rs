@@ -108,7 +108,14 @@ impl Watched {
         Ok(())
     }
 
+    fn report_image_volumes(&self) {
+        if self.containers.storage.anonymous.copy_dir(self.run).exists() {
+            self.tell(RunEvent::HasImageVolumes);
+        }
+    }
+
     fn started(&self, init: Process, init_processes: bool) {
+        self.report_image_volumes();
         locked(&self.inits).insert(self.run, init);
         self.containers.follow_files(self.run, init);
         let pid = init.pid.unsigned_abs();
@@ -147,9 +154,7 @@ impl Watched {
         if failure.fault != Fault::Job && is_disk_full(&containers.bundles) {
             failure = transient(format!("the node's disk is full: {}", failure.why));
         }
-        if let Ok(Err(error)) =
-            spawn_blocking(move || containers.remove(run, false, RunOutcome::Failed)).await
-        {
+        if let Ok(Err(error)) = spawn_blocking(move || containers.remove(run, RunOutcome::Failed)).await {
             tracing::warn!("after a start that failed: {error}");
         }
         self.tell(RunEvent::StartFailed { reason: failure.why, fault: failure.fault });
@@ -157,6 +162,7 @@ impl Watched {
 
     pub(super) async fn adopted(self, bundle: Bundle, shim: OwnedFd, started: bool) {
         if started {
+            self.report_image_volumes();
             gone(shim).await;
             return self.exited(&bundle);
         }

@@ -1,6 +1,6 @@
 //! Anonymous volumes: an image's VOLUME entries for which the job has no volume. Each is a directory outside of
-//! the writable layer, with the image's files at first. It stays when the task restarts in place. It is deleted
-//! with the copy, or with a run that is evicted under disk pressure, whose writable layer is deleted too.
+//! the writable layer, with the image's files at first. It stays when the task restarts in place, also after an
+//! eviction. It is deleted with the copy.
 //!
 //! ```text
 //! DIR/anonymous/KEY-GENERATION/PATH     PATH is encoded: %2fvar%2flib%2fdata

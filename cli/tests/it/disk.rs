@@ -160,16 +160,15 @@ fn disk_pressure_removes_unused_files_then_free_then_batch_tasks() {
     [&web, &etl, &idle].into_iter().for_each(same);
     node.until("hog/0", |task| task["state"] == "running");
 
-    // Now it is not enough: batch is evicted too. Production never is, even though it uses most.
+    // The other free task has too little, so a batch task is evicted instead. Production never is, even though it uses most.
     disk.fill(&node, "third", kept - 60 * MIB);
-    for task in ["idle/0", "etl/0"] {
-        node.until(task, |task| task["exit"]["cause"] == "reclaimed");
-    }
+    node.until("etl/0", |task| task["exit"]["cause"] == "reclaimed");
     waits_for(|| disk.has().0 > kept);
-    same(&web);
+    [&web, &idle].into_iter().for_each(same);
+    assert!(node.events("etl").contains("evicted with its grace period"));
     let usage = node.json(&["usage", "--json"]);
     let reclaimed = |whose: &str| usage[whose]["evicted"]["causes"]["reclaimed"]["day"].as_u64();
-    assert_eq!((reclaimed("prod"), reclaimed("non_prod")), (None, Some(3)), "{usage}");
+    assert_eq!((reclaimed("prod"), reclaimed("non_prod")), (None, Some(2)), "{usage}");
 }
 
 fn doctor_has_a_hint_about_the_disk(node: &Node) -> bool {

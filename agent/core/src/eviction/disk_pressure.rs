@@ -11,8 +11,8 @@ const MAX_MIN_FREE: u64 = 512 << 20;
 /// Disk pressure ends once there has been enough space for this long. Otherwise a task would be placed where another was just
 /// evicted, and would be the next.
 const RECOVERY_MS: u64 = 10_000;
-/// Time until the disk is full at the current rate: below the first there is a shortage already, below the second there is no
-/// time for a grace period.
+/// Time until the disk is full at the current rate: below the first there is a shortage already, below the second there is
+/// little time for deleting unused files.
 const FULL_SOON_MS: u64 = 1_000;
 const URGENT_MS: u64 = 10_000;
 /// Intervals of the checks, without and with pressure.

@@ -1,29 +1,22 @@
-//! Which tasks are evicted when memory or disk is short: the lowest priority first; among equals the task furthest above its
-//! reservation first, then the youngest; as few as possible; never production. There are no reservations of disk: there, the
-//! task that uses most goes first. No I/O, no clock.
+//! Which tasks are evicted when memory is short: the lowest priority first; among equals the task furthest above its
+//! reservation first, then the youngest; as few as possible; never production. No I/O, no clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use placement::{
-    job::Band,
-    obstacle::format_amount,
-    resources::{DISK, MEMORY},
-};
+use placement::{job::Band, obstacle::format_amount, resources::MEMORY};
 
 use crate::event::{Eviction, RunId};
 
-/// A killed task should have released its memory within this time, and its disk space, which is deleted file by file, within
-/// the second. After that others are evicted too.
+/// A killed task should have released its memory within this time. After that others are evicted too.
 const MEMORY_RELEASE_TIMEOUT_MS: u64 = 1_000;
-const DISK_RELEASE_TIMEOUT_MS: u64 = 10_000;
 
 /// Memory or disk space that must be released by evictions.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Shortage {
-    /// [`MEMORY`] or [`DISK`].
+    /// [`MEMORY`] or [`placement::resources::DISK`].
     pub resource: &'static str,
     pub needed_bytes: u64,
-    /// There is no time for a grace period.
+    /// The resource will run out in a moment. For memory, that leaves no time for a grace period.
     pub urgent: bool,
     /// For users: what is short, and by how much.
     pub reason: String,
@@ -67,11 +60,10 @@ impl VictimSelector {
     pub fn select(&mut self, at_ms: u64, shortage: &Shortage, candidates: &[Candidate]) -> Vec<Eviction> {
         self.going.retain(|run, _| candidates.iter().any(|candidate| candidate.run == *run));
         let Shortage { resource, urgent, .. } = *shortage;
-        let gone_ms = if resource == DISK { DISK_RELEASE_TIMEOUT_MS } else { MEMORY_RELEASE_TIMEOUT_MS };
         let mut need = shortage.needed_bytes;
         let mut out = Vec::new();
         for (run, going) in &mut self.going {
-            let late = going.hard && at_ms >= going.since_ms + gone_ms;
+            let late = going.hard && at_ms >= going.since_ms + MEMORY_RELEASE_TIMEOUT_MS;
             if urgent && !going.hard {
                 (going.hard, going.since_ms) = (true, at_ms);
                 let reason = format!("{}: no time left for its grace period", shortage.reason);
@@ -96,7 +88,7 @@ impl VictimSelector {
                 self.going.insert(run, PendingEviction { bytes, since_ms: at_ms, hard: urgent });
                 let used = format_amount(resource, candidate.used);
                 let over = match candidate.excess() {
-                    above if above > 0 && resource == MEMORY => {
+                    above if above > 0 => {
                         format!(", {} above its reservation", format_amount(MEMORY, above))
                     }
                     _ => String::new(),

@@ -1,5 +1,6 @@
 //! Eviction of preemptible (batch and free) tasks. The evictors (`agent/src/eviction`) choose the task; it ends with the cause
 //! `reclaimed`. The placer then prefers other nodes for it. It restarts on this node only once as much is available as it used.
+//! A task with volumes that only its image declares stays on this node, because they would be deleted with its copy.
 
 use placement::{
     job::quantity::format_duration,
@@ -100,6 +101,13 @@ impl NodeCore {
         let pause = (MIN_PAUSE_MS << task.evictions.min(16)).min(MAX_PAUSE_MS);
         task.evictions = task.evictions.saturating_add(1);
         task.schedule_restart(now.mono_ms + pause);
+        if task.has_image_volumes {
+            let pause = format_duration(pause);
+            let text =
+                format!("{why}; restarts here after {pause}, with the volumes that its image declares");
+            self.set_reason(copy, &text);
+            return self.record_event(copy, "restarting", text);
+        }
         let failure = task.failure_record(why, now.wall_ms + AVOID_NODE_MS);
         let bad = FailureRecord { count: task.evictions, reclaimed: true, ..failure };
         self.add_failure(bad, AVOID_NODE_MS);
@@ -127,7 +135,15 @@ impl NodeCore {
             WaitsFor::Memory
         };
         task.not_before = now + CAPACITY_CHECK_INTERVAL_MS;
-        self.wait_for(copy, waits_for);
+        if task.has_image_volumes {
+            task.waits_for = Some(waits_for);
+            self.set_reason(
+                copy,
+                "evicted; waits for room on this node, which has the volumes that its image declares",
+            );
+        } else {
+            self.wait_for(copy, waits_for);
+        }
         true
     }
 

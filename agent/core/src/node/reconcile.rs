@@ -9,7 +9,7 @@ use placement::{
 use super::{
     NodeCore,
     serve::Withdrawal,
-    task::{EvictedFor, Goal, Notice, Run, Stage, Stored, Task, Termination, WaitsFor, Writing},
+    task::{Goal, Notice, Run, Stage, Stored, Task, Termination, WaitsFor, Writing},
 };
 use crate::{
     event::{Action, Signal},
@@ -161,9 +161,7 @@ impl NodeCore {
         let outcome = task.last_outcome();
         let Some(run) = task.run.as_mut() else { return };
         run.stage = Stage::Ended { removing: true };
-        // After an eviction for disk space, its volumes must go too.
-        let own_volumes = task.evicted_for == Some(EvictedFor::Disk);
-        self.out.push(Action::Remove { run: copy.run(run.number), own_volumes, outcome });
+        self.out.push(Action::Remove { run: copy.run(run.number), outcome });
     }
 
     /// Starts a run if nothing prevents it. The run's number is written first.

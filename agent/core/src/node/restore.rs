@@ -61,7 +61,7 @@ impl NodeCore {
     fn remove_orphan(&mut self, id: RunId) {
         self.orphans.insert(id);
         let outcome = self.tasks.get(&id.copy()).map_or(RunOutcome::Failed, Task::last_outcome);
-        self.out.push(Action::Remove { run: id, own_volumes: false, outcome });
+        self.out.push(Action::Remove { run: id, outcome });
         if self.copies(id.key).next().is_none() {
             let text = format!("removing container {id}: it has no record");
             self.record_node_event("unknown_container", text);

@@ -45,6 +45,7 @@ impl NodeCore {
                 run.address = Some(address);
                 self.dirty.insert(copy.key);
             }
+            (RunEvent::HasImageVolumes, _) => task.has_image_volumes = true,
             (RunEvent::Initializing { pid }, Stage::Starting) => {
                 run.stage = Stage::Running { pid, since: self.now.mono_ms, ran_ms: 0 };
                 run.initializing = true;

@@ -115,6 +115,8 @@ pub(crate) struct Task {
     /// Number of evictions, for the pause after the next one.
     pub(crate) evictions: u32,
     pub(crate) evicted_for: Option<EvictedFor>,
+    /// It has volumes that only its image declares. A move to another node would delete them.
+    pub(crate) has_image_volumes: bool,
     /// It is ending, and a task of higher priority waits for its room.
     pub(crate) awaited: bool,
     /// The write of `record.pending_update`.
@@ -255,6 +257,7 @@ impl Task {
             failures: 0,
             evictions: 0,
             evicted_for: None,
+            has_image_volumes: false,
             awaited: false,
             update_write: None,
             usage: Resources::default(),

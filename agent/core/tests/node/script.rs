@@ -28,7 +28,7 @@ use crate::node::{
 };
 
 /// Number of scripts, so that none can vanish unnoticed.
-const SCRIPTS: usize = 104;
+const SCRIPTS: usize = 105;
 
 #[test]
 fn scripts() {
@@ -341,6 +341,7 @@ impl Stage {
                 text: rest(4),
                 duration_ms: words[3].parse().unwrap(),
             },
+            "image-volumes" => RunEvent::HasImageVolumes,
             "initializing" => RunEvent::Initializing { pid: words[2].parse().unwrap() },
             "started" => RunEvent::Started { pid: words[2].parse().unwrap() },
             "failed" => RunEvent::StartFailed { reason: rest(3), fault: fault(words[2]) },

@@ -36,8 +36,7 @@ pub(crate) fn action(action: &Action) -> String {
         Action::Signal { run, signal: Signal::Kill } => format!("SIGKILL {run}"),
         Action::SetLease { run, kill_at_ms } => format!("the shim kills {run} at {kill_at_ms}"),
         Action::CancelStart { run } => format!("abandon {run}"),
-        Action::Remove { run, own_volumes: false, .. } => format!("remove {run}"),
-        Action::Remove { run, own_volumes: true, .. } => format!("remove {run} and what its copy alone has"),
+        Action::Remove { run, .. } => format!("remove {run}"),
         Action::StartProbe { run, check, health, port, known_healthy: good } => {
             let port = port.unwrap_or_default();
             let what = match &health.probe {

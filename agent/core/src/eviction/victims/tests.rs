@@ -1,10 +1,7 @@
 #![allow(clippy::unwrap_used)]
 
 use super::*;
-use placement::{
-    ids::{Generation, TaskKey, Uid},
-    resources::DISK,
-};
+use placement::ids::{Generation, TaskKey, Uid};
 
 const MIB: u64 = 1 << 20;
 
@@ -102,15 +99,4 @@ fn a_grace_ends_when_there_is_no_time_left_for_it() {
     let killed = selector.select(5_050, &short_of(50), &all);
     assert!(killed.len() == 1 && killed[0].immediate && killed[0].run == run(0));
     assert_eq!(selector.select(5_100, &short_of(50), &all), []);
-}
-
-#[test]
-fn for_disk_the_largest_goes_first_without_reservations() {
-    use Band::*;
-    let all = candidates(&[(Production, 900, 0, 9), (Free, 20, 0, 1), (Free, 70, 0, 2), (Batch, 500, 0, 3)]);
-    let gone = VictimSelector::default().select(0, &Shortage { resource: DISK, ..short_of(50) }, &all);
-    assert_eq!((gone.len(), gone[0].run, gone[0].resource), (1, run(2), DISK));
-    assert_eq!(gone[0].reason, "short; it used 70MiB, in band free");
-    let gone = VictimSelector::default().select(0, &Shortage { resource: DISK, ..short_of(100) }, &all);
-    assert_eq!(gone.iter().map(|e| e.run).collect::<Vec<_>>(), [run(2), run(1), run(3)]);
 }
