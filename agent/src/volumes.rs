@@ -11,6 +11,7 @@
 
 pub(crate) mod anonymous;
 mod copies;
+mod files;
 mod moves;
 mod remove;
 mod retention;

@@ -35,6 +35,7 @@ mod upgrade;
 mod usage;
 mod user;
 mod volume;
+mod volume_files;
 mod whatif;
 mod why;
 
@@ -90,6 +91,7 @@ pub(crate) use self::{
         token_removed, tokens, user_removed, users,
     },
     volume::{volumes, volumes_removed},
+    volume_files::{volume_files, volume_files_deleted},
     whatif::{more, whatif},
     why::{fit, taken_back, why, why_job, why_no_tasks},
 };

@@ -208,6 +208,8 @@ def backups():
         call("POST", TASK + "/volumes/backup", status=404)
         call("POST", TASK + "/volumes/restore", status=404)
         call("POST", TASK + "/volumes/move", {"to": "none"}, status=404)
+        call("POST", TASK + "/volumes/files", {"volume": "none"}, status=404)
+        call("POST", TASK + "/volumes/rm-files", {"volume": "none", "paths": ["a"]}, status=404)
         call("POST", "/store/schedule")
         call("DELETE", "/store")
     assert call("GET", "/store")["url"] is None

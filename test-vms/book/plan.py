@@ -93,7 +93,7 @@ REPLACE = [
 ]
 
 # Pages that have no job `web` at their start, and variables for their commands.
-WITHOUT_WEB = r"^(quick-start|from-.*|jobs|batch|singletons|identity|compose|configurations|secrets|placement|lab|domains|volumes|moving-volumes|backups|metrics|alerts|workers)\.md"
+WITHOUT_WEB = r"^(quick-start|from-.*|jobs|batch|singletons|identity|compose|configurations|secrets|placement|lab|domains|volumes|moving-volumes|full-disk|backups|metrics|alerts|workers)\.md"
 VARIABLES = {"quick-start.md": {"COVEY_SOCKET": "/run/dev.sock"}}
 
 # Shell commands that run on n1 before a command, until they succeed; with the prompt `lab` on this machine.

@@ -161,6 +161,10 @@ pub(super) async fn answer(cx: &Context<'_>, call: BackupCall, out: &mut Out) ->
                     let listed = with_progress(out, list(services, step::repository(&index))).await?;
                     return out.item(json!(listed)).await;
                 }
+                VolumeVerb::Files(request) => {
+                    let files = with_progress(out, volumes::files(cx, &index, request)).await?;
+                    return out.item(json!(files)).await;
+                }
                 VolumeVerb::Backup => with_progress(out, volumes::save(cx, &index)).await,
                 VolumeVerb::Restore { backup, on, replace } => {
                     with_progress(out, volumes::restore(cx, &index, (backup, on, replace))).await

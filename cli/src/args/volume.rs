@@ -69,6 +69,30 @@ pub(crate) enum Volume {
         #[arg(value_name = "NODE")]
         to: String,
     },
+    /// List the files in a volume, largest first
+    ///
+    /// The size of a directory includes its content. The task need not be running.
+    #[command(after_help = "Examples:\n  covey volume files db/0/data\n  covey volume files db/0/data dumps")]
+    Files {
+        /// The task, and the name of the volume
+        #[arg(value_name = "JOB/INDEX/NAME")]
+        volume: VolumeName,
+        /// A directory, relative to the volume [default: the volume itself]
+        path: Option<String>,
+    },
+    /// Delete files in a volume, for example to free space on a full disk
+    ///
+    /// Deletes a directory with all its content. The task need not be running. If one of the paths does not exist, nothing is
+    /// deleted.
+    #[command(after_help = "Example: covey volume rm-files db/0/data dumps/monday.sql tmp")]
+    RmFiles {
+        /// The task, and the name of the volume
+        #[arg(value_name = "JOB/INDEX/NAME")]
+        volume: VolumeName,
+        /// Files or directories, relative to the volume
+        #[arg(value_name = "PATH", required = true)]
+        paths: Vec<String>,
+    },
     /// Show or set where backups and scheduled snapshots go
     #[command(subcommand, after_help = "Example: covey volume store show")]
     Store(Store),

@@ -3,7 +3,7 @@
 use placement::ledger::Refusal;
 use wire::{
     Call, ChangeCall, ReadCall, Secret,
-    backup::{BackupCall, BackupChange, NewStore, VolumeVerb},
+    backup::{BackupCall, BackupChange, FilesRequest, NewStore, VolumeVerb},
     documents::volume::volumes_of,
 };
 
@@ -11,7 +11,7 @@ use super::secret::first_line;
 use crate::{
     args::{Volume, volume::Store},
     failure::Failure,
-    names::TaskName,
+    names::{TaskName, VolumeName},
     output,
     session::Session,
 };
@@ -28,6 +28,14 @@ pub(super) async fn volume(args: Volume, session: &Session) -> Result<(), Failur
         Volume::Move { task, to } => {
             session.show(of(task, VolumeVerb::Move { to }), output::volumes_moved).await
         }
+        Volume::Files { volume, path } => {
+            let request = FilesRequest::List { volume: name_of(&volume)?, path: path.unwrap_or_default() };
+            session.show(of(volume.task, VolumeVerb::Files(request)), output::volume_files).await
+        }
+        Volume::RmFiles { volume, paths } => {
+            let request = FilesRequest::Delete { volume: name_of(&volume)?, paths };
+            session.show(of(volume.task, VolumeVerb::Files(request)), output::volume_files_deleted).await
+        }
         Volume::Store(verb) => session.show(store_call(verb)?, output::store).await,
         Volume::Ls => session.out.print(&volumes_of(session.ask(ReadCall::Nodes).await?), output::volumes),
         Volume::Rm { volume, on } => {
@@ -36,6 +44,16 @@ pub(super) async fn volume(args: Volume, session: &Session) -> Result<(), Failur
             session.show(call, output::volumes_removed).await
         }
     }
+}
+
+fn name_of(volume: &VolumeName) -> Result<String, Failure> {
+    let missing = || {
+        Failure::Arguments(format!(
+            "name one volume, as in {}/NAME; `covey volume ls` shows the names",
+            volume.task
+        ))
+    };
+    volume.name.clone().ok_or_else(missing)
 }
 
 fn store_call(verb: Store) -> Result<Call, Failure> {
@@ -67,6 +85,8 @@ pub(super) fn describe(args: &Volume) -> String {
         Volume::Backups { task } => format!("list the backups of {task}"),
         Volume::Restore { task, .. } => format!("restore the volumes of {task}"),
         Volume::Move { task, to } => format!("move {task} to {to}"),
+        Volume::Files { volume, .. } => format!("list the files in {volume}"),
+        Volume::RmFiles { volume, .. } => format!("delete files in {volume}"),
         Volume::Store(Store::Show) => "show the store".into(),
         Volume::Store(_) => "change the store".into(),
     }

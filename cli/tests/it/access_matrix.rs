@@ -120,6 +120,8 @@ const CALLS: &str = r#"
 {"backup": {"volumes": {JOB, "index": 0, "verb": {"restore": {"on": "none", "replace": false}}}}}
 {"backup": {"volumes": {JOB, "index": 0, "verb": {"move": {"to": "none"}}}}}
 {"backup": {"volumes": {JOB, "index": 0, "verb": {"move_off": {"from": "none"}}}}}
+{"backup": {"volumes": {JOB, "index": 0, "verb": {"files": {"list": {"volume": "none", "path": ""}}}}}}
+{"backup": {"volumes": {JOB, "index": 0, "verb": {"files": {"delete": {"volume": "none", "paths": ["a"]}}}}}}
 {"backup": "store"}
 {"backup": "store_snapshot"}
 {"backup": "list_snapshots"}

@@ -171,6 +171,24 @@ fn disk_pressure_removes_unused_files_then_free_then_batch_tasks() {
     assert_eq!((reclaimed("prod"), reclaimed("non_prod")), (None, Some(2)), "{usage}");
 }
 
+#[testing::needs(root, tools)]
+#[test]
+fn files_in_the_volume_of_a_stopped_task_can_be_deleted_on_a_full_disk() {
+    let dir = tempfile::tempdir().unwrap();
+    let disk = Disk::mount(&dir.path().join("data"), 2 << 10);
+    let node = Node::start_in(dir, "cpu=4,memory=1GiB");
+    node.run_job(&format!("{}volumes = [{{ name = 'data', path = '/data' }}]\n", job("db", "batch")));
+    assert!(node.covey(&["stop", "db"]).status.success());
+    let dump = dir_of(&node).join("volumes/root/db/0/data/dump");
+    // It fails when the disk is full, and keeps what it has allocated.
+    Command::new("fallocate").args(["-l", "4GiB"]).arg(&dump).output().unwrap();
+    assert!(disk.has().0 < MIB);
+
+    assert_eq!(node.json(&["volume", "files", "db/0/data", "--json"])["items"][0]["path"], "dump");
+    let deleted = node.covey(&["volume", "rm-files", "db/0/data", "dump"]);
+    assert!(deleted.status.success() && !dump.exists(), "{deleted:?}");
+}
+
 fn doctor_has_a_hint_about_the_disk(node: &Node) -> bool {
     String::from_utf8_lossy(&node.covey(&["doctor"]).stdout).contains("hint: the disk of ")
 }

@@ -8,8 +8,8 @@ use placement::{
 use wire::{
     Call, ChangeCall, JobName, Secret,
     backup::{
-        BackupCall, BackupChange, BackupRequest, BackupResponse, CopySummary, Holder, MissedBackup, NewStore,
-        Step, Upload, VolumeVerb,
+        BackupCall, BackupChange, BackupRequest, BackupResponse, CopySummary, FilesRequest, Holder,
+        MissedBackup, NewStore, Step, Upload, VolumeVerb,
     },
     peer_request::{PeerRequest, PeerResponse},
     snapshot::{SavedSecret, SavedSecrets},
@@ -34,6 +34,7 @@ fn calls() -> Vec<Call> {
         restore,
         VolumeVerb::Move { to: "n2".into() },
         VolumeVerb::MoveOff { from: "n1".into() },
+        VolumeVerb::Files(FilesRequest::List { volume: "data".into(), path: "a".into() }),
     ];
     let volumes = verbs.map(|verb| BackupCall::Volumes {
         job: JobName { owner: None, name: "db".into() },
@@ -64,7 +65,14 @@ fn calls() -> Vec<Call> {
 fn the_wire_is_as_it_was() {
     let (by, generation) = (Principal("ops".into()), Generation { cell: 1, activation: 2, seq: 3 });
     let restore = Step::Restore { backup: None, generation, replace: false };
-    let steps = [Step::Save, Step::Discard { generation }, restore, Step::Look, Step::CheckRoom { bytes: 9 }];
+    let steps = [
+        Step::Save,
+        Step::Discard { generation },
+        restore,
+        Step::Files(FilesRequest::Delete { volume: "data".into(), paths: vec!["a".into()] }),
+        Step::Look,
+        Step::CheckRoom { bytes: 9 },
+    ];
     let steps = steps.map(|step| BackupRequest::Step { job: job(), index: 0, step, by: Some(by.clone()) });
     let secrets = BackupRequest::Secrets { recipient: "age1".into(), after: Some(job()), by: by.clone() };
     let requests = steps.into_iter().chain([
@@ -86,6 +94,7 @@ fn the_wire_is_as_it_was() {
         BackupResponse::Working,
         BackupResponse::Copied { backup: Default::default(), warning: None },
         BackupResponse::InUse(true),
+        BackupResponse::Files(Default::default()),
         BackupResponse::Ready,
         BackupResponse::Flushed(CopySummary { names: vec!["data".into()], bytes: 9, sent_bytes: 1 }),
         BackupResponse::Installed,

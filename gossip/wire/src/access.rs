@@ -112,6 +112,8 @@ verbs! {
     VolumeBackup: "volume backup", Change, AtStart;
     VolumeRestore: "volume restore", Change, AtStart;
     VolumeMove: "volume move", Change, AtStart;
+    VolumeFiles: "volume files", Change, AtEnd;
+    VolumeRmFiles: "volume rm-files", Change, AtEnd;
     SecretSet: "secret set", Change, AtEnd;
     SecretRm: "secret rm", Change, AtEnd;
     AlertSet: "alert set", Change, AtEnd;

@@ -8,7 +8,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     JobName, Secret,
-    documents::backup::{Backup, VolumesCopied},
+    documents::{
+        backup::{Backup, VolumesCopied},
+        volume::VolumeFiles,
+    },
 };
 
 /// A request of a client. Those that take long are answered by `Progress` frames first.
@@ -29,7 +32,7 @@ pub enum BackupCall {
     FetchSnapshot { id: Option<String> },
 }
 
-/// What is done with the volumes of an index. All but `List` are answered by a `documents::backup::VolumesCopied`.
+/// What is done with the volumes of an index. All but `List` and `Files` are answered by a `documents::backup::VolumesCopied`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum VolumeVerb {
@@ -51,6 +54,18 @@ pub enum VolumeVerb {
     MoveOff {
         from: String,
     },
+    /// Answered by a `documents::volume::VolumeFiles`.
+    Files(FilesRequest),
+}
+
+/// A request about the files in one volume. Paths are relative to the volume.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum FilesRequest {
+    /// Lists a directory.
+    List { volume: String, path: String },
+    /// Deletes files, and directories with their content.
+    Delete { volume: String, paths: Vec<String> },
 }
 
 /// A change of an admin. Answered by a `documents::backup::Store`; `Restore` by a `documents::backup::PartRestored`.
@@ -135,6 +150,8 @@ pub enum Step {
     Look,
     /// The same, but refused if the disk has no room for so many bytes.
     CheckRoom { bytes: u64 },
+    /// Answered by `Files`.
+    Files(FilesRequest),
 }
 
 /// The answer to a [`BackupRequest`].
@@ -165,6 +182,7 @@ pub enum BackupResponse {
     Flushed(CopySummary),
     Installed,
     Moved(VolumesCopied),
+    Files(VolumeFiles),
 }
 
 /// A node that has volumes of an index.

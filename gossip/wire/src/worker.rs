@@ -125,7 +125,7 @@ impl PeerRequest {
                 | ImageRequest::Credentials { .. } => Never,
             },
             PeerRequest::Backup(request) => match request {
-                BackupRequest::Step { step: Step::Look, .. } => ToWorker,
+                BackupRequest::Step { step: Step::Look | Step::Files(_), .. } => ToWorker,
                 BackupRequest::Step {
                     step: Step::Save | Step::CheckRoom { .. } | Step::Discard { .. } | Step::Restore { .. },
                     ..

@@ -65,7 +65,7 @@ pub(super) fn node_findings(facts: &CellFacts, node: &NodeDiagnosis, found: &mut
         let free = format_amount(DISK, disk.free_bytes);
         let text = format!("the disk of {name} has {free} left");
         let means = "batch and free tasks are refused and evicted there; when the disk is full, all tasks are refused, and a voter cannot vote";
-        let hint = "free space on the file system with its data directory: delete files of other programs; covey image prune; covey volume ls shows large volumes";
+        let hint = "free space on the file system with its data directory: delete files of other programs; covey image prune; covey volume ls shows large volumes, and covey volume rm-files deletes files in them";
         found.push(finding("disk", vec![name.clone()], text, means, hint));
     }
     let behind = facts.newest_ledger_index().saturating_sub(node.applied);

@@ -28,7 +28,10 @@ use self::{
     switch::{Ending, Switch},
     transfer::Transfer,
 };
-use super::{Cancel, Claim, Index, ask, detached, failed, step, unexpected, volumes::home};
+use super::{
+    Cancel, Claim, Index, ask, detached, failed, step, unexpected,
+    volumes::{home, volume_holder},
+};
 use crate::server::{Context, Services, member::find, request_limits::admit};
 
 /// After a longer pass, so much may have changed that another live pass shortens the interruption.
@@ -51,7 +54,7 @@ pub(super) async fn request(
     to: Destination,
 ) -> Result<VolumesCopied, Refusal> {
     let ledger = cx.ledger();
-    let of = check::volume_holder(&ledger, task);
+    let of = volume_holder(&ledger, task);
     let source = home(cx.services, &of).await?;
     let (job, index) = of;
     let to = match to {
@@ -185,7 +188,13 @@ async fn copy_rest(
     let too_slow =
         |_| failed(format_args!("the last pass took more than {} minutes", LAST_PASS_TIMEOUT.as_secs() / 60));
     let rest = async {
+        let begun = Instant::now();
         let summary = transfer.pass(Pass::Last).await?;
+        tracing::info!(
+            "the last pass of a move has sent {} bytes in {:?}",
+            summary.sent_bytes,
+            begun.elapsed()
+        );
         transfer.install(switch.allow_install(services).await?).await?;
         Ok(summary)
     };

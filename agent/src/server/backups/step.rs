@@ -1,6 +1,6 @@
 //! What this node does with the volumes of an index.
 
-use std::{path::Path, sync::Arc};
+use std::{io::ErrorKind, path::Path, sync::Arc};
 
 use backup::{Outcome, Request, Restore, Save, Work};
 use host::private_files;
@@ -14,7 +14,7 @@ use placement::{
 };
 use wire::{
     EventRecord,
-    backup::{BackupResponse, Step},
+    backup::{BackupResponse, FilesRequest, Step},
 };
 
 use super::{Cancel, Index, blocking, detached, document, failed, process, store, unexpected};
@@ -47,6 +47,9 @@ pub(super) async fn run(
     detached(services, |services, cancel| async move {
         let _claim = services.backups.claim(&repository(&index))?;
         let here = Here { services, index, by, cancel };
+        if let Step::Files(request) = step {
+            return here.files(request).await;
+        }
         let work = here.services.storage.volumes.work_dir(&repository(&here.index));
         let done = here.step(&step, &work).await;
         let _ = blocking(move || delete_tree(&work)).await.inspect_err(|why| tracing::warn!("{why}"));
@@ -124,7 +127,7 @@ struct Here {
 impl Here {
     async fn step(&self, step: &Step, work: &Path) -> Result<BackupResponse, Refusal> {
         let Outcome { backups, warning } = match step {
-            Step::Look | Step::CheckRoom { .. } | Step::Discard { .. } => {
+            Step::Look | Step::CheckRoom { .. } | Step::Discard { .. } | Step::Files(_) => {
                 return is_in_use(&self.services, &self.index).await.map(BackupResponse::InUse);
             }
             Step::Save => self.save(work).await?,
@@ -139,6 +142,22 @@ impl Here {
         Ok(BackupResponse::Copied {
             backup: document(backups.into_iter().next().ok_or_else(unexpected)?),
             warning,
+        })
+    }
+
+    async fn files(&self, request: FilesRequest) -> Result<BackupResponse, Refusal> {
+        let volumes = self.services.storage.volumes.clone();
+        let (job, index) = self.index.clone();
+        let done = blocking(move || {
+            Ok(match request {
+                FilesRequest::List { volume, path } => volumes.list_files(&job, index, &volume, &path),
+                FilesRequest::Delete { volume, paths } => volumes.delete_files(&job, index, &volume, &paths),
+            })
+        });
+        done.await?.map(BackupResponse::Files).map_err(|why| match why.kind() {
+            ErrorKind::NotFound => Refusal::new("not_found", why, None),
+            ErrorKind::InvalidInput | ErrorKind::NotADirectory => Refusal::new("invalid", why, None),
+            _ => failed(format_args!("on {}: {why}", self.services.name())),
         })
     }
 

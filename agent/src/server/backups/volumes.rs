@@ -1,16 +1,16 @@
-//! `covey volume backup` and `restore`, on the node that takes the request.
+//! `covey volume backup`, `restore`, `files` and `rm-files`, on the node that takes the request.
 
 use std::time::Duration;
 
 use placement::{
     ids::{Generation, NodeId},
     job::Job,
-    ledger::Refusal,
+    ledger::{Ledger, Refusal},
 };
 use tokio::time::{Instant, sleep};
 use wire::{
-    backup::{BackupRequest, BackupResponse, Holder, Step},
-    documents::backup::VolumesCopied,
+    backup::{BackupRequest, BackupResponse, FilesRequest, Holder, Step},
+    documents::{backup::VolumesCopied, volume::VolumeFiles},
 };
 
 use super::{Index, ask, step, unexpected};
@@ -80,6 +80,14 @@ pub(super) async fn holders(services: &Services, (job, index): &Index) -> Result
             Err(refusal) if Instant::now() >= deadline => return Err(refusal),
             Err(_) => sleep(POLL_INTERVAL).await,
         }
+    }
+}
+
+/// The index to which the volumes of a task belong. That is another one if the task has `volumes_of`.
+pub(super) fn volume_holder(ledger: &Ledger, (key, index): Index) -> Index {
+    match ledger.jobs.get(&key).and_then(|record| record.job().ok()) {
+        Some(job) => job.template(index).container.volume_holder(&key, index),
+        None => (key, index),
     }
 }
 
@@ -167,6 +175,22 @@ async fn settle(
         );
     }
     Ok(copied)
+}
+
+/// Lists or deletes files on the node with the newest volumes.
+pub(super) async fn files(
+    cx: &Context<'_>,
+    of: &Index,
+    request: FilesRequest,
+) -> Result<VolumeFiles, Refusal> {
+    let of = volume_holder(&cx.ledger(), of.clone());
+    let node = home(cx.services, &of).await?;
+    let by = Some(cx.stamp.principal.clone());
+    let request = BackupRequest::Step { job: of.0.clone(), index: of.1, step: Step::Files(request), by };
+    match ask(cx.services, node, request).await? {
+        BackupResponse::Files(files) => Ok(VolumeFiles { node: cx.cell.name(node), ..files }),
+        _ => Err(unexpected()),
+    }
 }
 
 pub(super) async fn save(cx: &Context<'_>, of: &Index) -> Result<VolumesCopied, Refusal> {

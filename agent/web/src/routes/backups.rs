@@ -7,10 +7,11 @@ use placement::{
 use serde_json::{Map, Value};
 use wire::{
     Call, ChangeCall, Secret,
-    backup::{BackupCall, BackupChange, NewStore, VolumeVerb},
+    backup::{BackupCall, BackupChange, FilesRequest, NewStore, VolumeVerb},
     documents::{
         List,
         backup::{Backup, PartRestored, Store, VolumesCopied},
+        volume::VolumeFiles,
     },
     snapshot::SnapshotPart,
 };
@@ -40,6 +41,16 @@ pub(super) fn volumes() -> Vec<Route> {
         ) -> VolumesCopied, |c| of_task(c, VolumeVerb::Restore { backup, on, replace })?),
         route!(POST "/v1/jobs/{owner}/{name}/tasks/{index}/volumes/move", "Moves a task with its volumes to a node",
             (to: String) -> VolumesCopied, |c| of_task(c, VolumeVerb::Move { to })?),
+        route!(POST "/v1/jobs/{owner}/{name}/tasks/{index}/volumes/files", "Lists a directory in a volume, largest entries first", (
+            volume: String,
+            /// Relative to the volume.
+            path: String = String::new(),
+        ) -> VolumeFiles, |c| of_task(c, VolumeVerb::Files(FilesRequest::List { volume, path }))?),
+        route!(POST "/v1/jobs/{owner}/{name}/tasks/{index}/volumes/rm-files", "Deletes files and directories in a volume", (
+            volume: String,
+            /// Relative to the volume.
+            paths: Vec<String>,
+        ) -> VolumeFiles, |c| of_task(c, VolumeVerb::Files(FilesRequest::Delete { volume, paths }))?),
         route!(GET "/v1/store", "Describes the store of backups", () -> Store, |_| Call::Backup(BackupCall::Store)),
         route!(POST "/v1/store", "Sets the store of backups", (
             /// An absolute path, or `s3:https://HOST/BUCKET[/PREFIX]`.

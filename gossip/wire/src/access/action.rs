@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::Verb;
 use crate::{
     AttachCall, Call, ChangeCall, JobName, ReadCall, WhatIfCall,
-    backup::{BackupCall, BackupChange, VolumeVerb},
+    backup::{BackupCall, BackupChange, FilesRequest, VolumeVerb},
     rotation::RotateCall,
     upgrade::UpgradeCall,
     worker::WorkerChange,
@@ -285,6 +285,12 @@ impl Asker<'_> {
                         .flag("--replace", *replace),
                     VolumeVerb::Move { to } => on(Verb::VolumeMove).with(to),
                     VolumeVerb::MoveOff { from } => on(Verb::VolumeMove).with("away from").with(from),
+                    VolumeVerb::Files(FilesRequest::List { volume, path }) => {
+                        on(Verb::VolumeFiles).with(volume).with(path)
+                    }
+                    VolumeVerb::Files(FilesRequest::Delete { volume, paths }) => {
+                        on(Verb::VolumeRmFiles).with(volume).each("", paths)
+                    }
                 }
             }
             BackupCall::SaveSnapshot { .. } => self.asks(Verb::SnapshotSave).with("with secrets"),

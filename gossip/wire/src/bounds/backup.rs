@@ -7,11 +7,14 @@ use super::{
 };
 use crate::{
     Secret,
-    backup::{BackupCall, BackupChange, NewStore, VolumeVerb},
+    backup::{BackupCall, BackupChange, FilesRequest, NewStore, VolumeVerb},
 };
 
 /// A post-quantum key of age has 2,000 characters.
 const MAX_KEY: usize = 4096;
+const MAX_PATH: usize = 4096;
+/// Each path holds a file descriptor while it is deleted.
+const MAX_PATHS: usize = 100;
 
 impl BackupCall {
     pub(super) fn check(&self) -> Checked {
@@ -30,6 +33,15 @@ impl BackupCall {
                 }
                 VolumeVerb::Move { to } => text("to", to, MAX_NAME),
                 VolumeVerb::MoveOff { from } => text("from", from, MAX_NAME),
+                VolumeVerb::Files(FilesRequest::List { volume, path }) => {
+                    text("volume", volume, MAX_NAME)?;
+                    text("path", path, MAX_PATH)
+                }
+                VolumeVerb::Files(FilesRequest::Delete { volume, paths }) => {
+                    text("volume", volume, MAX_NAME)?;
+                    items("paths", paths.len(), MAX_PATHS)?;
+                    paths.iter().try_for_each(|path| text("paths", path, MAX_PATH))
+                }
             }),
         }
     }

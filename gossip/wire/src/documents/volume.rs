@@ -44,6 +44,30 @@ pub struct NodeVolumesRemoved {
     pub freed_bytes: u64,
 }
 
+/// `covey volume files`, and what `covey volume rm-files` has deleted.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct VolumeFiles {
+    /// The name of the node that has the volume.
+    pub node: String,
+    pub items: Vec<VolumeFile>,
+    /// How many smaller entries the list leaves out.
+    pub omitted: u64,
+}
+
+/// A file or directory in a volume.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct VolumeFile {
+    /// Relative to the volume.
+    pub path: String,
+    pub directory: bool,
+    /// The disk space that it takes, with its content.
+    pub bytes: u64,
+    /// RFC 3339.
+    pub modified: String,
+}
+
 /// Collects the volumes of all nodes: a list of `Volumes`. Made of the nodes' documents as they came, so that fields of newer
 /// versions stay.
 pub fn volumes_of(mut nodes: Value) -> Value {

@@ -42,14 +42,6 @@ pub(super) struct Task {
     pub(super) job: Arc<Job>,
 }
 
-/// The index to which the volumes of a task belong. That is another one if the task has `volumes_of`.
-pub(super) fn volume_holder(ledger: &Ledger, (key, index): Index) -> Index {
-    match ledger.jobs.get(&key).and_then(|record| record.job().ok()) {
-        Some(job) => job.template(index).container.volume_holder(&key, index),
-        None => (key, index),
-    }
-}
-
 /// The tasks that mount the volumes of an index, its own task first.
 pub(super) fn tasks(ledger: &Ledger, of: &Index) -> Vec<Task> {
     let mut tasks = Vec::new();
