@@ -77,6 +77,8 @@ pub struct Save {
     pub keep: Option<u32>,
     /// The backup fails if the writers would be frozen for longer, in milliseconds.
     pub max_pause_ms: u64,
+    /// Stored with the backup: lines that describe related data outside of the source.
+    pub left_out: Vec<String>,
 }
 
 /// Writes a backup to the disk.
@@ -99,6 +101,8 @@ pub struct Backup {
     pub origin: String,
     /// The subdirectories of the source.
     pub names: Vec<String>,
+    /// As [`Save::left_out`].
+    pub left_out: Vec<String>,
     /// The size of its files, and by how much the store has grown with it.
     pub bytes: u64,
     pub added_bytes: u64,

@@ -139,6 +139,7 @@ pub(crate) fn describe(snapshot: &SnapshotFile) -> Backup {
         host: snapshot.hostname.clone(),
         origin: tag(ORIGIN).unwrap_or_default().into(),
         names: snapshot.paths.iter().map(|path| path.trim_start_matches('/').to_owned()).collect(),
+        left_out: snapshot.description.iter().flat_map(|text| text.lines()).map(str::to_owned).collect(),
         bytes: summary.map_or(0, |summary| summary.total_bytes_processed),
         added_bytes: summary.map_or(0, |summary| summary.data_added_packed),
         pause_ms: tag(PAUSE).and_then(|ms| ms.parse().ok()),

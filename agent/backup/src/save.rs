@@ -181,6 +181,7 @@ pub(crate) fn save(
     snapshot.tags.add(COMPLETE.into());
     snapshot.tags.add(format!("{ORIGIN}{}", save.origin));
     pause.into_iter().for_each(|tag| snapshot.tags.add(tag));
+    snapshot.description = Some(save.left_out.join("\n")).filter(|text| !text.is_empty());
     (snapshot.parent, snapshot.parents) = (None, Vec::new());
     repo.checked(repo.open.save_snapshots(vec![snapshot.clone()]))?;
     let all = repo.snapshots()?;

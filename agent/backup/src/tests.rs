@@ -75,7 +75,15 @@ impl Site {
     ) -> Result<Backup> {
         let stage = tempfile::tempdir().unwrap();
         let (source, host, origin) = (self.path("source"), "n1".into(), "o".into());
-        let save = Save { source, stage: stage.path().into(), host, origin, keep: Some(2), max_pause_ms };
+        let save = Save {
+            source,
+            stage: stage.path().into(),
+            host,
+            origin,
+            keep: Some(2),
+            max_pause_ms,
+            left_out: Vec::new(),
+        };
         let mut outcome = save::save(&self.repo, &save, thresholds, writers)?;
         assert_eq!(outcome.warning, None);
         Ok(outcome.backups.remove(0))

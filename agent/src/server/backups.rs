@@ -4,6 +4,7 @@
 //! runs. `store` gets what opens the store, `snapshots` keeps the cell's snapshots there, and `schedule` starts what is due. `moving`
 //! copies volumes to another node, without the store.
 
+mod contents;
 mod moving;
 mod process;
 pub(crate) mod schedule;
@@ -23,6 +24,7 @@ use gossip::transport::Stream;
 use host::clock;
 use placement::{
     ids::{JobKey, NodeId},
+    job::container::STAY_VOLUME,
     ledger::Refusal,
 };
 use serde_json::json;
@@ -121,8 +123,21 @@ fn unexpected() -> Refusal {
 }
 
 fn document(backup: backup::Backup) -> Backup {
-    let backup::Backup { id, time_ms, host, origin, names, bytes, added_bytes, pause_ms } = backup;
-    Backup { id, time: clock::rfc3339(time_ms), node: host, origin, names, bytes, added_bytes, pause_ms }
+    let backup::Backup { id, time_ms, host, origin, mut names, left_out, bytes, added_bytes, pause_ms } =
+        backup;
+    // This empty volume only ties a task to its node. Its name would suggest that the node's paths are in the backup.
+    names.retain(|name| name != STAY_VOLUME);
+    Backup {
+        id,
+        time: clock::rfc3339(time_ms),
+        node: host,
+        origin,
+        names,
+        left_out,
+        bytes,
+        added_bytes,
+        pause_ms,
+    }
 }
 
 /// The backups in a repository, newest first.

@@ -1,5 +1,6 @@
 //! `covey run`.
 
+use placement::job::{Job, container::Source};
 use wire::{
     ChangeCall, JobName, ReadCall, ReadVersion, RunJob,
     documents::{
@@ -37,6 +38,7 @@ pub(super) async fn run(args: args::Run, session: &Session) -> Result<(), Failur
     } else {
         (configuration::read(&args.sources, &sets, session).await?, Places::default())
     };
+    described.iter().for_each(|it| note_paths_without_backup(&it.file.job));
     if args.dry_run {
         let changes = update::changes(&described, args.owner, session).await;
         return session.out.print(&changes.map_err(|why| places.add_to(why))?, output::diff);
@@ -82,6 +84,19 @@ pub(super) async fn run(args: args::Run, session: &Session) -> Result<(), Failur
     let targets = targets.into_iter().zip(&submitted);
     let targets = targets.map(|((job, name), done)| wait::Target::of(&job, name, done.version));
     wait::until_settled(targets, args.timeout, session).await
+}
+
+/// Nobody reads the output of a scheduled backup, so the submission of the schedule says what it will leave out.
+fn note_paths_without_backup(job: &Job) {
+    for volume in job.task.container.volumes.iter().filter(|_| job.backup.schedule.is_some()) {
+        if let (Source::Host(source), true) = (&volume.source, volume.write) {
+            let note = format!(
+                "note: the backups of {} leave out {}, because {source} is a path of the node; only named volumes are backed up",
+                job.name, volume.path
+            );
+            say!("{}", output::printable(&note));
+        }
+    }
 }
 
 /// The current version of the job. `None` if it does not exist or is stopped: then it is created.

@@ -38,7 +38,7 @@ fn time(backup: &Backup) -> String {
 }
 
 pub(crate) fn backups(list: &List<Backup>) -> String {
-    Table::new(&list.items)
+    let table = Table::new(&list.items)
         .column("ID", short)
         .column("TIME", time)
         .column("NODE", |it| text(&it.node))
@@ -46,7 +46,10 @@ pub(crate) fn backups(list: &List<Backup>) -> String {
         .column(">SIZE", |it| bytes(it.bytes))
         .column(">ADDED", |it| bytes(it.added_bytes))
         .column(">PAUSE", |it| optional(it.pause_ms.map(|ms| format!("{ms} ms"))))
-        .render("the store has none")
+        .column("VOLUMES", |it| joined(&it.names, ","))
+        .render("the store has none");
+    let newest = list.items.first().into_iter().flat_map(|newest| &newest.left_out);
+    newest.fold(table, |all, path| all + &paragraph(&format!("not in the newest backup: {}", text(path))))
 }
 
 pub(crate) fn store(store: &Store) -> String {
@@ -63,6 +66,7 @@ fn copied(done: &VolumesCopied, verb: &str, what: String) -> String {
     let (names, task) =
         (joined(&done.backup.names, ", "), full_name(&done.owner, &done.job, Some(done.index)));
     let mut lines = paragraph(&format!("{verb} {names} of {task} ({}) {what}", bytes(done.backup.bytes)));
+    lines.extend(done.backup.left_out.iter().map(|path| paragraph(&format!("not {verb}: {}", text(path)))));
     lines.extend(done.warning.iter().map(|warning| paragraph(&format!("note: {}", text(warning)))));
     lines
 }

@@ -188,6 +188,33 @@ fn schedules_make_copies_and_doctor_reports_a_store_that_is_full() {
 
 #[testing::needs(root, tools)]
 #[test]
+fn a_backup_names_the_path_of_the_node_that_it_leaves_out() {
+    let (node, password) = node_with_password();
+    let store = tempfile::tempdir().unwrap();
+    let shared = tempfile::tempdir().unwrap();
+    set_directory(&node, store.path(), &password);
+    let volume = format!("{{ host = {:?}, path = '/log', write = true, stay = true }}", shared.path());
+    let job = COUNTER
+        .replace(r#"{ name = "log", path = "/log" }"#, &volume)
+        .replace("; done", "; /busybox sleep 9999; done");
+    let file = node.dir.path().join("db.toml");
+    fs::write(&file, format!("name = 'db'\nbackup = {{ schedule = '@yearly' }}{job}")).unwrap();
+    let said = text(&node.covey(&["run", file.to_str().unwrap(), "--wait"]));
+    assert!(said.starts_with("Some(0)") && said.contains("the backups of db leave out /log"), "{said}");
+
+    let left_out = format!("/log (the node's path {})", shared.path().display());
+    let said = ok(&node, "volume backup db/0");
+    assert!(
+        said.starts_with("backed up data of") && said.contains(&format!("not backed up: {left_out}")),
+        "{said}"
+    );
+    let stored = document(&node, "volume backups db/0")["items"][0].take();
+    assert_eq!(stored["names"], json!(["data"]));
+    assert_eq!(stored["left_out"], json!([left_out]));
+}
+
+#[testing::needs(root, tools)]
+#[test]
 fn the_placer_learns_of_the_volumes_of_a_task_that_could_not_start() {
     // The agent also reports its volumes when it first measures them, so a later report proves nothing. A stalled machine gets
     // another attempt; an agent that only reports what it has measured fails all of them.

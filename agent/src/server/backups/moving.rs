@@ -29,7 +29,7 @@ use self::{
     transfer::Transfer,
 };
 use super::{
-    Cancel, Claim, Index, ask, detached, failed, step, unexpected,
+    Cancel, Claim, Index, ask, contents, detached, failed, step, unexpected,
     volumes::{home, volume_holder},
 };
 use crate::server::{Context, Services, member::find, request_limits::admit};
@@ -146,6 +146,7 @@ async fn move_volumes(
         time: clock::rfc3339(clock::now().wall_ms),
         node: services.name(),
         names: summary.names,
+        left_out: contents::left_out(services, of),
         bytes: summary.bytes,
         added_bytes: live_bytes + summary.sent_bytes,
         ..Backup::default()

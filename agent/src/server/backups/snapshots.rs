@@ -127,7 +127,8 @@ async fn write(
     drop(turn);
     let origin = ledger.cell.as_ref().map(|cell| format!("{:.8}", cell.id.0)).unwrap_or_default();
     let keep = Some(ledger.settings.backups.snapshots.as_ref().map_or(DEFAULT_KEPT_BACKUPS, |it| it.keep));
-    let save = Save { source, stage, host: services.name(), origin, keep, max_pause_ms: 0 };
+    let save =
+        Save { source, stage, host: services.name(), origin, keep, max_pause_ms: 0, left_out: Vec::new() };
     let turns = if by.is_some() { &services.backups.commands } else { &services.backups.scheduled };
     let request = Request { store, repository: FIRST_REPOSITORY.into(), work: Work::Save(save) };
     process::run(services, turns, request, cancel).await

@@ -17,7 +17,7 @@ use wire::{
     backup::{BackupResponse, FilesRequest, Step},
 };
 
-use super::{Cancel, Index, blocking, detached, document, failed, process, store, unexpected};
+use super::{Cancel, Index, blocking, contents, detached, document, failed, process, store, unexpected};
 use crate::{journal::of_job, machine, probe, server::Services, volumes::relative_path};
 
 /// Of `before_backup`.
@@ -189,7 +189,8 @@ impl Here {
         }
         empty_dir(work).await?;
         let source = services.storage.volumes.index_dir(job, *index);
-        let save = Save { source, stage: work.into(), host, origin, keep, max_pause_ms };
+        let left_out = contents::left_out(services, &self.index);
+        let save = Save { source, stage: work.into(), host, origin, keep, max_pause_ms, left_out };
         self.process(store, Work::Save(save)).await
     }
 
@@ -235,8 +236,11 @@ impl Here {
         let mut event = match (step, done) {
             (Step::Save, Ok(BackupResponse::Copied { backup, warning })) => {
                 self.services.backups.statuses.succeeded(&Some(self.index.clone()));
-                let mut text = format!("backup {:.8} was made", backup.id);
+                let mut text = format!("backup {:.8} of {} was made", backup.id, backup.names.join(", "));
                 text.extend(backup.pause_ms.map(|ms| format!(", with a pause of {ms} ms")));
+                if !backup.left_out.is_empty() {
+                    text += &format!("; it leaves out {}", backup.left_out.join(", "));
+                }
                 text.extend(warning.iter().map(|warning| format!("; {warning}")));
                 let mut event = of_job("backed_up", job, text);
                 event.detail.extend([

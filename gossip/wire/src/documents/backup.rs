@@ -29,6 +29,8 @@ pub struct Backup {
     pub origin: String,
     /// The names of the volumes.
     pub names: Vec<String>,
+    /// Where the task keeps data that is not in the backup: paths in the container, each followed by its kind in words.
+    pub left_out: Vec<String>,
     /// The size of its files.
     pub bytes: u64,
     /// By how much the store has grown with it.

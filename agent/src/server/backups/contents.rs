@@ -1,0 +1,36 @@
+//! Which data of a task is outside of its named volumes, and is therefore not copied by a backup or a move.
+
+use placement::{job::container::Source, text::truncate};
+
+use super::Index;
+use crate::{images::own_manifest, server::Services, volumes::anonymous::mount_points};
+
+/// The list is stored with each backup.
+const MAX_PATHS: usize = 20;
+const MAX_LINE_BYTES: usize = 400;
+
+/// The paths that the task can write to and that outlive a restart, each with its kind in words. Empty if the job was deleted.
+pub(super) fn left_out(services: &Services, (key, index): &Index) -> Vec<String> {
+    let Some(record) = services.cell.state().jobs.get(key).cloned() else { return Vec::new() };
+    let Some(spec) = record.job().ok().and_then(|job| job.task_spec(*index, key, &record.images, 0).ok())
+    else {
+        return Vec::new();
+    };
+    let volumes = &spec.container.volumes;
+    let of_node = volumes.iter().filter_map(|volume| match &volume.source {
+        Source::Host(path) if volume.write => Some(format!("{} (the node's path {path})", volume.path)),
+        _ => None,
+    });
+    let manifest = own_manifest(&spec.image, spec.pinned()).ok();
+    let image = manifest.and_then(|manifest| services.storage.images.store().image(&manifest).ok());
+    let declared = mount_points(&image.map(|image| image.volumes).unwrap_or_default(), volumes);
+    let of_image =
+        declared.iter().map(|path| format!("{} (a volume that only the image declares)", path.display()));
+    let mut lines: Vec<String> =
+        of_node.chain(of_image).map(|line| truncate(line.replace('\n', " "), MAX_LINE_BYTES)).collect();
+    if lines.len() > MAX_PATHS {
+        let more = lines.split_off(MAX_PATHS).len();
+        lines.push(format!("{more} more paths"));
+    }
+    lines
+}
