@@ -284,7 +284,17 @@ impl Images {
         let named = self.0.store.lookup(&reference).map_err(invalid)?;
         let Some(named) = named.filter(|named| named.is_meant_by(&reference)) else { return Ok(None) };
         let in_use = self.in_use().await?;
-        self.blocking(move |store| store.remove(&reference).and_then(|_| store.collect(&in_use))).await?;
+        let remove = move |store: &oci::content::Store| {
+            // Images without a name, such as those of earlier versions of jobs, are not what the user has asked to remove.
+            let removed = store.remove(&reference)?;
+            let others = store
+                .stored_images()?
+                .into_iter()
+                .map(|image| image.digest)
+                .filter(|other| *other != removed);
+            store.collect(&others.chain(in_use).collect::<Vec<_>>())
+        };
+        self.blocking(remove).await?;
         let digest = Pinned(&pin_named(&named)).digest().to_owned();
         self.0.journal.node("image_removed", format!("removed {} ({digest})", named.reference));
         self.notify_changed();
@@ -351,6 +361,7 @@ fn image_name(store: &oci::content::Store, named: NamedImage) -> ImageName {
         variants: Some(pin_named(&named)).filter(|image| !Pinned(image).is_plain()),
         set_ms: named.set_ms,
         made: named.built_here,
+        loaded: named.loaded,
         size_bytes: image.as_ref().map(|image| image.size),
         layers: image.as_ref().map(|image| image.layers.len()),
     }

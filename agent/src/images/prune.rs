@@ -1,6 +1,6 @@
 //! Garbage collection of unused images: by age, under disk pressure, and by `covey image prune`. Each node
 //! collects its own images. Images of jobs in the ledger and of runs on this node are kept, and so are running
-//! transfers.
+//! transfers. An image that was loaded from a file may exist nowhere else, so it is removed only on request.
 
 use std::{collections::BTreeSet, path::Path, time::Duration};
 
@@ -83,18 +83,19 @@ pub async fn collect_garbage(
 }
 
 impl Images {
-    /// Removes images that no job has used for this time from all nodes that answer.
-    pub async fn prune(&self, unused_ms: u64) -> (Vec<NodePruned>, Vec<String>) {
-        let others = self.request_each(self.other_members(), ImageRequest::Prune { unused_ms });
-        let (here, others) = tokio::join!(self.prune_local(unused_ms), others);
+    /// Removes images that no job has used for this time from all nodes that answer. `loaded`: also those that were loaded
+    /// from files.
+    pub async fn prune(&self, unused_ms: u64, loaded: bool) -> (Vec<NodePruned>, Vec<String>) {
+        let others = self.request_each(self.other_members(), ImageRequest::Prune { unused_ms, loaded });
+        let (here, others) = tokio::join!(self.prune_local(unused_ms, loaded), others);
         let (mut all, mut unanswered) = (vec![here], Vec::new());
         for (node, answer) in others {
             let node = self.node_name(node);
             match answer
                 .inspect_err(|error| tracing::warn!("cannot remove unused images from {node}: {error}"))
             {
-                Ok(ImageResponse::Collected { images, freed_bytes, trouble }) => {
-                    all.push(NodePruned { node, images, freed_bytes, trouble });
+                Ok(ImageResponse::Collected { images, freed_bytes, trouble, kept }) => {
+                    all.push(NodePruned { node, images, freed_bytes, trouble, kept });
                 }
                 _ => unanswered.push(node),
             }
@@ -104,9 +105,12 @@ impl Images {
         (all, unanswered)
     }
 
-    pub(super) async fn prune_local(&self, unused_ms: u64) -> NodePruned {
+    pub(super) async fn prune_local(&self, unused_ms: u64, loaded: bool) -> NodePruned {
         let until = clock::now().wall_ms.saturating_sub(unused_ms);
-        let pruned = self.collect(move |all| all.retain(|held| held.used_ms <= until), unused_ms == 0).await;
+        let select = move |all: &mut Vec<StoredImage>| {
+            all.retain(|held| held.used_ms <= until && (loaded || !held.loaded))
+        };
+        let pruned = self.collect(select, unused_ms == 0).await;
         let node = self.node_name(self.0.cell.me());
         let pruned = match pruned {
             Ok(pruned) => NodePruned { node, ..pruned },
@@ -126,7 +130,7 @@ impl Images {
         self.mark_images_in_use().await;
         let unused = u64::try_from(policy.max_unused_age.as_millis()).unwrap_or(u64::MAX);
         let until = clock::now().wall_ms.saturating_sub(unused);
-        match self.collect(move |all| all.retain(|held| held.used_ms <= until), false).await {
+        match self.collect(move |all| all.retain(|held| held.used_ms <= until && !held.loaded), false).await {
             Ok(pruned) => self.log_pruned(&pruned, "unused for a long time"),
             Err(refusal) => tracing::warn!("cannot remove unused images: {refusal}"),
         }
@@ -162,7 +166,7 @@ impl Images {
         self.log_pruned(&removed, &format!("because the disk was {before} % full; now it is {now} % full"));
         if now > policy.high_threshold_percent && !was_full {
             let text = format!(
-                "the disk of {} is {now} % full, and no unused images are left to remove: free some space",
+                "the disk of {} is {now} % full, and only images that are in use or were loaded from files are left: free some space",
                 self.0.store.root().display()
             );
             tracing::warn!("{text}");
@@ -237,7 +241,7 @@ impl Images {
     async fn collect_oldest(&self) -> Result<NodePruned, Refusal> {
         let fresh = clock::now().wall_ms.saturating_sub(MIN_UNUSED_AGE_MS);
         let oldest = move |all: &mut Vec<StoredImage>| {
-            all.retain(|held| held.used_ms < fresh);
+            all.retain(|held| held.used_ms < fresh && !held.loaded);
             all.sort_by_key(|held| held.used_ms);
             all.truncate(1);
         };
@@ -252,10 +256,13 @@ impl Images {
     ) -> Result<NodePruned, Refusal> {
         let in_use = self.in_use().await?;
         self.blocking(move |store| {
-            let mut held = candidates(store, &in_use)?;
+            let unused = candidates(store, &in_use)?;
+            let mut held = unused.clone();
             select(&mut held);
             let (went, collected) = store.collect_images(&held, &in_use)?;
-            Ok(pruned(&went, collected.bytes() + store.collect_partial(all_partial)?))
+            let kept = unused.iter().filter(|image| image.loaded && !held.contains(image));
+            let kept = kept.flat_map(|image| &image.names).map(ToString::to_string).collect();
+            Ok(NodePruned { kept, ..pruned(&went, collected.bytes() + store.collect_partial(all_partial)?) })
         })
         .await
     }

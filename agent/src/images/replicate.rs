@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use oci::{digest::Digest, reference::Reference};
+use oci::{content::Store, digest::Digest, reference::Reference};
 use placement::{ids::NodeId, ledger::Refusal};
 use tokio::{sync::mpsc, task::JoinSet, time::timeout};
 use wire::{
@@ -138,10 +138,11 @@ impl Images {
             phase.changed().await.map_err(agent_ending)?;
         };
         let (variants, set_ms) = (variants_of(name.pinned()), name.set_ms);
+        let set_name = if name.loaded { Store::set_loaded_name_at } else { Store::set_name_at };
         let kept = self.blocking(move |store| {
             store.ensure_unpacked(&digest)?;
             let known = store.lookup(&reference)?.is_some_and(|named| named.digest == digest);
-            Ok(store.set_name_at(&reference, &digest, variants, set_ms)? && !known)
+            Ok(set_name(store, &reference, &digest, variants, set_ms)? && !known)
         });
         let new = kept.await?;
         // Until here the fetch has protected the content.

@@ -64,9 +64,10 @@ async fn answer(request: ImageRequest, stream: &mut Stream, images: &Images) -> 
         ImageRequest::Remove { reference } => {
             images.remove_local(&reference).await.map(|gone| changed(gone.is_some()))
         }
-        ImageRequest::Prune { unused_ms } => {
-            let NodePruned { images, freed_bytes, trouble, .. } = images.prune_local(unused_ms).await;
-            Ok(ImageResponse::Collected { images, freed_bytes, trouble })
+        ImageRequest::Prune { unused_ms, loaded } => {
+            let NodePruned { images, freed_bytes, trouble, kept, .. } =
+                images.prune_local(unused_ms, loaded).await;
+            Ok(ImageResponse::Collected { images, freed_bytes, trouble, kept })
         }
         ImageRequest::Credentials { registries } => images.merge_credentials(registries).map(changed),
         ImageRequest::Loaded { name } => {

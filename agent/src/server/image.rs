@@ -219,8 +219,8 @@ pub(super) async fn remove(services: &Services, reference: String) -> Result<Val
 }
 
 /// `covey image prune`: removes the images that no job uses, on all nodes.
-pub(super) async fn prune(services: &Services, unused_ms: u64) -> Value {
-    let (all, missing) = services.storage.images.prune(unused_ms).await;
+pub(super) async fn prune(services: &Services, unused_ms: u64, loaded: bool) -> Value {
+    let (all, missing) = services.storage.images.prune(unused_ms, loaded).await;
     let freed_bytes: u64 = all.iter().map(|pruned| pruned.freed_bytes).sum();
     let images: BTreeSet<String> = all.iter().flat_map(|pruned| pruned.images.iter().cloned()).collect();
     let list = api::list(clock::now().wall_ms, Coverage::without(missing), all);

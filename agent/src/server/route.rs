@@ -59,7 +59,9 @@ async fn answer(cx: &Context<'_>, client: &super::Caller, out: &mut Out) -> Answ
         Call::SecretLs => out.item(super::secret::list(services, cx.stamp.principal.clone()).await?).await,
         Call::ImageRm { reference } => out.item(image::remove(services, reference).await?).await,
         Call::ImagePull { reference } => image::pull(cx, reference, out).await,
-        Call::ImagePrune { unused_ms } => out.item(image::prune(services, unused_ms).await).await,
+        Call::ImagePrune { unused_ms, loaded } => {
+            out.item(image::prune(services, unused_ms, loaded).await).await
+        }
         Call::ImageLogin { registry, user, password } => {
             out.item(json!(images.login(&registry, Login { user, password }).await?)).await
         }

@@ -24,6 +24,35 @@ fn age(node: &Node, image: &Digest) {
     File::options().write(true).open(path).unwrap().set_modified(long_ago).unwrap();
 }
 
+/// Stores an image as one that a registry has.
+fn as_if_pulled(node: &Node, name: &str, seed: u64) -> Digest {
+    let digest = load(node, name, seed, &[100_000]);
+    node.images.store().set_name_at(&name.parse().unwrap(), &digest, None, u64::MAX).unwrap();
+    digest
+}
+
+#[testing::needs(root)]
+#[tokio::test(flavor = "multi_thread")]
+async fn the_replica_of_a_loaded_image_is_kept_too() {
+    let nodes = cell(&["h1", "h2"]).await;
+    load(&nodes[0], "app:1", 1, &[1_000]);
+    let name = nodes[0].images.named_image(&"app:1".parse().unwrap()).unwrap().unwrap();
+    nodes[0].images.replicate(name, tokio::sync::mpsc::channel(1).0).await;
+    nodes[0].images.prune(0, false).await;
+    assert_eq!(nodes[1].names(), ["app:1"]);
+}
+
+#[testing::needs(root)]
+#[tokio::test(flavor = "multi_thread")]
+async fn removing_one_image_keeps_another_that_has_lost_its_name() {
+    let nodes = cell(&["h1"]).await;
+    let earlier = load(&nodes[0], "app:1", 1, &[1_000]);
+    load(&nodes[0], "app:1", 2, &[1_000]);
+    let other = load(&nodes[0], "other:1", 3, &[1_000]);
+    nodes[0].images.remove("other:1").await.unwrap();
+    assert!(nodes[0].whole(&earlier) && nodes[0].images.store().blob_size(&other).is_none());
+}
+
 #[testing::needs(root)]
 #[tokio::test(flavor = "multi_thread")]
 async fn prune_removes_unused_images_on_all_nodes() {
@@ -34,18 +63,21 @@ async fn prune_removes_unused_images_on_all_nodes() {
     age(&nodes[1], &old);
     let mut lease = nodes[0].images.store().lease();
     lease.pin(&used);
-    let (pruned, missing) = nodes[0].images.prune(3_600_000).await;
+    let (pruned, _) = nodes[0].images.prune(0, false).await;
+    assert!(pruned.iter().all(|node| node.images.is_empty()), "{pruned:?}");
+    assert_eq!(pruned[1].kept, ["b:1"]);
+    let (pruned, missing) = nodes[0].images.prune(3_600_000, true).await;
     assert!(missing.is_empty());
     let shown: Vec<(&str, &[String])> =
         pruned.iter().map(|p| (p.node.as_str(), p.images.as_slice())).collect();
     assert_eq!(shown, [("h1", [].as_slice()), ("h2", ["b:1".to_string()].as_slice())]);
-    let (pruned, _) = nodes[1].images.prune(0).await;
+    let (pruned, _) = nodes[1].images.prune(0, true).await;
     assert_eq!(pruned[0].images, ["a:1"]);
     assert!(pruned[0].freed_bytes > 200_000, "the blob, and the layer unpacked: {}", pruned[0].freed_bytes);
     assert_eq!(nodes[0].names(), ["used:1"]);
     assert!(nodes[0].whole(&used), "a lease on the manifest protects the whole image");
     drop(lease);
-    let (pruned, _) = nodes[1].images.prune(0).await;
+    let (pruned, _) = nodes[1].images.prune(0, true).await;
     assert_eq!(pruned[0].images, ["used:1"]);
     nodes[0].is_empty().await;
 }
@@ -71,8 +103,9 @@ async fn collected(node: &Node) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn old_unused_images_are_collected() {
     let nodes = cell(&["h1"]).await;
-    let old = load(&nodes[0], "old:1", 1, &[100_000]);
-    load(&nodes[0], "new:1", 2, &[100_000]);
+    let old = as_if_pulled(&nodes[0], "old:1", 1);
+    age(&nodes[0], &load(&nodes[0], "loaded:1", 3, &[100_000]));
+    as_if_pulled(&nodes[0], "new:1", 2);
     age(&nodes[0], &old);
     // Never reached, so only the age counts.
     let policy = GcPolicy {
@@ -98,10 +131,11 @@ const TEN: Duration = Duration::from_secs(10);
 
 #[testing::needs(root)]
 #[tokio::test(flavor = "multi_thread")]
-async fn disk_pressure_removes_old_images_and_keeps_recent_ones() {
+async fn disk_pressure_removes_old_images_and_keeps_recent_and_loaded_ones() {
     let nodes = cell(&["h1"]).await;
-    let old = load(&nodes[0], "old:1", 1, &[100_000]);
-    load(&nodes[0], "new:1", 2, &[100_000]);
+    let old = as_if_pulled(&nodes[0], "old:1", 1);
+    age(&nodes[0], &load(&nodes[0], "loaded:1", 3, &[100_000]));
+    as_if_pulled(&nodes[0], "new:1", 2);
     age(&nodes[0], &old);
     // Always reached.
     let policy = GcPolicy {
@@ -118,6 +152,6 @@ async fn disk_pressure_removes_old_images_and_keeps_recent_ones() {
         RetainedFiles::new(nodes[0].dir.path().join("left")),
     ));
     collected(&nodes[0]).await;
-    assert_eq!(nodes[0].names(), ["new:1"]);
+    assert_eq!(nodes[0].names(), ["loaded:1", "new:1"]);
     tidying.abort();
 }

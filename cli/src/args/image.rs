@@ -62,12 +62,16 @@ pub(crate) enum Image {
     ///
     /// An image is in use while a job names it, a task runs from it, or it is being transferred. Nodes also remove unused images
     /// automatically: after seven days, and the longest unused ones when the disk is more than 85 % full (table `collect` of the
-    /// agent's configuration). An image that was loaded from a file must then be loaded again.
+    /// agent's configuration). An image that was loaded from a file cannot be pulled again, so only --loaded or
+    /// `covey image rm` removes it.
     #[command(after_help = "Examples:\n  covey image prune\n  covey image prune --older-than 24h")]
     Prune {
         /// Only images that were not used for this time
         #[arg(long, value_name = "DURATION", default_value = "0s")]
         older_than: DurationArg,
+        /// Also remove unused images that were loaded from files or built by `covey run`
+        #[arg(long)]
+        loaded: bool,
     },
     /// Remove an image
     ///

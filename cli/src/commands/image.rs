@@ -47,9 +47,9 @@ pub(super) async fn image(args: Image, session: &Session) -> Result<(), Failure>
             let call = Call::ImageLogout { registry };
             session.show(call, |done| output::logged_in(done, "logged out of")).await
         }
-        Image::Prune { older_than } => {
-            let call = Call::ImagePrune { unused_ms: older_than.millis() };
-            session.show(call, output::pruned).await
+        Image::Prune { older_than, loaded } => {
+            let call = Call::ImagePrune { unused_ms: older_than.millis(), loaded };
+            session.show(call, |done| output::pruned(done, loaded)).await
         }
         Image::Ls => session.show(Call::ImageLs, output::images).await,
         Image::Rm { reference } => {

@@ -35,8 +35,8 @@ pub(crate) fn removed(done: &ImageRemoved, reference: &str) -> String {
     format!("removed {}\n", printable(reference)) + &not_reached(&done.missing)
 }
 
-/// The result of `image prune` for each node.
-pub(crate) fn pruned(done: &ImagesPruned) -> String {
+/// The result of `image prune` for each node. `with_loaded`: the command had `--loaded`.
+pub(crate) fn pruned(done: &ImagesPruned, with_loaded: bool) -> String {
     let mut lines = Table::new(&done.list.items)
         .column("NODE", |node| text(&node.node))
         .column(">FREED", |node| bytes(node.freed_bytes))
@@ -46,6 +46,14 @@ pub(crate) fn pruned(done: &ImagesPruned) -> String {
         if let Some(trouble) = &node.trouble {
             lines.push_str(&format!("note: {}: {}\n", text(&node.node), printable(trouble)));
         }
+    }
+    let kept: std::collections::BTreeSet<&str> =
+        done.list.items.iter().flat_map(|node| &node.kept).map(String::as_str).collect();
+    if !kept.is_empty() && !with_loaded {
+        let names = text(Vec::from_iter(kept).join(", "));
+        lines += &format!(
+            "note: these unused images were loaded from files, and only --loaded removes them: {names}\n"
+        );
     }
     lines + &notes(&done.list.coverage)
 }

@@ -167,7 +167,7 @@ fn about_images_secrets_and_alerts() -> Vec<Call> {
         Call::ImageLs,
         Call::ImageRm { reference: "a:1".into() },
         Call::ImagePull { reference: "a:1".into() },
-        Call::ImagePrune { unused_ms: 604_800_000 },
+        Call::ImagePrune { unused_ms: 604_800_000, loaded: true },
         Call::ImageLogin {
             registry: "r.example.org".into(),
             user: "ann".into(),

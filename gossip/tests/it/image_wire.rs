@@ -15,6 +15,7 @@ fn name() -> ImageName {
         variants: None,
         set_ms: 1_700_000_000_000,
         made: false,
+        loaded: true,
         size_bytes: Some(41_943_040),
         layers: Some(3),
     }
@@ -30,7 +31,7 @@ fn questions() -> Vec<PeerRequest> {
         ImageRequest::Copy { name: name() },
         ImageRequest::Remove { reference: "web:1".into() },
         ImageRequest::Loaded { name: name() },
-        ImageRequest::Prune { unused_ms: 604_800_000 },
+        ImageRequest::Prune { unused_ms: 604_800_000, loaded: true },
         ImageRequest::Credentials {
             registries: vec![
                 Credential {
@@ -62,7 +63,12 @@ fn told() -> Vec<PeerResponse> {
         },
         ImageResponse::Copying { done: 1_024, total: 4_096 },
         ImageResponse::Changed { changed: true },
-        ImageResponse::Collected { images: vec!["web:1".into()], freed_bytes: 1_234, trouble: None },
+        ImageResponse::Collected {
+            images: vec!["web:1".into()],
+            freed_bytes: 1_234,
+            trouble: None,
+            kept: vec!["app:1".into()],
+        },
     ]
     .map(PeerResponse::Image)
     .into()

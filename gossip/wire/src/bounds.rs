@@ -115,7 +115,7 @@ impl Call {
             | Call::Top
             | Call::ImageLs
             | Call::SecretLs
-            | Call::ImagePrune { unused_ms: _ }
+            | Call::ImagePrune { unused_ms: _, loaded: _ }
             | Call::Doctor
             | Call::UpgradeStatus
             | Call::Rotation { wait_for: _ }

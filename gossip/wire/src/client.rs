@@ -129,6 +129,9 @@ pub enum Call {
     /// `documents::image::ImagesPruned`.
     ImagePrune {
         unused_ms: u64,
+        /// Also images that were loaded from files, which cannot be pulled again.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        loaded: bool,
     },
     /// Stores credentials for a registry on all nodes. The node that takes the request tries them first. Answered by a
     /// `documents::image::RegistryLogin`.

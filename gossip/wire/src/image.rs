@@ -22,8 +22,12 @@ pub enum ImageRequest {
     Remove { reference: String },
     /// Notification: the name has a new digest. Nodes with an older one delete it. Answered by `Changed`.
     Loaded { name: ImageName },
-    /// Remove images that no job uses and that were unused for this long. Answered by `Collected`.
-    Prune { unused_ms: u64 },
+    /// Remove images that no job uses and that were unused for this long. `loaded`: also those that were loaded from files. Answered by `Collected`.
+    Prune {
+        unused_ms: u64,
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        loaded: bool,
+    },
     /// Credentials for registries, including removed ones. For each registry the newest counts. Answered by `Changed`.
     Credentials { registries: Vec<Credential> },
 }
@@ -56,6 +60,9 @@ pub enum ImageResponse {
         images: Vec<String>,
         freed_bytes: u64,
         trouble: Option<String>,
+        /// Unused images that stay because they were loaded from files.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        kept: Vec<String>,
     },
 }
 
@@ -104,6 +111,9 @@ pub struct ImageName {
     /// The node made the image from its own binary. Other nodes keep no copies of it.
     #[serde(default)]
     pub made: bool,
+    /// It was loaded from a file, so no node removes it by itself.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub loaded: bool,
     pub size_bytes: Option<u64>,
     pub layers: Option<usize>,
 }

@@ -40,6 +40,8 @@ pub struct StoredImage {
     pub names: Vec<Reference>,
     /// Built on this node from a file, and built again at the next start.
     pub built_here: bool,
+    /// One of its names was loaded from a file, so it may not exist outside of the cell.
+    pub loaded: bool,
     /// Time of the last use, in milliseconds since 1970.
     pub used_ms: u64,
 }
@@ -79,14 +81,12 @@ impl Store {
 
     /// All stored images, complete or not.
     pub fn stored_images(&self) -> Result<Vec<StoredImage>, Error> {
-        let mut names: BTreeMap<Digest, (Vec<Reference>, bool)> = BTreeMap::new();
+        let mut names: BTreeMap<Digest, Vec<NamedImage>> = BTreeMap::new();
         // The variants for other architectures are deleted with their name.
         let mut of_names = BTreeSet::new();
         for named in self.list()?.names {
             of_names.extend(named.manifests().copied());
-            let (known, made) = names.entry(named.digest).or_default();
-            known.push(named.reference);
-            *made |= named.built_here;
+            names.entry(named.digest).or_default().push(named);
         }
         let mut held = Vec::new();
         for (digest, path) in entries(&self.blobs())? {
@@ -100,10 +100,16 @@ impl Store {
             {
                 continue;
             }
-            let (names, made) = named.unwrap_or_default();
+            let named = named.unwrap_or_default();
             let used = meta.modified().unwrap_or(UNIX_EPOCH).duration_since(UNIX_EPOCH).unwrap_or_default();
             let used_ms = u64::try_from(used.as_millis()).unwrap_or(u64::MAX);
-            held.push(StoredImage { digest, names, built_here: made, used_ms });
+            held.push(StoredImage {
+                digest,
+                built_here: named.iter().any(|name| name.built_here),
+                loaded: named.iter().any(|name| name.loaded),
+                names: named.into_iter().map(|name| name.reference).collect(),
+                used_ms,
+            });
         }
         Ok(held)
     }

@@ -24,6 +24,8 @@ pub struct NamedImage {
     pub set_ms: u64,
     /// Built on this node from a file, not loaded.
     pub built_here: bool,
+    /// Loaded from a file or sent by a client, so no registry is known to have it.
+    pub loaded: bool,
 }
 
 impl NamedImage {
@@ -59,12 +61,21 @@ pub(crate) struct Record {
     pub(crate) set_ms: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) made: Option<LocalBuild>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) loaded: bool,
 }
 
 impl Record {
     /// A name that is set now.
     pub(crate) fn new(reference: &Reference, digest: Digest) -> Record {
-        Record { reference: reference.tagged(), digest, variants: None, set_ms: now_ms(), made: None }
+        Record {
+            reference: reference.tagged(),
+            digest,
+            variants: None,
+            set_ms: now_ms(),
+            made: None,
+            loaded: false,
+        }
     }
 }
 
@@ -135,11 +146,26 @@ impl Store {
         variants: Option<Variants>,
         set_ms: u64,
     ) -> Result<bool, Error> {
-        self.read_blob("manifest", digest)?;
-        if self.record(reference).is_some_and(|record| record.set_ms > set_ms) {
+        self.set_record(&Record { variants, set_ms, ..Record::new(reference, *digest) })
+    }
+
+    /// As [`Store::set_name_at`], for an image that cannot be pulled again: see [`NamedImage::loaded`].
+    pub fn set_loaded_name_at(
+        &self,
+        reference: &Reference,
+        digest: &Digest,
+        variants: Option<Variants>,
+        set_ms: u64,
+    ) -> Result<bool, Error> {
+        self.set_record(&Record { variants, set_ms, loaded: true, ..Record::new(reference, *digest) })
+    }
+
+    fn set_record(&self, new: &Record) -> Result<bool, Error> {
+        self.read_blob("manifest", &new.digest)?;
+        if self.record(&new.reference).is_some_and(|record| record.set_ms > new.set_ms) {
             return Ok(false);
         }
-        self.write_record(&Record { variants, set_ms, ..Record::new(reference, *digest) })?;
+        self.write_record(new)?;
         Ok(true)
     }
 
@@ -183,8 +209,8 @@ impl Store {
 }
 
 fn named(record: Record) -> NamedImage {
-    let Record { reference, digest, variants, set_ms, made } = record;
-    NamedImage { reference, digest, variants, set_ms, built_here: made.is_some() }
+    let Record { reference, digest, variants, set_ms, made, loaded } = record;
+    NamedImage { reference, digest, variants, set_ms, built_here: made.is_some(), loaded }
 }
 
 pub(crate) fn boot_id() -> Result<String, Error> {

@@ -113,7 +113,7 @@ pub fn load(
         let size =
             image.manifest.blobs().map(|blob| blob.size).sum::<u64>() + image.manifest_bytes.len() as u64;
         for reference in &image.names {
-            store.set_name_at(reference, &image.digest, image.variants.clone(), now_ms())?;
+            store.set_loaded_name_at(reference, &image.digest, image.variants.clone(), now_ms())?;
             loaded.push(LoadedImage { reference: reference.tagged(), digest: image.digest, size });
         }
     }

@@ -200,7 +200,7 @@ pub(super) fn images() -> Vec<Route> {
         route!(POST "/v1/images/load", "Loads an archive or directory of the node; only for root there",
             (path: String, name: Option<String>) -> List<Image>, |_| Call::ImageLoad { path, name }),
         route!(POST "/v1/images/prune", "Removes images that were unused for this long",
-            (unused_ms: u64 = 0) -> ImagesPruned, |_| Call::ImagePrune { unused_ms }),
+            (unused_ms: u64 = 0, loaded: bool = false) -> ImagesPruned, |_| Call::ImagePrune { unused_ms, loaded }),
         route!(POST "/v1/registries/{registry}", "Stores credentials for a registry",
             (user: String, password: String) -> RegistryLogin,
             |c| Call::ImageLogin { registry: c.path("registry")?, user, password: Secret(password) }),

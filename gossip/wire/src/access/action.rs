@@ -51,7 +51,7 @@ impl Action {
             Call::ImagePorts { reference } => by.asks(Verb::ImageLs).with(reference),
             Call::ImageRm { reference } => by.asks(Verb::ImageRm).with(reference),
             Call::ImagePull { reference } => by.asks(Verb::ImagePull).with(reference),
-            Call::ImagePrune { .. } => by.asks(Verb::ImagePrune),
+            Call::ImagePrune { loaded, .. } => by.asks(Verb::ImagePrune).flag("--loaded", *loaded),
             Call::ImageLogin { registry, user, .. } => by.asks(Verb::ImageLogin).with(registry).with(user),
             Call::ImageLogout { registry } => by.asks(Verb::ImageLogout).with(registry),
             Call::VolumeRm { job, index, name, on } => {

@@ -73,6 +73,8 @@ pub struct NodePruned {
     pub node: String,
     /// References, or digests of images without one.
     pub images: Vec<String>,
+    /// Unused images that stay because they were loaded from files.
+    pub kept: Vec<String>,
     pub freed_bytes: u64,
     /// What went wrong: a sentence.
     pub trouble: Option<String>,
