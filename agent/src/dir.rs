@@ -153,9 +153,12 @@ impl DataDir {
         self.path.join(name)
     }
 
-    /// Removes the data of the cell that the node has left: the next agent here is a new node. Images are
-    /// kept.
+    /// Removes the data of the cell that the node has left: the next agent here is a new node. Images and volumes are kept.
     pub(crate) fn forget_cell(&self) -> Result<(), DirError> {
+        let volumes = self.path.join("volumes");
+        crate::volumes::Volumes::new(volumes.clone())
+            .forget_generations()
+            .map_err(io_error("change", &volumes))?;
         OF_THE_CELL.iter().try_for_each(|name| remove(&self.path.join(name)))?;
         for path in ["history", BINARIES, quarantine::DIRECTORY].map(|name| self.path.join(name)) {
             if path.exists() {

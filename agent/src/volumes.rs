@@ -4,17 +4,16 @@
 //! DIR/volumes/OWNER/JOB/INDEX/NAME      the volume, with the container's user ids; created by the first run that mounts it
 //!                            /.NAME.new while it is created; .NAME.gone while it is deleted
 //!                            /.used     the generation of the newest copy that mounted a volume
-//!                      /.ended          when the job ended
-//!                  /.JOB.gone           while expired volumes are deleted
 //! ```
-//! The path has the job's name, not its uid, so that a job that is stopped and run again finds its data.
+//! The path has the job's name, not its uid, so that a job that is stopped and run again finds its data. Only a user's command
+//! deletes a volume.
 
 pub(crate) mod anonymous;
 mod copies;
 mod files;
 mod moves;
 mod remove;
-mod retention;
+mod rename;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,6 +26,7 @@ use std::{
 
 use agent_core::event::Event;
 use host::private_files;
+use oci::bundle::BundleConfig;
 use placement::{
     ids::{Generation, JobKey},
     node::IndexVolumes,
@@ -40,7 +40,7 @@ use tokio::{
 
 use crate::{node_handle::NodeHandle, sync::locked};
 pub(crate) use copies::relative_path;
-pub(crate) use retention::remove_expired;
+pub(crate) use rename::Renamer;
 
 /// `OWNER/NAME` → index → its volumes. The form of the node's report.
 type VolumesByJob = BTreeMap<String, BTreeMap<u32, IndexVolumes>>;
@@ -53,7 +53,6 @@ const MAX_MEASURE_INTERVAL: Duration = Duration::from_secs(300);
 pub(crate) const MAX_VOLUMES_PER_OWNER: usize = 1_000;
 
 const LAST_USE_FILE: &str = ".used";
-const ENDED_FILE: &str = ".ended";
 
 /// Access to the directory with all volumes. Clones share their state.
 #[derive(Debug, Clone)]
@@ -99,8 +98,6 @@ impl Volumes {
     /// code.
     pub fn mark_used(&self, job: &JobKey, index: u32, generation: Generation) -> io::Result<()> {
         let _starts = self.starts.blocking_lock();
-        // So they cannot expire before the run's bundle shows that they are mounted.
-        let _ = fs::remove_file(self.job_dir(job).join(ENDED_FILE));
         let dir = self.index_dir(job, index);
         private_files::create_directory(&dir)?;
         let _ = fs::remove_file(dir.join(moves::ARRIVED_FILE));
@@ -108,6 +105,16 @@ impl Volumes {
         let before = read_json::<LastUse>(&dir.join(LAST_USE_FILE));
         let generation = before.map_or(generation, |before| before.generation.max(generation));
         write_json(&dir.join(LAST_USE_FILE), &LastUse { generation })
+    }
+
+    /// Deletes the generations of the cell that this node has left. In another cell, they could make these volumes look newer than
+    /// those of a job with the same name.
+    pub(crate) fn forget_generations(&self) -> io::Result<()> {
+        let indexes = self.jobs().into_iter().flat_map(|(_, dir)| subdirectories(&dir));
+        indexes
+            .map(|(_, dir)| dir.join(LAST_USE_FILE))
+            .filter(|file| file.exists())
+            .try_for_each(fs::remove_file)
     }
 
     /// Requests a report, since there may be new volumes.
@@ -130,7 +137,7 @@ impl Volumes {
                 let used: Option<LastUse> = read_json(&dir.join(LAST_USE_FILE));
                 let generation = used.map(|used| used.generation).unwrap_or_default();
                 let bytes = sizes.get(&dir).copied().unwrap_or_default();
-                let held = IndexVolumes { generation, names, bytes };
+                let held = IndexVolumes { generation, names, bytes, moving: self.is_moving(&job, index) };
                 all.entry(job.to_string()).or_default().insert(index, held);
             }
         }
@@ -176,6 +183,12 @@ pub(crate) async fn report(volumes: Volumes, node: NodeHandle) {
         }
         let _ = timeout_at(due, volumes.changed.notified()).await;
     }
+}
+
+/// The host paths that containers have mounted.
+fn mounted_sources(bundles: &Path) -> BTreeSet<PathBuf> {
+    let sources = |config: BundleConfig| config.binds.into_iter().map(|bind| bind.source);
+    crate::runner::bundles_in(bundles).filter_map(|bundle| bundle.config().ok()).flat_map(sources).collect()
 }
 
 /// The subdirectories of a directory, sorted. Names with a dot at the start are reserved, and left out.

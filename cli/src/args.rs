@@ -36,7 +36,13 @@ use clap::{Arg, ArgAction, Args, Parser, Subcommand};
 use wire::{JobName, selector::Selector};
 
 pub(crate) use self::{
-    agent::Agent, image::Image, render::Render, run::Run, select::Targets, ui::Ui, upgrade::Upgrade,
+    agent::Agent,
+    image::Image,
+    render::Render,
+    run::Run,
+    select::{Rm, Targets},
+    ui::Ui,
+    upgrade::Upgrade,
     volume::Volume,
 };
 use crate::{
@@ -184,7 +190,7 @@ pub(crate) enum Verb {
     ///
     /// The cell forgets the job and its versions. Logs and files of its tasks are deleted in time, as those of other ended tasks.
     #[command(after_help = "Example: covey rm etl")]
-    Rm(select::Rm),
+    Rm(Rm),
     /// Restart the tasks of a job, or one of them
     ///
     /// Each task is stopped as by `covey stop`, and started again on the same node with the same image and settings.

@@ -35,6 +35,7 @@ mod ui;
 mod update;
 mod upgrade;
 mod volume;
+mod volume_removal;
 mod wait;
 mod whatif;
 
@@ -173,7 +174,7 @@ async fn request(verb: Verb, session: &Session) -> Result<(), Failure> {
         }
         Verb::History(args) => update::history(args.job, session).await,
         Verb::Stop(args) => change::stop(args.targets, args.here, session).await,
-        Verb::Rm(rm) => change::each(change::Action::Remove, rm.targets, session).await,
+        Verb::Rm(rm) => change::remove(rm, session).await,
         Verb::Restart(targets) => change::each(change::Action::Restart, targets, session).await,
         Verb::Label(args) => node::label(args, session).await,
         Verb::Drain(args) => drain::drain(args, session).await,

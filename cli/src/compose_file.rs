@@ -9,7 +9,7 @@ use std::{
     path::{self, Path, PathBuf},
 };
 
-use compose::{Facts, ImageFacts, Input, Message, OtherJob, Place, Stack};
+use compose::{Facts, HeldVolume, ImageFacts, Input, Message, OtherJob, Place, Predecessor, Stack};
 use futures_util::{StreamExt as _, stream};
 use placement::{
     job::{
@@ -25,7 +25,7 @@ use wire::{
         List,
         image::ImagePorts,
         job::{JobDetails, JobState, JobSummary},
-        volume::{Volumes, volumes_of},
+        volume::Volumes,
     },
 };
 
@@ -65,6 +65,10 @@ pub(crate) struct Converted {
     pub(crate) origin: Origin,
     /// The values of the secrets that the files define, by name.
     pub(crate) secrets: BTreeMap<String, Vec<u8>>,
+    /// The jobs whose volumes a renamed service takes over.
+    pub(crate) predecessors: Vec<Predecessor>,
+    /// The names of the owner's jobs that have not ended.
+    pub(crate) running: Vec<String>,
     pub(crate) places: Places,
 }
 
@@ -167,7 +171,15 @@ pub(crate) async fn read(
     };
     let files = documents.into_iter().map(|document| jobfile::from_document(document, "--set", request.sets));
     let files = files.collect::<Result<_, _>>()?;
-    Ok(Converted { files, origin, secrets: stack.secrets, places: Places(stack.jobs) })
+    let running = jobs.iter().filter(|job| !job.has_ended()).map(|job| job.name.clone()).collect();
+    Ok(Converted {
+        files,
+        origin,
+        predecessors: stack.predecessors,
+        running,
+        secrets: stack.secrets,
+        places: Places(stack.jobs),
+    })
 }
 
 /// With the absolute path of the first file.
@@ -190,15 +202,16 @@ fn input(request: &Request<'_>) -> Result<(Input, PathBuf), Failure> {
     Ok((input, directory.join(absolute.file_name().unwrap_or_default())))
 }
 
-/// The owner's jobs, and his volumes by job and name.
-async fn ask_cell(
-    owner: &str,
-    session: &Session,
-) -> Result<(Vec<JobSummary>, Vec<(String, String)>), Failure> {
+/// The owner's jobs, and their volumes.
+async fn ask_cell(owner: &str, session: &Session) -> Result<(Vec<JobSummary>, Vec<HeldVolume>), Failure> {
     let jobs: List<JobSummary> = session.read(ReadCall::Jobs).await?;
-    let held: List<Volumes> = document::read(&volumes_of(session.ask(Call::Read(ReadCall::Nodes)).await?))?;
-    let held = held.items.into_iter().map(|item| item.volumes).filter(|volumes| volumes.owner == owner);
-    let volumes = held.flat_map(|of| of.names.into_iter().map(move |name| (of.job.clone(), name)));
+    let held: List<Volumes> = session.read(Call::VolumeLs).await?;
+    let held =
+        held.items.into_iter().filter(|item| item.volumes.owner == owner && item.set_aside_from.is_none());
+    let volumes = held.flat_map(|Volumes { volumes, stack, .. }| {
+        let job = volumes.job;
+        volumes.names.into_iter().map(move |name| HeldVolume { job: job.clone(), name, stack: stack.clone() })
+    });
     Ok((jobs.items.into_iter().filter(|job| job.owner == owner).collect(), volumes.collect()))
 }
 

@@ -90,7 +90,9 @@ pub(crate) use self::{
         amounts, bounds, granted, login_removed, quota_capacity, quota_changed, quota_removed, quotas,
         token_removed, tokens, user_removed, users,
     },
-    volume::{volumes, volumes_removed},
+    volume::{
+        volumes, volumes_out_of_reach, volumes_removed, volumes_renamed, volumes_set_aside, volumes_to_remove,
+    },
     volume_files::{volume_files, volume_files_deleted},
     whatif::{more, whatif},
     why::{fit, taken_back, why, why_job, why_no_tasks},

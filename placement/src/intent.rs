@@ -20,7 +20,7 @@ use crate::{
     ids::{JobKey, NodeId, TaskKey, Uid, Version},
     image::is_same_value,
     job::{Job, Kind, Template, document::with_job_settings, update::Stage},
-    ledger::{Freeze, JobRecord, Ledger, Recoveries, Update, UpdateState},
+    ledger::{Freeze, JobRecord, Ledger, Recoveries, Update, UpdateState, Volumes},
     task::{Report, TaskSpec},
 };
 
@@ -44,6 +44,8 @@ pub struct Intent {
     /// The jobs that may need a step by the clock (`crate::timed`).
     pub(crate) timed: BTreeSet<JobKey>,
     pub recoveries: Arc<Recoveries>,
+    /// Which node has the volumes of each task.
+    pub volumes: Volumes,
 }
 
 /// A job's record and its parsed document.
@@ -113,6 +115,7 @@ impl Intent {
     fn read_cell(&mut self, ledger: &Ledger) {
         self.cell = ledger.cell.as_ref().map_or(0, |c| c.generation);
         self.applied = ledger.applied;
+        self.volumes = ledger.volumes.clone();
         (self.unheard, self.recoveries) = (ledger.unheard(), ledger.recoveries.clone());
         (self.freeze, self.thawed_ms) = (ledger.freeze.clone(), ledger.thawed_ms);
     }

@@ -48,6 +48,7 @@ mod summary;
 mod system;
 mod update;
 mod upgrade;
+mod volumes;
 mod workers;
 
 use alloc::{
@@ -96,6 +97,7 @@ pub use summary::Summary;
 pub use system::{NodeUse, SystemNodes};
 pub use update::{Update, UpdateState, UpdateStep, UpdateVerb};
 pub use upgrade::{Binary, Release, Turn, Upgrade, UpgradeState, UpgradeStep};
+pub use volumes::{VolumeChange, VolumeCopy, VolumeKey, VolumeRecord, VolumeStep, VolumeUpdate, Volumes};
 pub use workers::{Entrusted, EntrustedTask, MAX_WORKER_RESOURCES, Worker, WorkerStep};
 
 use crate::{
@@ -174,6 +176,9 @@ pub struct Ledger {
     /// Which copies of strict singletons may run.
     #[serde(default, skip_serializing_if = "Leases::is_empty")]
     pub leases: Leases,
+    /// Which node has the volumes of each task.
+    #[serde(default, skip_serializing_if = "Volumes::is_empty")]
+    pub volumes: Volumes,
     /// Added to fencing tokens, so that they go on above those of a restored cell.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub fencing_offset: u64,
@@ -239,6 +244,7 @@ impl Default for Ledger {
             thawed_ms: 0,
             recoveries: Arc::default(),
             leases: Leases::default(),
+            volumes: Volumes::default(),
             fencing_offset: 0,
             secrets: Secrets::default(),
             alerts: Arc::default(),

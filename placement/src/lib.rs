@@ -33,7 +33,7 @@ pub mod time;
 pub mod timed;
 pub mod version;
 pub mod view;
-mod volume_affinity;
+pub mod volume_affinity;
 pub mod voters;
 pub mod whatif;
 pub mod why;

@@ -157,6 +157,9 @@ pub struct IndexVolumes {
     /// Disk usage in bytes, as last measured.
     #[serde(default)]
     pub bytes: u64,
+    /// The node is moving them to another node, and will delete them or make them current again by itself.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub moving: bool,
 }
 
 /// A task that failed several times in a row on a node. The node stores the record, so that every placer knows it, and

@@ -3,6 +3,7 @@
 mod amounts;
 
 use alloc::{
+    boxed::Box,
     format,
     string::{String, ToString},
     vec::Vec,
@@ -12,7 +13,10 @@ use derive_more::Display;
 
 use self::amounts::wanted_and_left;
 pub use self::amounts::{format_amount, resource_name, shortage_text};
-use crate::{ids::Generation, image::Architecture, job::quantity::format_duration, node::ROLE};
+use crate::{
+    ids::Generation, image::Architecture, job::quantity::format_duration, node::ROLE,
+    volume_affinity::UnavailableVolume,
+};
 
 /// Previews cut the text of obstacles at this length, since they have one for each task.
 pub(crate) const MAX_SHOWN_BYTES: usize = 400;
@@ -139,6 +143,15 @@ pub enum Infeasible {
     Volume {
         volume: String,
     },
+    /// The task waits until its data is available again.
+    VolumeUnavailable(Box<UnavailableVolume>),
+    /// This volume of the task's stack belongs to another job.
+    VolumeOfOtherService {
+        volume: String,
+        job: String,
+    },
+    /// The node has not renamed the volumes yet.
+    RenamingVolumes,
     /// The present copy is not taken down, since so many tasks of the job may be down at a time, and this index is.
     DisruptionLimit {
         index: u32,
@@ -295,6 +308,14 @@ impl fmt::Display for Obstacle {
                 write!(f, "its copy {generation} on {nodes} must end first")
             }
             Infeasible::Volume { volume } => write!(f, "the data of its volume {volume} is on {nodes}"),
+            Infeasible::VolumeUnavailable(volume) => write!(f, "{volume}"),
+            Infeasible::VolumeOfOtherService { volume, job } => write!(
+                f,
+                "the stack's volume {volume} belongs to {job}: stop that job, and run the Compose file again"
+            ),
+            Infeasible::RenamingVolumes => {
+                write!(f, "{nodes} {has} not finished renaming the task's volumes")
+            }
             Infeasible::RecordingCompletion => f.write_str("its completion is being recorded"),
             Infeasible::OlderJob => write!(f, "an older job of this name has not ended on {nodes} yet"),
             Infeasible::DrainWaitsForPlace { index } => self.drain_waits(f, *index),

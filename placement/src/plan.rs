@@ -32,6 +32,7 @@ mod strict;
 pub mod system;
 mod update_in_place;
 mod update_step;
+mod volumes;
 
 use alloc::{collections::BTreeMap, string::String, sync::Arc, vec::Vec};
 

@@ -1,106 +1,243 @@
-//! Volume affinity: an index whose data is on a node may only start there.
+//! Volume affinity: a task with data starts only on the node that has the data (PROTOCOL 331).
 //!
-//! This applies until the node is removed, or is gone without a drain. After that the index starts on another node, with the
-//! newest remaining data or without any, and a remark says so. A drained node is expected to be off for a while.
+//! If that node is gone, the task waits for it. Only a user can decide otherwise: in advance with `on_node_loss = "empty"`, or
+//! later with `covey volume restore` or `covey volume start-empty`.
 
 use alloc::{
+    boxed::Box,
     format,
     string::{String, ToString},
+    vec::Vec,
 };
+use core::fmt;
+
+use serde::{Deserialize, Serialize};
 
 use crate::{
-    ids::JobKey,
-    job::{Kind, Template},
-    view::{NodeStatus, NodeView},
+    ids::NodeId,
+    job::container::{Container, STAY_VOLUME},
+    ledger::{VolumeCopy, VolumeKey, Volumes},
+    node::IndexVolumes,
+    obstacle::{Infeasible, Obstacle},
+    view::{NodeStatus, NodeView, View},
 };
 
-/// Where the volumes of an index are.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct VolumeAffinity {
-    /// Position of the only node on which it may start. None: any.
-    pub(crate) node: Option<usize>,
-    /// The name of a volume there.
-    pub(crate) volume: String,
-    /// Set if newer data is on a node that is gone. A sentence.
-    pub(crate) data_loss: Option<String>,
+/// What the placer knows about the volumes of one task.
+pub struct KnownVolumes<'a> {
+    key: &'a VolumeKey,
+    records: &'a Volumes,
+    view: &'a View,
+    /// The copies that nodes have reported, without those that have been set aside.
+    pub reported: Vec<VolumeCopy>,
 }
 
-impl VolumeAffinity {
-    /// Looks at some nodes with their positions. They must include all that have volumes of the index.
-    pub(crate) fn among<'n>(
-        nodes: impl Iterator<Item = (usize, &'n NodeView)> + Clone,
-        job: &JobKey,
-        index: u32,
-        task: &Template,
-    ) -> VolumeAffinity {
-        let (job, index) = task.container.volume_holder(job, index);
-        let job = job.to_string();
-        let held = |(at, node): (usize, &'n NodeView)| {
-            let held = node.info.as_ref()?.volumes.get(&job)?.get(&index)?;
-            // Shared volumes are all on one node, also those that do not exist yet.
-            let is_used = |name: &&String| {
-                task.container.volumes_of.is_some() || task.container.kept_volumes().any(|own| own == *name)
-            };
-            held.names
-                .iter()
-                .find(is_used)
-                .map(|name| (held.generation, node.name.as_str(), at, name.as_str()))
+/// Where a task may start, as far as its volumes are concerned.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Affinity {
+    /// It has no data yet.
+    Anywhere,
+    /// Only on this node. The obstacle explains that.
+    Node(NodeId, Obstacle),
+    /// Anywhere, without its data. The sentence tells its owner so.
+    StartEmpty(String),
+    /// Nowhere at present.
+    Wait(Obstacle),
+}
+
+/// A volume for which a task waits.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct UnavailableVolume {
+    pub key: VolumeKey,
+    /// The name of one of the task's volumes.
+    pub name: String,
+    /// The name of its node.
+    pub node: String,
+    pub cause: Unavailability,
+}
+
+/// Why a task cannot reach its volume.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Unavailability {
+    NodeGone,
+    NodeRemoved,
+    /// The node runs, but does not have the directory.
+    Missing,
+    /// The job was restored from a snapshot, and its volumes were not.
+    NotRestored,
+}
+
+/// One way to end the wait for a volume.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct WayOut {
+    pub command: String,
+    /// What the command does, or when to use it.
+    pub text: String,
+}
+
+/// What a node reports about the volumes of a task.
+pub fn reported<'a>(node: &'a NodeView, key: &VolumeKey) -> Option<&'a IndexVolumes> {
+    node.info.as_ref()?.volumes.get(&key.job.to_string())?.get(&key.index)
+}
+
+impl<'a> KnownVolumes<'a> {
+    /// `nodes` must include all nodes that report volumes of this task.
+    pub fn new(
+        key: &'a VolumeKey,
+        records: &'a Volumes,
+        view: &'a View,
+        nodes: impl IntoIterator<Item = NodeId>,
+    ) -> KnownVolumes<'a> {
+        let copy = |node| {
+            let held = reported(view.nodes.get(&node)?, key)?;
+            Some(VolumeCopy { node, generation: held.generation, names: held.names.clone() })
         };
-        let stays = task.container.volumes.iter().any(|volume| volume.stay);
-        let newest = |is_gone: bool| {
-            nodes
-                .clone()
-                .filter(|(_, node)| (node.status == NodeStatus::Gone && !node.draining && !stays) == is_gone)
-                .filter_map(held)
-                .max()
-        };
-        let (here, left) = (newest(false), newest(true));
-        let lost = left.filter(|left| here.is_none_or(|here| here.0 < left.0)).map(|(_, node, _, name)| match here {
-            Some((_, older, ..)) => {
-                format!("the newest data of its volume {name} is on {node}, which is gone; {older} has older data")
-            }
-            None => format!("its volume {name} starts empty: the data is on {node}, which is gone"),
-        });
-        let volume = here.map_or_else(String::new, |(.., name)| name.to_string());
-        VolumeAffinity { node: here.map(|(_, _, at, _)| at), volume, data_loss: lost }
+        let nodes = nodes.into_iter().filter(|node| records.new_name(key, *node).is_none());
+        KnownVolumes { key, records, view, reported: nodes.filter_map(copy).collect() }
     }
 
-    /// For a task without known data: nodes that are gone may have it, if they have never told this placer their volumes. A service
-    /// waits for such a node if it was drained.
-    pub(crate) fn among_unknown<'n>(
-        gone: impl Iterator<Item = (usize, &'n NodeView)>,
-        kind: Kind,
-        task: &Template,
-    ) -> Option<VolumeAffinity> {
-        let volume = task.container.kept_volumes().next()?.to_string();
-        let stays = task.container.volumes.iter().any(|volume| volume.stay);
-        let (at, node) =
-            gone.filter(|(_, node)| node.info.is_none()).min_by_key(|(_, node)| !node.draining)?;
-        Some(if stays || node.draining && kind == Kind::Service {
-            VolumeAffinity { node: Some(at), volume, data_loss: None }
-        } else {
-            let loss = format!("its volumes start empty: their data may be on {}, which is gone", node.name);
-            VolumeAffinity { node: None, volume, data_loss: Some(loss) }
+    /// The current copy. That is the one in the ledger, unless another node has a newer one, as it does after a move or a restore.
+    pub fn current(&self) -> Option<VolumeCopy> {
+        let newest = self.reported.iter().max_by_key(|copy| copy.generation);
+        let Some(record) = self.records.get(self.key) else { return newest.cloned() };
+        let mut recorded = record.copy.clone();
+        if let Some(seen) = self.reported_by(recorded.node) {
+            recorded.generation = recorded.generation.max(seen.generation);
+            recorded.names.extend(seen.names.iter().cloned());
+        }
+        // A machine that was removed and has joined again is a new node, with the same volumes.
+        let was_removed = !self.view.nodes.contains_key(&recorded.node);
+        let is_newer = |copy: &&VolumeCopy| was_removed || copy.generation > recorded.generation;
+        Some(newest.filter(is_newer).cloned().unwrap_or(recorded))
+    }
+
+    fn reported_by(&self, node: NodeId) -> Option<&VolumeCopy> {
+        self.reported.iter().find(|copy| copy.node == node)
+    }
+
+    /// Where a task with this container may start.
+    pub(crate) fn affinity(&self, container: &Container) -> Affinity {
+        let current = self.current();
+        if let Some(obstacle) = self.held_by_other_service(container, current.as_ref()) {
+            return Affinity::Wait(obstacle);
+        }
+        let Some(current) = current else { return Affinity::Anywhere };
+        let record = self.records.get(self.key);
+        let node = self.view.nodes.get(&current.node);
+        let node_name = node.map(|node| &node.name).or(record.map(|record| &record.node_name));
+        let node_name = node_name.cloned().unwrap_or_default();
+        let mounted = container.kept_volumes().find(|name| current.names.contains(*name));
+        let name = mounted.or(current.names.first().map(String::as_str)).or(container.kept_volumes().next());
+        let name = name.unwrap_or_default();
+        let unavailable = |name: &str, cause| UnavailableVolume {
+            key: self.key.clone(),
+            name: name.into(),
+            node: node_name.clone(),
+            cause,
+        };
+        let wait = |volume| {
+            Affinity::Wait(Obstacle::on(Infeasible::VolumeUnavailable(Box::new(volume)), &node_name))
+        };
+        // Other tasks may keep volumes in the same place, and this task cannot give those up.
+        let may_start_empty =
+            !container.waits_for_node() && current.names.iter().all(|name| container.is_cache(name));
+
+        let Some(node) = node.filter(|node| node.status != NodeStatus::Gone) else {
+            let cause = match node {
+                Some(_) => Unavailability::NodeGone,
+                None if current.node == VolumeCopy::NOT_RESTORED => Unavailability::NotRestored,
+                None => Unavailability::NodeRemoved,
+            };
+            let volume = unavailable(name, cause);
+            return match may_start_empty {
+                true => Affinity::StartEmpty(format!("it starts with empty volumes: {volume}")),
+                false => wait(volume),
+            };
+        };
+        if (node.draining || node.is_shutting_down()) && may_start_empty {
+            return Affinity::StartEmpty(format!(
+                "it starts with empty volumes: {node_name} is going out of service"
+            ));
+        }
+        if node.status == NodeStatus::Live && !record.is_some_and(|record| record.renaming) {
+            if current.names.is_empty() {
+                // A task was sent there, but has not created any volume.
+                return Affinity::Anywhere;
+            }
+            let is_there =
+                |name: &str| self.reported_by(current.node).is_some_and(|it| it.names.contains(name));
+            let mut needed = container.kept_volumes().filter(|name| !container.is_cache(name));
+            if let Some(name) = needed.find(|name| current.names.contains(*name) && !is_there(name)) {
+                return wait(unavailable(name, Unavailability::Missing));
+            }
+        }
+        Affinity::Node(current.node, Obstacle::on(Infeasible::Volume { volume: name.into() }, &node_name))
+    }
+
+    /// A volume of a stack exists only once. If another service has it, this task must not create a second, empty one.
+    fn held_by_other_service(&self, container: &Container, own: Option<&VolumeCopy>) -> Option<Obstacle> {
+        container.stack_of_volumes()?;
+        let is_new = |name: &&str| own.is_none_or(|own| !own.names.contains(*name));
+        let mut others = self
+            .records
+            .of_owner(&self.key.job.owner)
+            .filter(|(key, record)| key.job != self.key.job && record.stack == container.stack);
+        others.find_map(|(holder, record)| {
+            let name =
+                container.stack_volumes().filter(is_new).find(|name| record.copy.names.contains(*name))?;
+            let reason =
+                Infeasible::VolumeOfOtherService { volume: name.into(), job: holder.job.name.clone() };
+            Some(Obstacle::on(reason, &record.node_name))
         })
     }
+}
 
-    /// For a task whose data is on `home`, and which may have run elsewhere since: the remark if a node that is gone has never told
-    /// this placer its volumes.
-    pub(crate) fn possible_loss<'n>(
-        &self,
-        mut gone: impl Iterator<Item = &'n NodeView>,
-        home: &str,
-        task: &Template,
-    ) -> Option<String> {
-        let stays = task.container.volumes.iter().any(|volume| volume.stay);
-        let (volume, other) = (&self.volume, &gone.find(|node| !stays && node.info.is_none())?.name);
-        Some(format!(
-            "its volume {volume} has the data of {home}; newer data may be on {other}, which is gone"
-        ))
+impl UnavailableVolume {
+    /// What a user can do, the safest way first.
+    pub fn ways_out(&self) -> Vec<WayOut> {
+        let UnavailableVolume { key, node, .. } = self;
+        let way = |command: String, text: String| WayOut { command, text };
+        let wait = match self.cause {
+            Unavailability::NodeGone => Some(way(
+                format!("covey events --about {node}"),
+                format!("wait for {node}, or start it again: the task then continues with its data"),
+            )),
+            Unavailability::Missing => Some(way(
+                "covey volume ls".into(),
+                format!("check that the disk with the volumes of {node} is mounted: the task then continues"),
+            )),
+            Unavailability::NodeRemoved | Unavailability::NotRestored => None,
+        };
+        let restore = way(
+            format!("covey volume restore {key}"),
+            "restores the last backup; what was written since then is not in it".into(),
+        );
+        let start_empty = way(
+            format!("covey volume start-empty {key}"),
+            match self.cause {
+                Unavailability::NodeGone => {
+                    format!("starts without the data, which {node} keeps under another name")
+                }
+                _ => "starts without the data".into(),
+            },
+        );
+        let can_have_backup = self.name != STAY_VOLUME;
+        wait.into_iter().chain(can_have_backup.then_some(restore)).chain([start_empty]).collect()
     }
+}
 
-    /// Whether no node is known to have the data.
-    pub(crate) fn is_unknown(&self) -> bool {
-        self.node.is_none() && self.data_loss.is_none()
+impl fmt::Display for UnavailableVolume {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let node = &self.node;
+        match self.name.as_str() {
+            STAY_VOLUME => f.write_str("its data")?,
+            name => write!(f, "its volume {name}")?,
+        }
+        match self.cause {
+            Unavailability::NodeGone => write!(f, " is on {node}, which is gone"),
+            Unavailability::NodeRemoved => write!(f, " is on {node}, which was removed from the cell"),
+            Unavailability::Missing => write!(f, " is missing on {node}"),
+            Unavailability::NotRestored => f.write_str(" has not been restored"),
+        }
     }
 }

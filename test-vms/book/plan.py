@@ -105,11 +105,14 @@ BEFORE = {
     r"^sql\.md: covey export cell": [("", "covey export cell --at 15s -o then --json | jq -e '.tasks > 0'")],
     r"^singletons\.md: covey stop --here": [("", "covey run web.toml --set count=3 --set 'require=[\"node=n1\"]' --wait")],
     r"^volumes\.md: covey volume ls": [("", "covey run db.toml --set 'require=[\"node=n2\"]' --wait")],
-    r"^volumes\.md: covey volume rm db/0/data": [("", "covey stop db/0")],
-    r"^volumes\.md: covey stop db/0": [("", "covey restart db/0 && covey run db.toml --set 'require=[\"node=n2\"]' --wait")],
-    r"^backups\.md: covey run db": [("", "covey volume rm db/0 || true")],
+    r"^volumes\.md: covey stop db/0": [
+        ("", "covey stop db/0 && covey volume start-empty db/0 && covey restart db/0"),
+        ("", "covey run db.toml --set 'require=[\"node=n1\"]' --wait && covey volume ls | grep '^db/0'"),
+    ],
+    r"^volumes\.md: covey restart db/0": [("", "covey volume rm db-old-2/0 --yes")],
+    r"^backups\.md: covey run db": [("", "covey volume rm db/0 --yes || true")],
     r"^backups\.md: covey volume store set": [("", "mkdir -p store && echo correct horse > password")],
-    r"^backups\.md: covey volume restore db/0 --on": [("", "covey stop db && (covey volume rm db/0 || covey volume ls | grep 'no volumes')")],
+    r"^backups\.md: covey volume restore db/0 --on": [("", "covey stop db && (covey volume rm db/0 --yes || covey volume ls | grep 'no volumes')")],
     r"^configurations\.md: covey render web.star": [("", "covey label n1 zone=a")],
     r"^users\.md: covey grant robot": [("me", "covey login --node n1 --token $(covey token --role user --name robot --socket /run/covey/agent.sock) --context robot")],
     r"^images\.md: covey image pull": [

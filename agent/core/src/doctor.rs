@@ -15,6 +15,7 @@ mod reported;
 mod rotation;
 mod services;
 mod upgrade;
+mod volumes;
 pub mod voter_loss;
 mod voters;
 pub mod workers;
@@ -139,6 +140,7 @@ pub fn diagnose(facts: &CellFacts) -> Vec<Finding> {
     found.extend(node::versions(facts.examined.values().map(|node| (&*node.name, &*node.version))));
     node::warnings(facts, &mut found);
     brake::brake(facts, &mut found);
+    volumes::unavailable(facts, &mut found);
     recovery::recovery(facts, &mut found);
     memory::killed(facts, &mut found);
     found.extend(facts.examined.values().filter_map(|node| backups::missed(node, facts.now_ms)));

@@ -29,6 +29,7 @@ mod session;
 mod strict;
 mod timeouts;
 mod update_status;
+mod volumes;
 mod workers;
 
 use std::{
@@ -176,6 +177,7 @@ struct Active {
     losses: brake::Losses,
     returns: rebalance::Returns,
     singletons: strict::Singletons,
+    volumes: volumes::VolumeBookkeeping,
     workers: workers::Workers,
     /// The actions of the events that are being handled.
     out: Vec<PlacerAction>,
@@ -257,6 +259,8 @@ impl PlacerCore {
         (active.view.now_ms, active.view.wall_ms) = (now.mono_ms, now.wall_ms);
         let is_due = active.expire(now) | active.update_leases(now);
         let is_due = active.review_workers(now, is_due || effect == Effect::Replan) | is_due;
+        active.volumes.has_news |= is_due;
+        let is_due = active.release_held_offers() | is_due;
         let effect = if is_due { Effect::Replan } else { effect };
         if effect == Effect::Replan {
             active.replan(now);
@@ -266,6 +270,7 @@ impl PlacerCore {
         active.propose_timed(now);
         active.mark_rebalancing(now);
         active.share_services(now);
+        active.record_volumes(now);
         active.entrust(now);
         if effect != Effect::Nothing {
             active.out.push(PlacerAction::ViewChanged);
@@ -319,6 +324,8 @@ impl Active {
     fn apply_ledger(&mut self, ledger: Arc<Ledger>, now: Now) {
         let changed = self.intent.update(&self.ledger, &ledger);
         changed.iter().for_each(|job| self.planner.job_changed(job));
+        self.volumes.has_news |= ledger.volumes.differs_from(&self.ledger.volumes)
+            || !changed.is_empty() && !ledger.volumes.is_empty();
         self.config.lost_after_ms = ledger.settings.lost_after_ms;
         self.apply_roster(&ledger, now);
         self.apply_upgrade(&ledger);

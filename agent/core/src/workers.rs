@@ -8,7 +8,7 @@ use placement::{
     ids::{JobKey, NodeId},
     image::ARCH,
     job::Band,
-    ledger::{Entrusted, Ledger, MAX_WORKER_RESOURCES, Member, Worker},
+    ledger::{Entrusted, Ledger, MAX_WORKER_RESOURCES, Member, VolumeKey, Volumes, Worker},
     node::{Allocations, NodeFinding, NodeInfo, Severity},
     resources::{CPU, MEMORY, Resources},
     task::Report,
@@ -35,6 +35,7 @@ pub struct Belief {
     id: NodeId,
     member: Member,
     entrusted: Arc<Entrusted>,
+    volumes: Volumes,
     applied: u64,
 }
 
@@ -43,7 +44,13 @@ impl Belief {
     pub fn new(ledger: &Ledger, id: NodeId) -> Belief {
         let unknown = || Member { name: id.to_string(), ..Member::default() };
         let member = ledger.roster.get(&id).cloned().unwrap_or_else(unknown);
-        Belief { id, member, entrusted: ledger.entrusted_to(id), applied: ledger.applied }
+        Belief {
+            id,
+            member,
+            entrusted: ledger.entrusted_to(id),
+            volumes: ledger.volumes.clone(),
+            applied: ledger.applied,
+        }
     }
 
     /// Whether the copy was offered to this worker.
@@ -99,8 +106,15 @@ impl Belief {
         // A claim to have the volumes of an index would bring its task here.
         info.volumes.retain(|job, indexes| {
             indexes.retain(|index, held| {
-                let newest = self.entrusted.volumes.get(job).and_then(|indexes| indexes.get(index));
-                newest.inspect(|newest| held.generation = held.generation.min(**newest)).is_some()
+                let entrusted = self.entrusted.volumes.get(job).and_then(|indexes| indexes.get(index));
+                // Volumes that were renamed have a name for which no task was entrusted.
+                let record = VolumeKey::reported(job, *index).and_then(|key| self.volumes.get(&key));
+                let recorded =
+                    record.filter(|record| record.copy.node == self.id).map(|record| &record.copy.generation);
+                entrusted
+                    .max(recorded)
+                    .inspect(|newest| held.generation = held.generation.min(**newest))
+                    .is_some()
             });
             !indexes.is_empty()
         });
@@ -177,6 +191,7 @@ impl Belief {
     fn diagnosis(&self, said: &mut NodeDiagnosis) {
         (said.node, said.name) = (self.id, self.member.name.clone());
         (said.voter, said.is_placer, said.newer_copy, said.brake) = Default::default();
+        said.unavailable_volumes.clear();
         (said.not_reporting, said.held_jobs, said.missed_backups) = Default::default();
         said.applied = said.applied.min(self.applied);
         said.capacity =

@@ -166,8 +166,14 @@ fn start_storage(supervisor: &Supervisor, services: &Services, config: &Config) 
     supervisor.spawn("image pruning", images::collect_garbage(images(), config.collect, logs, retained));
     supervisor.spawn("image reports", images::report(images(), node.clone()));
     supervisor.spawn("volume reports", volumes::report(volumes(), node.clone()));
-    let expired = volumes::remove_expired(volumes(), bundles(), cell.clone(), journal.clone());
-    supervisor.spawn("volume removal", expired);
+    let renamer = volumes::Renamer {
+        volumes: volumes(),
+        bundles: bundles(),
+        cell: cell.clone(),
+        node: node.clone(),
+        journal: journal.clone(),
+    };
+    supervisor.spawn("volume renames", renamer.run());
     let unused = anonymous::remove_unused(storage.anonymous.clone(), bundles(), node.clone());
     supervisor.spawn("anonymous volumes", unused);
     supervisor.spawn("secrets", containers.clone().watch_secrets(node.clone()));

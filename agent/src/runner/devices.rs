@@ -81,6 +81,9 @@ pub(super) fn of(
     let has_paths = binds.iter().all(|bind| bind.kind != BindKind::Host || bind.source.exists());
     let stays = start.spec.container.volumes.iter().any(|volume| volume.stay) && has_paths;
     if start.spec.container.kept_volumes().next().is_some() {
+        let key = start.spec.container.volume_key(&start.spec.job, start.run.key.index);
+        let cell = &containers.cell;
+        volumes.check_start(&cell.state(), cell.me(), &key, &start.spec.container).map_err(transient)?;
         let mut marked = volumes.mark_used(&job, index, start.run.generation);
         if stays && volumes.has_room_for(&job, index, STAY_VOLUME) {
             marked = marked.and_then(|()| fs::create_dir_all(volumes.path(&job, index, STAY_VOLUME)));

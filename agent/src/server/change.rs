@@ -13,6 +13,7 @@ use placement::{
     job::{Job, document::MAX_JOB_TASKS, name::is_label},
     ledger::{
         Command, Expect, JobRecord, Ledger, Origin, Refusal, RequestStamp, RunTime, Submission, UpdateVerb,
+        VolumeKey,
     },
 };
 use serde_json::{Value, json};
@@ -94,6 +95,9 @@ async fn execute(cx: &Context<'_>, call: &ChangeCall) -> Decided {
         ChangeCall::Rotate(call) => super::rotation::change(cx, *call).await,
         ChangeCall::SetSecret { secret, value, by_run } => secret::set(cx, key(secret), value, *by_run).await,
         ChangeCall::RemoveSecret { secret } => secret::remove(cx, key(secret)).await,
+        ChangeCall::Volume { job, index, change } => {
+            super::volume::change(cx, VolumeKey { job: key(job), index: *index }, change).await
+        }
         ChangeCall::Backup(change) => super::backups::store::change(cx, change).await,
         ChangeCall::SetAlerts { owner, document } => alerts::set(cx, owner.as_ref(), document).await,
         ChangeCall::RemoveRule { rule } => alerts::remove_rule(cx, key(rule)).await,
@@ -313,6 +317,7 @@ async fn change(cx: &Context<'_>, command: Command, key: JobKey, kind: &str, tex
         Command::Stop { index, .. } | Command::Restart { index, .. } => *index,
         _ => None,
     };
+    let ends_job = matches!(command, Command::Stop { index: None, .. } | Command::Delete { .. });
     let text = format!("{by} {text}{}", cx.remark());
     let (done, changed) = cx.propose(command).await?;
     if changed {
@@ -320,7 +325,9 @@ async fn change(cx: &Context<'_>, command: Command, key: JobKey, kind: &str, tex
     }
     let version = done.map(|(_, version)| version.number);
     let scheduled = has_schedule(cx.services, &key);
-    Ok(json!(Changed { name: key.name, owner: key.owner, version, scheduled, changed }))
+    let keeps_volumes =
+        ends_job && cx.ledger().volumes.of_job(&key).any(|(_, record)| !record.copy.names.is_empty());
+    Ok(json!(Changed { name: key.name, owner: key.owner, version, scheduled, keeps_volumes, changed }))
 }
 
 async fn scale(cx: &Context<'_>, job: JobKey, count: u32, read: Option<ReadVersion>) -> Decided {
@@ -347,7 +354,7 @@ async fn trigger(cx: &Context<'_>, job: JobKey) -> Decided {
     let run = run.unwrap_or(job);
     cx.record(of_job("triggered", &run, format!("{} started it", cx.stamp.principal.name())));
     let version = done.map(|(_, version)| version.number);
-    Ok(json!(Changed { name: run.name, owner: run.owner, version, scheduled: false, changed }))
+    Ok(json!(Changed { name: run.name, owner: run.owner, version, changed, ..Changed::default() }))
 }
 
 #[cfg(test)]

@@ -42,6 +42,8 @@ const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(4);
 pub(super) const MAX_PINGED_NODES: usize = 32;
 /// Maximum number of jobs with held tasks that are named.
 const MAX_HELD_JOBS: usize = 1_000;
+/// Maximum number of unavailable volumes that are named. `covey why` counts all of them.
+const MAX_UNAVAILABLE_VOLUMES: usize = 10;
 
 /// The findings of all nodes, as a `Doctor` document.
 pub(super) async fn doctor(services: &Services) -> Value {
@@ -145,6 +147,10 @@ pub(super) async fn examine_with(
     });
     let silent = silent.await.flatten();
     let brake = services.placer.read(|core| core.brake()).await.flatten();
+    let unavailable_volumes = services
+        .placer
+        .read(|core| core.unavailable_volumes().into_iter().take(MAX_UNAVAILABLE_VOLUMES).cloned().collect());
+    let unavailable_volumes = unavailable_volumes.await.unwrap_or_default();
     let held_jobs = super::recover::held_jobs(services).await.into_keys().take(MAX_HELD_JOBS).collect();
     let orphans = orphans::list(services.containers.tree.clone()).await;
     let mut peers: Vec<Reachability> = Vec::new();
@@ -177,6 +183,7 @@ pub(super) async fn examine_with(
         certificate_ends_ms: certificate.map(|(_, until)| until),
         not_reporting: silent.unwrap_or_default(),
         brake,
+        unavailable_volumes,
         held_jobs,
         warnings: services.journal.warnings(),
         oom_killed,

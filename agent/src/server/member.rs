@@ -110,7 +110,12 @@ pub(super) async fn remove(cx: &Context<'_>, node: &str, leaves: bool, force: bo
         Ok(id) => id,
         // A retry of a request that was already executed.
         Err(_) if matches!(cx.ledger().previous_answer(&cx.stamp), Some(Answer::Done { .. })) => {
-            return Ok(json!(Removed { id: None, name: node.to_owned(), changed: true, had_key: false }));
+            return Ok(json!(Removed {
+                id: None,
+                name: node.to_owned(),
+                changed: true,
+                ..Removed::default()
+            }));
         }
         Err(refusal) => return Err(refusal.into()),
     };
@@ -141,7 +146,8 @@ pub(super) async fn remove(cx: &Context<'_>, node: &str, leaves: bool, force: bo
     let proof = signer.and_then(|authority| authority.prove_removal(id).ok());
     let event = of_node("node_removed", &name, format!("{by} removed the node {name} ({id}) from the cell"));
     let changed = cx.commit(Command::Remove { node: id, proof }, event).await?;
-    Ok(json!(Removed { id: Some(id), name, changed, had_key }))
+    let volumes = cx.ledger().tasks_with_volumes_on(id);
+    Ok(json!(Removed { id: Some(id), name, changed, had_key, volumes }))
 }
 
 /// Whether a node has the key of the cell's authority now. One that is leaving may have given up its vote a moment ago.

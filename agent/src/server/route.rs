@@ -66,9 +66,11 @@ async fn answer(cx: &Context<'_>, client: &super::Caller, out: &mut Out) -> Answ
             out.item(json!(images.login(&registry, Login { user, password }).await?)).await
         }
         Call::ImageLogout { registry } => out.item(json!(images.logout(&registry).await?)).await,
-        Call::VolumeRm { job, index, name, on } => {
+        Call::VolumeLs => out.item(removed::noted(&services.identity, json!(volume::list(cx).await?))).await,
+        Call::VolumeRm { job, index, name, on, dry_run } => {
             let of = VolumeSelector { job: key(job), index, name };
-            out.item(volume::remove(cx, of, on.as_deref()).await?).await
+            let removal = volume::Removal::find(cx, of, on.as_deref()).await?;
+            out.item(json!(if dry_run { removal.preview() } else { removal.carry_out().await? })).await
         }
         Call::Advise { job, risk, enough_ms } => {
             let wish = AdviceOptions { max_risk: risk.clamp(0.0, 1.0), min_history_ms: enough_ms };

@@ -1,19 +1,23 @@
-//! `covey volume rm`: asks all nodes that have volumes of an index whether they can be removed, then removes
-//! them.
+//! Requests about volumes. This file has `covey volume rm`: it asks all nodes that have volumes of an index whether they can be
+//! removed, and then removes them.
 
-use std::time::Duration;
+mod list;
+mod records;
+
+use std::{collections::BTreeSet, time::Duration};
 
 use host::clock;
 use placement::{
-    ids::{JobKey, NodeId},
-    ledger::Refusal,
+    ids::NodeId,
+    ledger::{Refusal, VolumeKey},
 };
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::{
     task::spawn_blocking,
     time::{Instant, sleep},
 };
 use wire::{
+    Call, ChangeCall, JobName, VolumeChange,
     documents::{
         Coverage,
         volume::{NodeVolumesRemoved, VolumesRemoved},
@@ -21,7 +25,8 @@ use wire::{
     peer_request::{PeerRequest, PeerResponse, VolumeList, VolumeSelector},
 };
 
-use super::{Context, Services, failed, invalid, member::find};
+pub(super) use self::{list::list, records::change};
+use super::{Context, Services, failed, invalid, leave::part_id, member::find, no_quorum};
 use crate::{api, journal::of_job};
 
 /// Timeouts for a node to find the volumes, and to delete them. A volume can contain much data.
@@ -38,51 +43,149 @@ struct Answers {
     missing: Vec<(String, String)>,
 }
 
-/// Removes volumes of an index. `on`: only on that node.
-pub(super) async fn remove(cx: &Context<'_>, of: VolumeSelector, on: Option<&str>) -> Result<Value, Refusal> {
-    let ledger = cx.ledger();
-    let nodes: Vec<NodeId> = match on {
-        Some(name) => vec![find(&ledger, name)?],
-        None => ledger.roster.keys().copied().collect(),
-    };
-    // No node removes anything until all nodes were queried.
-    let is_stopped =
-        ledger.jobs.get(&of.job).is_none_or(|job| job.stopped || job.stopped_indexes.contains(&of.index));
-    let until = Instant::now() + if is_stopped { STOP_TIMEOUT } else { Duration::ZERO };
-    let looked = loop {
-        match ask(cx.services, nodes.clone(), &of, false).await {
-            Err(in_use) if in_use.code == "conflict" && Instant::now() < until => {
-                sleep(STOP_CHECK_INTERVAL).await
-            }
-            looked => break looked?,
+/// Volumes that can be deleted: their nodes answer, and no task uses them.
+pub(super) struct Removal<'a> {
+    cx: &'a Context<'a>,
+    of: VolumeSelector,
+    answers: Answers,
+    /// The node and the volumes that the ledger has to forget. The node may not have them any more.
+    recorded: Option<(NodeId, BTreeSet<String>)>,
+}
+
+impl<'a> Removal<'a> {
+    /// Finds the volumes on all nodes, or only on the node `on`. Changes nothing.
+    ///
+    /// # Errors
+    /// There are none, a task uses them, or their node does not answer.
+    pub(super) async fn find(
+        cx: &'a Context<'a>,
+        of: VolumeSelector,
+        on: Option<&str>,
+    ) -> Result<Removal<'a>, Refusal> {
+        if cx.cell.placer().is_none() {
+            return Err(no_quorum("no placer answers, so the deletion could not be recorded".into()));
         }
-    };
-    let have: Vec<NodeId> =
-        looked.found.iter().filter(|(_, found)| !found.names.is_empty()).map(|(node, _)| *node).collect();
-    if have.is_empty() {
-        return Err(nothing(&of, on, &looked.missing));
+        cx.cell.catch_up().await;
+        let ledger = cx.ledger();
+        let key = VolumeKey { job: of.job.clone(), index: of.index };
+        let only = on.map(|name| find(&ledger, name)).transpose()?;
+        let is_selected = |node: &NodeId| only.is_none_or(|only| only == *node);
+        // What such a node has under this name is the data that was set aside.
+        let is_renaming = |node: &NodeId| ledger.volumes.new_name(&key, *node).is_some();
+        let nodes: Vec<NodeId> =
+            ledger.roster.keys().copied().filter(|node| is_selected(node) && !is_renaming(node)).collect();
+
+        let until = Instant::now() + if ledger.needs_volumes(&key) { Duration::ZERO } else { STOP_TIMEOUT };
+        let mut answers = loop {
+            match ask(cx.services, nodes.clone(), &of, false).await {
+                Err(in_use) if in_use.code == "conflict" && Instant::now() < until => {
+                    sleep(STOP_CHECK_INTERVAL).await
+                }
+                answers => break answers?,
+            }
+        };
+        answers.found.retain(|(_, found)| !found.names.is_empty());
+
+        let mut recorded = None;
+        if let Some(record) = ledger.volumes.get(&key).filter(|record| is_selected(&record.copy.node)) {
+            let node = &record.node_name;
+            if let Some((_, why)) = answers.missing.iter().find(|(silent, _)| silent == node) {
+                let message =
+                    format!("cannot reach {node}, which has {} ({why}); nothing was deleted", shown(&of));
+                let hint = format!(
+                    "repeat the command when {node} is back. To run the task without its data: covey volume start-empty {key}"
+                );
+                return Err(Refusal::new("unreachable", message, Some(&hint)));
+            }
+            if record.renaming && ledger.roster.contains_key(&record.copy.node) {
+                let message = format_args!("{node} is still renaming the volumes of {key}");
+                return Err(Refusal::conflict(message, "repeat the command in a moment"));
+            }
+            let mut names = record.copy.names.clone();
+            names.retain(|name| of.name.as_ref().is_none_or(|selected| selected == name));
+            recorded = (!names.is_empty()).then_some((record.copy.node, names));
+        }
+        if answers.found.is_empty() && recorded.is_none() {
+            return Err(nothing(&of, on, &answers.missing));
+        }
+        Ok(Removal { cx, of, answers, recorded })
     }
-    let done = ask(cx.services, have, &of, true).await?;
-    if let (true, Some((node, why))) = (done.found.is_empty(), done.missing.first()) {
-        let message = format!("it is not known whether {} was removed: {node}: {why}", shown(&of));
-        let hint = Some("covey volume ls shows what is left; repeat the command to delete it");
-        return Err(Refusal::new("unreachable", message, hint));
+
+    /// What [`Self::carry_out`] would delete.
+    pub(super) fn preview(self) -> VolumesRemoved {
+        self.document(false)
     }
-    let mut items = Vec::new();
-    for (node, VolumeList { names, bytes }) in done.found {
-        let node = cx.cell.name(node);
-        let text = format!("{} removed {} from {node}", cx.stamp.principal.name(), names.join(", "));
-        cx.record(of_job("volume_removed", &of.job, text));
-        items.push(NodeVolumesRemoved { node, names, freed_bytes: bytes });
+
+    /// Deletes the volumes on their nodes, and then their record.
+    pub(super) async fn carry_out(mut self) -> Result<VolumesRemoved, Refusal> {
+        let cx = self.cx;
+        let nodes = self.answers.found.iter().map(|(node, _)| *node).collect();
+        let done = ask(cx.services, nodes, &self.of, true).await?;
+        for (node, found) in &done.found {
+            let names = found.names.join(", ");
+            let text = format!("{} removed {names} from {}", cx.stamp.principal.name(), cx.cell.name(*node));
+            cx.record(of_job("volume_removed", &self.of.job, text));
+        }
+        if let Some((node, why)) = done.missing.first() {
+            let message = format!("it is not known whether {} was removed: {node}: {why}", shown(&self.of));
+            let hint = Some("covey volume ls shows what is left; repeat the command to delete it");
+            return Err(Refusal::new("unreachable", message, hint));
+        }
+        self.answers.found = done.found;
+        for (node, found) in self.by_node() {
+            self.forget(node, found.names.into_iter().collect()).await?;
+        }
+        Ok(self.document(true))
     }
-    let freed_bytes: u64 = items.iter().map(|item| item.freed_bytes).sum();
-    let mut missing: Vec<String> =
-        looked.missing.into_iter().chain(done.missing).map(|(node, _)| node).collect();
-    missing.sort();
-    let changed = freed_bytes > 0 || items.iter().any(|item| !item.names.is_empty());
-    let list = api::list(clock::now().wall_ms, Coverage::without(missing), items);
-    let VolumeSelector { job: JobKey { owner, name: job }, index, .. } = of;
-    Ok(json!(VolumesRemoved { list, job, owner, index, changed, freed_bytes }))
+
+    /// What the nodes have, and what only the ledger has.
+    fn by_node(&self) -> Vec<(NodeId, VolumeList)> {
+        let mut all = self.answers.found.clone();
+        let Some((node, recorded)) = &self.recorded else { return all };
+        match all.iter_mut().find(|(other, _)| other == node) {
+            Some((_, found)) => {
+                found.names = recorded
+                    .iter()
+                    .chain(&found.names)
+                    .cloned()
+                    .collect::<BTreeSet<_>>()
+                    .into_iter()
+                    .collect()
+            }
+            None => all.push((*node, VolumeList { names: recorded.iter().cloned().collect(), bytes: 0 })),
+        }
+        all
+    }
+
+    async fn forget(&self, node: NodeId, names: BTreeSet<String>) -> Result<(), Refusal> {
+        let job = JobName { owner: Some(self.of.job.owner.clone()), name: self.of.job.name.clone() };
+        let call =
+            ChangeCall::Volume { job, index: self.of.index, change: VolumeChange::Deleted { node, names } };
+        let mut own = self.cx.with_call(Call::Change(call.clone()));
+        own.stamp.id = part_id(&self.cx.stamp.id, &format!("deleted-{}-{node}", self.of.job.name));
+        own.forwarded.request.id = own.stamp.id.clone();
+        super::change::submit(&own, &call).await.map(drop)
+    }
+
+    fn document(&self, changed: bool) -> VolumesRemoved {
+        let item = |(node, found): (NodeId, VolumeList)| NodeVolumesRemoved {
+            node: self.cx.cell.name(node),
+            names: found.names,
+            freed_bytes: found.bytes,
+        };
+        let items: Vec<_> = self.by_node().into_iter().map(item).collect();
+        let freed_bytes = items.iter().map(|item| item.freed_bytes).sum();
+        let mut missing: Vec<String> = self.answers.missing.iter().map(|(node, _)| node.clone()).collect();
+        missing.sort();
+        VolumesRemoved {
+            list: api::list(clock::now().wall_ms, Coverage::without(missing), items),
+            job: self.of.job.name.clone(),
+            owner: self.of.job.owner.clone(),
+            index: self.of.index,
+            changed,
+            freed_bytes,
+        }
+    }
 }
 
 /// Queries the given nodes, including this node.
@@ -151,9 +254,7 @@ pub(super) async fn here(
         let task = format!("{}/{}", of.job, of.index);
         let them = if of.name.is_some() { "it" } else { "them" };
         let message = format!("{task} uses {them} on {node} ({how})");
-        let hint = format!(
-            "covey stop {task} ends the task, within its grace period; --on NODE removes what another node has of it"
-        );
+        let hint = format!("stop the task first: covey stop {task}");
         return Err(Refusal { code: "conflict".into(), message, hint: Some(hint) });
     }
     if remove {
@@ -179,6 +280,6 @@ fn nothing(of: &VolumeSelector, on: Option<&str>, missing: &[(String, String)]) 
     }
     let silent: Vec<String> = missing.iter().map(|(node, why)| format!("{node}: {why}")).collect();
     let message = format!("{what} of {job}/{index} on the nodes that answer ({})", silent.join("; "));
-    let hint = "repeat it when all nodes answer; `covey node rm NODE` forgets one that never returns, with its volumes";
+    let hint = "repeat the command when all nodes answer";
     Refusal::new("unreachable", message, Some(hint))
 }

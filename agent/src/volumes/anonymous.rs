@@ -22,7 +22,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{encode_component, retention::mounted_sources, subdirectories};
+use super::{encode_component, mounted_sources, subdirectories};
 use crate::node_handle::NodeHandle;
 
 /// Time between two checks: at most, and at least. After the end of a run its record still exists for a moment.
@@ -143,6 +143,8 @@ mod tests {
             stay: false,
             no_links: false,
             read_only: false,
+            of_stack: false,
+            on_node_loss: Default::default(),
         };
         assert_eq!(of(&["/data/", "/data", "/var//log"], &[]), ["/data", "/var/log"]);
         assert_eq!(of(&["data", "/", "", "/a/../b", "/proc/x", "/dev", "/nul\0"], &[]), [""; 0]);

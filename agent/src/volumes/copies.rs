@@ -75,7 +75,6 @@ impl Volumes {
         write_json(&new.join(LAST_USE_FILE), &LastUse { generation })?;
         File::open(new)?.sync_all()?;
         private_files::create_directory(&dir)?;
-        let _ = fs::remove_file(self.job_dir(job).join(super::ENDED_FILE));
         renameat2(None, new, None, &dir, RenameFlags::RENAME_EXCHANGE)?;
         // The directories of the job and of its owner may be new too.
         dir.ancestors().skip(1).take(3).try_for_each(|parent| File::open(parent)?.sync_all())

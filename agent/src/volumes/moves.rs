@@ -26,6 +26,11 @@ impl Volumes {
         self.root.join(MOVES_DIR).join(relative_path(job, index).replace('/', "."))
     }
 
+    /// Whether this node is the source of an unfinished move.
+    pub(super) fn is_moving(&self, job: &JobKey, index: u32) -> bool {
+        self.move_path(job, index).exists()
+    }
+
     /// Stores the state of a move, so that it survives a power cut.
     pub(crate) fn write_move(&self, job: &JobKey, index: u32, state: &impl Serialize) -> io::Result<()> {
         let dir = self.root.join(MOVES_DIR);
@@ -34,11 +39,14 @@ impl Volumes {
             File::open(&self.root)?.sync_all()?;
         }
         write_json(&self.move_path(job, index), state)?;
+        self.request_report();
         File::open(dir)?.sync_all()
     }
 
     pub(crate) fn delete_move(&self, job: &JobKey, index: u32) -> io::Result<()> {
-        match fs::remove_file(self.move_path(job, index)) {
+        let removed = fs::remove_file(self.move_path(job, index));
+        self.request_report();
+        match removed {
             Err(why) if why.kind() == ErrorKind::NotFound => Ok(()),
             removed => removed.and_then(|()| File::open(self.root.join(MOVES_DIR))?.sync_all()),
         }

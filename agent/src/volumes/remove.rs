@@ -30,7 +30,7 @@ impl Volumes {
 
     /// Whether a container has mounted one of them.
     pub fn are_mounted(&self, job: &JobKey, index: u32, name: Option<&str>, bundles: &Path) -> bool {
-        let mounted = super::retention::mounted_sources(bundles);
+        let mounted = super::mounted_sources(bundles);
         self.dirs(job, index, name).iter().any(|(_, dir)| mounted.contains(dir))
     }
 

@@ -60,10 +60,29 @@ pub struct Input {
 pub struct Facts {
     /// By the name in the file.
     pub images: BTreeMap<String, ImageFacts>,
-    /// The owner's volumes: job and name.
-    pub volumes: BTreeSet<(String, String)>,
+    /// The owner's volumes, without those that were set aside.
+    pub volumes: Vec<HeldVolume>,
     /// The jobs of the owner's other stacks. They are needed only if [`Stack::has_node_paths`].
     pub other_jobs: Vec<OtherJob>,
+}
+
+/// A volume that exists in the cell.
+#[derive(Debug, Clone, Default)]
+pub struct HeldVolume {
+    pub job: String,
+    pub name: String,
+    /// The stack to which it belongs. `None` also for a volume that was restored before its job has run.
+    pub stack: Option<String>,
+}
+
+/// A job that is no longer in the files, and whose volumes a service takes over.
+#[derive(Debug, Clone, Default)]
+pub struct Predecessor {
+    pub job: String,
+    /// The job that gets the volumes.
+    pub successor: String,
+    /// It has no volume of the stack, only the mark of the node with its paths. The placer does not hand that over by itself.
+    pub has_only_paths: bool,
 }
 
 /// A job of another stack of the same owner.
@@ -78,9 +97,12 @@ pub struct OtherJob {
 
 impl Facts {
     /// The volumes of the jobs of a stack.
-    fn volumes_of<'a>(&'a self, stack: &str) -> impl Iterator<Item = &'a (String, String)> + use<'a> {
+    fn volumes_of<'a>(&'a self, stack: &'a str) -> impl Iterator<Item = &'a HeldVolume> {
         let prefix = format!("{stack}-");
-        self.volumes.iter().filter(move |(job, _)| job.starts_with(&prefix))
+        self.volumes.iter().filter(move |held| match &held.stack {
+            Some(other) => other == stack,
+            None => held.job.starts_with(&prefix),
+        })
     }
 }
 
@@ -101,6 +123,8 @@ pub struct Stack {
     pub jobs: Vec<Job>,
     /// To be set before the jobs run, by name.
     pub secrets: BTreeMap<String, Vec<u8>>,
+    /// These jobs must end before their successors can start.
+    pub predecessors: Vec<Predecessor>,
     /// What covey does otherwise than Compose, or not at all.
     pub notes: Vec<Message>,
 }

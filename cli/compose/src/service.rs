@@ -32,6 +32,7 @@ pub(crate) struct Project<'a> {
     pub(crate) secrets: BTreeMap<String, Vec<u8>>,
     /// Of the files in all jobs.
     pub(crate) sent_bytes: usize,
+    pub(crate) predecessors: Vec<crate::Predecessor>,
 }
 
 /// A service, and what has become of it so far.

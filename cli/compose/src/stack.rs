@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::json;
 
 use crate::{
-    Disk, Facts, Input, Job, Stack,
+    Disk, Facts, Input, Job, Predecessor, Stack,
     load::{MAX_SERVICES, PROJECT_NAME, load},
     message::{Message, Result},
     paths::{self, NodePath, STAY_VOLUME, shared_path},
@@ -25,7 +25,17 @@ pub fn convert(input: &Input, disk: &dyn Disk, facts: &Facts) -> Result<Stack, V
     let (top, variables) = load(input, disk).map_err(|error| vec![error])?;
     let name = variables.values.get(PROJECT_NAME).map(|name| label(name)).unwrap_or_default();
     let (notes, secrets) = (Vec::new(), BTreeMap::new());
-    let mut project = Project { name, top: &top, disk, facts, variables, notes, secrets, sent_bytes: 0 };
+    let mut project = Project {
+        name,
+        top: &top,
+        disk,
+        facts,
+        variables,
+        notes,
+        secrets,
+        sent_bytes: 0,
+        predecessors: Vec::new(),
+    };
     let active = active_services(input, &mut project).map_err(|error| vec![error])?;
     let mut errors = Vec::new();
     let mut services: Vec<Service<'_>> =
@@ -50,7 +60,13 @@ pub fn convert(input: &Input, disk: &dyn Disk, facts: &Facts) -> Result<Stack, V
         job.pulls &= !built.contains(&job.image) && !job.image.starts_with("file://");
     }
     let notes = sorted(project.notes.into_iter().chain(project.variables.warnings).collect());
-    Ok(Stack { name: project.name, jobs: finished, secrets: project.secrets, notes })
+    Ok(Stack {
+        name: project.name,
+        jobs: finished,
+        secrets: project.secrets,
+        predecessors: project.predecessors,
+        notes,
+    })
 }
 
 /// By line, and each once: several services may have a key from the same anchor.
@@ -256,32 +272,80 @@ fn first_to_start(
     })
 }
 
-/// Services that share a volume or a path of the node use the volumes of one of them, and so its node: of the one that has data, else
-/// of the first to start.
-fn share_volumes(services: &mut [Service<'_>], project: &mut Project<'_>) -> Result {
-    for Group { members, names, .. } in groups(services, project) {
-        let jobs: Vec<String> = members.iter().map(|n| services[*n].job.name.clone()).collect();
-        let at = members.first().map(|n| services[*n].node.at.clone()).unwrap_or_default();
-        let mut holders = BTreeSet::new();
-        for (job, name) in project.facts.volumes_of(&project.name).filter(|(_, name)| names.contains(name)) {
-            match jobs.contains(job) {
-                true => _ = holders.insert(job),
-                false => {
-                    project.note(&at, format!("the data in the volume {name} of the job {job} is not used"))
-                }
+/// The jobs that have the data of a group.
+#[derive(Default)]
+struct Holders {
+    /// Jobs of services in the files.
+    present: BTreeSet<String>,
+    /// Jobs whose services were renamed or removed.
+    dropped: BTreeSet<String>,
+}
+
+/// Finds the jobs that have the volumes of a group, or that have been tied to a node by its paths.
+fn holders(group: &Group, services: &[Service<'_>], project: &Project<'_>) -> Result<Holders> {
+    let declared: BTreeSet<String> = project
+        .top
+        .need("services")?
+        .entries()?
+        .map(|(name, _)| format!("{}-{}", project.name, label(name)))
+        .collect();
+    let members = || group.members.iter().map(|n| &services[*n].job);
+    let mut holders = Holders::default();
+    for held in project.facts.volumes_of(&project.name) {
+        let is_used = match members().find(|job| job.name == held.job) {
+            // Its anonymous volumes count too: they would be left behind if the job used the volumes of another one.
+            Some(job) => {
+                held.name == STAY_VOLUME || group.names.contains(&held.name) || mounts(job, &held.name)
             }
+            None => held.stack.is_some() && group.names.contains(&held.name),
+        };
+        if !is_used {
+            continue;
         }
-        if let [one, other, ..] = holders.iter().collect::<Vec<_>>()[..] {
-            let error =
-                at.says(format!("{one} and {other} are to share volumes, and both have data already"));
-            return Err(error.hint("save one's data with `covey cp`, and delete it with `covey volume rm`"));
-        }
-        let staying = project
+        let taken_over = project.predecessors.iter().find(|earlier| earlier.job == held.job);
+        match taken_over {
+            Some(earlier) => holders.present.insert(earlier.successor.clone()),
+            None if declared.contains(&held.job) => holders.present.insert(held.job.clone()),
+            None => holders.dropped.insert(held.job.clone()),
+        };
+    }
+    if holders.present.is_empty() && holders.dropped.is_empty() && !group.paths.is_empty() {
+        // The service may be a renamed one, and must then find its files on the same node.
+        let is_open = |job: &String| {
+            !declared.contains(job) && project.predecessors.iter().all(|earlier| earlier.job != *job)
+        };
+        let tied = project
             .facts
             .volumes_of(&project.name)
-            .filter(|(job, name)| name == STAY_VOLUME && jobs.contains(job));
-        holders.extend(staying.map(|(job, _)| job));
-        if let [one, other, ..] = holders.iter().collect::<Vec<_>>()[..] {
+            .filter(|held| held.name == STAY_VOLUME && held.stack.is_some());
+        holders.dropped.extend(tied.map(|held| held.job.clone()).filter(is_open));
+    }
+    Ok(holders)
+}
+
+fn mounts(job: &Job, volume: &str) -> bool {
+    job.document["task"]["volumes"].as_array().into_iter().flatten().any(|mount| mount["name"] == volume)
+}
+
+/// Services that share a volume or a path of the node use the volumes of one of them, and so its node: of the one that has data, else
+/// of the first to start. That one takes over the volumes of a service that is no longer in the files.
+fn share_volumes(services: &mut [Service<'_>], project: &mut Project<'_>) -> Result {
+    for group in groups(services, project) {
+        let Holders { present, dropped } = holders(&group, services, project)?;
+        let Group { members, names, paths } = group;
+        let jobs: Vec<String> = members.iter().map(|n| services[*n].job.name.clone()).collect();
+        let at = members.first().map(|n| services[*n].node.at.clone()).unwrap_or_default();
+        let has_volumes = |job: &String| {
+            project.facts.volumes_of(&project.name).any(|held| held.job == *job && held.name != STAY_VOLUME)
+        };
+        if let [one, other, ..] = present.iter().chain(&dropped).collect::<Vec<_>>()[..] {
+            if paths.is_empty() || has_volumes(one) && has_volumes(other) {
+                let error =
+                    at.says(format!("{one} and {other} are to share volumes, and both have data already"));
+                return Err(
+                    error.hint("save one's data with `covey cp`, and delete it with `covey volume rm`")
+                );
+            }
             let error = at.says(format!(
                 "{one} and {other} must now run on one node, but each has been tied to a node of its own"
             ));
@@ -291,11 +355,31 @@ fn share_volumes(services: &mut [Service<'_>], project: &mut Project<'_>) -> Res
             )));
         }
         let first = first_to_start(&members, services, project).map(|n| services[n].job.name.clone());
-        let Some(holder) = holders.first().copied().or(first.as_ref()) else { continue };
+        let Some(holder) = present.first().or(first.as_ref()) else { continue };
+        if let Some(job) = dropped.first() {
+            if let Some(unused) = project.facts.volumes_of(&project.name).find(|held| held.job == *holder) {
+                let error = at.says(format!(
+                    "{holder} is to take over the volumes of {job}, but has volumes of its own"
+                ));
+                return Err(error
+                    .hint(format!("if you do not need them: covey volume rm {holder}/0/{}", unused.name)));
+            }
+            let has_only_paths = !project
+                .facts
+                .volumes_of(&project.name)
+                .any(|held| held.job == *job && names.contains(&held.name));
+            project
+                .note(&at, format!("{holder} takes over the data of {job}, which is no longer in the file"));
+            project.predecessors.push(Predecessor {
+                job: job.clone(),
+                successor: holder.clone(),
+                has_only_paths,
+            });
+        }
         let shared = if names.is_empty() { "a path of the node" } else { "volumes" };
         for n in members {
             let service = &mut services[n];
-            if jobs.len() > 1 || service.count(project) > 1 {
+            if jobs.len() > 1 || service.count(project) > 1 || service.job.name != *holder {
                 let at = service.node.at.clone();
                 service.set(&["task", "volumes_of"], json!(holder), &at);
                 service

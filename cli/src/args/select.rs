@@ -32,6 +32,19 @@ pub(crate) struct Stop {
 pub(crate) struct Rm {
     #[command(flatten)]
     pub(crate) targets: Targets,
+    #[command(flatten)]
+    pub(crate) data: WithVolumes,
+}
+
+/// Whether a removal includes the volumes.
+#[derive(Debug, Args)]
+pub(crate) struct WithVolumes {
+    /// Also delete the volumes, with their data. Lists them, and asks
+    #[arg(long)]
+    pub(crate) volumes: bool,
+    /// Do not ask for confirmation
+    #[arg(long, short, requires = "volumes")]
+    pub(crate) yes: bool,
 }
 
 /// For verbs that take no task.

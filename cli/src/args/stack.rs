@@ -55,11 +55,13 @@ pub(crate) enum Stack {
     },
     /// Stop and remove all jobs of a stack, and the secrets that its file has set
     ///
-    /// Its volumes are deleted after a day.
+    /// Its volumes are kept, unless you add --volumes.
     #[command(after_help = "Example: covey stack rm shop")]
     Rm {
         /// NAME or OWNER/NAME
         #[arg(value_name = "STACK", value_parser = crate::names::parse_job)]
         stack: JobName,
+        #[command(flatten)]
+        data: super::select::WithVolumes,
     },
 }

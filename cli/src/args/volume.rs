@@ -11,8 +11,7 @@ use crate::names::{TaskName, VolumeName};
 pub(crate) enum Volume {
     /// List volumes and the nodes that have them
     ///
-    /// A volume belongs to an index of a job. It stays on the node where it was created, until a day after the job was
-    /// stopped.
+    /// A volume belongs to an index of a job, and stays on its node until you delete it. It is unused if no active job mounts it.
     #[command(after_help = "Example: covey volume ls")]
     Ls,
     /// Copy the volumes of a task to the cell's store
@@ -96,10 +95,44 @@ pub(crate) enum Volume {
     /// Show or set where backups and scheduled snapshots go
     #[command(subcommand, after_help = "Example: covey volume store show")]
     Store(Store),
+    /// Let a task that waits for its node start with empty volumes
+    ///
+    /// Nothing is deleted. The node keeps the old data under a name such as db-old-1/0, also if it returns later.
+    #[command(after_help = "Example: covey volume start-empty db/0")]
+    StartEmpty {
+        /// The task
+        #[arg(value_name = "JOB/INDEX")]
+        task: TaskName,
+    },
+    /// Give the volumes of one task to another task
+    ///
+    /// Use it to rename a job, or to go back to data that was set aside. The first task must not run, and the second must have no
+    /// volumes.
+    #[command(after_help = "Example: covey volume rename db-old-1/0 db/0")]
+    Rename {
+        /// The task that has the volumes
+        #[arg(value_name = "JOB/INDEX")]
+        from: TaskName,
+        /// The task that gets them
+        #[arg(value_name = "NEW/INDEX")]
+        to: TaskName,
+    },
+    /// Delete all unused volumes of one owner
+    ///
+    /// Lists the volumes that no active job mounts, and asks. That includes the volumes of stopped jobs.
+    #[command(after_help = "Example: covey volume prune")]
+    Prune {
+        /// Whose volumes to delete [default: your own]
+        #[arg(long, value_name = "NAME")]
+        owner: Option<String>,
+        /// Do not ask for confirmation
+        #[arg(long, short)]
+        yes: bool,
+    },
     /// Delete the volumes of a task, with their data
     ///
-    /// Deletes them on every node that answers, or on one node with --on. Fails while a task uses them. The next start of the
-    /// task begins with an empty volume, or with the files that the image has at its path.
+    /// Lists the volumes, and asks. Fails while a task uses them, or while their node is gone. The next start of the task begins
+    /// with an empty volume, or with the files that the image has at its path.
     #[command(
         after_help = "Examples:\n  covey volume rm db/0               all volumes of index 0\n  covey volume rm db/0/data          \
                       one volume\n  covey volume rm db/0 --on h2       only on node h2"
@@ -111,6 +144,9 @@ pub(crate) enum Volume {
         /// Delete only on this node [default: all nodes]
         #[arg(long, value_name = "NODE")]
         on: Option<String>,
+        /// Do not ask for confirmation
+        #[arg(long, short)]
+        yes: bool,
     },
 }
 

@@ -7,8 +7,9 @@ use wire::{
     selector::Selector,
 };
 
+use super::volume_removal::Removal;
 use crate::{
-    args::Targets,
+    args::{Rm, Targets},
     failure::Failure,
     names::Target,
     output::{counted, current_user, printable},
@@ -20,6 +21,7 @@ pub(super) enum Action {
     Stop,
     Restart,
     Remove,
+    RemoveWithVolumes,
 }
 
 impl Action {
@@ -29,9 +31,17 @@ impl Action {
         let (call, what, same) = match self {
             Action::Stop => (ChangeCall::Stop { job, index }, "stopping", "already stopped"),
             Action::Restart => (ChangeCall::Restart { job, index }, "restarting", "restarting"),
-            Action::Remove => (ChangeCall::Delete { job }, "removed", "removed"),
+            Action::Remove | Action::RemoveWithVolumes => (ChangeCall::Delete { job }, "removed", "removed"),
         };
         (call, format!("{target} is {what}"), format!("{target} is {same}"))
+    }
+
+    /// What happens to the job's volumes, as the end of a sentence.
+    fn about_volumes(self, done: &Changed) -> &'static str {
+        match done.keeps_volumes && self != Action::RemoveWithVolumes {
+            true => "; its volumes are kept (`covey volume ls` lists them)",
+            false => "",
+        }
     }
 }
 
@@ -59,18 +69,39 @@ pub(super) async fn stop(targets: Targets, here: bool, session: &Session) -> Res
     })
 }
 
+/// `covey rm`. The volumes are deleted last, so that they stay if a job cannot be removed.
+pub(super) async fn remove(Rm { targets, data }: Rm, session: &Session) -> Result<(), Failure> {
+    if !data.volumes {
+        return each(Action::Remove, targets, session).await;
+    }
+    let selected = match (&targets.target, &targets.selector) {
+        (None, Some(selector)) => selected(Action::Remove, selector, session).await?,
+        (target, _) => target.iter().cloned().collect(),
+    };
+    let jobs: Vec<JobName> = selected.into_iter().map(|target| target.job).collect();
+    let removal = Removal::of_jobs(&jobs, None, data.yes, session).await?;
+    each(Action::RemoveWithVolumes, targets, session).await?;
+    removal.carry_out_and_tell(session).await
+}
+
 /// Changes the job or task, or each selected job. One that is refused does not keep the others from being changed.
 pub(super) async fn each(action: Action, targets: Targets, session: &Session) -> Result<(), Failure> {
     if let Some(target) = &targets.target {
         let (call, what, same) = action.on(target);
-        return change(call, &what, &same, session).await;
+        let text = |done: &Changed| {
+            format!("{}{}", if done.changed { &what } else { &same }, action.about_volumes(done))
+        };
+        return session.out.print(&session.ask(call).await?, text);
     }
     let Some(selector) = &targets.selector else { return Ok(()) };
     let (mut items, mut wrong) = (Vec::new(), 0);
     for target in selected(action, selector, session).await? {
         let (call, what, _) = action.on(&target);
         let (item, line) = match session.ask(call).await {
-            Ok(done) => (done, what),
+            Ok(done) => {
+                let line = what + action.about_volumes(&crate::document::read(&done)?);
+                (done, line)
+            }
             Err(Failure::Refused(refusal)) => {
                 wrong += 1;
                 let owner = target.job.owner.as_deref().unwrap_or(current_user());
@@ -89,16 +120,17 @@ pub(super) async fn each(action: Action, targets: Targets, session: &Session) ->
 
 /// Anybody can give his job any label, so those of other owners are selected only on request.
 async fn selected(action: Action, selector: &Selector, session: &Session) -> Result<Vec<Target>, Failure> {
+    let removes = matches!(action, Action::Remove | Action::RemoveWithVolumes);
     let mut targets = Vec::new();
     for job in super::show::select(selector, session).await? {
-        let is_wanted = job.has_ended() == (action == Action::Remove);
+        let is_wanted = job.has_ended() == removes;
         let owner = Some(job.owner).filter(|owner| owner != current_user());
         if is_wanted && (owner.is_none() || selector.names_owner()) {
             targets.push(Target { job: JobName { owner, name: job.name }, index: None });
         }
     }
     if targets.is_empty() {
-        let which = if action == Action::Remove { "has ended" } else { "is active" };
+        let which = if removes { "has ended" } else { "is active" };
         let hint = format!(
             "`covey jobs --all -l '{selector}'` lists them; for those of another owner add ,owner=NAME"
         );

@@ -46,7 +46,15 @@ async fn remove(node: String, force: bool, session: &Session) -> Result<(), Fail
             }
             (false, false) => "",
         };
-        format!("removed {}; its certificate is revoked{advice}", printable(&done.name))
+        let mut text = format!("removed {}; its certificate is revoked{advice}", printable(&done.name));
+        if !done.volumes.is_empty() {
+            text += &format!(
+                "\nThese tasks have their volumes on that machine, and do not start without them: {}\n\
+                 `covey why` shows how to restore a backup, or to start with empty volumes.",
+                printable(&done.volumes.join(", "))
+            );
+        }
+        text
     })
 }
 

@@ -30,7 +30,8 @@ pub(super) async fn run(args: args::Run, session: &Session) -> Result<(), Failur
     let (described, places) = if compose_file::is_compose(&args.sources)? {
         let request =
             Request { files: &args.sources, options: &args.compose, owner: args.owner.as_ref(), sets: &sets };
-        stack::prepare(&request, args.dry_run, session).await?
+        stack::prepare(&request, stack::RunOptions { dry_run: args.dry_run, prune: args.prune }, session)
+            .await?
     } else if args.compose.is_set() {
         return Err(Failure::Arguments(
             "--stack, --profile and --env-file are only for Compose files".into(),

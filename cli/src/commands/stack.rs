@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use compose::Predecessor;
 use placement::job::stack::STACK_LABEL;
 use serde_json::json;
 use wire::{
-    Call, ChangeCall, JobName, ReadCall,
+    Call, ChangeCall, JobName, ReadCall, VolumeChange,
     documents::{
         List,
         change::Changed,
@@ -13,22 +14,30 @@ use wire::{
     },
 };
 
-use super::{render, secret, update};
+use super::{render, secret, update, volume_removal::Removal};
 use crate::{
     args::stack::{Compose, Stack},
-    compose_file::{self, Places, Purpose, Request},
+    compose_file::{self, Converted, Places, Purpose, Request},
     configuration::{self, Described},
     failure::Failure,
     output::{self, current_user, printable},
     session::Session,
 };
 
+/// The options of `covey run` that matter before the jobs are submitted.
+#[derive(Clone, Copy)]
+pub(super) struct RunOptions {
+    pub(super) dry_run: bool,
+    pub(super) prune: bool,
+}
+
 /// The jobs of Compose files. Unless it is a dry run, their images are built and their secrets set.
 pub(super) async fn prepare(
     request: &Request<'_>,
-    dry_run: bool,
+    run: RunOptions,
     session: &Session,
 ) -> Result<(Vec<Described>, Places), Failure> {
+    let RunOptions { dry_run, prune } = run;
     let mut converted =
         compose_file::read(request, if dry_run { Purpose::Show } else { Purpose::Run }, session).await?;
     if dry_run {
@@ -36,6 +45,9 @@ pub(super) async fn prepare(
     }
     let (secrets, owner) = (std::mem::take(&mut converted.secrets), request.owner.cloned());
     let places = std::mem::take(&mut converted.places);
+    if !dry_run {
+        make_way(&converted, owner.as_ref(), prune, session).await?;
+    }
     let jobs = configuration::of_stack(converted);
     if !dry_run && !secrets.is_empty() {
         // No secret changes for jobs that will be refused.
@@ -48,6 +60,32 @@ pub(super) async fn prepare(
         }
     }
     Ok((jobs, places))
+}
+
+/// Ends the jobs whose data a renamed service takes over. They must stop first, because they may also have its ports.
+async fn make_way(
+    converted: &Converted,
+    owner: Option<&String>,
+    prune: bool,
+    session: &Session,
+) -> Result<(), Failure> {
+    for Predecessor { job: name, successor, has_only_paths } in &converted.predecessors {
+        let job = JobName { owner: owner.cloned(), name: name.clone() };
+        if converted.running.contains(name) {
+            if !prune {
+                let message = format!("{name} still runs, and has the data that {successor} is to take over");
+                let hint = format!("add --prune, which stops {name}; its data is kept");
+                return Err(Failure::new("conflict", message, Some(&hint)));
+            }
+            session.ask(ChangeCall::Stop { job: job.clone(), index: None }).await?;
+            say!("stopped {}", printable(name));
+        }
+        if *has_only_paths {
+            let change = VolumeChange::Rename { job: successor.clone(), index: 0 };
+            session.ask(ChangeCall::Volume { job, index: 0, change }).await?;
+        }
+    }
+    Ok(())
 }
 
 pub(super) async fn convert(args: Compose, session: &Session) -> Result<(), Failure> {
@@ -65,23 +103,31 @@ pub(super) fn describe(args: &Stack) -> String {
     match args {
         Stack::Ls => "list stacks".into(),
         Stack::Stop { stack } => format!("stop the stack {stack}"),
-        Stack::Rm { stack } => format!("remove the stack {stack}"),
+        Stack::Rm { stack, .. } => format!("remove the stack {stack}"),
     }
 }
 
 pub(super) async fn stack(args: Stack, session: &Session) -> Result<(), Failure> {
     let List { as_of, coverage, items } = session.read(ReadCall::Jobs).await?;
     let items = stacks(items);
-    let (stack, removes) = match args {
+    let (stack, data) = match args {
         Stack::Ls => return session.out.print(&json!(List { as_of, coverage, items }), output::stacks),
-        Stack::Stop { stack } => (stack, false),
-        Stack::Rm { stack } => (stack, true),
+        Stack::Stop { stack } => (stack, None),
+        Stack::Rm { stack, data } => (stack, Some(data)),
     };
     let owner = stack.owner.as_deref().unwrap_or(current_user());
     let Some(found) = items.into_iter().find(|other| other.owner == owner && other.name == stack.name) else {
         return Err(Failure::new("not_found", "there is no such stack", Some("`covey stack ls` lists them")));
     };
     let named = |name: &str| JobName { owner: stack.owner.clone(), name: name.to_owned() };
+    let removes = data.is_some();
+    let removal = match data.filter(|data| data.volumes) {
+        Some(data) => {
+            let jobs: Vec<JobName> = found.jobs.iter().map(|job| named(job)).collect();
+            Some(Removal::of_jobs(&jobs, Some(&stack), data.yes, session).await?)
+        }
+        None => None,
+    };
     let mut changed = removes;
     for job in &found.jobs {
         changed |= session.read::<Changed>(ChangeCall::Stop { job: named(job), index: None }).await?.changed;
@@ -114,12 +160,17 @@ pub(super) async fn stack(args: Stack, session: &Session) -> Result<(), Failure>
                 other => other.map(|_| say!("the secret {} is deleted", printable(name)))?,
             }
         }
+        let mut keeps_volumes = false;
         for job in &found.jobs {
-            session.ask(ChangeCall::Delete { job: named(job) }).await?;
+            keeps_volumes |=
+                session.read::<Changed>(ChangeCall::Delete { job: named(job) }).await?.keeps_volumes;
         }
-        text = format!(
-            "the stack {stack} is removed: {jobs}\nits volumes are deleted after a day, unless it runs again"
-        );
+        text = format!("the stack {stack} is removed: {jobs}");
+        match removal {
+            Some(removal) => removal.carry_out_and_tell(session).await?,
+            None if keeps_volumes => text += "\nits volumes are kept (`covey volume ls` lists them)",
+            None => {}
+        }
     }
     let document = json!({"name": found.name, "owner": owner, "jobs": found.jobs, "changed": changed});
     session.out.print_either(&document, &text)

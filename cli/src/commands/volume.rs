@@ -2,12 +2,11 @@
 
 use placement::ledger::Refusal;
 use wire::{
-    Call, ChangeCall, ReadCall, Secret,
+    Call, ChangeCall, Secret, VolumeChange,
     backup::{BackupCall, BackupChange, FilesRequest, NewStore, VolumeVerb},
-    documents::volume::volumes_of,
 };
 
-use super::secret::first_line;
+use super::{secret::first_line, volume_removal};
 use crate::{
     args::{Volume, volume::Store},
     failure::Failure,
@@ -37,11 +36,20 @@ pub(super) async fn volume(args: Volume, session: &Session) -> Result<(), Failur
             session.show(of(volume.task, VolumeVerb::Files(request)), output::volume_files_deleted).await
         }
         Volume::Store(verb) => session.show(store_call(verb)?, output::store).await,
-        Volume::Ls => session.out.print(&volumes_of(session.ask(ReadCall::Nodes).await?), output::volumes),
-        Volume::Rm { volume, on } => {
-            let TaskName { job, index } = volume.task;
-            let call = Call::VolumeRm { job, index, name: volume.name, on };
-            session.show(call, output::volumes_removed).await
+        Volume::Ls => session.show(Call::VolumeLs, output::volumes).await,
+        Volume::Rm { volume, on, yes } => volume_removal::remove(volume, on, yes, session).await,
+        Volume::Prune { owner, yes } => volume_removal::prune(owner, yes, session).await,
+        Volume::StartEmpty { task: TaskName { job, index } } => {
+            let change = VolumeChange::StartEmpty;
+            session.show(ChangeCall::Volume { job, index, change }, output::volumes_set_aside).await
+        }
+        Volume::Rename { from: TaskName { job, index }, to } => {
+            let owner = job.owner.as_deref().unwrap_or(output::current_user());
+            if to.job.owner.is_some_and(|other| other != owner) {
+                return Err(Failure::Arguments("both tasks must have the same owner".into()));
+            }
+            let change = VolumeChange::Rename { job: to.job.name, index: to.index };
+            session.show(ChangeCall::Volume { job, index, change }, output::volumes_renamed).await
         }
     }
 }
@@ -81,6 +89,9 @@ pub(super) fn describe(args: &Volume) -> String {
     match args {
         Volume::Ls => "list volumes".into(),
         Volume::Rm { volume, .. } => format!("delete {volume}"),
+        Volume::Prune { .. } => "delete unused volumes".into(),
+        Volume::StartEmpty { task } => format!("start {task} with empty volumes"),
+        Volume::Rename { from, to } => format!("rename the volumes of {from} to {to}"),
         Volume::Backup { task } => format!("back up {task}"),
         Volume::Backups { task } => format!("list the backups of {task}"),
         Volume::Restore { task, .. } => format!("restore the volumes of {task}"),
@@ -89,31 +100,5 @@ pub(super) fn describe(args: &Volume) -> String {
         Volume::RmFiles { volume, .. } => format!("delete files in {volume}"),
         Volume::Store(Store::Show) => "show the store".into(),
         Volume::Store(_) => "change the store".into(),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    #[test]
-    fn volumes_are_sorted_by_job_and_not_by_node() {
-        let of_node = |name: &str, index: u32| {
-            json!({"name": name, "state": "alive", "volumes": [
-            {"owner": "ann", "job": "db", "index": index, "names": ["data"], "bytes": 4096}]})
-        };
-        let nodes = json!({"as_of": "t", "stale": false, "missing": ["n9"], "items": [
-            of_node("n1", 11), of_node("n2", 2), {"name": "old"}]});
-        let list = volumes_of(nodes);
-        let order: Vec<_> =
-            list["items"].as_array().into_iter().flatten().map(|item| &item["index"]).collect();
-        assert_eq!(order, [2, 11]);
-        let first = json!({"owner": "ann", "job": "db", "index": 2, "names": ["data"], "bytes": 4096, "node": "n2",
-                           "state": "alive"});
-        assert_eq!((&list["items"][0], &list["missing"]), (&first, &json!(["n9"])));
-        let table = output::volumes(&serde_json::from_value(list).unwrap_or_default());
-        assert!(table.contains("ann/db/2") && table.contains("4.0 KiB"), "{table}");
     }
 }

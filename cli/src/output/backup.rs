@@ -178,7 +178,7 @@ pub(crate) fn restore_plan(
     if !plan.with_volumes.is_empty() {
         let jobs = named(&plan.with_volumes);
         lines.push(format!(
-            "note: jobs with volumes: {jobs}; unless a node has their data, as after `covey volume restore`, they start empty"
+            "note: jobs with volumes: {jobs}; if no node has their data, they wait for `covey volume restore`"
         ));
     }
     lines.iter().fold(title(snapshot), |all, line| all + &paragraph(line))

@@ -114,7 +114,10 @@ const CALLS: &str = r#"
 {"image_prune": {"unused_ms": 999999999}}
 {"image_login": {"registry": "127.0.0.1:1", "user": "a", "password": "s3cret"}}
 {"image_logout": {"registry": "127.0.0.1:1"}}
+"volume_ls"
 {"volume_rm": {JOB, "index": 0}}
+{"change": {"volume": {JOB, "index": 0, "change": "start_empty"}}}
+{"change": {"volume": {JOB, "index": 0, "change": {"rename": {"job": "none", "index": 0}}}}}
 {"backup": {"volumes": {JOB, "index": 0, "verb": "backup"}}}
 {"backup": {"volumes": {JOB, "index": 0, "verb": "list"}}}
 {"backup": {"volumes": {JOB, "index": 0, "verb": {"restore": {"on": "none", "replace": false}}}}}

@@ -80,6 +80,7 @@ verbs! {
     UserLs: "user ls", Login, IfDenied;
     QuotaLs: "quota ls", Login, IfDenied;
     ImageLs: "image ls", Login, IfDenied;
+    VolumeLs: "volume ls", Login, IfDenied;
     SecretLs: "secret ls", Login, IfDenied;
     AlertLs: "alert ls", Login, IfDenied;
     ImagePull: "image pull", Login, AtEnd;
@@ -109,6 +110,8 @@ verbs! {
     Cp: "cp", Change, AtStart;
     PortForward: "port-forward", Change, AtStart;
     VolumeRm: "volume rm", Change, AtEnd;
+    VolumeStartEmpty: "volume start-empty", Change, AtEnd;
+    VolumeRename: "volume rename", Change, AtEnd;
     VolumeBackup: "volume backup", Change, AtStart;
     VolumeRestore: "volume restore", Change, AtStart;
     VolumeMove: "volume move", Change, AtStart;

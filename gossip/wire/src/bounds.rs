@@ -115,6 +115,7 @@ impl Call {
             | Call::Top
             | Call::ImageLs
             | Call::SecretLs
+            | Call::VolumeLs
             | Call::ImagePrune { unused_ms: _, loaded: _ }
             | Call::Doctor
             | Call::UpgradeStatus
@@ -161,7 +162,7 @@ impl Call {
                 text("password", password, MAX_PASSWORD)
             }
             Call::ImageLogout { registry } => text("registry", registry, MAX_REGISTRY),
-            Call::VolumeRm { job, index: _, name, on } => {
+            Call::VolumeRm { job, index: _, name, on, dry_run: _ } => {
                 job.check()?;
                 each(name, |name| text("name", name, MAX_NAME))?;
                 each(on, |node| text("on", node, MAX_NAME))

@@ -10,7 +10,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-pub use self::change::ChangeCall;
+pub use self::change::{ChangeCall, VolumeChange};
 use crate::{AttachCall, LogPosition, Secret, audit::AuditFilter, usage::UsageBy};
 
 /// A client's first frame on a stream. The node answers with `Reply` frames.
@@ -152,7 +152,12 @@ pub enum Call {
         index: u32,
         name: Option<String>,
         on: Option<String>,
+        /// Only find out what would be deleted.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        dry_run: bool,
     },
+    /// All volumes, also those on nodes that are gone: a `List<documents::volume::Volumes>`.
+    VolumeLs,
     /// The secrets of the owners whose jobs the user may read, without values: a `List<documents::secret::KnownSecret>`.
     SecretLs,
     /// Makes a key for the HTTPS port of the node that takes the request: an `http::Link`.

@@ -50,6 +50,9 @@ pub struct NodeDiagnosis {
     pub not_reporting: Vec<NodeId>,
     /// If it is the placer, and the brake is on.
     pub brake: Option<BrakeState>,
+    /// If it is the placer: the first volumes for which tasks wait.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unavailable_volumes: Vec<placement::volume_affinity::UnavailableVolume>,
     /// If it is the placer: the jobs whose tasks are held after a recovery.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub held_jobs: Vec<JobKey>,

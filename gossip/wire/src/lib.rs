@@ -41,7 +41,7 @@ pub mod worker;
 pub use self::{
     attach::{AttachCall, TerminalSize},
     bounds::{MAX_JSON_BYTES, MAX_PARSED_BYTES, TooLong, parsed_bytes},
-    client::{Call, ChangeCall, JobName, ReadCall, ReadVersion, Request, RunJob},
+    client::{Call, ChangeCall, JobName, ReadCall, ReadVersion, Request, RunJob, VolumeChange},
     event::{EventRecord, EventsCall, MAX_LISTED_EVENTS},
     job_schema::job_schema,
     keys::{AuthorityKey, BadPublicKey, PublicKey, Secret, hex, unhex},

@@ -87,6 +87,8 @@ pub enum ProblemKind {
     NodesGone,
     /// Nodes do not answer, and the placer has not given them up yet.
     NodesSuspect,
+    /// Tasks wait because the node with their data is gone, or does not have the data any more.
+    VolumeUnavailable,
     /// Tasks fail repeatedly and do not run.
     Failing,
     /// Tasks of a batch job have failed and are not started again.

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::stack::Condition;
 use super::{files::Files, monitoring::Metrics, signal::Signal};
-use crate::ids::JobKey;
+use crate::{ids::JobKey, ledger::VolumeKey};
 
 /// The empty volume that marks the node of a task with `stay`.
 pub const STAY_VOLUME: &str = "host-paths";
@@ -84,6 +84,38 @@ impl Container {
             Some(name) => (JobKey { owner: job.owner.clone(), name: name.clone() }, 0),
             None => (job.base(), index),
         }
+    }
+
+    /// The same as a key.
+    pub fn volume_key(&self, job: &JobKey, index: u32) -> VolumeKey {
+        let (job, index) = self.volume_holder(job, index);
+        VolumeKey { job, index }
+    }
+
+    /// The named volumes that belong to the task's stack, and not only to its job.
+    pub fn stack_volumes(&self) -> impl Iterator<Item = &str> {
+        self.volumes.iter().filter_map(|volume| match &volume.source {
+            Source::Name(name) if volume.of_stack => Some(name.as_str()),
+            _ => None,
+        })
+    }
+
+    /// The task's stack, if any of its volumes belongs to that, or it stays with a path of the node.
+    pub fn stack_of_volumes(&self) -> Option<&String> {
+        self.stack.as_ref().filter(|_| self.volumes.iter().any(|volume| volume.of_stack || volume.stay))
+    }
+
+    /// Whether the task has data without which it must not start.
+    pub fn waits_for_node(&self) -> bool {
+        self.kept_volumes().any(|name| !self.is_cache(name))
+    }
+
+    /// Whether the task mounts a volume of this name, and may start without its data.
+    pub fn is_cache(&self, name: &str) -> bool {
+        self.volumes.iter().any(|volume| {
+            volume.on_node_loss == OnNodeLoss::Empty
+                && matches!(&volume.source, Source::Name(own) if own == name)
+        })
     }
 
     /// The images of its volumes, each with its digest.
@@ -171,6 +203,22 @@ pub struct Volume {
     pub no_links: bool,
     /// Of a named volume.
     pub read_only: bool,
+    /// Of a named volume.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub on_node_loss: OnNodeLoss,
+    /// Of a named volume: the stack has only one volume of this name, whichever of its jobs mounts it.
+    pub of_stack: bool,
+}
+
+/// What a task does while the node with its volume is away.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum OnNodeLoss {
+    /// It waits for the node.
+    #[default]
+    Wait,
+    /// It starts on another node with an empty volume, if all its volumes allow that.
+    Empty,
 }
 
 /// What is mounted.

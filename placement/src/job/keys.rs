@@ -290,6 +290,16 @@ pub(super) static VOLUME: Keys = of_task(&[
         "A persistent directory of the task's index, on its node. It begins with what is mounted at `/.covey/fill/NAME`, else with what the image has at `path`.",
     ),
     key(
+        "of_stack",
+        Form::Flag,
+        "For `name`: the volume belongs to the job's `stack`, as a Compose volume does. A job of the stack that replaces this one takes the volume over.",
+    ),
+    key(
+        "on_node_loss",
+        Form::Choice(&["wait", "empty"]),
+        "For `name`: what the task does while the volume's node is away. By default it waits. With `empty`, which suits a cache, it starts on another node with an empty volume.",
+    ),
+    key(
         "shared",
         Form::Text,
         "A directory that the tasks of an alloc share. It is deleted when the alloc moves or ends.",

@@ -13,11 +13,12 @@ use crate::text::thousandths;
 pub(crate) const MAX_JOB_RULES: usize = 10;
 
 /// What a rule may name as its `problem`: the kinds of `covey why --json`.
-pub const PROBLEM_KINDS: [&str; 14] = [
+pub const PROBLEM_KINDS: [&str; 15] = [
     "no_majority",
     "no_placer",
     "nodes_gone",
     "nodes_suspect",
+    "volume_unavailable",
     "failing",
     "failed",
     "schedule_blocked",

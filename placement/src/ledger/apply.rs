@@ -151,6 +151,7 @@ impl Ledger {
             Command::Recovery(step) => self.step_recovery(at, step),
             Command::Backup(step) => self.step_backup(at, step),
             Command::Leases(changes) => Ok(self.change_leases(at, changes)),
+            Command::Volumes(step) => self.step_volumes(at, step),
             Command::Domain(name, step) => self.step_domain(at, name, step),
             Command::Complete { done } => Ok(self.complete(at, done)),
         }

@@ -11,7 +11,7 @@ use serde_json::Value;
 use super::{
     BackupStep, Completion, DomainSettings, DomainStep, HostNetwork, LeaseChanges, Monitoring, NewBounds,
     NewQuota, NodeLossSettings, RecoveryStep, Role, RotationStep, RunTime, Sealed, SecretKey, Submission,
-    TimedStep, UpdateStep, UpdateVerb, UpgradeStep, WorkerStep,
+    TimedStep, UpdateStep, UpdateVerb, UpgradeStep, VolumeStep, WorkerStep,
 };
 use crate::{
     ids::{CellId, JobKey, NodeId, Principal, Uid, Version},
@@ -245,6 +245,8 @@ pub enum Command {
     Backup(BackupStep),
     /// The placer ends and grants leases of strict singletons.
     Leases(LeaseChanges),
+    /// Changes the records of where volumes are.
+    Volumes(VolumeStep),
     /// The placer orders or stores the certificate of a name.
     Domain(String, DomainStep),
     /// Indexes of batch jobs that have completed.

@@ -132,6 +132,7 @@ impl Ledger {
             | Command::Trigger { job, .. }
             | Command::ControlUpdate { job, .. } => touched.push((job, None)),
             Command::Delete { job } if principal.is_task() => touched.push((job, None)),
+            Command::Volumes(step) => touched.extend(step.keys().into_iter().map(|key| (&key.job, None))),
             Command::SetSecret { secret, .. } | Command::RemoveSecret { secret } => {
                 return self.authorize_secret(principal, secret);
             }

@@ -100,7 +100,9 @@ impl Ledger {
         let band = self.quotas.get(owner).and_then(|bands| bands.keys().next());
         let secret =
             self.secrets.of(owner).next().map(|(key, _)| ("secrets", format!("covey secret rm {key}")));
-        job.or(band.map(|band| ("a quota", format!("covey quota rm {owner} {band}")))).or(secret)
+        let volume =
+            self.volumes.of_owner(owner).next().map(|(key, _)| ("volumes", format!("covey volume rm {key}")));
+        job.or(band.map(|band| ("a quota", format!("covey quota rm {owner} {band}")))).or(secret).or(volume)
     }
 }
 

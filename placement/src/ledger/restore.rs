@@ -125,6 +125,7 @@ impl Ledger {
                 message: format!("{}: {}", job.submission.job, refusal.message),
                 ..refusal
             })?;
+            new.await_restored_volumes(at, &job.submission.job);
         }
         *self = new;
         Ok(CHANGED)

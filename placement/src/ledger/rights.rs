@@ -149,6 +149,9 @@ impl Ledger {
             Command::Monitoring(change) if let Some(owner) = change.owner() => {
                 self.check_may_change(principal, &JobKey { owner: owner.clone(), name: "*".into() })
             }
+            Command::Volumes(step) if !step.keys().is_empty() => {
+                step.keys().into_iter().try_for_each(|key| self.check_may_change(principal, &key.job))
+            }
             // Each job is checked by the caller.
             Command::SubmitAll { .. } => Ok(()),
             _ => {

@@ -117,6 +117,7 @@ impl Ledger {
             self.entrusted.insert(node, Default::default());
         }
         self.removed.insert(node);
+        self.forget_unused_volumes_on(node);
         if let Some(proof) = proof.filter(|proof| proof.len() <= MAX_PROOF_BYTES) {
             self.removals.insert(node, proof.into());
         }

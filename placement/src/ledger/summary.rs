@@ -1,4 +1,4 @@
-//! Ended jobs shrink to a summary: their result and the hash of their document. Volumes, `after` and repeated submissions still go
+//! Ended jobs shrink to a summary: their result and the hash of their document. `after` and repeated submissions still go
 //! by it. It happens while entries are applied, by the entries' time, so all voters compute the same.
 
 use alloc::{
@@ -16,10 +16,7 @@ use super::{JobRecord, Ledger, Refusal, index::Age};
 use crate::{
     ids::JobKey,
     image::has_same_images,
-    job::{
-        Job,
-        document::{is_equivalent, task_tables},
-    },
+    job::{Job, document::is_equivalent},
     text::hex,
 };
 
@@ -41,8 +38,6 @@ pub struct Summary {
     pub count: u32,
     pub succeeded: u32,
     pub failed: u32,
-    /// Its tasks had volumes.
-    pub volumes: bool,
 }
 
 /// `images` may contain those of other jobs.
@@ -77,7 +72,6 @@ impl JobRecord {
             count,
             succeeded: self.finished.range(..count).filter(|(_, done)| done.success).count() as u32,
             failed: self.failed().len() as u32,
-            volumes: task_tables(old).any(|table| table.get("volumes").is_some()),
         };
         // Still a valid document, so that lists show the job as before.
         let mut document = json!({"count": 0, "task": {"image": old["task"]["image"]}});
@@ -99,7 +93,7 @@ impl Ledger {
         owners.iter().for_each(|owner| self.shrink_ended(owner));
     }
 
-    /// Shrinks the ended jobs of an owner that are old, or for which he has no room. Deletes the oldest of too many, unless volumes,
+    /// Shrinks the ended jobs of an owner that are old, or for which he has no room. Deletes the oldest of too many, unless
     /// domains or other jobs depend on them.
     pub(super) fn shrink_ended(&mut self, owner: &str) {
         let index = self.update_index().owner(owner);
@@ -119,12 +113,7 @@ impl Ledger {
             index.ended.iter().skip(MAX_ENDED_JOBS).filter(|(age, ())| !index.complete.contains_key(age))
         {
             let key = key(age);
-            let has_volumes = |record: &Arc<JobRecord>| {
-                (!record.stopped || record.document.get("stack").is_some())
-                    && record.summary.as_ref().is_some_and(|summary| summary.volumes)
-            };
-            let is_needed =
-                |record: &Arc<JobRecord>| has_volumes(record) || super::domains::has_routes(&record.document);
+            let is_needed = |record: &Arc<JobRecord>| super::domains::has_routes(&record.document);
             if !awaited.contains_key(&key) && !self.jobs.get(&key).is_some_and(is_needed) {
                 self.jobs.remove(&key);
             }

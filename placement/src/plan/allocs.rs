@@ -15,6 +15,7 @@ use super::{
     copies::{Cell, Copy},
     disruption::DownCause,
     settle::JobProgress,
+    volumes,
 };
 use crate::{
     change::growth,
@@ -26,6 +27,7 @@ use crate::{
     resources::Resources,
     task::{Report, State},
     view::NodeView,
+    volume_affinity::Affinity,
 };
 
 /// What this plan has left free in the allocs that it has looked at.
@@ -190,9 +192,18 @@ fn offer(now: &JobProgress<'_>, job: &Job, index: u32, rooms: &mut Rooms) -> Res
     if !now.wanted.may_start_on(index, |label| node.label(label)) {
         return Err(Obstacle::on(Infeasible::OtherStage, &node.name));
     }
+    let remark = match volumes::affinity(now.cell, now.wanted, index) {
+        Affinity::Node(home, obstacle) if home != id => return Err(obstacle),
+        Affinity::Wait(obstacle) => return Err(obstacle),
+        Affinity::StartEmpty(remark) => Some(remark),
+        Affinity::Node(..) | Affinity::Anywhere => None,
+    };
+    if volumes::renaming_nodes(now.cell, now.wanted, index).contains(&id) {
+        return Err(Obstacle::on(Infeasible::RenamingVolumes, &node.name));
+    }
     free.sub(&spec.limit);
     if let Some(link) = &mut spec.alloc {
         (link.uid, link.generation) = (alloc.key.uid, alloc.generation);
     }
-    Ok(PlannedOffer::new(id, key, version, Arc::new(spec)))
+    Ok(PlannedOffer { remark, ..PlannedOffer::new(id, key, version, Arc::new(spec)) })
 }

@@ -1,10 +1,11 @@
 //! The wanted indexes that have neither a copy nor an offer: which are alike, and which may not start yet.
 
-use alloc::{collections::BTreeSet, string::ToString};
+use alloc::collections::BTreeSet;
 use core::ops::Range;
 
 use super::{
     Pending, Plan, disruption::DownCause, freeze, settle::JobProgress, strict, update_step::waits_for,
+    volumes,
 };
 use crate::obstacle::{FrozenStep, Infeasible, Obstacle};
 
@@ -47,8 +48,7 @@ fn exceptions(now: &JobProgress<'_>, indexes: &Range<u32>) -> BTreeSet<u32> {
         (first == 0 && wanted.template(0).is_some_and(|task| task.container.volumes_of.is_some()))
             .then_some(0),
     );
-    let name = wanted.key.base().to_string();
-    all.extend(directory.volumes.range((name.clone(), first)..=(name, last)).map(|((_, index), _)| *index));
+    all.extend(volumes::indexes_with_data(now.cell, wanted, indexes));
     all
 }
 
@@ -79,6 +79,9 @@ fn must_wait(now: &mut JobProgress<'_>, index: u32) -> Option<Pending> {
         everywhere(Infeasible::Untried)
     } else if !cell.knows_copies(wanted) {
         Some(Pending { unknown: true, ..unheard(Infeasible::MayRunThere) })
+    } else if let Some(obstacle) = volumes::being_renamed(cell, wanted, index) {
+        now.down.add(index, DownCause::Ordered);
+        Some(Pending::because(obstacle))
     } else {
         cell.view.gathering.then(|| unheard(Infeasible::NotReported))
     }

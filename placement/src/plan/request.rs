@@ -1,13 +1,9 @@
 //! The request for a place: a search, narrowed by what is known of one index. That is its volumes, the nodes that refused it, and the
 //! stage of its update.
 
-use alloc::{
-    string::{String, ToString},
-    sync::Arc,
-    vec::Vec,
-};
+use alloc::{string::String, sync::Arc, vec::Vec};
 
-use super::{node_avoidance, settle::JobProgress};
+use super::{node_avoidance, settle::JobProgress, volumes};
 use crate::{
     image::ARCH,
     job::Job,
@@ -15,7 +11,7 @@ use crate::{
     search::{Nodes, Place, Search},
     table::{Labels, RowSet, Table},
     task::TaskSpec,
-    volume_affinity::VolumeAffinity,
+    volume_affinity::Affinity,
 };
 
 /// For one index, and all that are alike (`missing::add`).
@@ -27,7 +23,7 @@ pub(super) struct Request<'a> {
     full: Vec<RowSet>,
     pub(super) spec: Arc<TaskSpec>,
     pub(super) search: Search,
-    /// A remark for the owner if the task starts without its newest data.
+    /// A remark for the owner if the task starts without its data.
     pub(super) data_loss: Option<String>,
     /// The nodes of which obstacles speak. None: all.
     scope: Option<RowSet>,
@@ -68,6 +64,10 @@ impl<'a> Request<'a> {
             let outside = |row: usize| !wanted.may_start_on(index, |label| table.rows[row].label(label));
             request.exclude(table, RowSet::matching(table, outside), Infeasible::OtherStage);
         }
+        for row in volumes::renaming_nodes(cell, wanted, index).into_iter().filter_map(|id| table.row_of(id))
+        {
+            request.exclude(table, RowSet::of(table, [row]), Infeasible::RenamingVolumes);
+        }
         request.exclude_other_architectures(table, &mut nodes.labels);
         for (row, node) in cell.directory.refusals.get(key).filter_map(located) {
             if let Some(refusal) =
@@ -95,39 +95,21 @@ impl<'a> Request<'a> {
 
     /// A task of a system job has one node, and so has a task whose volumes exist.
     fn limit_scope(&mut self, now: &JobProgress<'_>, table: &Table) {
-        let (cell, wanted, index, task) = (now.cell, now.wanted, self.index, self.job.template(self.index));
-        let located = |id| table.row_of(id).zip(cell.view.nodes.get(&id));
-        if let Some(id) = wanted.node_of(index) {
+        if let Some(id) = now.wanted.node_of(self.index) {
             self.scope = Some(RowSet::of(table, table.row_of(id)));
-        } else if !task.container.volumes.is_empty() {
-            let (holder, of) = task.container.volume_holder(&wanted.key, index);
-            let holders = cell.directory.volumes.get((holder.to_string(), of)).filter_map(located);
-            let mut volumes = VolumeAffinity::among(holders, &wanted.key, index, task);
-            // Only one task chooses the node of shared volumes (PROTOCOL 183).
-            if volumes.node.is_none() && (&holder, of) != (&wanted.key.base(), index) {
+            return;
+        }
+        match volumes::affinity(now.cell, now.wanted, self.index) {
+            Affinity::Anywhere => {}
+            Affinity::StartEmpty(remark) => self.data_loss = Some(remark),
+            Affinity::Node(id, obstacle) => {
+                self.scope = Some(RowSet::of(table, table.row_of(id)));
+                self.obstacles.push(obstacle);
+            }
+            Affinity::Wait(obstacle) => {
                 self.scope = Some(RowSet::of(table, None));
-                return self.obstacles.push(Obstacle::everywhere(Infeasible::After { job: holder.name }));
+                self.obstacles.push(obstacle);
             }
-            if volumes.data_loss.is_none() && cell.view.older_jobs.contains(&wanted.key.base()) {
-                let gone = cell.directory.gone.iter().copied().filter_map(located);
-                match volumes.node {
-                    None => {
-                        volumes = VolumeAffinity::among_unknown(gone, self.job.kind, task).unwrap_or_default()
-                    }
-                    // This placer has seen its last copy run.
-                    Some(_) if cell.view.moving.contains_key(&wanted.task(index)) => {}
-                    Some(row) => {
-                        volumes.data_loss =
-                            volumes.possible_loss(gone.map(|(_, node)| node), &table.rows[row].name, task);
-                    }
-                }
-            }
-            if let Some(row) = volumes.node {
-                self.scope = Some(RowSet::of(table, [row]));
-                let reason = Infeasible::Volume { volume: volumes.volume };
-                self.obstacles.push(Obstacle::on(reason, &table.rows[row].name));
-            }
-            self.data_loss = volumes.data_loss;
         }
     }
 

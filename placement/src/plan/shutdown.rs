@@ -16,7 +16,7 @@ use crate::{intent::DesiredJob, job::Kind, search::Nodes};
 /// Whether nothing ties the copy to its node. An alloc stays, because the tasks in it may have data.
 pub(super) fn may_move(wanted: &DesiredJob, copy: &Copy<'_>) -> bool {
     let template = wanted.template(copy.report.key.index);
-    let has_data = template.is_none_or(|task| task.container.kept_volumes().next().is_some());
+    let has_data = template.is_none_or(|task| task.container.waits_for_node());
     let is_in_alloc = copy.report.kind == Kind::Alloc || copy.report.alloc.is_some();
     !has_data && !is_in_alloc && !wanted.is_system()
 }

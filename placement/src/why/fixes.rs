@@ -14,8 +14,6 @@ use crate::{
     plan::Plan,
     resources::MEMORY,
     task::Report,
-    view::NodeStatus,
-    volume_affinity::VolumeAffinity,
 };
 
 /// The task or job that is asked about.
@@ -150,22 +148,14 @@ impl Question<'_> {
         failed.then(|| Fix::new(format!("covey logs {}/{index}", self.name), text, 0))
     }
 
-    /// Other fixes would start the task without its data.
-    fn bring_back_volumes(&self, index: u32) -> Option<Fix> {
-        let (job, nodes) = (self.wanted.job_of(index).ok()?, || self.cell.view.nodes.values().enumerate());
-        let mut volumes = VolumeAffinity::among(nodes(), &self.wanted.key, index, job.template(index));
-        if volumes.is_unknown() {
-            let gone = nodes().filter(|(_, node)| node.status == NodeStatus::Gone);
-            volumes = VolumeAffinity::among_unknown(gone, job.kind, job.template(index))?;
-        }
-        let home = volumes.node.and_then(|at| nodes().nth(at));
-        if let Some((_, node)) = home.filter(|(_, node)| node.status == NodeStatus::Gone) {
-            let name = &node.name;
-            let text = format!("start {name} again, or give up its volumes with `covey node rm {name}`");
-            return Some(Fix { command: String::new(), text, cost: 0 });
-        }
-        let text = format!("start the node with its data again; on any other node {}", volumes.data_loss?);
-        Some(Fix { command: String::new(), text, cost: 0 })
+    /// For a task that waits for its data.
+    fn bring_back_volumes(&self, index: u32) -> Vec<Fix> {
+        let obstacles = self.rest.obstacles_of(self.wanted.task(index)).iter();
+        let ways = obstacles.flat_map(|obstacle| match &obstacle.reason {
+            Infeasible::VolumeUnavailable(volume) => volume.ways_out(),
+            _ => Vec::new(),
+        });
+        ways.zip(0..).map(|(way, cost)| Fix::new(way.command, way.text, cost)).collect()
     }
 
     /// For indexes that were stopped, have failed, or were refused a moment ago.

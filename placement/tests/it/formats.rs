@@ -423,3 +423,19 @@ fn leases_and_their_entries() {
     let written = frozen("leases", &json!({"leases": leases, "entry": entry}));
     assert_eq!(serde_json::from_value::<Leases>(written["leases"].clone()).unwrap(), leases);
 }
+
+#[test]
+fn volumes() {
+    use placement::ledger::{VolumeChange, VolumeCopy, VolumeKey, VolumeStep, VolumeUpdate};
+
+    let mut world = crate::world::three();
+    let key = VolumeKey { job: crate::world::job("ann", "db"), index: 0 };
+    let copy = VolumeCopy { node: NodeId(2), generation: world.generation(5), names: ["data".into()].into() };
+    let change = VolumeChange::Current { copy, stack: Some("shop".into()) };
+    let update = VolumeUpdate { key: key.clone(), revision: None, change };
+    let entries = [VolumeStep::Update(vec![update]), VolumeStep::SetAside(key)].map(Command::Volumes);
+    entries.iter().for_each(|command| world.entry(command.clone()));
+    let written = frozen("volumes", &json!({"entries": entries, "volumes": world.ledger.volumes}));
+    let read: placement::ledger::Volumes = serde_json::from_value(written["volumes"].clone()).unwrap();
+    assert_eq!(read, world.ledger.volumes);
+}

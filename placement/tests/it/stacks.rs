@@ -87,7 +87,11 @@ fn what_reaches_into_the_node_needs_a_right() {
 
 /// Node 2 has this volume of `me/db/0`.
 fn hold(world: &mut World, name: &str) {
-    let held = IndexVolumes { generation: world.generation(5), names: [name.to_string()].into(), bytes: 0 };
+    let held = IndexVolumes {
+        generation: world.generation(5),
+        names: [name.to_string()].into(),
+        ..IndexVolumes::default()
+    };
     world.node(2).info.as_mut().unwrap().volumes.entry("me/db".into()).or_default().insert(0, held);
 }
 

@@ -1,7 +1,12 @@
 //! Volumes: an index runs on the node with its data.
 
 use crate::world::{World, job, pending, three};
-use placement::{ids::NodeId, ledger::Command, node::IndexVolumes, view::NodeStatus};
+use placement::{
+    ids::NodeId,
+    ledger::{Answer, Command, Entry, VolumeChange, VolumeCopy, VolumeKey, VolumeStep, VolumeUpdate},
+    node::IndexVolumes,
+    view::NodeStatus,
+};
 use serde_json::json;
 
 /// Index 0 of `db` must run on the node with its volume `data`.
@@ -13,8 +18,11 @@ fn with_volume(world: &mut World, holders: &[(u64, u64)]) {
 }
 
 fn hold(world: &mut World, node: u64, name: &str, generation: u64) {
-    let held =
-        IndexVolumes { generation: world.generation(generation), names: [name.to_string()].into(), bytes: 0 };
+    let held = IndexVolumes {
+        generation: world.generation(generation),
+        names: [name.to_string()].into(),
+        ..IndexVolumes::default()
+    };
     let info = world.node(node).info.as_mut().unwrap();
     info.volumes.entry("me/db".into()).or_default().insert(0, held);
 }
@@ -23,8 +31,7 @@ fn hold(world: &mut World, node: u64, name: &str, generation: u64) {
 fn an_index_goes_back_to_its_volume() {
     let mut world = three();
     with_volume(&mut world, &[(1, 3), (2, 5), (3, 4)]);
-    // Other volumes, and those of other indexes and owners, do not count.
-    hold(&mut world, 1, "other", 9);
+    // The volumes of other owners do not count.
     world.submit("you", "db", json!({"task.volumes": [{"name": "data", "path": "/data"}]}));
     let plan = world.plan();
     let mine = plan.offers.iter().find(|o| o.spec.job == job("me", "db")).unwrap();
@@ -80,67 +87,190 @@ fn a_drain_does_not_take_an_index_from_its_volume() {
     assert_eq!((plan.restarts.len(), plan.stops.len()), (1, 0), "{plan:?}");
 }
 
-#[test]
-fn without_hope_it_starts_anew_and_says_so() {
-    let mut world = three();
-    with_volume(&mut world, &[(2, 5)]);
-    world.node(2).status = NodeStatus::Gone;
+fn key(name: &str) -> VolumeKey {
+    VolumeKey { job: job("me", name), index: 0 }
+}
+
+/// Commits what the placer proposes when it sees this copy of a job's volumes.
+fn record(world: &mut World, name: &str, node: u64, volumes: &[&str], stack: Option<&str>) -> Answer {
+    let names = volumes.iter().map(ToString::to_string).collect();
+    let copy = VolumeCopy { node: NodeId(node), generation: world.generation(5), names };
+    let revision = world.ledger.volumes.get(&key(name)).map(|record| record.revision);
+    let change = VolumeChange::Current { copy, stack: stack.map(Into::into) };
+    step(world, VolumeStep::Update(vec![VolumeUpdate { key: key(name), revision, change }]))
+}
+
+fn step(world: &mut World, step: VolumeStep) -> Answer {
+    world.ledger.apply(world.ledger.applied + 1, &Entry::new(None, 0, Command::Volumes(step)))
+}
+
+fn waits(world: &World) -> Vec<String> {
     let plan = world.plan();
-    assert_ne!(plan.offers[0].node.0, 2);
-    let lost = "its volume data starts empty: the data is on n2, which is gone";
-    assert_eq!(plan.offers[0].remark.as_deref(), Some(lost));
-    // Older data is better than none.
-    hold(&mut world, 3, "data", 4);
-    let plan = world.plan();
-    assert_eq!(plan.offers[0].node.0, 3);
-    let lost = "the newest data of its volume data is on n2, which is gone; n3 has older data";
-    assert_eq!(plan.offers[0].remark.as_deref(), Some(lost));
-    // It has newer data by then. The returning node has the old data.
-    hold(&mut world, 3, "data", 6);
-    world.node(2).status = NodeStatus::Live;
-    let plan = world.plan();
-    assert_eq!((plan.offers[0].node.0, plan.offers[0].remark.as_deref()), (3, None));
+    assert!(plan.offers.is_empty(), "{plan:?}");
+    pending(&plan, world.key("me", "db", 0))
+}
+
+/// As a placer sees a node that has been down since before its election.
+fn never_heard(world: &mut World, node: u64) {
+    world.node(node).status = NodeStatus::Gone;
+    world.node(node).info = None;
 }
 
 #[test]
-fn a_new_placer_says_that_a_node_which_never_reported_may_have_the_data() {
+fn it_waits_for_a_node_that_is_gone_and_names_the_ways_out() {
+    let mut world = three();
+    with_volume(&mut world, &[(2, 5), (3, 4)]);
+    world.node(2).status = NodeStatus::Gone;
+    assert_eq!(waits(&world), ["its volume data is on n2, which is gone"]);
+    let why = world.why("me", "db", None);
+    let fixes: Vec<&str> = why.fixes.iter().map(|fix| fix.command.as_str()).collect();
+    assert_eq!(
+        fixes,
+        ["covey events --about n2", "covey volume restore me/db/0", "covey volume start-empty me/db/0"]
+    );
+}
+
+#[test]
+fn a_placer_that_has_never_heard_the_node_knows_its_volumes_from_the_ledger() {
+    // Without names, the task was sent to the node just before that went down. It may have written data.
+    for names in [&["data"][..], &[]] {
+        let mut world = three();
+        with_volume(&mut world, &[]);
+        record(&mut world, "db", 2, names, None);
+        never_heard(&mut world, 2);
+        assert_eq!(waits(&world), ["its volume data is on n2, which is gone"]);
+    }
+}
+
+#[test]
+fn a_node_that_is_gone_holds_back_only_the_indexes_whose_data_it_has() {
+    let mut world = three();
+    world.submit("me", "db", json!({"count": 3, "task.volumes": [{"name": "data", "path": "/data"}]}));
+    record(&mut world, "db", 2, &["data"], None);
+    never_heard(&mut world, 2);
+    let offered: Vec<u32> = world.plan().offers.iter().map(|offer| offer.key.index).collect();
+    assert_eq!(offered, [1, 2]);
+}
+
+#[test]
+fn removing_the_node_does_not_give_up_the_data() {
     let mut world = three();
     with_volume(&mut world, &[]);
-    world.node(2).status = NodeStatus::Gone;
-    world.node(2).info = None;
-    assert_eq!(world.plan().offers[0].remark, None, "the job is newer than the placer");
-    world.view.older_jobs.insert(job("me", "db"));
-    let lost = "its volumes start empty: their data may be on n2, which is gone";
-    assert_eq!(world.plan().offers[0].remark.as_deref(), Some(lost));
+    record(&mut world, "db", 2, &["data"], None);
+    world.entry(Command::Remove { node: NodeId(2), proof: None });
+    world.view.nodes.remove(&NodeId(2));
+    assert_eq!(waits(&world), ["its volume data is on n2, which was removed from the cell"]);
+    step(&mut world, VolumeStep::SetAside(key("db")));
+    assert_eq!(world.plan().offers.len(), 1);
 }
 
 #[test]
-fn a_new_placer_says_that_a_node_which_never_reported_may_have_newer_data() {
+fn a_volume_that_has_vanished_from_its_node_is_not_created_again() {
     let mut world = three();
-    with_volume(&mut world, &[(3, 4)]);
-    (world.node(2).status, world.node(2).info) = (NodeStatus::Gone, None);
-    assert_eq!(world.plan().offers[0].remark, None, "the job is newer than the placer");
-    world.view.older_jobs.insert(job("me", "db"));
-    let plan = world.plan();
-    let lost = "its volume data has the data of n3; newer data may be on n2, which is gone";
-    assert_eq!((plan.offers[0].node.0, plan.offers[0].remark.as_deref()), (3, Some(lost)));
-    let key = world.key("me", "db", 0);
-    world.view.moving.insert(key, NodeId(3));
-    assert_eq!(world.plan().offers[0].remark, None, "it has just run there");
+    with_volume(&mut world, &[]);
+    record(&mut world, "db", 2, &["data"], None);
+    assert_eq!(waits(&world), ["its volume data is missing on n2"]);
+    step(&mut world, VolumeStep::Deleted { key: key("db"), node: NodeId(2), names: ["data".into()].into() });
+    assert_eq!(world.plan().offers.len(), 1);
 }
 
 #[test]
-fn a_task_waits_for_a_drained_node_that_is_off() {
-    for is_known in [true, false] {
-        let mut world = three();
-        with_volume(&mut world, &[(2, 5)]);
-        world.view.older_jobs.insert(job("me", "db"));
-        (world.node(2).status, world.node(2).draining) = (NodeStatus::Gone, true);
-        world.node(2).info.take_if(|_| !is_known);
-        assert!(world.plan().offers.is_empty());
-        let fix = "start n2 again, or give up its volumes with `covey node rm n2`";
-        assert_eq!(world.why("me", "db", None).fixes[0].text, fix);
-        world.node(2).draining = false;
-        assert!(world.plan().offers[0].remark.as_ref().is_some_and(|remark| remark.contains("empty")));
+fn only_a_task_whose_volumes_are_all_caches_starts_empty() {
+    let cache = json!({"name": "data", "path": "/data", "on_node_loss": "empty"});
+    let mut world = three();
+    world.submit("me", "db", json!({"task.volumes": [cache]}));
+    record(&mut world, "db", 2, &["data"], None);
+    never_heard(&mut world, 2);
+    let remark = "it starts with empty volumes: its volume data is on n2, which is gone";
+    assert_eq!(world.plan().offers[0].remark.as_deref(), Some(remark));
+    // Another job that shares the volumes has data there.
+    record(&mut world, "db", 2, &["data", "rows"], None);
+    assert_eq!(waits(&world).len(), 1);
+}
+
+#[test]
+fn data_that_was_set_aside_is_never_mounted_under_its_old_name() {
+    let mut world = three();
+    world.submit(
+        "me",
+        "db",
+        json!({"require": ["node=n2"], "task.volumes": [{"name": "data", "path": "/data"}]}),
+    );
+    hold(&mut world, 2, "data", 5);
+    record(&mut world, "db", 2, &["data"], None);
+    step(&mut world, VolumeStep::SetAside(key("db")));
+    assert_eq!(world.ledger.volumes.new_name(&key("db"), NodeId(2)), Some(&key("db-old-1")));
+    assert!(waits(&world).contains(&"n2 has not finished renaming the task's volumes".to_owned()));
+    // The report that the node sent before the rename does not bring the data back.
+    record(&mut world, "db", 2, &["data"], None);
+    assert_eq!(world.ledger.volumes.get(&key("db")), None);
+}
+
+#[test]
+fn a_copy_on_another_node_sets_the_earlier_one_aside() {
+    let mut world = three();
+    for node in [1, 2, 3] {
+        record(&mut world, "db", node, &["data"], None);
     }
+    let records = world.ledger.volumes.iter().map(|(key, record)| format!("{key} {}", record.node_name));
+    assert_eq!(records.collect::<Vec<_>>(), ["me/db/0 n3", "me/db-old-1/0 n1", "me/db-old-2/0 n2"]);
+}
+
+#[test]
+fn a_rename_replaces_no_volumes_and_leaves_no_task_without_them() {
+    let mut world = three();
+    with_volume(&mut world, &[]);
+    record(&mut world, "db", 2, &["data"], None);
+    record(&mut world, "other", 3, &["data"], None);
+    let mut refusal = |from, to| match step(&mut world, VolumeStep::Rename { from: key(from), to: key(to) }) {
+        Answer::Refused(refusal) => refusal.message,
+        Answer::Done { .. } => String::new(),
+    };
+    assert_eq!(refusal("other", "db"), "me/db/0 has volumes already");
+    assert_eq!(refusal("db", "new"), "me/db/0 uses these volumes, and would start again with empty ones");
+    assert_eq!(refusal("none", "new"), "me/none/0 has no volumes");
+    assert_eq!(refusal("other", "new"), "");
+}
+
+#[test]
+fn a_stack_has_each_of_its_volumes_once() {
+    let mut world = three();
+    record(&mut world, "earlier", 2, &["data"], Some("shop"));
+    let submit = |world: &mut World, of_stack: bool| {
+        let volume = json!({"name": "data", "path": "/data", "of_stack": of_stack});
+        world.submit("me", "db", json!({"stack": "shop", "task.volumes": [volume]}));
+    };
+    submit(&mut world, true);
+    assert!(waits(&world)[0].starts_with("the stack's volume data belongs to earlier"));
+    submit(&mut world, false);
+    assert_eq!(world.plan().offers.len(), 1);
+}
+
+#[test]
+fn an_alloc_waits_for_the_node_with_the_data_of_its_tasks() {
+    let mut world = three();
+    world.submit("me", "pod", json!({"kind": "alloc", "task": {"cpu": 2, "memory": "1GiB"}}));
+    world.submit(
+        "me",
+        "db",
+        json!({"alloc": "pod", "task.volumes": [{"host": "/srv", "path": "/data", "stay": true}]}),
+    );
+    hold(&mut world, 3, "host-paths", 5);
+    world.node(3).status = NodeStatus::Gone;
+    assert!(waits(&world)[0].contains("its data is on n3, which is gone"));
+    world.node(3).status = NodeStatus::Live;
+    world.settle();
+    assert_eq!(world.at("me", "db"), [(0, 3)]);
+}
+
+#[test]
+fn on_node_loss_is_only_for_named_volumes_and_has_two_values() {
+    let error = |volume| {
+        let document = crate::world::document("db", json!({"task.volumes": [volume]}));
+        placement::job::Job::from_submission(&document).unwrap_err().to_string()
+    };
+    let unknown = error(json!({"name": "data", "path": "/data", "on_node_loss": "move"}));
+    assert!(unknown.contains("on_node_loss") && unknown.contains("empty"), "{unknown}");
+    let in_memory = error(json!({"tmpfs": "1MiB", "path": "/data", "on_node_loss": "empty"}));
+    assert!(in_memory.contains("is not for this kind of volume"), "{in_memory}");
 }

@@ -49,9 +49,12 @@ fn a_volume_moves_and_outlives_its_node() {
     assert!(has("accepted") && !has("unpacked"), "{events}");
     assert_eq!(cell.run_script(first, &format!("ls {}/data/volumes/root/db", cell.dir(first).display())), "");
 
-    // The task starts with an empty volume elsewhere.
+    // A user lets the task start with an empty volume elsewhere.
     covey("volume backup db/0");
     cell.crash(far).unwrap();
+    cell.wait("the task waits for its node", || {
+        cell.covey(via, &["volume", "start-empty", "db/0"]).map_err(|why| why.to_string())
+    });
     let empty = cell.wait_running(via, "db", 1, &rest).remove(&0).unwrap().node;
     wait_log(&empty, &empty);
     assert!(cell.refused(via, &["volume", "restore", "db/0", "--replace"]).contains("covey stop root/db/0"));
@@ -63,7 +66,8 @@ fn a_volume_moves_and_outlives_its_node() {
     cell.wait_alive(via, &["h1", "h2", "h3", "h4"]);
     covey("restart db/0");
     wait_log(other, &format!("{first} end {far} {other}"));
-    assert!(cell.refused(via, &["volume", "move", "db/0", far]).contains("has older volumes"));
+    let volumes = covey("volume ls");
+    assert_eq!(volumes.matches("old data of db/0").count(), 2, "{volumes}");
 
     // A node without room is refused before the task is stopped.
     let full = rest.iter().find(|node| ![&empty, other].contains(node)).unwrap();

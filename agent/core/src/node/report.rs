@@ -9,6 +9,7 @@ use placement::{
         Band,
         container::{Container, Io},
     },
+    ledger::VolumeKey,
     node::{Allocations, NodeInfo},
     resources::{DISK, Resources},
     task::{Report, State},
@@ -58,6 +59,16 @@ impl NodeCore {
         let mut live = copies.filter(|t| t.record.outcome.is_none() || t.run.is_some());
         let uses = |have: &str| name.is_none_or(|name| name == have);
         live.find(|t| t.record.spec.container.kept_volumes().any(uses)).map(|t| t.state)
+    }
+
+    /// The copies that use the volumes of an index, from their acceptance until their containers are removed.
+    pub fn copies_using(&self, key: &VolumeKey) -> Vec<CopyId> {
+        self.copies_where(|task| {
+            let spec = &task.record.spec;
+            (task.record.outcome.is_none() || task.run.is_some())
+                && spec.container.kept_volumes().next().is_some()
+                && spec.container.volume_key(&spec.job, task.record.key.index) == *key
+        })
     }
 
     /// Copies that run or will run, or whose container is not yet removed.

@@ -31,7 +31,7 @@ impl NodeCore {
     /// What a shutdown still has to wait for.
     pub fn shutdown_progress(&self) -> ShutdownProgress {
         let may_move = |task: &Task| {
-            let has_data = task.record.spec.container.kept_volumes().next().is_some();
+            let has_data = task.record.spec.container.waits_for_node();
             task.record.outcome.is_none() && !has_data
         };
         ShutdownProgress {

@@ -118,7 +118,7 @@ impl Active {
         let spec = Arc::unwrap_or_clone(spec);
         let offer =
             Offer { key, generation, version, spec, remark, moved, beside, profile, victims, alternatives };
-        self.send(node, PlacerCommand::Offer(Box::new(offer)));
+        self.send_or_hold(node, Box::new(offer));
     }
 
     /// From where a task moves to this node, and why. None if it was nowhere else before.

@@ -8,6 +8,7 @@ use placement::{
     intent::DesiredJob,
     job::{Band, Kind},
     ledger::{UpdateState, truncate},
+    obstacle::{Infeasible, Obstacle},
     plan::system,
     task::{Report, State},
 };
@@ -124,7 +125,8 @@ impl Active {
             return (JobState::Running, None);
         };
         let reason = pending.obstacles.first().map(|o| o.text());
-        let for_good = pending.obstacles.iter().all(|o| o.reason.is_permanent());
+        let lacks_data = |o: &Obstacle| matches!(o.reason, Infeasible::VolumeUnavailable(_));
+        let for_good = pending.obstacles.iter().all(|o| o.reason.is_permanent() || lacks_data(o));
         (if for_good { JobState::Blocked } else { JobState::Waiting }, reason)
     }
 }

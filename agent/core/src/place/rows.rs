@@ -285,8 +285,12 @@ impl Active {
             if row.state != State::Lost || pending.is_none() {
                 return row;
             }
-            let because = pending.and_then(|p| p.obstacles.first()).map(|o| o.text());
-            let reason = row.reason.into_iter().chain(because).collect::<Vec<_>>().join("; ");
+            let obstacle = pending.and_then(|p| p.obstacles.first());
+            // That obstacle says itself that the node is gone.
+            let gone = row
+                .reason
+                .filter(|_| !obstacle.is_some_and(|o| matches!(o.reason, Infeasible::VolumeUnavailable(_))));
+            let reason = gone.into_iter().chain(obstacle.map(|o| o.text())).collect::<Vec<_>>().join("; ");
             return TaskRow { reason: Some(reason), ..row };
         }
         let mut row = self.row_without(wanted, index);

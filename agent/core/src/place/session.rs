@@ -91,7 +91,14 @@ impl Active {
         (link.next, link.heard_ms, link.traffic_ms) = (link.next + 1, now.mono_ms, now.mono_ms);
 
         self.believe(id, &mut from, now);
+        let has_node_info = matches!(from.report, AgentReport::Full { .. })
+            || delta_of(&from.report).is_some_and(|delta| delta.node.is_some());
         let effect = self.apply_report(id, from.session, from.report, now);
+        if has_node_info {
+            let info = self.view.nodes.get(&id).and_then(|node| node.info.as_ref());
+            self.volumes.has_news |=
+                !self.ledger.volumes.is_empty() || info.is_some_and(|info| !info.volumes.is_empty());
+        }
         if effect == Effect::Replan {
             self.update_last_reports(id);
             self.update_moving(id);

@@ -98,7 +98,13 @@ impl Active {
         let updates = self.plan.wake_ms.map(|wall_ms| now.mono_ms + wall_ms.saturating_sub(now.wall_ms));
         let steps = self.view.sent_steps.values().map(|sent| sent.again_ms).filter(|at| *at > now.mono_ms);
         let completions = self.completing.values().map(|completing| completing.again_ms);
-        let parts = [self.services_due(), self.singletons.due(), self.workers.due(), self.rebalancing_due()];
+        let parts = [
+            self.services_due(),
+            self.singletons.due(),
+            self.workers.due(),
+            self.rebalancing_due(),
+            self.volumes.due(),
+        ];
         let single = [gathered, updates, self.timers.wake_ms, self.brake_due()].into_iter().chain(parts);
         let next = nodes.chain(self.refusals()).chain(steps).chain(completions).chain(single.flatten()).min();
         let next = next.map(|at| at.max(now.mono_ms + 1));

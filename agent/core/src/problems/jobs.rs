@@ -12,6 +12,7 @@ use placement::{
     time::Now,
     timed::{BlockingRun, MAX_COUNTED_MISSES},
     view::{NodeStatus, View},
+    volume_affinity::UnavailableVolume,
     why::exact_amount,
 };
 use wire::{
@@ -63,7 +64,16 @@ pub(crate) fn of_job(census: &Census<'_>, view: &View, now: Now) -> Vec<Found> {
     let unhealthy = job.unhealthy().or_else(|| job.not_ready());
     let restarting = job.restarting().or_else(|| job.loses_processes());
     let blocked = job.blocked().or_else(|| job.schedule_blocked());
-    let all = [blocked, job.failing(), job.failed(), job.pending(), unhealthy, restarting, update];
+    let all = [
+        blocked,
+        job.waits_for_volume(),
+        job.failing(),
+        job.failed(),
+        job.pending(),
+        unhealthy,
+        restarting,
+        update,
+    ];
     all.into_iter().flatten().collect()
 }
 
@@ -76,7 +86,8 @@ pub(super) fn main_obstacle<'a>(task: &Counted<'a>) -> Option<&'a Obstacle> {
             | Infeasible::AfterFailed { .. }
             | Infeasible::Alloc(_)
             | Infeasible::NoMatchingNode { .. }
-            | Infeasible::Volume { .. } => 0,
+            | Infeasible::Volume { .. }
+            | Infeasible::VolumeUnavailable(_) => 0,
             Infeasible::InsufficientResource { .. } if obstacle.reason.is_permanent() => 1,
             Infeasible::InsufficientResource { .. } | Infeasible::Refused(_) => 2,
             Infeasible::UnmetConstraint { .. }
@@ -86,6 +97,13 @@ pub(super) fn main_obstacle<'a>(task: &Counted<'a>) -> Option<&'a Obstacle> {
             _ => 3,
         };
         (order, std::cmp::Reverse(obstacle.nodes.len() + obstacle.more))
+    })
+}
+
+fn unavailable_volume<'a>(task: &Counted<'a>) -> Option<&'a UnavailableVolume> {
+    task.pending?.obstacles.iter().find_map(|obstacle| match &obstacle.reason {
+        Infeasible::VolumeUnavailable(volume) => Some(&**volume),
+        _ => None,
     })
 }
 
@@ -160,6 +178,23 @@ impl<'a> Job<'a> {
             );
         }
         Some(found)
+    }
+
+    fn waits_for_volume(&self) -> Option<Found> {
+        let verbs = ["waits for data", "wait for data"];
+        let (mut found, task) =
+            self.select(ProblemKind::VolumeUnavailable, verbs, |task| unavailable_volume(task).is_some())?;
+        let volume = unavailable_volume(task)?;
+        found.problem.cause += &match found.problem.tasks {
+            1 => format!(": {volume}"),
+            _ => format!(", such as {}/{}: {volume}", self.key.name, task.index),
+        };
+        // The task's last report is from before its node was lost.
+        found.since_ms = None;
+        for way in volume.ways_out() {
+            found.fix(way.command, way.text);
+        }
+        Some(Found { severity: Broken, ..found })
     }
 
     fn failing(&self) -> Option<Found> {
@@ -303,7 +338,9 @@ impl<'a> Job<'a> {
 
     fn pending(&self) -> Option<Found> {
         let (mut found, task) = self.select(ProblemKind::Pending, ["waits", "wait"], |task| {
-            task.condition == Condition::Pending && main_obstacle(task).is_some()
+            task.condition == Condition::Pending
+                && main_obstacle(task).is_some()
+                && unavailable_volume(task).is_none()
         })?;
         let (main, all) = (main_obstacle(task)?, &task.pending?.obstacles);
         let others = all.iter().filter(|other| *other != main && other.reason != Infeasible::Gone).count();

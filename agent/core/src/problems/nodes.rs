@@ -56,7 +56,6 @@ pub(super) fn of_nodes(core: &PlacerCore, seen: &Seen, jobs: &[Census<'_>]) -> V
     found.extend(cell.groups(gone).into_iter().map(|(subject, nodes)| cell.gone(subject, nodes)));
     found.extend(cell.groups(suspect).into_iter().map(|(subject, nodes)| cell.suspect(subject, nodes)));
     found.extend(cell.drains());
-    found.extend(cell.split_volumes());
     found.extend(cell.promised());
     found.extend(cell.brake());
     found.extend(cell.freeze());
@@ -250,35 +249,6 @@ impl Cell<'_> {
             found.fix(format!("covey drain {} --deadline 10m", node.name), "then stops what has not moved");
         }
         found.fix(format!("covey undrain {}", node.name), "ends the drain");
-        Some(found)
-    }
-
-    /// One problem for all tasks that have volumes on more than one node. The volumes that were used last need not have the newest
-    /// data: a task returns to an old volume if the node of the new one is gone.
-    fn split_volumes(&self) -> Option<Found> {
-        let mut holders: BTreeMap<(&str, u32), Vec<_>> = BTreeMap::new();
-        for (id, info) in self.view.nodes.iter().filter_map(|(id, node)| Some((id, node.info.as_ref()?))) {
-            for (job, indexes) in &info.volumes {
-                for (index, held) in indexes {
-                    holders.entry((job, *index)).or_default().push((held.generation, *id, &*info.name));
-                }
-            }
-        }
-        holders.retain(|_, nodes| nodes.len() > 1);
-        let ((job, index), nodes) = holders.first_key_value()?;
-        let ((_, new_id, new), (_, old_id, old)) = (nodes.iter().max()?, nodes.iter().min()?);
-        let mut cause =
-            format!("{job}/{index} uses volumes on {new}, without the data that it wrote on {old}");
-        cause.extend((holders.len() > 1).then(|| format!(" (and so for {} more)", holders.len() - 1)));
-        let mut found = Found::new(Waiting, ProblemKind::Finding, "volumes".into(), cause);
-        (found.nodes, found.problem.tasks) = ([*new_id, *old_id].into(), holders.len() as u32);
-        let back =
-            format!("deletes the data in use; between `covey stop` and `covey restart` of {job}/{index}");
-        found.fix(format!("covey volume rm {job}/{index} --on {new}"), back);
-        found.fix(
-            format!("covey volume rm {job}/{index} --on {old}"),
-            format!("deletes what it wrote on {old}"),
-        );
         Some(found)
     }
 

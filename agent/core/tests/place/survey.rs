@@ -276,23 +276,6 @@ fn a_drain_that_waits_for_a_volume_names_the_command_that_moves_it() {
 }
 
 #[test]
-fn volumes_on_two_nodes_are_not_called_new_and_old() {
-    let mut cell = Cell::new(2);
-    cell.submit("db", 2, "1", json!({}));
-    for index in 0..2 {
-        cell.change("db", index, |node, _| {
-            let held = IndexVolumes { names: ["data".to_owned()].into(), ..IndexVolumes::default() };
-            node.info.volumes.insert("ann/db".into(), [(0, held)].into());
-        });
-    }
-    let problem = cell.only_problem();
-    assert!(
-        problem.contains("ann/db/0 uses volumes on n1, without the data that it wrote on n0"),
-        "{problem}"
-    );
-}
-
-#[test]
 fn a_domain_without_a_proxy_is_a_problem() {
     let mut cell = Cell::new(1);
     cell.submit("web", 1, "1", json!({"domain": "example.org", "task": {"ports": ["http"]}}));

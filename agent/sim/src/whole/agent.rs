@@ -166,7 +166,7 @@ impl World {
                 Action::CancelStart { run } => self.abandon(id, run),
                 Action::Signal { run, signal } => self.signal(id, run, signal),
                 Action::SetLease { run, kill_at_ms } => self.set_lease(id, run, kill_at_ms),
-                Action::Remove { run } => self.remove(id, run),
+                Action::Remove { run, .. } => self.remove(id, run),
                 Action::SetTimer { mono_ms } => self.wake_core(id, mono_ms),
                 Action::RecordEvent(note) => {
                     self.count_event(&note.kind);

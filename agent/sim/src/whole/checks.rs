@@ -174,8 +174,7 @@ impl Checks {
         run: RunId,
         machines: &BTreeMap<NodeId, Machine>,
     ) -> bool {
-        let given_up = |other, generation| self.copies.may_run_beside(other, generation);
-        let found = volume_affinity::starts(id, job, run, machines, given_up);
+        let found = volume_affinity::starts(id, job, run, machines);
         let returns = found == Ok(true);
         self.record("volume_affinity", found.map(drop));
         returns

@@ -8,6 +8,7 @@ use placement::{
     intent::DesiredJob,
     ledger::{Ledger, UpdateState},
     obstacle::Infeasible,
+    volume_affinity::Unavailability,
 };
 
 use super::{
@@ -49,7 +50,7 @@ pub(super) fn has_recovered(simulation: &Simulation, side: &BTreeSet<NodeId>) ->
         if !here
             && !lacks_capacity(agent, key)
             && !waits_for_job(agent, job)
-            && !waits_for_drained_node(agent, key)
+            && !waits_for_its_node(agent, key)
             && defect(agent, key) != Some(Defect::Crashes)
         {
             return Err(format!("{job}/{} does not run: {:?}", key.index, agent.placer.core.plan()));
@@ -68,13 +69,17 @@ fn defect(agent: &Agent, key: TaskKey) -> Option<Defect> {
     Defect::of(&template.env, &template.limit).filter(|defect| defect.is_lasting())
 }
 
-/// A task waits for the node with its volume if that was drained, also while it is gone.
-fn waits_for_drained_node(agent: &Agent, key: TaskKey) -> bool {
+/// A task waits for the node with its volume while that is gone or drained.
+fn waits_for_its_node(agent: &Agent, key: TaskKey) -> bool {
     let core = &agent.placer.core;
     let (Some((_, view)), Some(plan)) = (core.view(), core.plan()) else { return false };
     let is_drained = |name: &String| view.nodes.values().any(|node| node.name == *name && node.draining);
     let mut obstacles = plan.pending.get(&key).into_iter().flat_map(|pending| pending.obstacles.iter());
-    obstacles.any(|o| matches!(o.reason, Infeasible::Volume { .. }) && o.nodes.iter().any(is_drained))
+    obstacles.any(|obstacle| match &obstacle.reason {
+        Infeasible::Volume { .. } => obstacle.nodes.iter().any(is_drained),
+        Infeasible::VolumeUnavailable(volume) => volume.cause == Unavailability::NodeGone,
+        _ => false,
+    })
 }
 
 fn lacks_capacity(agent: &Agent, key: TaskKey) -> bool {

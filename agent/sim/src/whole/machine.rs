@@ -211,7 +211,7 @@ impl Machine {
 
     /// From now on, the container's generation is the last user of the index's volumes.
     pub(super) fn mount(&mut self, job: &JobKey, run: RunId, names: BTreeSet<String>) {
-        let held = IndexVolumes { generation: run.generation, names, bytes: 0 };
+        let held = IndexVolumes { generation: run.generation, names, ..IndexVolumes::default() };
         self.info.volumes.entry(job.to_string()).or_default().insert(run.key.index, held);
     }
 

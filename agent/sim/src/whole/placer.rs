@@ -232,6 +232,7 @@ impl World {
         let placer = &self.agents[&id].placer;
         self.checks.begins(id, activation, &placer.view.ledger());
         let (ledger, verdicts) = (self.ledger(id), placer.liveness.member_events());
+        self.forget_volumes(id, &ledger);
         self.handle_placer_event(id, PlacerEvent::Activated { activation, ledger });
         let known = self.agents[&id].core.local_services().list;
         self.handle_placer_event(id, PlacerEvent::EarlierServices((*known).clone()));
@@ -323,7 +324,7 @@ impl World {
         }
     }
 
-    fn propose(&mut self, id: NodeId, command: Command) {
+    pub(super) fn propose(&mut self, id: NodeId, command: Command) {
         let raft = self.agents[&id].placer.raft.clone();
         let mut entry = Entry::new(None, self.machines[&id].now().wall_ms, command);
         let (after, world) = (self.act_before_entry(id, &entry), self.weak());

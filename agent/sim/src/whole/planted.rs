@@ -7,7 +7,12 @@ use agent_core::{
     event::Event,
     place::{PlacerConfig, PlacerCore, PlacerEvent},
 };
-use placement::{ids::NodeId, job::Kind, task::Report};
+use placement::{
+    ids::NodeId,
+    job::Kind,
+    ledger::{Command, Ledger, VolumeCopy, VolumeStep},
+    task::Report,
+};
 use wire::{AgentReport, Delta, FromAgent, Hello, OfferRefusal, PlacerCommand, SessionId, ToAgent};
 
 use super::{rules::Rule, updates::tasks_mut, world::World};
@@ -73,6 +78,17 @@ impl World {
             let report = AgentReport::Refused { key, generation, refused, delta };
             let message = Box::new(FromAgent { session, number, report, profiles: Vec::new() });
             self.handle_placer_event(id, PlacerEvent::Report { node, message });
+        }
+    }
+
+    /// Without rule 330, the records of volumes end with the placer that has made them.
+    pub(super) fn forget_volumes(&mut self, id: NodeId, ledger: &Ledger) {
+        if self.disabled_rule != Some(Rule::VolumeRecords) {
+            return;
+        }
+        for (key, record) in ledger.volumes.iter() {
+            let VolumeCopy { node, names, .. } = record.copy.clone();
+            self.propose(id, Command::Volumes(VolumeStep::Deleted { key: key.clone(), node, names }));
         }
     }
 

@@ -41,6 +41,7 @@ fn expected_failures(rule: Rule) -> &'static [&'static str] {
         Rule::NewerCopies | Rule::EmptyStage | Rule::Deadline => &["after 40000 ms"],
         Rule::BackTogether => &["together"],
         Rule::LostNodes => &["lost_nodes"],
+        Rule::WaitForData | Rule::VolumeRecords => &["volume_affinity"],
         Rule::LimitBelowUse => &["killed_by_limit"],
         Rule::KeepAfterLoss => &["failed_machines"],
     }

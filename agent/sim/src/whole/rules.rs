@@ -69,10 +69,14 @@ pub(super) enum Rule {
     LimitBelowUse,
     /// Disables a part of rule 73: a machine that went down starts again what may be the reason.
     KeepAfterLoss,
+    /// Disables rule 331: a task whose node is gone starts elsewhere, with an empty volume.
+    WaitForData,
+    /// Disables rule 330: a placer knows only the volumes that nodes have reported to it.
+    VolumeRecords,
 }
 
 impl Rule {
-    pub(super) const ALL: [Rule; 33] = [
+    pub(super) const ALL: [Rule; 35] = [
         Rule::Uids,
         Rule::Names,
         Rule::NewActivation,
@@ -106,6 +110,8 @@ impl Rule {
         Rule::LostNodes,
         Rule::KeepAfterLoss,
         Rule::LimitBelowUse,
+        Rule::WaitForData,
+        Rule::VolumeRecords,
     ];
 
     /// Whether the rule says how the ledger applies its entries.

@@ -124,6 +124,11 @@ pub(super) fn without_rule(ledger: &Arc<Ledger>, rule: Option<Rule>) -> Arc<Ledg
                 }
             }
         },
+        Some(Rule::WaitForData) => |record| {
+            if let Some(volume) = record.document.pointer_mut("/task/volumes/0") {
+                volume["on_node_loss"] = json!("empty");
+            }
+        },
         _ => return ledger.clone(),
     };
     let mut ledger = (**ledger).clone();

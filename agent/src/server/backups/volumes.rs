@@ -5,7 +5,9 @@ use std::time::Duration;
 use placement::{
     ids::{Generation, NodeId},
     job::Job,
-    ledger::{Ledger, Refusal},
+    ledger::{Ledger, Refusal, VolumeKey},
+    view::NodeStatus,
+    volume_affinity::KnownVolumes,
 };
 use tokio::time::{Instant, sleep};
 use wire::{
@@ -44,16 +46,17 @@ pub(super) async fn holders_here(
     services: &Services,
     (job, index): Index,
 ) -> Result<BackupResponse, Refusal> {
-    let job = job.to_string();
+    let key = VolumeKey { job, index };
     let holders = services.placer.read(move |core| {
-        let nodes = core.view().filter(|(_, view)| !view.gathering)?.1.nodes.iter();
-        let holders = nodes.filter_map(|(node, seen)| {
-            Some(Holder {
-                generation: seen.info.as_ref()?.volumes.get(&job)?.get(&index)?.generation,
-                node: *node,
-            })
+        let (intent, view) = core.view().filter(|(_, view)| !view.gathering)?;
+        let known = KnownVolumes::new(&key, &intent.volumes, view, view.nodes.keys().copied());
+        let is_away = |node| view.nodes.get(node).is_some_and(|node| node.status != NodeStatus::Live);
+        // The placer may never have seen the report of a node that is away.
+        let recorded = intent.volumes.get(&key).map(|record| &record.copy).filter(|copy| {
+            is_away(&copy.node) && known.reported.iter().all(|reported| reported.node != copy.node)
         });
-        Some(holders.collect::<Vec<_>>())
+        let copies = known.reported.iter().chain(recorded);
+        Some(copies.map(|copy| Holder { generation: copy.generation, node: copy.node }).collect::<Vec<_>>())
     });
     let mut holders = holders.await.flatten().ok_or_else(no_placer)?;
     holders.sort();
@@ -146,12 +149,14 @@ async fn wait_unused(services: &Services, of: &Index, node: NodeId) -> Result<()
     }
 }
 
-/// A generation above those of all copies so far, also of those on nodes that were gone before this placer began.
+/// The generation just above those of all copies so far. A task that starts later with an earlier copy reaches it, so that copy
+/// stays the current one.
 pub(super) async fn next_generation(services: &Services, of: &Index) -> Result<Generation, Refusal> {
-    let newest = holders(services, of).await?.pop();
-    let placer = services.cell.state().activation;
-    let first = Generation { cell: placer.cell, activation: placer.index, seq: 0 };
-    let newest = newest.map_or(first, |holder| holder.generation.max(first));
+    let reported = holders(services, of).await?.pop().map(|holder| holder.generation);
+    services.cell.catch_up().await;
+    let key = VolumeKey { job: of.0.clone(), index: of.1 };
+    let recorded = services.cell.state().volumes.get(&key).map(|record| record.copy.generation);
+    let newest = reported.max(recorded).unwrap_or_default();
     Ok(Generation { seq: newest.seq.saturating_add(1), ..newest })
 }
 

@@ -26,7 +26,7 @@ const KINDS: &str = "\
     unknown_container unpacked update_halted update_paused update_promoted update_resumed user_removed \
     upgrade_aborted upgrade_done upgrade_failed upgrade_started upgraded upgrading \
     backed_up backup_failed secrets_saved snapshot_restored snapshot_saved volume_moved volume_restored \
-    move_failed volume_lost volume_removed voter_added voter_removed warning";
+    move_failed volume_lost volume_removed volume_renamed volume_set_aside voter_added voter_removed warning";
 
 /// Checks the names of a filter that has selected no event.
 ///

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use placement::ledger::{Refusal, UpdateVerb};
 use serde_json::Value;
 use wire::{
-    Call, ChangeCall, ReadCall,
+    Call, ChangeCall, ReadCall, VolumeChange,
     documents::{
         List, Single,
         advice::Advice,
@@ -13,7 +13,7 @@ use wire::{
         endpoint::{Endpoint, Service},
         job::{HistoryItem, JobDetails, JobSummary},
         task::Task,
-        volume::{self, Volumes, VolumesRemoved},
+        volume::{Volumes, VolumesRemoved, VolumesRenamed},
         why::{Why, WhyJob},
     },
     selector::Selector,
@@ -94,7 +94,7 @@ pub(super) fn reads() -> Vec<Route> {
             enough_ms: u64 = 3_600_000,
         ) -> Advice, |_| Call::Advise { job: job.map(Into::into), risk, enough_ms }),
         route!(GET "/v1/volumes", "Lists volumes", () -> List<Volumes>,
-            |c| volume::volumes_of(c.ask(Call::Read(ReadCall::Nodes)).await?)),
+            |_| Call::VolumeLs),
     ]
 }
 
@@ -143,6 +143,18 @@ pub(super) fn changes() -> Vec<Route> {
             volume: Option<String>,
             /// Only on this node.
             on: Option<String>,
-        ) -> VolumesRemoved, |c| Call::VolumeRm { job: c.job()?, index: c.path("index")?, name: volume, on }),
+        ) -> VolumesRemoved, |c| Call::VolumeRm { job: c.job()?, index: c.path("index")?, name: volume, on, dry_run: false }),
+        route!(POST "/v1/jobs/{owner}/{name}/tasks/{index}/volumes/start-empty", "Sets the volumes of a task aside",
+            () -> VolumesRenamed,
+            |c| ChangeCall::Volume { job: c.job()?, index: c.path("index")?, change: VolumeChange::StartEmpty }),
+        route!(POST "/v1/jobs/{owner}/{name}/tasks/{index}/volumes/rename", "Gives the volumes of a task to another task", (
+            /// The name of the other task's job, which has the same owner.
+            to_job: String,
+            /// The other task's index.
+            to_index: u32 = 0,
+        ) -> VolumesRenamed, |c| {
+            let change = VolumeChange::Rename { job: to_job, index: to_index };
+            ChangeCall::Volume { job: c.job()?, index: c.path("index")?, change }
+        }),
     ]
 }

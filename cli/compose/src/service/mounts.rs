@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::{Project, Service};
 use crate::{
@@ -127,7 +127,7 @@ impl Service<'_> {
 
     /// Each task has its own.
     fn anonymous(&mut self, mount: &Mount<'_>, shown: &str) -> Result {
-        let name = self.volume(mount, &format!("{}{}", self.name, mount.target), shown)?;
+        let name = self.volume(mount, &format!("{}{}", self.name, mount.target), shown, json!({}))?;
         self.volumes.remove(&name);
         Ok(())
     }
@@ -154,14 +154,15 @@ impl Service<'_> {
         }
     }
 
-    /// Mounts a volume that is named after `text`, and returns its name. `shown`: for people.
-    fn volume(&mut self, mount: &Mount<'_>, text: &str, shown: &str) -> Result<String> {
+    /// Mounts a volume that is named after `text`, and returns its name. `shown`: for people. `volume`: its further keys.
+    fn volume(&mut self, mount: &Mount<'_>, text: &str, shown: &str, mut volume: Value) -> Result<String> {
         let name = volume_name(text);
         if !self.volumes.insert(name.clone()) {
             let error = mount.at.says(format!("`{}` mounts the volume {name} twice", self.name));
             return Err(error.hint("mount it once, or rename one of them"));
         }
-        let mut volume = json!({"name": name, "path": mount.target});
+        volume["name"] = name.as_str().into();
+        volume["path"] = mount.target.into();
         if mount.read_only {
             volume["read_only"] = true.into();
         }
@@ -185,6 +186,10 @@ impl Service<'_> {
         }
         let driver = definition.get("driver").filter(|driver| driver.as_text() != Some("local"));
         if let Some(options) = driver.or(definition.get("driver_opts")) {
+            if let Some(keys) = definition.get("x-covey") {
+                let hint = "`on_node_loss` is only for volumes that covey stores";
+                return keys.at.refuse("a volume with `driver_opts` cannot have `x-covey`", hint);
+            }
             let is_bind = options.text_of("o")?.is_some_and(|o| o.split(',').any(|option| option == "bind"));
             return match options.text_of("device")? {
                 Some(path) if is_bind && path.starts_with('/') => self.of_node(mount, path, project),
@@ -209,7 +214,23 @@ impl Service<'_> {
             project.notes.push(note.hint("`covey cp` fills it"));
         }
         project.name_others("volumes", definition, &["driver", "external"])?;
-        self.volume(mount, name, name).map(drop)
+        let mut keys = json!({"of_stack": true});
+        for (key, value) in definition.get("x-covey").map(Node::entries).transpose()?.into_iter().flatten() {
+            match (key, value.text()?) {
+                ("on_node_loss", policy @ ("wait" | "empty")) => keys[key] = policy.into(),
+                ("on_node_loss", other) => {
+                    return value
+                        .at
+                        .refuse(format!("`on_node_loss` cannot be `{other}`"), "use wait or empty");
+                }
+                _ => {
+                    return value
+                        .at
+                        .refuse(format!("a volume has no `x-covey.{key}`"), "it has `on_node_loss`");
+                }
+            }
+        }
+        self.volume(mount, name, name, keys).map(drop)
     }
 
     /// An absolute path.
@@ -285,8 +306,9 @@ impl Service<'_> {
             let error = at.says(format!("{source} and another mount would be the same volume, {name}"));
             return Err(error.hint("rename the directory: only ASCII letters and digits tell volumes apart"));
         }
-        let name = self.volume(mount, &name, &format!("{source}, filled once,"))?;
-        let exists = project.facts.volumes_of(&project.name).any(|(_, volume)| *volume == name);
+        let name =
+            self.volume(mount, &name, &format!("{source}, filled once,"), json!({"of_stack": true}))?;
+        let exists = project.facts.volumes_of(&project.name).any(|held| held.name == name);
         match is_directory.map(|_| self.entries_or_image(path, &format!("{FILL}/{name}"), at, project)) {
             Some(Ok(seed)) if seed.len() > 1 => {
                 seed.into_iter().for_each(|entry| self.push(&["task", "files"], entry, at))

@@ -360,7 +360,7 @@ configs: { inline: { content: 'is ${SET}' } }
     ]);
     assert_eq!(
         (&web["files"], &web["volumes"]),
-        (&wanted, &json!([{"name": "dir-data", "path": "/data", "read_only": true}]))
+        (&wanted, &json!([{"name": "dir-data", "path": "/data", "read_only": true, "of_stack": true}]))
     );
     let wanted = json!([
         {"name": "shop.token", "path": "/run/secrets/token", "restart": true},
@@ -371,7 +371,7 @@ configs: { inline: { content: 'is ${SET}' } }
 
     // Shared volumes are those of the first job, unless another one has data already.
     let holder = |held: &[(&str, &str)]| {
-        let volumes = held.iter().map(|(job, name)| (job.to_string(), name.to_string())).collect();
+        let volumes = held.iter().map(|(job, name)| held_volume(job, name)).collect();
         let stack = with(&files, &Facts { volumes, ..Facts::default() }, |_| {})?;
         Ok::<_, String>(
             stack.jobs.iter().map(|job| job.document["task"]["volumes_of"].clone()).collect::<Vec<_>>(),
@@ -386,6 +386,55 @@ configs: { inline: { content: 'is ${SET}' } }
     );
 }
 
+fn held_volume(job: &str, name: &str) -> compose::HeldVolume {
+    compose::HeldVolume { job: job.into(), name: name.into(), stack: Some("shop".into()) }
+}
+
+#[test]
+fn a_volume_stays_with_its_stack_when_the_services_change() {
+    let outcome = |services: &str, volumes: Vec<compose::HeldVolume>| {
+        let text = format!("name: shop\nservices: {{ {services} }}\nvolumes: {{ data: , logs: }}");
+        let stack = with(&[("c.yaml", &text)], &Facts { volumes, ..Facts::default() }, |_| {})?;
+        let holders = stack.jobs.iter().filter_map(|job| job.document["task"]["volumes_of"].as_str());
+        let uses = holders.map(|holder| format!("uses {holder}"));
+        let takes = stack.predecessors.iter().map(|it| format!("{} follows {}", it.successor, it.job));
+        Ok::<Vec<String>, String>(takes.chain(uses).collect())
+    };
+    let both = || vec![held_volume("shop-db", "data"), held_volume("shop-db", "logs")];
+    let pg = "pg: { image: i, volumes: ['data:/d'] }";
+    assert_eq!(outcome(pg, both()).unwrap(), ["shop-pg follows shop-db"]);
+    // The service is split in two.
+    let split = format!("{pg}, ship: {{ image: i, volumes: ['logs:/l'] }}");
+    assert_eq!(outcome(&split, both()).unwrap(), ["shop-pg follows shop-db", "uses shop-pg"]);
+    // One volume goes to another service.
+    let kept = format!("{pg}, db: {{ image: i, volumes: ['logs:/l'] }}");
+    assert_eq!(outcome(&kept, both()).unwrap(), ["uses shop-db"]);
+    // The jobs of the stack shop-test only look like ours.
+    let other =
+        compose::HeldVolume { stack: Some("shop-test".into()), ..held_volume("shop-test-db", "data") };
+    assert_eq!(outcome(pg, vec![other]).unwrap(), [""; 0]);
+    let twice = vec![held_volume("shop-db", "data"), held_volume("shop-pg", "data")];
+    assert!(outcome(pg, twice).unwrap_err().contains("both have data"));
+    let on_path = "pg: { image: i, volumes: ['/srv/pg:/d'] }";
+    assert_eq!(
+        outcome(on_path, vec![held_volume("shop-db", "host-paths")]).unwrap(),
+        ["shop-pg follows shop-db"]
+    );
+}
+
+#[test]
+fn on_node_loss_is_a_key_of_a_stored_volume() {
+    let convert = |definition: &str| {
+        let text = format!("{}\nvolumes: {{ v: {definition} }}", one("volumes: ['v:/v']").trim_end());
+        let stack = with(&[("c.yaml", &text)], &Facts::default(), |_| {})?;
+        Ok::<_, String>(stack.jobs[0].document["task"]["volumes"][0]["on_node_loss"].clone())
+    };
+    assert_eq!(convert("{ x-covey: { on_node_loss: empty } }").unwrap(), "empty");
+    assert!(convert("{ x-covey: { on_node_loss: move } }").unwrap_err().contains("cannot be `move`"));
+    let in_memory = "{ driver_opts: { device: tmpfs }, x-covey: { on_node_loss: empty } }";
+    assert!(convert(in_memory).unwrap_err().contains("cannot have `x-covey`"));
+}
+
 #[test]
 fn what_does_not_fit_into_the_job_becomes_an_image() {
     let (text, large) = (one("volumes: ['./a:/a:ro', './b:/b:ro', './c:/c']"), "x".repeat(150_000));
@@ -393,7 +442,7 @@ fn what_does_not_fit_into_the_job_becomes_an_image() {
     let task = &job(&stack, "shop-a")["task"];
     let wanted = json!([
         {"image": "files.invalid/shop-a/b@digest", "path": "/b"},
-        {"name": "dir-c", "path": "/c"},
+        {"name": "dir-c", "path": "/c", "of_stack": true},
         {"image": "files.invalid/shop-a/covey-fill-dir-c@digest", "path": "/.covey/fill/dir-c"},
     ]);
     assert_eq!((&task["volumes"], task["files"].as_array().unwrap().len()), (&wanted, 2));

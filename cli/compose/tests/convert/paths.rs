@@ -52,7 +52,7 @@ fn services_that_see_what_another_writes_run_on_one_node() {
 #[test]
 fn a_new_service_joins_the_one_that_has_the_files() {
     let staying = |jobs: &[&str]| Facts {
-        volumes: jobs.iter().map(|job| (job.to_string(), "host-paths".to_owned())).collect(),
+        volumes: jobs.iter().map(|job| crate::held_volume(job, "host-paths")).collect(),
         ..Facts::default()
     };
     assert_eq!(leaders(&convert(&[WRITES, WRITES], &staying(&["shop-b"])).unwrap()), "bb");

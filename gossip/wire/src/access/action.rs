@@ -54,8 +54,10 @@ impl Action {
             Call::ImagePrune { loaded, .. } => by.asks(Verb::ImagePrune).flag("--loaded", *loaded),
             Call::ImageLogin { registry, user, .. } => by.asks(Verb::ImageLogin).with(registry).with(user),
             Call::ImageLogout { registry } => by.asks(Verb::ImageLogout).with(registry),
-            Call::VolumeRm { job, index, name, on } => {
-                by.on(Verb::VolumeRm, job, Some(*index)).each("", name).each("--on ", on)
+            Call::VolumeLs => by.asks(Verb::VolumeLs),
+            Call::VolumeRm { job, index, name, on, dry_run } => {
+                let action = by.on(Verb::VolumeRm, job, Some(*index)).each("", name).each("--on ", on);
+                action.each("", dry_run.then_some("(dry run)"))
             }
             Call::NewHttpKey(options) => by.asks(Verb::UiKey).fields(options),
             Call::EndHttpKeys => by.asks(Verb::UiEnd),
@@ -197,6 +199,13 @@ impl Asker<'_> {
             ChangeCall::Scale { job, count, .. } => self.on(Verb::Scale, job, None).with(count),
             ChangeCall::SetSecret { secret, .. } => self.on(Verb::SecretSet, secret, None),
             ChangeCall::RemoveSecret { secret } => self.on(Verb::SecretRm, secret, None),
+            ChangeCall::Volume { job, index, change } => match change {
+                crate::VolumeChange::StartEmpty => self.on(Verb::VolumeStartEmpty, job, Some(*index)),
+                crate::VolumeChange::Rename { job: to, index: to_index } => {
+                    self.on(Verb::VolumeRename, job, Some(*index)).with(format_args!("{to}/{to_index}"))
+                }
+                crate::VolumeChange::Deleted { .. } => self.on(Verb::VolumeRm, job, Some(*index)),
+            },
             ChangeCall::Backup(change) => self.backup_change(change),
             ChangeCall::SetAlerts { owner, document } => self.sets_alerts(owner.as_deref(), document),
             ChangeCall::RemoveRule { rule } => self.on(Verb::AlertRm, rule, None),

@@ -11,6 +11,9 @@ use super::{
 };
 use crate::{ChangeCall, RunJob, Secret, upgrade::UpgradeCall, worker::WorkerChange};
 
+/// The most volumes that an owner can have on one node.
+const MAX_VOLUMES: usize = 1_000;
+
 impl ChangeCall {
     pub(super) fn check(&self) -> Checked {
         match self {
@@ -26,6 +29,16 @@ impl ChangeCall {
             }
             ChangeCall::Freeze { for_ms: _ } | ChangeCall::Thaw | ChangeCall::Rotate(_) => Ok(()),
             ChangeCall::RemoveSecret { secret } => secret_name(secret),
+            ChangeCall::Volume { job, index: _, change } => {
+                job.check()?;
+                match change {
+                    crate::VolumeChange::StartEmpty => Ok(()),
+                    crate::VolumeChange::Rename { job, index: _ } => text("job", job, MAX_NAME),
+                    crate::VolumeChange::Deleted { node: _, names } => {
+                        list("names", names.iter(), MAX_VOLUMES, MAX_NAME)
+                    }
+                }
+            }
             ChangeCall::Backup(change) => change.check(),
             ChangeCall::SetAlerts { owner, document } => job_documents(std::slice::from_ref(document), owner),
             ChangeCall::RemoveRule { rule } => rule.check(),

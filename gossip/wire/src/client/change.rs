@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use placement::{
-    ids::Principal,
+    ids::{NodeId, Principal},
     job::Band,
     ledger::{NewBounds, Role, UpdateVerb},
     resources::Resources,
@@ -89,6 +89,12 @@ pub enum ChangeCall {
     /// Deletes a secret that no job needs. Answered like `SetSecret`.
     RemoveSecret {
         secret: JobName,
+    },
+    /// Changes which volumes the index of a job has.
+    Volume {
+        job: JobName,
+        index: u32,
+        change: VolumeChange,
     },
     /// Sets the store of backups, or restores a snapshot.
     Backup(crate::backup::BackupChange),
@@ -217,4 +223,16 @@ pub enum ChangeCall {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         deadline_ms: Option<u64>,
     },
+}
+
+/// A change of the ledger's record of a task's volumes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum VolumeChange {
+    /// Sets the volumes aside, so that the task starts with empty ones. Answered by a `documents::volume::VolumesRenamed`.
+    StartEmpty,
+    /// Gives the volumes to this task of the same owner. Answered like `StartEmpty`.
+    Rename { job: String, index: u32 },
+    /// The last step of `Call::VolumeRm`. It is refused while the node reports one of these volumes.
+    Deleted { node: NodeId, names: BTreeSet<String> },
 }

@@ -39,6 +39,9 @@ pub struct Changed {
     /// The job has a schedule.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub scheduled: bool,
+    /// The job has volumes, and they are kept. Only for `stop` and `rm`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub keeps_volumes: bool,
     /// False: it was so before.
     pub changed: bool,
 }

@@ -170,6 +170,9 @@ pub struct Removed {
     /// It was removed by force, and had the key of the cell's authority: `covey cell rotate` replaces that.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub had_key: bool,
+    /// The tasks whose volumes are on the removed machine, as `OWNER/JOB/INDEX`. They do not start without them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub volumes: Vec<String>,
 }
 
 /// `covey leave`.

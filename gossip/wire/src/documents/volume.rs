@@ -1,15 +1,16 @@
 //! Volumes.
 
+use std::collections::BTreeSet;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 
 use super::{
     List, OpenEnum,
     node::{NodeState, NodeVolumes},
 };
 
-/// An item of `covey volume ls`: made by the command line from the nodes' documents.
+/// An item of `covey volume ls`: the volumes of one task on one node.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Volumes {
@@ -19,6 +20,16 @@ pub struct Volumes {
     pub node: String,
     /// Of the node.
     pub state: OpenEnum<NodeState>,
+    /// The names of the volumes that no active job mounts. `covey volume prune` deletes these.
+    pub unused: BTreeSet<String>,
+    /// The stack to which they belong.
+    pub stack: Option<String>,
+    /// The task that had them before it got other volumes, as `JOB/INDEX`.
+    pub set_aside_from: Option<String>,
+    /// Only the ledger knows of them, so their size is unknown. If the node is alive, they are missing there.
+    pub unreported: bool,
+    /// Their node is not a member of the cell. Deleting them only deletes the record.
+    pub outside_cell: bool,
 }
 
 /// `covey volume rm`.
@@ -44,6 +55,20 @@ pub struct NodeVolumesRemoved {
     pub freed_bytes: u64,
 }
 
+/// `covey volume start-empty` and `covey volume rename`.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct VolumesRenamed {
+    /// The task that had the volumes.
+    pub owner: String,
+    pub job: String,
+    pub index: u32,
+    /// The node that has them.
+    pub node: String,
+    /// Their new name, as `JOB/INDEX`. Null if their node was removed from the cell.
+    pub new_name: Option<String>,
+}
+
 /// `covey volume files`, and what `covey volume rm-files` has deleted.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
@@ -66,24 +91,4 @@ pub struct VolumeFile {
     pub bytes: u64,
     /// RFC 3339.
     pub modified: String,
-}
-
-/// Collects the volumes of all nodes: a list of `Volumes`. Made of the nodes' documents as they came, so that fields of newer
-/// versions stay.
-pub fn volumes_of(mut nodes: Value) -> Value {
-    let mut items = Vec::new();
-    for node in nodes["items"].as_array().into_iter().flatten() {
-        for volume in node["volumes"].as_array().into_iter().flatten() {
-            let mut item = volume.clone();
-            item["node"] = node["name"].clone();
-            item["state"] = node["state"].clone();
-            items.push(item);
-        }
-    }
-    items.sort_by_cached_key(|item| {
-        let Volumes { volumes: of, node, .. } = Volumes::deserialize(item).unwrap_or_default();
-        (of.owner, of.job, of.index, node)
-    });
-    nodes["items"] = json!(items);
-    nodes
 }

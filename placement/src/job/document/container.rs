@@ -7,7 +7,9 @@ use alloc::{
 
 use super::{
     super::{
-        container::{Class, Container, Io, Network, Privileges, Process, ProcessKind, Source, Volume},
+        container::{
+            Class, Container, Io, Network, OnNodeLoss, Privileges, Process, ProcessKind, Source, Volume,
+        },
         field::{DocumentError, Field, Table},
         keys::{IO, PRIVILEGES, PROCESS, SIGNAL, VOLUME},
         name,
@@ -174,7 +176,16 @@ fn volumes(f: &Field<'_>) -> Result<Vec<Volume>, DocumentError> {
         let stay = flag("stay", is_host, "it is for `host`")?;
         let read_only = flag("read_only", matches!(source, Source::Name(_)), "it is for `name`")?;
         let no_links = flag("no_links", is_host, "it is for `host`")?;
-        out.push(Volume { path, source, write, stay, read_only, no_links });
+        let of_stack = flag("of_stack", matches!(source, Source::Name(_)), "it is for `name`")?;
+        let on_node_loss = match table.get("on_node_loss") {
+            Some(f) if !matches!(source, Source::Name(_)) => {
+                let hint = "it is for a volume with a `name`, whose data stays on one node";
+                return Err(f.key_error("is not for this kind of volume", hint));
+            }
+            Some(f) => f.one_of(&[("wait", OnNodeLoss::Wait), ("empty", OnNodeLoss::Empty)])?,
+            None => OnNodeLoss::Wait,
+        };
+        out.push(Volume { path, source, write, stay, read_only, no_links, on_node_loss, of_stack });
     }
     Ok(out)
 }

@@ -27,9 +27,10 @@ const MAX_OWNER_RULES: usize = 100;
 const MAX_RULES: usize = 2_000;
 
 /// The rules of root that are there from the start: name, kinds of problems, and `for` in seconds.
-const DEFAULTS: [(&str, &[&str], u64); 7] = [
+const DEFAULTS: [(&str, &[&str], u64); 8] = [
     ("no-placer", &["no_majority", "no_placer"], 10),
     ("node-gone", &["nodes_gone"], 10),
+    ("volume-unavailable", &["volume_unavailable"], 10),
     ("node-problem", &["finding"], 120),
     ("job-failing", &["failing", "failed", "restarting"], 20),
     ("job-unhealthy", &["unhealthy"], 300),

@@ -4,7 +4,7 @@ use alloc::{collections::BTreeSet, string::String, sync::Arc, vec::Vec};
 
 use serde_json::Value;
 
-use super::{Entrusted, job_named};
+use super::Entrusted;
 use crate::{
     ids::{JobKey, NodeId, Principal},
     ledger::{
@@ -14,8 +14,8 @@ use crate::{
     },
 };
 
-/// The keys of a job's document that its node reads: for the rules about its metrics, and for how long its volumes stay.
-const DOCUMENT_KEYS: [&str; 3] = ["name", "alert", "stack"];
+/// The keys of a job's document that its node reads, for the rules about its metrics.
+const DOCUMENT_KEYS: [&str; 2] = ["name", "alert"];
 
 impl Ledger {
     /// What the worker `node` needs for the tasks that are entrusted to it. Their specifications come with the offers.
@@ -23,8 +23,7 @@ impl Ledger {
         let entrusted = self.entrusted_to(node);
         let running: BTreeSet<&JobKey> = entrusted.tasks.values().map(|task| &task.job).collect();
         let owners: BTreeSet<&String> = running.iter().map(|job| &job.owner).collect();
-        let with_volumes = entrusted.volumes.keys().filter_map(|job| job_named(job));
-        let jobs = running.iter().copied().cloned().chain(with_volumes);
+        let jobs = running.iter().copied().cloned();
         let mut part = Ledger {
             part_of: Some(node),
             cell: self.cell.clone(),
@@ -42,6 +41,7 @@ impl Ledger {
             settings: Settings { alerts: Arc::new(self.rules_about(&running)), ..Settings::default() },
             principals: owners.into_iter().filter_map(|owner| self.host_rights(owner)).collect(),
             jobs: jobs.filter_map(|job| Some((job.clone(), Arc::new(self.outline(&job)?)))).collect(),
+            volumes: self.volumes.on_node(node),
             ..Ledger::default()
         };
         for (key, record) in self.secret_versions(&entrusted) {
@@ -54,20 +54,12 @@ impl Ledger {
         part
     }
 
-    /// Whether this is a worker's part that says nothing about the volumes of this job. They are kept then.
-    pub fn is_silent_on_volumes(&self, job: &JobKey) -> bool {
-        self.part_of
-            .is_some_and(|node| !self.entrusted_to(node).volumes.contains_key(&alloc::format!("{job}")))
-    }
-
     fn outline(&self, job: &JobKey) -> Option<JobRecord> {
-        // A job that a recovery holds keeps its volumes.
-        let is_held = self.recoveries.held.contains_key(&alloc::format!("{job}"));
-        let Some(record) = self.jobs.get(job) else { return is_held.then(JobRecord::default) };
+        let record = self.jobs.get(job)?;
         let key = |key: &&str| Some((String::from(*key), record.document.get(*key)?.clone()));
         Some(JobRecord {
             uid: record.uid,
-            stopped: record.stopped && !is_held,
+            stopped: record.stopped,
             document: Value::Object(DOCUMENT_KEYS.iter().filter_map(key).collect()),
             ..JobRecord::default()
         })

@@ -158,7 +158,7 @@ impl Site {
         let restic_restore = format!("restore latest --target {}", target.display());
         let mut times = Paired::default();
         for _ in 0..ROUNDS {
-            self.covey(&["volume", "rm", "db/0"])?;
+            self.covey(&["volume", "rm", "db/0", "--yes"])?;
             times.other.push(self.restic("h2", store, &restic_restore)?.as_secs_f64());
             output(
                 self.cell.exec("h2", "sh")?.args(["-c", r#"rm -r "$0" && sync -f "${0%/*}""#]).arg(&target),

@@ -10,7 +10,7 @@ use std::{
 
 use placement::{
     ids::{Generation, JobKey, NodeId, Principal, Uid},
-    ledger::{JobRecord, Refusal},
+    ledger::{JobRecord, Refusal, VolumeKey},
 };
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
@@ -91,6 +91,8 @@ pub(super) enum Ending {
     },
     /// The target has failed after the tasks were sent to it. They may have written there, so they cannot simply return.
     TargetLost(Refusal),
+    /// The source was away for so long that the cell has set its copy aside.
+    SetAside,
 }
 
 impl Ending {
@@ -104,6 +106,12 @@ impl Ending {
         let source = services.name();
         match self {
             Ending::Moved { .. } => failed("the move has succeeded"),
+            Ending::SetAside => {
+                let message = format!(
+                    "the cell has lost contact with {source} during the move, and has set its volumes aside"
+                );
+                Refusal::new("unreachable", message, Some("`covey volume ls` shows where the data is"))
+            }
             Ending::TargetLost(why) => {
                 let message = format!(
                     "the new node has a complete copy, but has failed while it took over the task: {why}; \
@@ -252,12 +260,15 @@ impl Switch {
     /// # Errors
     /// No placer answers, or the disk fails. The tasks may still be stopped, and the call must be repeated.
     pub(super) async fn conclude(&mut self, services: &Services) -> Result<Ending, Refusal> {
-        if self.phase == Phase::Installing {
+        let is_set_aside = self.is_set_aside(services).await?;
+        if self.phase == Phase::Installing && !is_set_aside {
             let is_complete =
                 self.target_reports_copy(services).await? && self.check_unused(services).await.is_ok();
             self.enter(services, if is_complete { Phase::Starting } else { Phase::Returning }).await?;
         }
         let ending = match self.phase {
+            // The target's copy is the current one, and must not be discarded.
+            _ if is_set_aside => self.restart_tasks(services).await.map(|_| Ending::SetAside)?,
             Phase::Starting => self.start_on_target(services).await?,
             Phase::Copying | Phase::Installing | Phase::Returning => {
                 if self.phase == Phase::Returning {
@@ -269,6 +280,18 @@ impl Switch {
         self.forget(services).await?;
         self.record(services, &ending);
         Ok(ending)
+    }
+
+    /// Whether this node's copy no longer has the task's name (PROTOCOL 332).
+    async fn is_set_aside(&self, services: &Services) -> Result<bool, Refusal> {
+        holders(services, &self.of()).await?;
+        services.cell.catch_up().await;
+        let key = VolumeKey { job: self.job.clone(), index: self.index };
+        if services.cell.state().volumes.new_name(&key, services.cell.me()).is_some() {
+            return Ok(true);
+        }
+        let volumes = services.storage.volumes.clone();
+        blocking(move || Ok(!volumes.has_any(&key))).await
     }
 
     /// Repeats [`Switch::conclude`] until it succeeds. Holds the claim on the volumes until then.
@@ -431,6 +454,12 @@ impl Switch {
             }
             Ending::Stayed { .. } => {
                 let text = format!("the move to {target} has failed, so its volumes stay on {source}");
+                of_job("move_failed", &self.job, text)
+            }
+            Ending::SetAside => {
+                let text = format!(
+                    "{source} was interrupted during the move to {target}; `covey volume ls` shows what it has kept"
+                );
                 of_job("move_failed", &self.job, text)
             }
             Ending::TargetLost(_) => {

@@ -1,0 +1,13 @@
+//! Tasks that wait for their data.
+
+use super::{CellFacts, Finding, finding};
+
+pub(super) fn unavailable(facts: &CellFacts, found: &mut Vec<Finding>) {
+    for volume in facts.examined.values().flat_map(|node| &node.unavailable_volumes) {
+        let text = format!("{} waits for data: {volume}", volume.key);
+        let means = "the task does not run, because it would have to start with an empty volume";
+        let ways: Vec<String> =
+            volume.ways_out().into_iter().map(|way| format!("{} (`{}`)", way.text, way.command)).collect();
+        found.push(finding("volume_unavailable", vec![volume.node.clone()], text, means, &ways.join("; ")));
+    }
+}

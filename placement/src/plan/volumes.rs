@@ -1,0 +1,92 @@
+//! Applies volume affinity to the indexes of a job. An alloc goes where the data of its tasks is.
+
+use alloc::{collections::BTreeSet, string::ToString, vec::Vec};
+use core::ops::Range;
+
+use super::copies::Cell;
+use crate::{
+    ids::{JobKey, NodeId},
+    intent::DesiredJob,
+    job::Kind,
+    obstacle::{Infeasible, Obstacle},
+    view::NodeStatus,
+    volume_affinity::{Affinity, KnownVolumes},
+};
+
+/// Where an index may start.
+pub(super) fn affinity(cell: Cell<'_>, wanted: &DesiredJob, index: u32) -> Affinity {
+    if !is_alloc_set(wanted) {
+        return of_task(cell, wanted, index);
+    }
+    let mut tasks = tasks_in_allocs(cell, wanted).map(|job| of_task(cell, job, index));
+    let follows = |affinity: &Affinity| match affinity {
+        Affinity::Node(..) => true,
+        Affinity::Wait(obstacle) => matches!(obstacle.reason, Infeasible::VolumeUnavailable(_)),
+        Affinity::Anywhere | Affinity::StartEmpty(_) => false,
+    };
+    tasks.find(follows).unwrap_or(Affinity::Anywhere)
+}
+
+fn of_task(cell: Cell<'_>, wanted: &DesiredJob, index: u32) -> Affinity {
+    let container = wanted.template(index).map(|task| &task.container);
+    let Some(container) = container.filter(|container| container.kept_volumes().next().is_some()) else {
+        return Affinity::Anywhere;
+    };
+    let key = container.volume_key(&wanted.key, index);
+    let nodes = cell.directory.volumes.get((key.job.to_string(), key.index));
+    match KnownVolumes::new(&key, &cell.intent.volumes, cell.view, nodes).affinity(container) {
+        // Only one task chooses the node of shared volumes (PROTOCOL 183).
+        Affinity::Anywhere | Affinity::StartEmpty(_)
+            if key.job != wanted.key.base() || key.index != index =>
+        {
+            Affinity::Wait(Obstacle::everywhere(Infeasible::After { job: key.job.name }))
+        }
+        affinity => affinity,
+    }
+}
+
+/// The nodes that must first rename volumes that used to be those of this index. The task would mount the old data there.
+pub(super) fn renaming_nodes(cell: Cell<'_>, wanted: &DesiredJob, index: u32) -> Vec<NodeId> {
+    let Some(task) = wanted.template(index).filter(|_| !cell.intent.volumes.is_empty()) else {
+        return Vec::new();
+    };
+    cell.intent.volumes.renaming_nodes(&task.container.volume_key(&wanted.key, index)).collect()
+}
+
+/// Set while the node of an index's volumes may still have them under an earlier name, or be running the task that had them.
+pub(super) fn being_renamed(cell: Cell<'_>, wanted: &DesiredJob, index: u32) -> Option<Obstacle> {
+    let container = &wanted.template(index)?.container;
+    container.kept_volumes().next()?;
+    let key = container.volume_key(&wanted.key, index);
+    let record = cell.intent.volumes.get(&key).filter(|record| record.renaming)?;
+    let node = cell.view.nodes.get(&record.copy.node).filter(|node| node.status != NodeStatus::Gone)?;
+    Some(Obstacle::on(Infeasible::RenamingVolumes, &node.name))
+}
+
+/// The indexes that have volumes somewhere, and so are not like the others.
+pub(super) fn indexes_with_data(cell: Cell<'_>, wanted: &DesiredJob, indexes: &Range<u32>) -> BTreeSet<u32> {
+    let mut found = BTreeSet::new();
+    let tenants = is_alloc_set(wanted).then(|| tasks_in_allocs(cell, wanted));
+    for job in tenants.into_iter().flatten().chain([wanted]) {
+        let holder = job.key.base();
+        let name = holder.to_string();
+        let reported = cell.directory.volumes.range((name.clone(), indexes.start)..=(name, indexes.end - 1));
+        found.extend(reported.map(|((_, index), _)| *index));
+        found.extend(cell.intent.volumes.indexes(&holder).filter(|index| indexes.contains(index)));
+    }
+    found
+}
+
+fn is_alloc_set(wanted: &DesiredJob) -> bool {
+    wanted.job.as_ref().is_ok_and(|job| job.kind == Kind::Alloc)
+}
+
+/// The jobs that run in an alloc set.
+fn tasks_in_allocs<'a>(cell: Cell<'a>, set: &'a DesiredJob) -> impl Iterator<Item = &'a DesiredJob> {
+    let first = JobKey { owner: set.key.owner.clone(), name: Default::default() };
+    let of_owner = cell.intent.jobs.range(first..).take_while(|(key, _)| key.owner == set.key.owner);
+    of_owner.map(|(_, job)| &**job).filter(|wanted| {
+        !wanted.record.is_ended()
+            && wanted.job.as_ref().is_ok_and(|job| job.alloc.as_ref() == Some(&set.key.name))
+    })
+}
