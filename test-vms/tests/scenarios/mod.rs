@@ -37,6 +37,7 @@ mod page;
 mod placer_crashed;
 mod preemption;
 mod private_network;
+mod programs;
 mod recovery;
 mod remote_access;
 mod rotation;
