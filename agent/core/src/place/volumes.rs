@@ -70,7 +70,7 @@ impl Active {
         self.volumes.held.push(HeldOffer { node, session, offer, key, revision });
     }
 
-    /// Sends the offers that the ledger now allows, and withdraws those whose record has changed in another way. Returns whether a
+    /// Sends the offers that the ledger now allows, and withdraws those whose task was stopped or whose record has changed in another way. Returns whether a
     /// new plan is needed.
     pub(super) fn release_held_offers(&mut self) -> bool {
         let mut has_withdrawn = false;
@@ -82,9 +82,13 @@ impl Active {
             }
             let record = self.ledger.volumes.get(&held.key);
             let is_renamed = self.ledger.volumes.new_name(&held.key, node).is_some();
-            if record.is_some_and(|record| record.copy.node == node && !record.renaming) {
+            let task = held.offer.key;
+            let job = self.ledger.job_by_uid(task.uid);
+            let is_desired =
+                job.is_some_and(|(_, job)| job.desired_indexes().any(|index| index == task.index));
+            if is_desired && record.is_some_and(|record| record.copy.node == node && !record.renaming) {
                 self.send(node, PlacerCommand::Offer(held.offer));
-            } else if record.map(|record| record.revision) == held.revision && !is_renamed {
+            } else if is_desired && record.map(|record| record.revision) == held.revision && !is_renamed {
                 self.volumes.held.push(held);
             } else {
                 self.withdraw_unsent(node, &held.offer);

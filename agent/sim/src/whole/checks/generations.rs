@@ -14,6 +14,7 @@ use super::CheckResult;
 #[derive(Default)]
 pub(in super::super) struct Generations {
     newest: Option<Generation>,
+    offered: BTreeMap<TaskKey, Generation>,
     accepted: BTreeMap<(NodeId, TaskKey), Generation>,
 }
 
@@ -24,13 +25,21 @@ impl Generations {
 
     pub(super) fn offered(&mut self, offer: &Offer, ledger: &Ledger) -> CheckResult {
         let (key, generation) = (offer.key, offer.generation);
-        if self.newest.is_some_and(|newest| generation <= newest) {
-            return Err(format!("{key} is offered as {generation} after {}", self.newest()));
+        let is_overtaken = |newest: &Generation| generation <= *newest;
+        // An offer that has waited for the record of its volumes follows the same placer's offers of other tasks (PROTOCOL 330).
+        let may_have_waited = |newest: &Generation| {
+            offer.spec.container.kept_volumes().next().is_some()
+                && (newest.cell, newest.activation) == (generation.cell, generation.activation)
+        };
+        let of_any_task = self.newest.filter(|newest| !may_have_waited(newest));
+        let of_this_task = self.offered.insert(key, generation);
+        if let Some(earlier) = of_any_task.into_iter().chain(of_this_task).find(is_overtaken) {
+            return Err(format!("{key} is offered as {generation} after {earlier}"));
         }
-        self.newest = Some(generation);
+        self.newest = self.newest.max(Some(generation));
         match ledger.job_by_uid(key.uid) {
             Some((_, record)) if record.desired_indexes().any(|index| index == key.index) => Ok(()),
-            _ => Err(format!("{key} is offered, but is not desired_indexes")),
+            _ => Err(format!("{key} is offered, but is not desired")),
         }
     }
 
