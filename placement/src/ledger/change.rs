@@ -40,7 +40,11 @@ impl Ledger {
                 let service_address = self.assign_service_address(key);
                 let record = JobRecord::new(at, document.clone(), images, service_address);
                 // With a schedule, the runs wait for `after`.
-                let record = JobRecord { queued: record.queued && schedule.is_none(), schedule, ..record };
+                let mut record =
+                    JobRecord { queued: record.queued && schedule.is_none(), schedule, ..record };
+                if record.is_system() {
+                    record.nodes = self.inherited_nodes(key);
+                }
                 let answer = record.answer(true);
                 self.jobs.insert(key.clone(), Arc::new(record));
                 Ok(answer)

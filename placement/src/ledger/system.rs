@@ -1,12 +1,18 @@
 //! The nodes of a system job. The placer keeps the list up to date (`plan::system`). To everything else the job is a service whose
 //! indexes are the positions in that list.
 
-use alloc::{collections::BTreeMap, vec::Vec};
+use alloc::{
+    collections::{BTreeMap, BTreeSet},
+    vec::Vec,
+};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::JobRecord;
-use crate::ids::NodeId;
+use super::{JobRecord, Ledger};
+use crate::ids::{JobKey, NodeId};
+
+/// Bounds the list that a new job inherits. Volumes with a higher index cannot be those of a system job, since no cell is that large.
+const MAX_INHERITED_INDEXES: u32 = 20_000;
 
 /// What a system job does on a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -32,7 +38,7 @@ pub struct SystemNodes {
 
 impl SystemNodes {
     pub(super) fn is_default(&self) -> bool {
-        self.seq == 0
+        self.seq == 0 && self.list.is_empty()
     }
 
     /// The number of active nodes.
@@ -43,6 +49,28 @@ impl SystemNodes {
     /// Whether the index belongs to a node that is not active.
     pub fn is_inactive(&self, index: u32) -> bool {
         self.list.get(index as usize).is_some_and(|(_, used)| *used != NodeUse::Active)
+    }
+}
+
+impl Ledger {
+    /// The nodes with which a new system job begins. Volumes belong to an index, so each node must get the index that it had in an
+    /// earlier job of this name. If that job has been removed, the records of its volumes still show the indexes.
+    pub(super) fn inherited_nodes(&self, key: &JobKey) -> SystemNodes {
+        let mut by_index = BTreeMap::new();
+        match self.jobs.get(key).filter(|earlier| earlier.is_system()) {
+            Some(earlier) => by_index.extend((0..).zip(earlier.nodes.list.iter().map(|(node, _)| *node))),
+            None => {
+                by_index.extend(self.volumes.of_job(key).map(|(key, record)| (key.index, record.copy.node)))
+            }
+        }
+        let mut seen = BTreeSet::new();
+        by_index.retain(|index, node| {
+            *index < MAX_INHERITED_INDEXES && self.roster.contains_key(node) && seen.insert(*node)
+        });
+        let count = by_index.last_key_value().map_or(0, |(index, _)| index + 1);
+        // A gap names no member, so the next new node fills it.
+        let slot = |index| (by_index.get(&index).copied().unwrap_or_default(), NodeUse::Unused);
+        SystemNodes { list: (0..count).map(slot).collect(), seq: 0 }
     }
 }
 

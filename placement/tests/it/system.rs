@@ -188,3 +188,12 @@ fn kept_state_gives_the_plan_from_scratch_and_each_node_ends_with_one_task() {
         assert_eq!((versions(&world), world.at("me", "sys").len()), (vec![version; 3], 3), "seed {seed}");
     }
 }
+
+#[test]
+fn a_node_keeps_its_index_when_the_job_is_stopped_and_run_again() {
+    let mut world = running(json!({}));
+    world.entry(Command::Stop { job: job("me", "sys"), index: None });
+    world.rest();
+    submit(&mut world, json!({"require": ["node=n3"]})).rest();
+    assert_eq!(world.at("me", "sys"), [(2, 3)]);
+}
