@@ -133,6 +133,15 @@ fn check_names(services: &mut [Service<'_>], project: &mut Project<'_>) -> Resul
             let error = at.says(format!("the job's name {job} has more than {MAX_NAME} characters"));
             return Err(error.hint("shorten the service's name, or the stack's with --stack NAME"));
         }
+        let mut of_job = project.facts.volumes.iter().filter(|held| held.job == *job);
+        if let Some(other) =
+            of_job.find_map(|held| held.stack.as_ref().filter(|stack| **stack != project.name))
+        {
+            let error = at.says(format!("the stack {other} also has a job {job}, whose volumes still exist"));
+            return Err(
+                error.hint("rename the service, or choose another name for the stack with --stack NAME")
+            );
+        }
         for port in &service.published {
             if let Some(other) = ports.insert((port.outside, port.udp), name) {
                 return Err(port

@@ -413,6 +413,10 @@ fn a_volume_stays_with_its_stack_when_the_services_change() {
     let other =
         compose::HeldVolume { stack: Some("shop-test".into()), ..held_volume("shop-test-db", "data") };
     assert_eq!(outcome(pg, vec![other]).unwrap(), [""; 0]);
+    let same_job = compose::HeldVolume { stack: Some("shop-pg".into()), ..held_volume("shop-pg-a", "data") };
+    assert!(
+        outcome("pg-a: { image: i }", vec![same_job]).unwrap_err().contains("the stack shop-pg also has")
+    );
     let twice = vec![held_volume("shop-db", "data"), held_volume("shop-pg", "data")];
     assert!(outcome(pg, twice).unwrap_err().contains("both have data"));
     let on_path = "pg: { image: i, volumes: ['/srv/pg:/d'] }";
