@@ -159,6 +159,18 @@ impl Volumes {
         let sizes = indexes.map(|(_, dir)| (dir.clone(), oci::disk::used(&[&dir]))).collect();
         *locked(&self.sizes) = sizes;
     }
+
+    /// Measures the volumes that have no size yet, such as those that were moved here or renamed. Returns whether there were any.
+    fn measure_new(&self) -> bool {
+        let indexes = self.jobs().into_iter().flat_map(|(_, dir)| subdirectories(&dir));
+        let new: Vec<PathBuf> =
+            indexes.map(|(_, dir)| dir).filter(|dir| !locked(&self.sizes).contains_key(dir)).collect();
+        for dir in &new {
+            let bytes = oci::disk::used(&[dir]);
+            locked(&self.sizes).insert(dir.clone(), bytes);
+        }
+        !new.is_empty()
+    }
 }
 
 /// Reports the volumes to the node's core after each change, and regularly with new sizes. Runs as long as the
@@ -180,6 +192,11 @@ pub(crate) async fn report(volumes: Volumes, node: NodeHandle) {
         if measure {
             due =
                 Instant::now() + (begun.elapsed() * 1_000).clamp(MIN_MEASURE_INTERVAL, MAX_MEASURE_INTERVAL);
+        }
+        // Only after the report: a task may be waiting for it, and measuring can take long.
+        let here = volumes.clone();
+        if spawn_blocking(move || here.measure_new()).await.unwrap_or_default() {
+            continue;
         }
         let _ = timeout_at(due, volumes.changed.notified()).await;
     }
