@@ -18,7 +18,7 @@ pub(crate) mod recover;
 mod render;
 mod run;
 pub(crate) mod secret;
-mod select;
+pub(crate) mod select;
 pub(crate) mod simulate;
 pub(crate) mod snapshot;
 pub(crate) mod sql;
@@ -189,6 +189,7 @@ pub(crate) enum Verb {
     /// Remove a job that has ended
     ///
     /// The cell forgets the job and its versions. Logs and files of its tasks are deleted in time, as those of other ended tasks.
+    /// Its volumes are kept, unless you add --volumes.
     #[command(after_help = "Example: covey rm etl")]
     Rm(Rm),
     /// Restart the tasks of a job, or one of them

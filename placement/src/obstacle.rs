@@ -311,7 +311,7 @@ impl fmt::Display for Obstacle {
             Infeasible::VolumeUnavailable(volume) => write!(f, "{volume}"),
             Infeasible::VolumeOfOtherService { volume, job } => write!(
                 f,
-                "the stack's volume {volume} belongs to {job}: stop that job, and run the Compose file again"
+                "the stack's volume {volume} belongs to {job}, on {nodes}: if that job still runs, stop it and run the Compose file again"
             ),
             Infeasible::RenamingVolumes => {
                 write!(f, "{nodes} {has} not finished renaming the task's volumes")

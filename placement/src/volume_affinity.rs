@@ -210,15 +210,15 @@ impl UnavailableVolume {
         };
         let restore = way(
             format!("covey volume restore {key}"),
-            "restores the last backup; what was written since then is not in it".into(),
+            "if there is a backup, restore it on another node, without what was written since".into(),
         );
         let start_empty = way(
             format!("covey volume start-empty {key}"),
             match self.cause {
                 Unavailability::NodeGone => {
-                    format!("starts without the data, which {node} keeps under another name")
+                    format!("start the task without its data, which {node} keeps under another name")
                 }
-                _ => "starts without the data".into(),
+                _ => "start the task without its data".into(),
             },
         );
         let can_have_backup = self.name != STAY_VOLUME;

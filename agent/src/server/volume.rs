@@ -50,6 +50,8 @@ pub(super) struct Removal<'a> {
     answers: Answers,
     /// The node and the volumes that the ledger has to forget. The node may not have them any more.
     recorded: Option<(NodeId, BTreeSet<String>)>,
+    /// The name of that node, if it is not a member of the cell.
+    name_outside_cell: Option<String>,
 }
 
 impl<'a> Removal<'a> {
@@ -75,7 +77,8 @@ impl<'a> Removal<'a> {
         let nodes: Vec<NodeId> =
             ledger.roster.keys().copied().filter(|node| is_selected(node) && !is_renaming(node)).collect();
 
-        let until = Instant::now() + if ledger.needs_volumes(&key) { Duration::ZERO } else { STOP_TIMEOUT };
+        let user = ledger.user_of_volumes(&key);
+        let until = Instant::now() + if user.is_some() { Duration::ZERO } else { STOP_TIMEOUT };
         let mut answers = loop {
             match ask(cx.services, nodes.clone(), &of, false).await {
                 Err(in_use) if in_use.code == "conflict" && Instant::now() < until => {
@@ -103,12 +106,23 @@ impl<'a> Removal<'a> {
             }
             let mut names = record.copy.names.clone();
             names.retain(|name| of.name.as_ref().is_none_or(|selected| selected == name));
+            // No node has objected, so the task waits for these volumes. Without their record it would start empty.
+            if let Some(user) = user.filter(|_| !names.is_disjoint(&ledger.mounted_volumes(&key))) {
+                let message = format_args!("{user} still needs {}", shown(&of));
+                let hint = format!(
+                    "stop it first with `covey stop {user}`, or run it without its data: covey volume start-empty {key}"
+                );
+                return Err(Refusal::conflict(message, &hint));
+            }
             recorded = (!names.is_empty()).then_some((record.copy.node, names));
         }
         if answers.found.is_empty() && recorded.is_none() {
             return Err(nothing(&of, on, &answers.missing));
         }
-        Ok(Removal { cx, of, answers, recorded })
+        let outside_cell =
+            ledger.volumes.get(&key).filter(|record| !ledger.roster.contains_key(&record.copy.node));
+        let name_outside_cell = outside_cell.map(|record| record.node_name.clone());
+        Ok(Removal { cx, of, answers, recorded, name_outside_cell })
     }
 
     /// What [`Self::carry_out`] would delete.
@@ -168,8 +182,14 @@ impl<'a> Removal<'a> {
     }
 
     fn document(&self, changed: bool) -> VolumesRemoved {
+        let name_outside_cell = |node| {
+            self.name_outside_cell
+                .clone()
+                .filter(|_| self.recorded.as_ref().is_some_and(|(on, _)| *on == node))
+        };
         let item = |(node, found): (NodeId, VolumeList)| NodeVolumesRemoved {
-            node: self.cx.cell.name(node),
+            node: name_outside_cell(node).unwrap_or_else(|| self.cx.cell.name(node)),
+            outside_cell: name_outside_cell(node).is_some(),
             names: found.names,
             freed_bytes: found.bytes,
         };
@@ -247,11 +267,13 @@ pub(super) async fn here(
     let node = services.name();
     let (found, user, mounted) = done.map_err(|error| failed(format!("on {node}: {error}")))?;
     if !found.names.is_empty() && (mounted || user.is_some()) {
-        let how = user.map_or_else(
-            || "its container has not gone yet".to_string(),
-            |state| format!("it is {}", json!(state).as_str().unwrap_or_default()),
-        );
-        let task = format!("{}/{}", of.job, of.index);
+        let (task, how) = match user {
+            Some((task, state)) => (task, format!("it is {}", json!(state).as_str().unwrap_or_default())),
+            None => (
+                VolumeKey { job: of.job.clone(), index: of.index },
+                "its container has not gone yet".to_string(),
+            ),
+        };
         let them = if of.name.is_some() { "it" } else { "them" };
         let message = format!("{task} uses {them} on {node} ({how})");
         let hint = format!("stop the task first: covey stop {task}");

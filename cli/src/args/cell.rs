@@ -197,6 +197,8 @@ pub(crate) enum Node {
     /// For a node that will not come back. Its name becomes free, and its key is never accepted again. The command fails for a
     /// node that is alive: run `covey leave` on that node. If it is in the wrong hands, --force removes it at once: the other
     /// nodes refuse it from now on, and its tasks are placed elsewhere. If it has ever voted, run `covey cell rotate` then.
+    ///
+    /// Tasks with volumes on the node keep waiting until you restore their backups or let them start empty.
     #[command(after_help = "Examples:\n  covey node rm n3\n  covey node rm n3 --force")]
     Rm {
         /// Name of the node

@@ -36,7 +36,7 @@ pub(crate) struct Rm {
     pub(crate) data: WithVolumes,
 }
 
-/// Whether a removal includes the volumes.
+// No doc comment: clap would show it in place of the command's description.
 #[derive(Debug, Args)]
 pub(crate) struct WithVolumes {
     /// Also delete the volumes, with their data. Lists them, and asks

@@ -16,7 +16,10 @@ use wire::{
 
 use super::{render, secret, update, volume_removal::Removal};
 use crate::{
-    args::stack::{Compose, Stack},
+    args::{
+        select::WithVolumes,
+        stack::{Compose, Stack},
+    },
     compose_file::{self, Converted, Places, Purpose, Request},
     configuration::{self, Described},
     failure::Failure,
@@ -117,7 +120,7 @@ pub(super) async fn stack(args: Stack, session: &Session) -> Result<(), Failure>
     };
     let owner = stack.owner.as_deref().unwrap_or(current_user());
     let Some(found) = items.into_iter().find(|other| other.owner == owner && other.name == stack.name) else {
-        return Err(Failure::new("not_found", "there is no such stack", Some("`covey stack ls` lists them")));
+        return remove_leftover_volumes(&stack, data, session).await;
     };
     let named = |name: &str| JobName { owner: stack.owner.clone(), name: name.to_owned() };
     let removes = data.is_some();
@@ -174,6 +177,25 @@ pub(super) async fn stack(args: Stack, session: &Session) -> Result<(), Failure>
     }
     let document = json!({"name": found.name, "owner": owner, "jobs": found.jobs, "changed": changed});
     session.out.print_either(&document, &text)
+}
+
+/// Handles a stack that has no jobs. Its volumes may have outlived them.
+async fn remove_leftover_volumes(
+    stack: &JobName,
+    data: Option<WithVolumes>,
+    session: &Session,
+) -> Result<(), Failure> {
+    let removal = match data.filter(|data| data.volumes) {
+        Some(data) => Removal::of_jobs(&[], Some(stack), data.yes, session).await?,
+        None => Removal::default(),
+    };
+    let removed = removal.carry_out(session).await?;
+    if removed.is_empty() {
+        return Err(Failure::new("not_found", "there is no such stack", Some("`covey stack ls` lists them")));
+    }
+    let owner = stack.owner.as_deref().unwrap_or(current_user());
+    let document = json!({"name": stack.name, "owner": owner, "jobs": [], "changed": true});
+    session.out.print_either(&document, &removed.iter().map(output::volumes_removed).collect::<String>())
 }
 
 fn stacks(jobs: Vec<JobSummary>) -> Vec<StackSummary> {

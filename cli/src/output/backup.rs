@@ -65,7 +65,9 @@ pub(crate) fn store(store: &Store) -> String {
 fn copied(done: &VolumesCopied, verb: &str, what: String) -> String {
     let (names, task) =
         (joined(&done.backup.names, ", "), full_name(&done.owner, &done.job, Some(done.index)));
-    let mut lines = paragraph(&format!("{verb} {names} of {task} ({}) {what}", bytes(done.backup.bytes)));
+    let noun = if done.backup.names.len() == 1 { "volume" } else { "volumes" };
+    let mut lines =
+        paragraph(&format!("{verb} the {noun} {names} of {task} ({}) {what}", bytes(done.backup.bytes)));
     lines.extend(done.backup.left_out.iter().map(|path| paragraph(&format!("not {verb}: {}", text(path)))));
     lines.extend(done.warning.iter().map(|warning| paragraph(&format!("note: {}", text(warning)))));
     lines

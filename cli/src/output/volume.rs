@@ -61,13 +61,20 @@ pub(crate) fn volumes_to_remove(planned: &VolumesRemoved) -> String {
 
 /// The result of `volume rm`, and the nodes that did not answer.
 pub(crate) fn volumes_removed(done: &VolumesRemoved) -> String {
-    let line = |item| format!("deleted {}, freed {}\n", removed_names(done, item), bytes(item.freed_bytes));
+    let line = |item: &NodeVolumesRemoved| match item.outside_cell {
+        true => format!(
+            "forgot {}\nno file was deleted, because that node is not in the cell\n",
+            removed_names(done, item)
+        ),
+        false => format!("deleted {}, freed {}\n", removed_names(done, item), bytes(item.freed_bytes)),
+    };
     done.list.items.iter().map(line).collect::<String>() + &notes(&done.list.coverage)
 }
 
 fn removed_names(of: &VolumesRemoved, item: &NodeVolumesRemoved) -> String {
     let task = full_name(&of.owner, &of.job, Some(of.index));
-    format!("{} of {task} on {}", joined(&item.names, ", "), text(&item.node))
+    let noun = if item.names.len() == 1 { "volume" } else { "volumes" };
+    format!("the {noun} {} of {task} on {}", joined(&item.names, ", "), text(&item.node))
 }
 
 /// The result of `volume start-empty`.

@@ -205,7 +205,8 @@ fn a_backup_names_the_path_of_the_node_that_it_leaves_out() {
     let left_out = format!("/log (the node's path {})", shared.path().display());
     let said = ok(&node, "volume backup db/0");
     assert!(
-        said.starts_with("backed up data of") && said.contains(&format!("not backed up: {left_out}")),
+        said.starts_with("backed up the volume data of")
+            && said.contains(&format!("not backed up: {left_out}")),
         "{said}"
     );
     let stored = document(&node, "volume backups db/0")["items"][0].take();

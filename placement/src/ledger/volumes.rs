@@ -265,8 +265,21 @@ impl Ledger {
         names
     }
 
-    /// Whether the task should be running, and mounts volumes.
-    pub fn needs_volumes(&self, key: &VolumeKey) -> bool {
+    /// A task that should be running and mounts these volumes: the one to which they belong, or one that shares them.
+    pub fn user_of_volumes(&self, key: &VolumeKey) -> Option<VolumeKey> {
+        if self.needs_volumes(key) {
+            return Some(key.clone());
+        }
+        self.jobs_of(&key.job.owner).filter(|_| key.index == 0).find_map(|(job, record)| {
+            let mut tables = crate::job::document::task_tables(&record.document);
+            let borrows = tables.any(|table| table["volumes_of"] == *key.job.name);
+            let index = record.desired_indexes().next().filter(|_| borrows)?;
+            Some(VolumeKey { job: job.clone(), index })
+        })
+    }
+
+    /// Whether the task to which the volumes belong should be running, and mounts volumes.
+    fn needs_volumes(&self, key: &VolumeKey) -> bool {
         let should_run = |job: &Arc<JobRecord>| job.desired_indexes().any(|index| index == key.index);
         self.jobs.get(&key.job).is_some_and(should_run) && !self.mounted_volumes(key).is_empty()
     }
@@ -397,11 +410,14 @@ impl Ledger {
         if from.job.owner != to.job.owner || !is_label(&to.job.name) {
             return Err(Refusal::invalid(format_args!("{to} is not a task of {}", from.job.owner)));
         }
-        if self.needs_volumes(from) {
-            let message = format_args!("{from} uses these volumes, and would start again with empty ones");
-            return Err(Refusal::conflict(message, &format!("stop it first: covey stop {from}")));
+        // The jobs of a Compose file are called STACK-SERVICE.
+        let stack = record.stack.clone().filter(|stack| to.job.name.starts_with(&format!("{stack}-")));
+        // Services that share the volumes of a stack find them again, as long as the volumes stay in the stack.
+        if let Some(user) = self.user_of_volumes(from).filter(|user| user == from || stack.is_none()) {
+            let message = format_args!("{user} uses these volumes, and would start again with empty ones");
+            return Err(Refusal::conflict(message, &format!("stop it first: covey stop {user}")));
         }
-        if self.volumes.get(to).is_some() {
+        if self.volumes.get(to).is_some_and(|record| record.copy.node != VolumeCopy::NOT_RESTORED) {
             let hint = format!("set them aside first: covey stop {to} && covey volume start-empty {to}");
             return Err(Refusal::conflict(format_args!("{to} has volumes already"), &hint));
         }
@@ -411,8 +427,6 @@ impl Ledger {
             return Err(Refusal::conflict(message, "repeat the command when that node is running"));
         }
         self.volumes.records.remove(from);
-        // The jobs of a Compose file are called STACK-SERVICE.
-        let stack = record.stack.clone().filter(|stack| to.job.name.starts_with(&format!("{stack}-")));
         let record = VolumeRecord { stack, set_aside_from: None, revision: at.index, ..record };
         self.volumes.insert_renamed(from, to.clone(), record);
         Ok(CHANGED)
@@ -449,7 +463,13 @@ impl Ledger {
             let needed =
                 container.kept_volumes().filter(|name| *name != STAY_VOLUME && !container.is_cache(name));
             let names: BTreeSet<String> = needed.map(String::from).collect();
-            if names.is_empty() || self.volumes.get(&key).is_some() {
+            // The service may have been renamed since the snapshot. It then gets the volumes back from its successor.
+            let is_in_stack = container.stack.is_some()
+                && self.volumes.of_owner(&name.owner).any(|(_, record)| {
+                    record.stack == container.stack
+                        && container.stack_volumes().any(|name| record.copy.names.contains(name))
+                });
+            if names.is_empty() || is_in_stack || self.volumes.get(&key).is_some() {
                 continue;
             }
             let record = VolumeRecord {

@@ -274,3 +274,26 @@ fn on_node_loss_is_only_for_named_volumes_and_has_two_values() {
     let in_memory = error(json!({"tmpfs": "1MiB", "path": "/data", "on_node_loss": "empty"}));
     assert!(in_memory.contains("is not for this kind of volume"), "{in_memory}");
 }
+
+#[test]
+fn a_rename_takes_no_volumes_from_a_task_that_shares_them() {
+    let mut world = three();
+    let volumes = json!([{"name": "data", "path": "/data"}]);
+    world.submit("me", "db", json!({"task.volumes": volumes}));
+    world.submit("me", "reader", json!({"task.volumes": volumes, "task.volumes_of": "db"}));
+    record(&mut world, "db", 2, &["data"], None);
+    world.entry(Command::Stop { job: job("me", "db"), index: None });
+    let answer = step(&mut world, VolumeStep::Rename { from: key("db"), to: key("new") });
+    let Answer::Refused(refusal) = answer else { panic!("{answer:?}") };
+    assert!(refusal.message.starts_with("me/reader/0 uses these volumes"), "{refusal:?}");
+}
+
+#[test]
+fn a_new_system_job_finds_the_volumes_of_one_that_was_removed() {
+    let mut world = three();
+    record(&mut world, "db", 3, &["data"], None);
+    hold(&mut world, 3, "data", 5);
+    world.submit("me", "db", json!({"kind": "system", "task.volumes": [{"name": "data", "path": "/data"}]}));
+    world.rest();
+    assert_eq!(world.at("me", "db"), [(0, 3), (1, 1), (2, 2)]);
+}

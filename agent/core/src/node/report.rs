@@ -51,14 +51,15 @@ impl NodeCore {
         self.copies(key).filter(|task| task.has_processes()).filter_map(Task::run_id).collect()
     }
 
-    /// The state of the copy of an index that uses this volume (None: any volume), from its acceptance until its container is
+    /// The task that uses this volume (None: any volume) of an index, and its state: from its acceptance until its container is
     /// removed.
-    pub fn uses_volume(&self, job: &JobKey, index: u32, name: Option<&str>) -> Option<State> {
+    pub fn uses_volume(&self, job: &JobKey, index: u32, name: Option<&str>) -> Option<(VolumeKey, State)> {
         let holder = |t: &Task| t.record.spec.container.volume_holder(&t.record.spec.job, t.record.key.index);
         let copies = self.tasks.values().filter(|t| holder(t) == (job.clone(), index));
         let mut live = copies.filter(|t| t.record.outcome.is_none() || t.run.is_some());
         let uses = |have: &str| name.is_none_or(|name| name == have);
-        live.find(|t| t.record.spec.container.kept_volumes().any(uses)).map(|t| t.state)
+        let user = live.find(|t| t.record.spec.container.kept_volumes().any(uses))?;
+        Some((VolumeKey { job: user.record.spec.job.clone(), index: user.record.key.index }, user.state))
     }
 
     /// The copies that use the volumes of an index, from their acceptance until their containers are removed.

@@ -56,7 +56,8 @@ async fn start_empty(cx: &Context<'_>, key: VolumeKey) -> Decided {
 /// The node may have returned since the user last looked. Its task must not lose its data then.
 async fn check_needs_other_volumes(cx: &Context<'_>, key: &VolumeKey) -> Result<(), Refusal> {
     let ledger = cx.ledger();
-    let Some(record) = ledger.volumes.get(key).filter(|_| ledger.needs_volumes(key)) else { return Ok(()) };
+    let Some(record) = ledger.volumes.get(key) else { return Ok(()) };
+    let Some(user) = ledger.user_of_volumes(key) else { return Ok(()) };
     let wanted = key.clone();
     let waits = cx
         .services
@@ -66,8 +67,8 @@ async fn check_needs_other_volumes(cx: &Context<'_>, key: &VolumeKey) -> Result<
         return Ok(());
     }
     let message =
-        format_args!("{key} is not waiting for its volumes: they are available on {}", record.node_name);
-    let hint = format!("to give it empty volumes all the same, stop it first: covey stop {key}");
+        format_args!("{user} is not waiting for its volumes: they are available on {}", record.node_name);
+    let hint = format!("to give it empty volumes all the same, stop it first: covey stop {user}");
     Err(Refusal::conflict(message, &hint))
 }
 

@@ -53,6 +53,9 @@ pub struct NodeVolumesRemoved {
     pub node: String,
     pub names: Vec<String>,
     pub freed_bytes: u64,
+    /// The node is not a member of the cell. The cell only forgets the volumes, and no file is deleted.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub outside_cell: bool,
 }
 
 /// `covey volume start-empty` and `covey volume rename`.
