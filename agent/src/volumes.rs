@@ -129,6 +129,8 @@ impl Volumes {
         for (job, dir) in self.jobs() {
             for (name, dir) in subdirectories(&dir) {
                 let Ok(index) = name.parse::<u32>() else { continue };
+                // Read first, because a move deletes the volumes before its record.
+                let moving = self.is_moving(&job, index);
                 let names: BTreeSet<String> =
                     subdirectories(&dir).into_iter().map(|(name, _)| name).collect();
                 if names.is_empty() {
@@ -137,7 +139,7 @@ impl Volumes {
                 let used: Option<LastUse> = read_json(&dir.join(LAST_USE_FILE));
                 let generation = used.map(|used| used.generation).unwrap_or_default();
                 let bytes = sizes.get(&dir).copied().unwrap_or_default();
-                let held = IndexVolumes { generation, names, bytes, moving: self.is_moving(&job, index) };
+                let held = IndexVolumes { generation, names, bytes, moving };
                 all.entry(job.to_string()).or_default().insert(index, held);
             }
         }

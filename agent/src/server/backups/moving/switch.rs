@@ -71,6 +71,8 @@ enum Phase {
     Installing,
     /// The placer knows the target's copy, and the tasks may have started there.
     Starting,
+    /// The target's copy counts. The source's copy may be half deleted.
+    Deleting,
     /// The source's copy counts, whatever the target has.
     Returning,
 }
@@ -267,6 +269,7 @@ impl Switch {
             self.enter(services, if is_complete { Phase::Starting } else { Phase::Returning }).await?;
         }
         let ending = match self.phase {
+            Phase::Deleting => self.clean_up_source(services, None, None).await,
             // The target's copy is the current one, and must not be discarded.
             _ if is_set_aside => self.restart_tasks(services).await.map(|_| Ending::SetAside)?,
             Phase::Starting => self.start_on_target(services).await?,
@@ -327,17 +330,23 @@ impl Switch {
                 Err(why) => return Ok(Ending::TargetLost(why)),
             }
         }
-        // A resumed move could decide to return to a copy that is half deleted.
-        self.forget(services).await?;
+        self.enter(services, Phase::Deleting).await?;
+        Ok(self.clean_up_source(services, accepted_at, not_restarted).await)
+    }
+
+    /// Ends a move that has succeeded. Its record must still exist: without that, the placer would set the source's copy aside.
+    async fn clean_up_source(
+        &self,
+        services: &Services,
+        accepted_at: Option<Instant>,
+        not_restarted: Option<Refusal>,
+    ) -> Ending {
         let not_deleted = self.delete_source_copy(services).await.err();
         let warnings = [
             not_restarted.map(|why| format!("a task is still stopped: {why}")),
             not_deleted.map(|why| format!("the old volumes on {} were not deleted: {why}", services.name())),
         ];
-        Ok(Ending::Moved {
-            accepted_at,
-            warning: warnings.into_iter().flatten().reduce(|a, b| a + "; " + &b),
-        })
+        Ending::Moved { accepted_at, warning: warnings.into_iter().flatten().reduce(|a, b| a + "; " + &b) }
     }
 
     /// Returns false if the target has not accepted a task in time. In that case, it has deleted its copy, which no task had used.
@@ -373,6 +382,12 @@ impl Switch {
 
     /// Deletes the source's copy, unless it may have data that the target lacks.
     async fn delete_source_copy(&self, services: &Services) -> Result<(), Refusal> {
+        let volumes = services.storage.volumes.clone();
+        let key = VolumeKey { job: self.job.clone(), index: self.index };
+        if blocking(move || Ok(!volumes.has_any(&key))).await? {
+            // An earlier agent has deleted it.
+            return Ok(());
+        }
         self.check_unused(services).await?;
         if holders(services, &self.of()).await?.last().is_none_or(|newest| newest.node != self.to) {
             return Err(failed("the placer does not report the new ones"));
