@@ -66,9 +66,11 @@ def line_numbers(page):
     return [int(number) for number in re.findall(r"^line (\d+)$", page.get_by_role("log").inner_text(), re.M)]
 
 
-def expect_more_lines(page):
-    expect(page.get_by_role("log")).to_contain_text("line")
-    expect(page.get_by_role("log")).to_contain_text(f"line {line_numbers(page)[-1] + 2}")
+def expect_more_lines(page, host="h1"):
+    """Waits for a line that the task has yet to write. The page's own last line may be old while the log still loads."""
+    written = LAB.control("exec", host, "--", "covey", "logs", "talker/0", "--tail", "5")
+    last = int(re.findall(r"^line (\d+)$", written, re.M)[-1])
+    expect(page.get_by_role("log")).to_contain_text(f"line {last + 2}")
 
 
 class PageTest(unittest.TestCase):
@@ -186,9 +188,13 @@ class Step1Reading(PageTest):
         second.goto(first.url + "task/root/talker/0")
         expect_more_lines(second)
         self.assertEqual(set(streams), {first})
-        first.close()
-        self.expect_equal(second, lambda: streams[-1], lambda: second)
+        with second.expect_request(lambda request: "/v1/stream" in request.url) as taken_over:
+            first.close()
+        # The new leader continues the log. If it started again, the view would jump back to the oldest lines.
+        self.assertRegex(unquote(taken_over.value.url), r"/logs\?[^/]*&after=")
         expect_more_lines(second)
+        numbers = line_numbers(second)
+        self.assertEqual(numbers, list(range(numbers[0], numbers[-1] + 1)))
         second.evaluate("sessionStorage.clear()")
         second.goto(self.link)
         expect(second.locator("h1")).to_have_text("This page needs a new link")
@@ -340,7 +346,7 @@ class Step3Faults(PageTest):
         expect(page.get_by_role("button", name="Restart…")).to_be_disabled()
         LAB.control("start", host)
         expect(page.locator(".fresh")).to_have_text("live")
-        expect_more_lines(page)
+        expect_more_lines(page, others[0])
         numbers = line_numbers(page)
         self.assertEqual(numbers, list(range(numbers[0], numbers[-1] + 1)))
 

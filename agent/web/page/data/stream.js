@@ -14,6 +14,8 @@ const tab = crypto.randomUUID();
 let channel = null;
 let deliver = null;
 let paths = [];
+/** By path: the id of the last item that this tab has received. A new leader continues there. */
+const positions = new Map();
 /** Aborted to give up the lock, or the wait for it. */
 let candidacy = null;
 let leader = null;
@@ -22,7 +24,10 @@ let leader = null;
 export function joinStream(receiver) {
   deliver = receiver;
   channel = new BroadcastChannel(`covey stream of ${session.user}`);
-  channel.onmessage = ({ data }) => receive(data);
+  channel.onmessage = ({ data }) => {
+    // Late items from the previous leader would be delivered twice, since this tab has asked for them again.
+    if (!(leader && data.messages)) receive(data);
+  };
   setInterval(announce, ANNOUNCE_INTERVAL_MS);
   addEventListener('pagehide', () => subscribe([]));
 }
@@ -31,6 +36,9 @@ export function joinStream(receiver) {
 export function subscribe(wanted) {
   if (!channel || wanted.join() === paths.join()) return;
   paths = wanted;
+  for (const path of positions.keys()) {
+    if (!paths.includes(path)) positions.delete(path);
+  }
   if (paths.length === 0) {
     candidacy.abort();
     candidacy = null;
@@ -55,7 +63,7 @@ function lead(signal) {
   });
 }
 
-const announce = () => broadcast({ tab, paths });
+const announce = () => broadcast({ tab, paths, positions });
 
 function broadcast(message) {
   channel.postMessage(message);
@@ -64,9 +72,13 @@ function broadcast(message) {
 
 function receive(message) {
   if (message.newLeader) announce();
-  if (message.paths) leader?.setPaths(message.tab, message.paths);
+  if (message.paths) leader?.setPaths(message.tab, message.paths, message.positions);
   if (message.build) checkBuild(message.build);
-  if (message.messages) deliver(message.messages);
+  if (!message.messages) return;
+  for (const { of, id, first } of message.messages) {
+    if (id && paths.includes(of) && (first || positions.has(of))) positions.set(of, id);
+  }
+  deliver(message.messages);
 }
 
 class Leader {
@@ -77,7 +89,7 @@ class Leader {
   /** Of all tabs, the latest first. */
   paths = [];
 
-  setPaths(from, wanted) {
+  setPaths(from, wanted, received) {
     const added = wanted.filter(path => !this.tabs.get(from)?.paths.includes(path));
     this.tabs.set(from, { paths: wanted, time: performance.now() });
     for (const [other, { time }] of this.tabs) {
@@ -85,9 +97,13 @@ class Leader {
     }
     const all = new Set([...added, ...[...this.tabs.values()].flatMap(other => other.paths)]);
     if (added.length === 0 && all.size === this.paths.length) return;
-    // A new reader needs the earlier items too.
+    for (const path of added) {
+      if (received.has(path) && !this.paths.includes(path)) this.ids.set(path, received.get(path));
+      // A reader at another position needs the items from the beginning.
+      if (received.get(path) !== this.ids.get(path)) this.ids.delete(path);
+    }
     for (const path of this.ids.keys()) {
-      if (added.includes(path) || !all.has(path)) this.ids.delete(path);
+      if (!all.has(path)) this.ids.delete(path);
     }
     this.paths = [...all];
     this.reconnect(0);
@@ -143,7 +159,7 @@ class Leader {
   track(of, { id, data, error }) {
     const first = !this.ids.has(of);
     if (id) this.ids.set(of, id);
-    return { of, data, error, first };
+    return { of, id, data, error, first };
   }
 }
 
