@@ -58,18 +58,27 @@ pub(super) fn checked(image: Pinned<'_>) -> Option<String> {
 }
 
 impl Images {
-    /// For a manifest without an index: fetches its config, which names its architecture.
-    pub(super) async fn pin_manifest(&self, name: &str, digest: Digest) -> Result<String, Refusal> {
-        let image = match timeout(DESCRIBE_TIMEOUT, self.describe(name, digest)).await {
-            Ok(Ok(image)) => image,
-            Ok(Err(error)) if error.is_permanent() => return Err(invalid(error)),
-            Ok(Err(error)) => return Err(Refusal::new("unreachable", error, None)),
+    /// Like [`Images::describe`], with a timeout that suits a waiting user.
+    pub(crate) async fn describe_promptly(
+        &self,
+        name: &str,
+        digest: Digest,
+    ) -> Result<oci::content::Image, Refusal> {
+        match timeout(DESCRIBE_TIMEOUT, self.describe(name, digest)).await {
+            Ok(Ok(image)) => Ok(image),
+            Ok(Err(error)) if error.is_permanent() => Err(invalid(error)),
+            Ok(Err(error)) => Err(Refusal::new("unreachable", error, None)),
             Err(_) => {
                 let seconds = DESCRIBE_TIMEOUT.as_secs();
                 let message = format!("the config of {name} did not arrive within {seconds} s");
-                return Err(Refusal::new("unreachable", message, Some("try again")));
+                Err(Refusal::new("unreachable", message, Some("try again")))
             }
-        };
+        }
+    }
+
+    /// For a manifest without an index: fetches its config, which names its architecture.
+    pub(super) async fn pin_manifest(&self, name: &str, digest: Digest) -> Result<String, Refusal> {
+        let image = self.describe_promptly(name, digest).await?;
         match Architecture::named(&image.architecture) {
             Some(of) => Ok(pin(&digest.to_string(), [(of, digest.to_string())])),
             None => {

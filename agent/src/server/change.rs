@@ -2,6 +2,7 @@
 //! committed.
 
 mod digests;
+mod image_volumes;
 
 use std::{sync::Arc, time::Duration};
 
@@ -24,7 +25,10 @@ use wire::{
     documents::change::{Changed, Submitted, SubmittedAll},
 };
 
-pub(super) use self::digests::{digests_of, images};
+pub(super) use self::{
+    digests::{digests_of, images},
+    image_volumes::add_image_volumes,
+};
 use super::{
     Context, Decided, Services, access, alerts, cell,
     forward::{ForwardError, forward_with_retry},
@@ -194,7 +198,15 @@ async fn run(cx: &Context<'_>, document: &Value, wish: Wish<'_>) -> Decided {
         record_submission(cx, &key, text + &remark);
     }
     let JobKey { owner, name } = key;
-    Ok(json!(Submitted { name, owner, uid: Some(uid), version: version.number, was, changed }))
+    Ok(json!(Submitted {
+        name,
+        owner,
+        uid: Some(uid),
+        version: version.number,
+        was,
+        changed,
+        notes: Vec::new()
+    }))
 }
 
 /// Records what was submitted. The environment and the command are left out: they may contain passwords.
@@ -264,10 +276,11 @@ async fn run_all(cx: &Context<'_>, jobs: &[RunJob], owner: String, again: bool, 
             version,
             was: was.map(|was| was.version.number),
             changed,
+            notes: Vec::new(),
         }
     };
     let submitted = jobs.iter().map(submitted).collect();
-    Ok(json!(SubmittedAll { jobs: submitted, dropped: dropped(&now, &jobs) }))
+    Ok(json!(SubmittedAll { jobs: submitted, dropped: dropped(&now, &jobs), notes: Vec::new() }))
 }
 
 /// The jobs that earlier runs of the same configurations have submitted, and this one has not.

@@ -192,6 +192,18 @@ pub(super) async fn pin(cx: &Context<'_>, job: &Job) -> Result<BTreeMap<String, 
     Ok(images)
 }
 
+/// Reads the configuration of an image, from other nodes or the registry if this node does not have it.
+pub(super) async fn config(
+    cx: &Context<'_>,
+    name: &str,
+    pinned: Pinned<'_>,
+) -> Result<oci::content::Image, Refusal> {
+    // Any variant will do, but this node is most likely to have its own.
+    let first = || Digest::from_str(pinned.first_manifest()).map_err(|e| invalid(format!("{name}: {e}")));
+    let manifest = own_manifest(name, pinned).or_else(|_| first())?;
+    cx.services.storage.images.describe_promptly(name, manifest).await
+}
+
 /// The ports that an image exposes.
 pub(super) async fn ports(cx: &Context<'_>, name: &str) -> Result<Value, Refusal> {
     // Resolving a file would make an image of it, which needs a right. Such an image exposes nothing.
@@ -199,12 +211,7 @@ pub(super) async fn ports(cx: &Context<'_>, name: &str) -> Result<Value, Refusal
     let images = &cx.services.storage.images;
     let pinned = images.resolve_for(name, namespace(cx)).await?;
     let digest = Pinned(&pinned).digest();
-    // Any variant will do. This node's own is the one that it may have.
-    let first =
-        || Digest::from_str(Pinned(&pinned).first_manifest()).map_err(|e| invalid(format!("{name}: {e}")));
-    let manifest: Digest = own_manifest(name, Pinned(&pinned)).or_else(|_| first())?;
-    let image =
-        images.describe(name, manifest).await.map_err(|why| Refusal::new("unreachable", why, None))?;
+    let image = config(cx, name, Pinned(&pinned)).await?;
     let ports = image.exposed_ports.iter().filter_map(|port| port.split('/').next()?.parse().ok());
     let volumes = image.volumes.iter().cloned().collect();
     Ok(json!(ImagePorts { digest: digest.to_string(), ports: ports.collect(), volumes }))

@@ -24,17 +24,18 @@ pub(super) async fn route(mut cx: Context<'_>, client: &super::Caller, out: &mut
     if !matches!(call, Call::Read(_) | Call::Change(_) | Call::Watch { .. }) {
         out.frozen = crate::api::frozen(&cx.ledger());
     }
-    answer(&cx, client, out).await
+    let notes = change::add_image_volumes(&mut cx).await?;
+    answer(&cx, client, notes, out).await
 }
 
 /// The placer answers the first three calls. This node answers the others, and asks other nodes if it lacks data.
-async fn answer(cx: &Context<'_>, client: &super::Caller, out: &mut Out) -> Answered {
+async fn answer(cx: &Context<'_>, client: &super::Caller, notes: Vec<String>, out: &mut Out) -> Answered {
     let (services, images) = (cx.services, &cx.services.storage.images);
     let key = |job| cx.key(&job);
     let named = |job: Option<JobName>| existing(cx, job.map(key));
     match cx.forwarded.request.call.clone() {
         Call::Read(call) => read(cx, &call, out).await,
-        Call::Change(call) => submit(cx, &call, out).await,
+        Call::Change(call) => submit(cx, &call, notes, out).await,
         Call::Watch { job } => watch::watch(cx, &key(job), out).await,
         Call::Events(call) => events::all(cx, call, out).await,
         Call::Series(call) => out.item(past::series(cx, call).await?).await,
@@ -111,11 +112,15 @@ async fn existing(cx: &Context<'_>, job: Option<JobKey>) -> Result<Option<JobKey
     Ok(job)
 }
 
-async fn submit(cx: &Context<'_>, call: &ChangeCall, out: &mut Out) -> Answered {
+async fn submit(cx: &Context<'_>, call: &ChangeCall, notes: Vec<String>, out: &mut Out) -> Answered {
     if let ChangeCall::Backup(BackupChange::SetStore(new)) = call {
         backups::store::try_new(cx, new, out).await?;
     }
-    out.item(change::submit(cx, call).await?).await
+    let mut response = change::submit(cx, call).await?;
+    if let Some(fields) = response.as_object_mut().filter(|_| !notes.is_empty()) {
+        fields.insert("notes".into(), json!(notes));
+    }
+    out.item(response).await
 }
 
 async fn read(cx: &Context<'_>, call: &ReadCall, out: &mut Out) -> Answered {

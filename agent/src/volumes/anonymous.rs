@@ -1,6 +1,6 @@
 //! Anonymous volumes: an image's VOLUME entries for which the job has no volume. Each is a directory outside of
 //! the writable layer, with the image's files at first. It stays when the task restarts in place, also after an
-//! eviction. It is deleted with the copy.
+//! eviction. It is deleted with the copy. Services get named volumes instead, except for paths such as `/tmp`.
 //!
 //! ```text
 //! DIR/anonymous/KEY-GENERATION/PATH     PATH is encoded: %2fvar%2flib%2fdata

@@ -64,10 +64,13 @@ pub(super) async fn run(args: args::Run, session: &Session) -> Result<(), Failur
         ChangeCall::RunAll { jobs, owner, again, force }
     };
     let done = session.ask(call).await.map_err(|why| places.add_to(why))?;
-    let SubmittedAll { jobs: submitted, dropped } = match is_one {
+    let SubmittedAll { jobs: submitted, dropped, notes } = match is_one {
         true => SubmittedAll { jobs: vec![document::read::<Submitted>(&done)?], ..SubmittedAll::default() },
         false => document::read(&done)?,
     };
+    for note in submitted.iter().flat_map(|job| &job.notes).chain(&notes) {
+        say!("note: {}", output::printable(note));
+    }
     if args.prune {
         for name in &dropped {
             let job = JobName { owner: args.owner.clone(), name: name.clone() };

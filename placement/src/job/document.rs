@@ -14,6 +14,7 @@ mod files;
 mod health;
 mod hidden;
 mod identity;
+pub mod image_volumes;
 mod labels;
 mod monitoring;
 mod singleton;

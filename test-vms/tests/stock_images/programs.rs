@@ -67,7 +67,8 @@ fn not_root() {
     assert!(log.contains("1000\n1000\n/work\nmine\n") && log.contains("Permission denied"), "{log}");
 }
 
-/// A volume that an image declares starts with the image's files, survives restarts, and is deleted with the task.
+/// A volume that an image declares starts with the image's files, and survives restarts and updates. Only a
+/// volume at a transient path is deleted with the task.
 #[testing::needs(root, tools)]
 #[test]
 fn volumes_of_its_own() {
@@ -79,7 +80,7 @@ fn volumes_of_its_own() {
     std::os::unix::fs::chown(&data, Some(1000), Some(1000)).unwrap();
     let script = "echo started >> /data/starts; exec /busybox sleep 1000";
     let config = json!({"Cmd": ["/busybox", "sh", "-c", script], "User": "1000:1000", "StopSignal": "SIGKILL",
-        "Volumes": {"/data": {}}});
+        "Volumes": {"/data": {}, "/var/cache": {}}});
     let image = ImageBuilder::new("keeper:1", config).dir(root.path()).finish();
     let keeper = RunningImage::run(
         &image,
@@ -95,6 +96,14 @@ fn volumes_of_its_own() {
     keeper.restart();
     assert_eq!(keeper.exec(&found), "from the image\nstarted\nstarted\n");
     assert_eq!(keeper.kept("anonymous").len(), 1);
+
+    let other_volume = keeper.output(&["set", "keeper", r#"task.volumes=[{name="other",path="/data"}]"#]);
+    let error = String::from_utf8_lossy(&other_volume.stderr);
+    assert!(error.contains("in the volume `data`, and would get an empty volume"), "{error}");
+    keeper.covey(&["set", "keeper", "task.env.NEW=yes", "task.volumes=[]", "update.watch=1s", "--wait"]);
+    assert_eq!(keeper.exec(&found), "from the image\nstarted\nstarted\nstarted\n");
+
     keeper.stop();
-    keeper.wait_until("the data is deleted", |keeper| keeper.kept("anonymous").is_empty());
+    keeper.wait_until("the cache is deleted", |keeper| keeper.kept("anonymous").is_empty());
+    assert_eq!(keeper.kept("volumes/root/keeper/0/data").len(), 2);
 }

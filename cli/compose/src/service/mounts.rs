@@ -21,7 +21,7 @@ const DEFAULT_TMPFS_BYTES: u64 = 256 << 20;
 const ON_EVERY_NODE: [&str; 5] = ["/etc/localtime", "/etc/timezone", "/etc/machine-id", "/proc", "/sys"];
 /// An image's `VOLUME` below these holds nothing that must be kept.
 const TRANSIENT: [&str; 8] = ["/tmp", "/run", "/dev", "/proc", "/sys", "/var/run", "/var/tmp", "/var/cache"];
-/// Further ones of an image are deleted with the task.
+/// The agent adds any further volumes of an image when it receives the job.
 const MAX_IMAGE_VOLUMES: usize = 8;
 /// A missing path with such an ending is meant to be a file.
 const FILE_ENDINGS: &str =
@@ -132,7 +132,8 @@ impl Service<'_> {
         Ok(())
     }
 
-    /// Compose keeps what is in the `VOLUME` of an image when it replaces a container. Several tasks are free to move instead.
+    /// Compose keeps what is in the `VOLUME` of an image when it replaces a container. The agent would add these
+    /// volumes too, but they must be known here to decide which service holds the shared volumes of a group.
     pub(super) fn volumes_of_image(&mut self, project: &Project<'_>) {
         let (document, at) = (&self.job.document, self.job.place_of_image().clone());
         if document["count"].as_u64() > Some(1) || document["kind"] == "batch" {
@@ -149,7 +150,7 @@ impl Service<'_> {
             paths.filter(is_open).map(|path| (label(path), path)).collect();
         for target in paths.into_values().take(MAX_IMAGE_VOLUMES) {
             let mount = Mount { source: None, target, is_path: false, read_only: false, at: &at };
-            // If the file has a volume of that name, the image's is deleted with the task.
+            // If the file has a volume of that name, the agent chooses another name.
             let _ = self.anonymous(&mount, &format!("{target} of the image"));
         }
     }

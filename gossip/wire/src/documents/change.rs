@@ -16,6 +16,9 @@ pub struct Submitted {
     /// The version before. None: the job was created.
     pub was: Option<u64>,
     pub changed: bool,
+    /// What the user should know about the submission, such as volumes that covey has added.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub notes: Vec<String>,
 }
 
 /// `covey run FILE FILE`.
@@ -26,6 +29,9 @@ pub struct SubmittedAll {
     /// Names of jobs of an earlier run of the same configuration, which does not describe them any more.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub dropped: Vec<String>,
+    /// What the user should know about the submission, such as volumes that covey has added.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub notes: Vec<String>,
 }
 
 /// `covey stop`, `restart` and `scale`.

@@ -24,6 +24,7 @@ services:
     image: postgres:17
     entrypoint: [bash, /writer.sh]
     init: true
+    tmpfs: [/var/lib/postgresql/data]
     volumes: ["./writer.sh:/writer.sh:ro"]
     deploy: { replicas: 3 }
     depends_on: { db: { condition: service_healthy } }

@@ -1,0 +1,135 @@
+//! Completes submitted jobs with the volumes that their images declare.
+
+use std::collections::BTreeMap;
+
+use placement::{
+    ids::JobKey,
+    image::Pinned,
+    job::{
+        Job,
+        document::image_volumes::{self, ImageVolume, Storage},
+    },
+    ledger::{Ledger, Refusal},
+};
+use serde_json::Value;
+use wire::{Call, ChangeCall, ReadCall, WhatIfCall};
+
+use super::owner_of;
+use crate::server::{Context, image};
+
+/// Adds the volumes to each job in the request, whose images must have been resolved. Returns notes for the user.
+///
+/// # Errors
+/// A service cannot keep the data of such a volume, or the change would hide data that is already there.
+pub(in crate::server) async fn add_image_volumes(cx: &mut Context<'_>) -> Result<Vec<String>, Refusal> {
+    let mut call = cx.forwarded.request.call.clone();
+    let (documents, owner): (Vec<&mut Value>, _) = match &mut call {
+        Call::Change(ChangeCall::Run { document, owner, .. })
+        | Call::Read(ReadCall::WhatIf(WhatIfCall::MoreOf { document, owner })) => (vec![document], owner),
+        Call::Change(ChangeCall::RunAll { jobs, owner, .. }) => {
+            (jobs.iter_mut().map(|job| &mut job.document).collect(), owner)
+        }
+        Call::Read(ReadCall::Diff { documents, owner, .. })
+        | Call::Read(ReadCall::WhatIf(WhatIfCall::Run { documents, owner })) => {
+            (documents.iter_mut().collect(), owner)
+        }
+        _ => return Ok(Vec::new()),
+    };
+    let owner = owner_of(&cx.stamp, owner.as_ref())?;
+    let mut notes = Vec::new();
+    for document in documents {
+        let job = Job::from_submission(document)?;
+        let key = JobKey { owner: owner.clone(), name: job.name.clone() };
+        let declared = declared_volumes(cx, &key, &job).await?;
+        for volume in image_volumes::add(document, &job, &declared) {
+            notes.extend(review(&cx.ledger(), &key, &job, &volume)?);
+        }
+    }
+    cx.forwarded.request.call = call;
+    Ok(notes)
+}
+
+/// The `VOLUME` entries of each image of the job.
+async fn declared_volumes(
+    cx: &Context<'_>,
+    key: &JobKey,
+    job: &Job,
+) -> Result<BTreeMap<String, Vec<String>>, Refusal> {
+    let pinned = match &cx.forwarded.images {
+        Some(resolved) => resolved.clone(),
+        None => {
+            // The job keeps its images, and may have been submitted through another node a moment ago.
+            cx.cell.catch_up().await;
+            let ledger = cx.ledger();
+            // A change that leaves the mounts alone must also work while the image is unavailable.
+            let record =
+                ledger.jobs.get(key).filter(|record| !record.job().is_ok_and(|old| same_mounts(&old, job)));
+            record.map(|record| record.images.clone()).unwrap_or_default()
+        }
+    };
+    let mut declared = BTreeMap::new();
+    for name in job.images() {
+        if let Some(pinned) = pinned.get(name) {
+            declared.insert(name.to_owned(), image::config(cx, name, Pinned(pinned)).await?.volumes);
+        }
+    }
+    Ok(declared)
+}
+
+fn same_mounts(old: &Job, new: &Job) -> bool {
+    let mut overridden = old.overrides.keys().chain(new.overrides.keys());
+    old.task.container.volumes == new.task.container.volumes
+        && overridden
+            .all(|&index| old.template(index).container.volumes == new.template(index).container.volumes)
+}
+
+/// Rejects a volume whose data would be lost or hidden. Otherwise returns what the user should know about it.
+fn review(ledger: &Ledger, key: &JobKey, job: &Job, volume: &ImageVolume) -> Result<Option<String>, Refusal> {
+    let ImageVolume { path, name, storage } = volume;
+    let declares = format!("the image of {} declares the volume {path}", key.name);
+    let holder = job.task.container.volume_key(key, 0).job;
+    let exists =
+        |name: &str| ledger.volumes.of_job(&holder).any(|(_, record)| record.copy.names.contains(name));
+    let current = ledger.jobs.get(key).and_then(|record| record.job().ok());
+    let mounted = current.as_ref().and_then(|current| image_volumes::name_at(&current.task, path));
+    match storage {
+        Storage::Added => match mounted.filter(|mounted| mounted != name && exists(mounted)) {
+            Some(mounted) => Err(hidden_data(&holder, path, mounted)),
+            None if mounted == Some(name) => Ok(None),
+            None => Ok(Some(format!(
+                "{declares}, so each task keeps that data in the volume `{name}` and stays on its node; \
+                 if you do not need the data, mount a tmpfs there"
+            ))),
+        },
+        Storage::Named(own) if exists(name) && !exists(own) => Err(hidden_data(&holder, path, name)),
+        Storage::Named(_) => Ok(None),
+        Storage::Temporary => Ok(Some(format!(
+            "{declares}, which a batch task keeps only until it ends; to keep the data, mount a named volume there"
+        ))),
+        Storage::ImpossibleInAlloc => Err(Refusal::new(
+            "invalid",
+            format_args!("{declares}, but a task in an alloc cannot keep data"),
+            Some(
+                "remove `alloc`; if you do not need the data, mount a `shared` volume or a tmpfs at that path",
+            ),
+        )),
+        Storage::ImpossibleWhenShared => Err(Refusal::new(
+            "invalid",
+            format_args!("{declares}, but its tasks share their volumes and cannot each have their own"),
+            Some("mount a named volume at that path to share it too, or a tmpfs if you do not need the data"),
+        )),
+    }
+}
+
+fn hidden_data(holder: &JobKey, path: &str, name: &str) -> Refusal {
+    let job = &holder.name;
+    Refusal::new(
+        "invalid",
+        format_args!(
+            "{job} keeps the data of {path} in the volume `{name}`, and would get an empty volume instead"
+        ),
+        Some(&format!(
+            "mount the volume `{name}` at that path; to start empty, stop the job and run `covey volume start-empty {job}/INDEX`"
+        )),
+    )
+}

@@ -1,0 +1,230 @@
+//! Gives a service a named volume for each `VOLUME` that its image declares and that the job does not mount itself.
+//!
+//! Database images declare their data directory in this way. Without a named volume, that data would be deleted whenever
+//! the task is replaced. The volumes are added to the document before the ledger stores it, so the rest of covey treats
+//! them like volumes that the user has written.
+
+use alloc::{
+    collections::{BTreeMap, BTreeSet},
+    format,
+    string::String,
+    vec::Vec,
+};
+
+use serde_json::{Value, json};
+
+use crate::job::{Job, Kind, Template, container::Source, name::is_label};
+
+/// By convention, nothing below these directories has to be kept.
+const TRANSIENT_DIRECTORIES: [&str; 8] =
+    ["/tmp", "/run", "/dev", "/proc", "/sys", "/var/run", "/var/tmp", "/var/cache"];
+/// How much of the end of a long path is used in the name of its volume.
+const MAX_NAME_SUFFIX_BYTES: usize = 60;
+
+/// A path that an image of the job declares as a volume.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ImageVolume {
+    /// The absolute path in the container.
+    pub path: String,
+    /// The name that covey gives to a volume for this path. It is the same in every version of the job.
+    pub name: String,
+    pub storage: Storage,
+}
+
+/// Where the data of an [`ImageVolume`] goes.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Storage {
+    /// Into a named volume that was added to the document.
+    Added,
+    /// Into the job's own volume of this name.
+    Named(String),
+    /// Into a directory that is deleted with the task, because the job is a batch job.
+    Temporary,
+    /// Nowhere: tasks in an alloc cannot have named volumes.
+    ImpossibleInAlloc,
+    /// Nowhere: all tasks of the job use the same named volumes, so they would overwrite each other's files.
+    ImpossibleWhenShared,
+}
+
+/// Adds the missing volumes to `document`, from which `job` was parsed. `declared` has the `VOLUME` entries of each image.
+///
+/// The result omits transient paths, and paths at which the job mounts something other than a named volume.
+pub fn add(
+    document: &mut Value,
+    job: &Job,
+    declared: &BTreeMap<String, Vec<String>>,
+) -> BTreeSet<ImageVolume> {
+    let inherited = mounts_of(&document["task"]).unwrap_or_default();
+    let mut all = of_template(job, &job.task, declared);
+    let added_to_task = new_mounts(&all);
+    if !added_to_task.is_empty() {
+        document["task"]["volumes"] = [inherited.clone(), added_to_task.clone()].concat().into();
+    }
+    for table in document.get_mut("override").and_then(Value::as_array_mut).into_iter().flatten() {
+        let index = table["index"][0].as_u64().and_then(|index| u32::try_from(index).ok());
+        let volumes = of_template(job, job.template(index.unwrap_or_default()), declared);
+        let added = new_mounts(&volumes);
+        match mounts_of(table) {
+            None if added == added_to_task => {}
+            own => table["volumes"] = [own.unwrap_or_else(|| inherited.clone()), added].concat().into(),
+        }
+        all.extend(volumes);
+    }
+    all
+}
+
+/// The named volume that a task mounts at the path of an [`ImageVolume`].
+pub fn name_at<'a>(task: &'a Template, path: &str) -> Option<&'a str> {
+    task.container.volumes.iter().find_map(|volume| match &volume.source {
+        Source::Name(name) if normalize(&volume.path).as_deref() == Some(path) => Some(name.as_str()),
+        _ => None,
+    })
+}
+
+fn mounts_of(table: &Value) -> Option<Vec<Value>> {
+    table["volumes"].as_array().cloned()
+}
+
+fn new_mounts(volumes: &BTreeSet<ImageVolume>) -> Vec<Value> {
+    let added = volumes.iter().filter(|volume| volume.storage == Storage::Added);
+    added.map(|volume| json!({"name": volume.name, "path": volume.path})).collect()
+}
+
+fn of_template(
+    job: &Job,
+    task: &Template,
+    declared: &BTreeMap<String, Vec<String>>,
+) -> BTreeSet<ImageVolume> {
+    let container = &task.container;
+    let entries = declared.get(&task.image).into_iter().flatten();
+    let paths: BTreeSet<String> = entries.filter_map(|entry| normalize(entry)).collect();
+    let mut volumes = BTreeSet::<ImageVolume>::new();
+    for path in paths.into_iter().filter(|path| !is_transient(path)) {
+        let own = container.volumes.iter().find(|volume| normalize(&volume.path).as_ref() == Some(&path));
+        let has_several_tasks = job.count > 1 || job.kind == Kind::System;
+        let storage = match own.map(|volume| &volume.source) {
+            Some(Source::Name(name)) => Storage::Named(name.clone()),
+            Some(_) => continue,
+            None if job.kind == Kind::Batch => Storage::Temporary,
+            None if job.alloc.is_some() => Storage::ImpossibleInAlloc,
+            None if container.volumes_of.is_some() && has_several_tasks => Storage::ImpossibleWhenShared,
+            None => Storage::Added,
+        };
+        let is_taken = |name: &String| {
+            let mut others = container.volumes.iter().filter(|volume| Some(*volume) != own);
+            others.any(|volume| volume.source == Source::Name(name.clone()))
+                || volumes.iter().any(|volume| volume.name == *name)
+        };
+        let mut name = volume_name(&format!("{}{path}", name_prefix(job, task)));
+        let stem = name.clone();
+        let mut number = 1;
+        while is_taken(&name) {
+            number += 1;
+            name = volume_name(&format!("{stem}-{number}"));
+        }
+        volumes.insert(ImageVolume { path, name, storage });
+    }
+    volumes
+}
+
+/// Jobs that may share volumes need distinct names. In a stack, the name is the one that the Compose converter gives to
+/// the volume of a single replica, so that a service finds its data after it has been scaled.
+fn name_prefix<'a>(job: &'a Job, task: &Template) -> &'a str {
+    match (&task.container.stack, &task.container.volumes_of) {
+        (Some(stack), _) => job.name.strip_prefix(stack.as_str()).unwrap_or(&job.name),
+        (None, Some(_)) => &job.name,
+        (None, None) => "",
+    }
+}
+
+fn volume_name(text: &str) -> String {
+    let words = text.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
+    let name = words.collect::<Vec<_>>().join("-").to_ascii_lowercase();
+    if is_label(&name) {
+        return name;
+    }
+    volume_name(&format!("v-{}", &name[name.len().saturating_sub(MAX_NAME_SUFFIX_BYTES)..]))
+}
+
+/// Returns `None` for a path at which nothing can be mounted.
+fn normalize(path: &str) -> Option<String> {
+    let parts: Vec<&str> = path.split('/').filter(|part| !matches!(*part, "" | ".")).collect();
+    let is_valid = !parts.is_empty() && !parts.contains(&"..") && !path.contains('\0');
+    is_valid.then(|| format!("/{}", parts.join("/")))
+}
+
+fn is_transient(path: &str) -> bool {
+    let mut rests = TRANSIENT_DIRECTORIES.iter().filter_map(|directory| path.strip_prefix(directory));
+    rests.any(|rest| rest.is_empty() || rest.starts_with('/'))
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use alloc::vec;
+
+    use super::*;
+    use crate::job::document::merge;
+
+    /// Completes a job whose image declares `paths`, and checks that a second pass changes nothing.
+    fn completed(patch: Value, paths: &[&str]) -> (Value, Vec<Storage>) {
+        let mut document = json!({"name": "shop-db", "task": {"image": "db:1"}});
+        merge(&mut document, patch);
+        let declared = BTreeMap::from([("db:1".into(), paths.iter().map(|&path| path.into()).collect())]);
+        let job = Job::from_submission(&document).unwrap();
+        let volumes = add(&mut document, &job, &declared);
+        let mut again = document.clone();
+        add(&mut again, &Job::from_submission(&document).unwrap(), &declared);
+        assert_eq!(again, document);
+        (document, volumes.into_iter().map(|volume| volume.storage).collect())
+    }
+
+    #[test]
+    fn a_service_gets_a_volume_for_each_path_that_holds_data() {
+        let paths = ["/var//lib/db/", "/tmp", "/run/db", "/runs", "/", "/a/../b", "/1", "/é"];
+        let (document, _) = completed(json!({"count": 3}), &paths);
+        let expected = json!([
+            {"name": "v-1", "path": "/1"},
+            {"name": "runs", "path": "/runs"},
+            {"name": "var-lib-db", "path": "/var/lib/db"},
+            {"name": "v", "path": "/é"},
+        ]);
+        assert_eq!(document["task"]["volumes"], expected);
+    }
+
+    #[test]
+    fn only_a_mount_at_the_same_path_replaces_the_volume() {
+        let own = json!([{"name": "data", "path": "/lib/"}, {"tmpfs": "1MiB", "path": "/scratch"}]);
+        let (document, storage) =
+            completed(json!({"task": {"volumes": own}}), &["/data", "/lib", "/lib/db", "/scratch"]);
+        assert_eq!(storage, [Storage::Added, Storage::Named("data".into()), Storage::Added]);
+        assert_eq!(document["task"]["volumes"][2], json!({"name": "data-2", "path": "/data"}));
+    }
+
+    #[test]
+    fn an_override_gets_the_volumes_of_its_own_image() {
+        let overrides = json!([{"index": [0], "image": "web:1"}, {"index": [1], "volumes": []}, {"index": [2], "cpu": 1}]);
+        let (document, _) = completed(json!({"count": 4, "override": overrides}), &["/data"]);
+        let job = Job::from_submission(&document).unwrap();
+        assert_eq!([0, 1, 2, 3].map(|index| job.template(index).container.volumes.len()), [0, 1, 1, 1]);
+    }
+
+    #[test]
+    fn in_a_stack_the_volume_is_named_after_the_service() {
+        let (document, _) = completed(json!({"stack": "shop", "count": 2}), &["/data"]);
+        assert_eq!(document["task"]["volumes"][0]["name"], "db-data");
+    }
+
+    #[test]
+    fn some_jobs_get_no_volume() {
+        for (patch, expected) in [
+            (json!({"kind": "batch"}), Storage::Temporary),
+            (json!({"alloc": "pod"}), Storage::ImpossibleInAlloc),
+            (json!({"count": 2, "task": {"volumes_of": "other"}}), Storage::ImpossibleWhenShared),
+        ] {
+            let (document, storage) = completed(patch, &["/data"]);
+            assert_eq!(storage, vec![expected]);
+            assert!(document["task"]["volumes"].is_null());
+        }
+    }
+}
