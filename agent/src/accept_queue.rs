@@ -48,7 +48,8 @@ impl AcceptQueue {
 fn waiting(line: &str) -> Option<(u16, u64)> {
     let mut words = line.split_whitespace().skip(1);
     let (_, port) = words.next()?.rsplit_once(':')?;
-    let (state, queues) = (words.nth(1)?, words.next()?);
+    let state = words.nth(1)?;
+    let queues = words.next()?;
     let (_, waiting) = queues.split_once(':')?;
     let numbers = (u16::from_str_radix(port, 16).ok()?, u64::from_str_radix(waiting, 16).ok()?);
     (state == LISTENING).then_some(numbers)

@@ -171,7 +171,8 @@ impl Audit {
     /// Writes entries, and deletes old ones. Runs as long as the agent.
     pub(crate) async fn keep(self, journal: Journal) {
         let interval = Duration::from_secs(60 * AGE_INTERVAL_MINUTES);
-        let (mut aged, mut has_failed) = (Instant::now(), false);
+        let mut aged = Instant::now();
+        let mut has_failed = false;
         loop {
             if !has_failed {
                 let _ = timeout(interval.saturating_sub(aged.elapsed()), self.0.recorded.notified()).await;

@@ -237,7 +237,8 @@ impl Cell {
 
     /// Whether this node trusts an authority that a recovery has made.
     pub fn has_new_authority(&self) -> bool {
-        let (ledger, present) = (self.state(), self.peers.transport().cell());
+        let ledger = self.state();
+        let present = self.peers.transport().cell();
         match &ledger.rotation {
             Some(rotation) => rotation.old != present && !rotation.accepts(&present),
             None => ledger.cell.as_ref().is_some_and(|cell| cell.id != present),

@@ -235,7 +235,9 @@ mod tests {
     #[test]
     fn a_certificate_is_renewed_before_it_expires_and_fetched_after() {
         let at = |days: u64| SystemTime::UNIX_EPOCH + Duration::from_secs(days * 24 * 3600);
-        let (from, renew, until) = (at(10), at(14), at(17));
+        let from = at(10);
+        let renew = at(14);
+        let until = at(17);
         let due = |now| due(from, renew, until, now);
         assert_eq!(due(at(11)), Due::In(Duration::from_secs(3 * 24 * 3600)));
         assert_eq!((due(renew), due(at(16))), (Due::Renewal, Due::Renewal));

@@ -26,7 +26,9 @@ const SETTLE_TIME: Duration = Duration::from_secs(5);
 /// Never ends.
 pub(crate) async fn keep(history: History, cell: Cell) {
     let mut members = cell.peers.watch();
-    let (mut summed_at, mut sent, mut sent_since) = (None::<Instant>, BTreeSet::new(), Instant::now());
+    let mut summed_at = None::<Instant>;
+    let mut sent = BTreeSet::new();
+    let mut sent_since = Instant::now();
     loop {
         sleep(SETTLE_TIME).await;
         members.mark_unchanged();
@@ -36,7 +38,8 @@ pub(crate) async fn keep(history: History, cell: Cell) {
             history.expire_days(clock::now().wall_ms / 1000).await;
         }
         if sent_since.elapsed() >= SEND_INTERVAL {
-            (sent, sent_since) = (BTreeSet::new(), Instant::now());
+            sent = BTreeSet::new();
+            sent_since = Instant::now();
         }
         let mut pause = SUM_INTERVAL;
         for origin in history.summed_nodes().await {

@@ -267,7 +267,8 @@ pub(crate) fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
 
 /// Writes a private JSON file atomically.
 pub(crate) fn write_json<T: Serialize>(path: &Path, value: &T) -> Result<(), DirError> {
-    let (temp, mode) = (path.with_extension("tmp"), private_files::FILE_MODE);
+    let temp = path.with_extension("tmp");
+    let mode = private_files::FILE_MODE;
     let write = || {
         let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(&temp)?;
         serde_json::to_writer_pretty(&mut file, value)?;

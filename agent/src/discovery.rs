@@ -88,10 +88,12 @@ impl Discovery {
         journal: Journal,
         settings: Settings,
     ) -> Discovery {
-        let (cell, dns) = (containers.cell.clone(), Dns::new(&containers, &settings));
+        let cell = containers.cell.clone();
+        let dns = Dns::new(&containers, &settings);
         let routes = Routes::new(cell.me());
         let (applied, changes) = mpsc::channel();
-        let (runtime, warnings) = (containers.clone(), journal.clone());
+        let runtime = containers.clone();
+        let warnings = journal.clone();
         thread::spawn(move || end_connections(&runtime.networks, &changes, &warnings));
         Discovery {
             containers,
@@ -115,15 +117,18 @@ impl Discovery {
         mut services: watch::Receiver<LocalServices>,
         mut withdrawals: UnboundedReceiver<Withdrawal>,
     ) {
-        let (mut members, mut suspects) = (self.cell.peers.watch(), self.cell.peers.suspects());
-        let (containers, journal) = (self.containers.clone(), self.journal.clone());
+        let mut members = self.cell.peers.watch();
+        let mut suspects = self.cell.peers.suspects();
+        let containers = self.containers.clone();
+        let journal = self.journal.clone();
         thread::spawn(move || restore_rules(&containers, &journal));
         let mut withdrawn: Vec<Withdrawal> = Vec::new();
         loop {
             // A withdrawal follows the change that it belongs to, so this update includes the changes of all these.
             withdrawn.extend(std::iter::from_fn(|| withdrawals.try_recv().ok()));
             let newest = services.borrow_and_update().clone();
-            let (handled, roster) = (newest.ports.clone(), firewall::roster_size(&self.cell));
+            let handled = newest.ports.clone();
+            let roster = firewall::roster_size(&self.cell);
             self.update(newest).await;
             for (run, queue) in withdrawn.drain(..) {
                 let node = self.node.clone();
@@ -278,7 +283,8 @@ impl Discovery {
     /// The addresses of the living members, and of the dead nodes that still have endpoints or were lost.
     fn nodes(&self, services: &LocalServices) -> BTreeMap<NodeId, NodeAddress> {
         let peers = &self.cell.peers;
-        let (members, suspects) = (peers.members(), peers.suspects().borrow().clone());
+        let members = peers.members();
+        let suspects = peers.suspects().borrow().clone();
         let live = |id, addr| {
             Some((id, NodeAddress { addr: ipv4(addr)?, alive: true, suspected: suspects.contains(&id) }))
         };

@@ -61,7 +61,8 @@ pub(crate) struct Keeper {
 impl Keeper {
     /// Keeps the proxy's job and configuration, as long as the agent runs.
     pub(crate) async fn keep_proxy(mut self) {
-        let (mut last, mut failures) = (Domains::default(), 0_u32);
+        let mut last = Domains::default();
+        let mut failures = 0_u32;
         loop {
             // A failed image may be loaded at any time, which the ledger does not show.
             let within = if failures == 0 { CHECK_INTERVAL } else { RETRY_STEP * failures.min(60) };
@@ -89,8 +90,10 @@ impl Keeper {
 
     /// Waits until this node is the placer, and the domains differ from `last` or the time `within` has passed.
     async fn changed(&mut self, last: &Domains, within: Duration) -> Domains {
-        let (me, due) = (self.cell.me(), Instant::now() + within);
-        let (mut role, mut applied) = (self.cell.ledger.role(), self.cell.ledger.applied_index());
+        let me = self.cell.me();
+        let due = Instant::now() + within;
+        let mut role = self.cell.ledger.role();
+        let mut applied = self.cell.ledger.applied_index();
         let mut acting = self.cell.acting();
         loop {
             sleep(MIN_PAUSE).await;
@@ -130,7 +133,7 @@ impl Keeper {
         };
         let zone = format!("{}.{SUFFIX}", self.identity.identity().cell_name);
         let open = |key: &_| String::from_utf8(secrets::open(&self.identity, key)?).map_err(failed);
-        let text = proxy::configuration(domains, (&zone, &acme::thumbprint(&account)), open)?.to_string();
+        let text = proxy::configuration(domains, &zone, &acme::thumbprint(&account), open)?.to_string();
         self.store(proxy::CONFIGURATION, text.as_bytes()).await?;
 
         let job = proxy::key();
@@ -148,7 +151,8 @@ impl Keeper {
                     version: it.version,
                     revision: it.revision,
                 });
-                let (job, images) = (job.clone(), [(image.to_owned(), pinned)].into());
+                let job = job.clone();
+                let images = [(image.to_owned(), pinned)].into();
                 self.propose(Command::Submit { job, document, images, expect, again: false, force: false })
                     .await?;
                 ("submitted", text)
@@ -187,8 +191,8 @@ impl Keeper {
         };
         let (step, kind, text) = match ordered.await.unwrap_or_else(|_| Err(late())) {
             Ok(acme::Issued { chain, key, from_ms, until_ms }) => {
-                let (key, server) =
-                    (secrets::seal(&self.identity, key.as_bytes())?, domains.settings.acme().into());
+                let key = secrets::seal(&self.identity, key.as_bytes())?;
+                let server = domains.settings.acme().into();
                 let text = format!("{name} has a new certificate, until {}", clock::rfc3339(until_ms));
                 (
                     DomainStep::Issued(Certificate { chain, key, server, from_ms, until_ms }),
@@ -208,7 +212,8 @@ impl Keeper {
 
     /// The value of one of covey's own secrets. None: there is no such secret, or it is lost.
     fn read(&self, name: &str) -> Result<Option<Vec<u8>>, Refusal> {
-        let (ledger, who) = (self.cell.state(), &self.identity);
+        let ledger = self.cell.state();
+        let who = &self.identity;
         let key = SecretKey { owner: ROOT.into(), name: name.into() };
         let sealed = ledger.secrets.get(&key).map(|record| &record.sealed);
         sealed.filter(|it| !secrets::is_value_lost(who, it)).map(|it| secrets::open(who, it)).transpose()

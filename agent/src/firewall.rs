@@ -63,7 +63,8 @@ impl Firewall {
         let written = networks.close_ports(|closed, redirects| {
             let is_in_use = |port| handled.contains_key(&port) || redirects.contains_key(&port);
             let inputs = self.inputs(handled);
-            let (ports, nodes) = (inputs.services.closed_ports(&closed, is_in_use), inputs.nodes.clone());
+            let ports = inputs.services.closed_ports(&closed, is_in_use);
+            let nodes = inputs.nodes.clone();
             *locked(&self.followed) = Some(inputs);
             ClosedPorts { ports, nodes }
         });
@@ -81,7 +82,8 @@ impl Firewall {
     }
 
     fn inputs(&self, handled: &BTreeMap<u16, bool>) -> Inputs {
-        let (nodes, now) = (self.nodes(), self.services.borrow());
+        let nodes = self.nodes();
+        let now = self.services.borrow();
         let services = LocalServices {
             ports: now.ports.clone(),
             assigned: now.assigned.clone(),
@@ -92,7 +94,8 @@ impl Firewall {
 
     /// The addresses of all members, dead or alive (PROTOCOL 222). The membership may know of a new one before the ledger's copy does.
     fn nodes(&self) -> BTreeSet<IpAddr> {
-        let (ledger, alive) = (self.cell.state(), self.cell.peers.members());
+        let ledger = self.cell.state();
+        let alive = self.cell.peers.members();
         let others = ledger.roster.iter().filter(|(id, _)| !alive.contains_key(id));
         let others = others.filter_map(|(_, member)| member.addr.as_ref()?.parse::<SocketAddr>().ok());
         let alive = alive.iter().filter(|(id, _)| !ledger.removed.contains(*id)).map(|(_, peer)| peer.addr);

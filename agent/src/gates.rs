@@ -38,7 +38,8 @@ pub(crate) async fn run(tasks: Snapshots, address_of: AddressOf, node: NodeHandl
         for sources in tasks.gates.chunks(MAX_AT_ONCE) {
             let mut readings = JoinSet::new();
             for source in sources {
-                let (meter, address) = (meters.remove(&source.run), address_of(source.run));
+                let meter = meters.remove(&source.run);
+                let address = address_of(source.run);
                 readings.spawn(read(source.clone(), meter, address));
             }
             while let Some(reading) = readings.join_next().await {

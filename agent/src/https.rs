@@ -80,7 +80,8 @@ fn open_at(
     let tls = match (&config.certificate, &config.key) {
         (Some(certificate), Some(key)) => load(certificate, key)?,
         (None, None) => {
-            let (certificate, key) = (dir.join("http-cert.pem"), dir.join("http-key.pem"));
+            let certificate = dir.join("http-cert.pem");
+            let key = dir.join("http-key.pem");
             if let Some(Err(why)) = certificate.exists().then(|| load(&certificate, &key)) {
                 dir::quarantine::put(dir.path(), &certificate, &why.0)?;
             }

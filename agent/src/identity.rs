@@ -139,13 +139,15 @@ impl Identity {
         if let Some(wanted) = cell
             && wanted != is.cell_name
         {
-            let (dir, has) = (dir.path().display().to_string(), is.cell_name);
+            let dir = dir.path().display().to_string();
+            let has = is.cell_name;
             return Err(IdentityError::OtherCell { dir, has, wanted: wanted.to_string() });
         }
         if let Some(name) = name
             && valid_name(name)? != is.name
         {
-            let (dir, has) = (dir.path().display().to_string(), is.name);
+            let dir = dir.path().display().to_string();
+            let has = is.name;
             return Err(IdentityError::OtherName { dir, has, wanted: name.to_string() });
         }
         // First: a damaged identity must not cost the authority its file.

@@ -80,7 +80,8 @@ pub async fn join(
 ) -> Result<Identity, JoinError> {
     let name = name.map_or_else(|| Ok(host_name()), valid_name)?;
     let key = Identity::joining_key(dir)?;
-    let (secret, wanted) = (token.secret().to_string(), cell.map(Into::into));
+    let secret = token.secret().to_string();
+    let wanted = cell.map(Into::into);
     let whom = JoinCredentials::Node { secret, name: name.clone(), cell: wanted };
     match enter(addresses, &token.cell, &key, &whom, setback).await? {
         (asked, JoinResponse::Node(new)) => {

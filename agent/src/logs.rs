@@ -118,7 +118,8 @@ mod tests {
     #[test]
     fn an_earlier_job_of_the_name_is_known_by_its_logs() {
         let temp = tempfile::tempdir().unwrap();
-        let (bundles, kept) = (temp.path().join("bundles"), temp.path().join("logs"));
+        let bundles = temp.path().join("bundles");
+        let kept = temp.path().join("logs");
         let job = |owner: &str| JobKey { owner: owner.into(), name: "web".into() };
         for (task, owner) in
             [("1.5.0", "ann"), ("1.5.1", "ann"), ("1.6.0", "bob"), ("1.7.0", "ann"), ("1.9.0", "ann")]
@@ -140,7 +141,8 @@ mod tests {
     #[test]
     fn the_newest_of_a_task_are_kept_and_all_are_bounded() {
         let temp = tempfile::tempdir().unwrap();
-        let (bundles, kept) = (temp.path().join("bundles"), temp.path().join("logs"));
+        let bundles = temp.path().join("bundles");
+        let kept = temp.path().join("logs");
         let retained = RetainedLogs::new(kept.clone());
         for number in 0..4 {
             let log = bundles.join(run("1.7.0", number).to_string()).join("log");

@@ -29,7 +29,8 @@ pub(crate) fn capacity(tree: &Tree, data: &Path, limit: &Resources) -> Resources
 /// Warnings about the amounts in `limit`, the operator's setting, that are above the node's `capacity`.
 pub(crate) fn capacity_warnings(capacity: &Resources, limit: &Resources) -> Vec<String> {
     let warning = |(name, amount): (&String, &u64)| {
-        let (set, has) = (format_amount(name, *amount), format_amount(name, capacity.get(name)));
+        let set = format_amount(name, *amount);
+        let has = format_amount(name, capacity.get(name));
         let name = resource_name(name);
         format!("--capacity says {name}={set}, but this machine has only {has}; the lower amount counts")
     };

@@ -91,8 +91,10 @@ pub(crate) fn warnings() -> Option<String> {
 /// Measures until the node's loop ends.
 pub(crate) async fn run(containers: Arc<Containers>, node: NodeHandle, journal: Journal) {
     let disks = Disks::default();
-    let (machine, told) = (Machine::this(), BTreeSet::new());
-    let (runs, bands) = (BTreeMap::new(), BTreeMap::new());
+    let machine = Machine::this();
+    let told = BTreeSet::new();
+    let runs = BTreeMap::new();
+    let bands = BTreeMap::new();
     let mut known = Known { runs, bands, disks, marks: TimeIndex::default(), machine, told, journal };
     let mut pause = MEASURE_INTERVAL;
     loop {
@@ -116,7 +118,9 @@ type Running = (RunId, Band, Option<u64>);
 impl Known {
     /// One round of measurements. Returns the events for the node's core.
     fn measure(&mut self, containers: &Containers, running: &[Running], has_allocs: bool) -> Vec<Event> {
-        let (mut events, mut usage, mut strain) = (Vec::new(), BTreeMap::new(), BTreeMap::new());
+        let mut events = Vec::new();
+        let mut usage = BTreeMap::new();
+        let mut strain = BTreeMap::new();
         let mut before = std::mem::take(&mut self.runs);
         let log = KernelLog::default();
         self.disks.begin(&containers.bundles, running.iter().map(|(run, ..)| *run));
@@ -138,7 +142,7 @@ impl Known {
                     Err(_) => {}
                 }
             }
-            used.set(DISK, self.disks.used(containers, (run, &cgroup), disk, now.cpu_us, now.at_ms));
+            used.set(DISK, self.disks.used(containers, run, &cgroup, disk, now.cpu_us, now.at_ms));
             usage.insert(run, used);
             strain.extend(now.strain(&cgroup, last.as_ref()).map(|strain| (run, strain)));
             if now.oom_kills > last.map_or(0, |last| last.oom_kills) {

@@ -166,7 +166,8 @@ pub(crate) async fn end(
         let end = |found: Found| (end_one(&found), found.orphan);
         find(&tree).into_iter().filter(|found| which(found.orphan.node)).map(end).collect::<Vec<_>>()
     });
-    let (mut gone, mut failed) = (Vec::new(), Vec::new());
+    let mut gone = Vec::new();
+    let mut failed = Vec::new();
     for (result, orphan) in ended.await.map_err(|error| error.to_string())? {
         match result {
             Ok(()) => {
@@ -212,7 +213,8 @@ pub(crate) async fn keep(tree: Tree, own: PathBuf, journal: Journal) {
     let mut pause = SEARCH_INTERVALS[0];
     let mut since: BTreeMap<NodeId, Instant> = BTreeMap::new();
     loop {
-        let (all, dir) = (tree.clone(), own.clone());
+        let all = tree.clone();
+        let dir = own.clone();
         let look = move || find(&all).iter().map(|found| (found.orphan.node, found.is_in(&dir))).collect();
         let found: BTreeMap<NodeId, bool> = spawn_blocking(look).await.unwrap_or_default();
         since.retain(|node, _| found.contains_key(node));
@@ -236,7 +238,8 @@ mod tests {
 
     #[test]
     fn containers_are_orphaned_when_their_data_directory_is_gone_or_another_nodes() {
-        let (own, other) = (NodeId(1), NodeId(2));
+        let own = NodeId(1);
+        let other = NodeId(2);
         for (homes, orphaned) in [
             (vec![Home::Gone], true),
             (vec![Home::Holds(other)], true),

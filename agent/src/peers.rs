@@ -259,7 +259,8 @@ impl Peers {
         after: Duration,
     ) -> Asked {
         let ask = |node| {
-            let (peers, question) = (self.clone(), question.clone());
+            let peers = self.clone();
+            let question = question.clone();
             async move { (node, peers.ask_within(node, &question, after).await) }
         };
         Asked(nodes.into_iter().map(ask).collect())
@@ -324,7 +325,8 @@ impl Answers {
 
     /// As `next`, with all parts of a ledger joined into one. `patience`: for each of them.
     pub async fn next_joined(&mut self, patience: Duration) -> Result<PeerResponse, AskError> {
-        let (node, mut whole) = (self.node, String::new());
+        let node = self.node;
+        let mut whole = String::new();
         while whole.len() <= MAX_LEDGER_BYTES {
             let next = timeout(patience, self.next()).await;
             match next.map_err(|_| AskError::Silent { node, after: patience })?? {

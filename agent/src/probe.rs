@@ -73,7 +73,8 @@ pub(crate) async fn watch(
     }
     // Until the first success, checks are more frequent, so that a task that is ready soon is also reported
     // as ready soon. The failures of these additional checks do not count.
-    let (first, mut was_healthy) = (Instant::now(), good);
+    let first = Instant::now();
+    let mut was_healthy = good;
     let mut next_counted = first;
     loop {
         let begun = Instant::now();
@@ -160,7 +161,9 @@ impl Command {
 
     /// Runs the command once, until it ends. It is killed after the timeout, so checks never overlap.
     async fn once(&self, timeout_ms: u64) -> (bool, String) {
-        let (exe, bundle, exec) = (self.exe.clone(), self.bundle.clone(), self.exec.clone());
+        let exe = self.exe.clone();
+        let bundle = self.bundle.clone();
+        let exec = self.exec.clone();
         let most = Duration::from_millis(timeout_ms);
         let ran = in_own_thread(move || exec::run(&exe, &bundle, &exec, most, MAX_OUTPUT_BYTES as u64)).await;
         let shown = &self.shown;
@@ -236,7 +239,8 @@ fn has_udp_socket(pid: i32, port: u16) -> bool {
 
 /// Checks a port once. Returns whether it is healthy, and a description of the result.
 async fn once(health: &Health, to: SocketAddr) -> (bool, String) {
-    let (most, ms) = (Duration::from_millis(health.timeout_ms), health.timeout_ms);
+    let most = Duration::from_millis(health.timeout_ms);
+    let ms = health.timeout_ms;
     let Probe::Http { http, host, .. } = &health.probe else {
         return match timeout(most, TcpStream::connect(to)).await {
             Ok(Ok(_)) => (true, format!("{to} accepts connections")),
@@ -320,7 +324,8 @@ mod tests {
     async fn what_was_good_is_checked_no_faster_and_its_first_success_is_no_news() {
         let to = server(vec![OK, "", ""]).await;
         let patient = Health { interval_ms: 200, timeout_ms: 50, ..health() };
-        let (mut seen, begun) = (Vec::new(), Instant::now());
+        let mut seen = Vec::new();
+        let begun = Instant::now();
         watch(Check::Live, patient, Target::Port(to), true, |ok, _| {
             seen.push((ok, begun.elapsed() >= Duration::from_millis(200 * (seen.len() as u64 + 1))));
             seen.len() < 2
@@ -400,7 +405,8 @@ mod tests {
 
     #[test]
     fn a_udp_socket_is_seen_while_it_is_open() {
-        let (socket, pid) = (std::net::UdpSocket::bind("127.0.0.1:0").unwrap(), std::process::id() as i32);
+        let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+        let pid = std::process::id() as i32;
         let port = socket.local_addr().unwrap().port();
         assert!(has_udp_socket(pid, port));
         assert!(!has_udp_socket(pid, 1));

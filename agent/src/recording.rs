@@ -43,7 +43,8 @@ pub(crate) fn spare_bytes(dir: &Path) -> SpareBytes {
 
 /// Records usage until the node's loop ends.
 pub(crate) async fn sample(node: NodeHandle, journal: Journal, cell: Cell) {
-    let (history, mut sampler) = (journal.history().clone(), Sampler::default());
+    let history = journal.history().clone();
+    let mut sampler = Sampler::default();
     let mut describer = Describer::default();
     loop {
         tick(SAMPLE_INTERVAL).await;
@@ -80,14 +81,17 @@ struct Keeper {
 /// Sends new rows to the keepers, and reports the problems of the history. Never ends.
 pub(crate) async fn replicate(journal: Journal, cell: Cell) {
     let history = journal.history();
-    let (mut written, mut members) = (history.written(), cell.peers.watch());
+    let mut written = history.written();
+    let mut members = cell.peers.watch();
     let mut known = BTreeMap::new();
-    let (mut warned, mut warned_at) = (BTreeSet::new(), Instant::now());
+    let mut warned = BTreeSet::new();
+    let mut warned_at = Instant::now();
     loop {
         sleep(COPY_INTERVAL).await;
         written.mark_unchanged();
         if warned_at.elapsed() > WARNING_INTERVAL {
-            (warned, warned_at) = (BTreeSet::new(), Instant::now());
+            warned = BTreeSet::new();
+            warned_at = Instant::now();
         }
         let warnings = history.take_warnings().await.into_iter();
         warnings.filter(|text| warned.insert(text.clone())).for_each(|text| journal.warn(text));

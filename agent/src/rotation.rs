@@ -33,7 +33,8 @@ const MAX_CHECKED_NODES: usize = 8;
 
 /// Follows the rotations in this node's ledger, until that is shut down.
 pub(crate) async fn follow(cell: Cell, who: IdentityHandle, journal: Journal) {
-    let (mut applied, mut role) = (cell.ledger.applied_index(), cell.ledger.role());
+    let mut applied = cell.ledger.applied_index();
+    let mut role = cell.ledger.role();
     let mut told = String::new();
     loop {
         applied.mark_unchanged();
@@ -115,13 +116,16 @@ async fn authorities_of(cell: &Cell, node: NodeId) -> Option<Authorities> {
 
 /// While this node sees no other member: says what to do if they have another authority. Runs until the ledger is shut down.
 pub(crate) async fn warn_if_missed(cell: Cell) {
-    let (mut members, mut applied) = (cell.peers.watch(), cell.ledger.applied_index());
-    let (mut pause, mut is_told) = (FIRST_CHECK_DELAY, false);
+    let mut members = cell.peers.watch();
+    let mut applied = cell.ledger.applied_index();
+    let mut pause = FIRST_CHECK_DELAY;
+    let mut is_told = false;
     loop {
         applied.mark_unchanged();
         let is_alone = members.borrow_and_update().is_empty();
         if !is_alone || cell.state().roster.len() < 2 {
-            (pause, is_told) = (FIRST_CHECK_DELAY, false);
+            pause = FIRST_CHECK_DELAY;
+            is_told = false;
             tokio::select! {
                 Ok(()) = members.changed() => {}
                 changed = applied.changed(), if is_alone => if changed.is_err() { return },

@@ -114,7 +114,9 @@ const REMOVE_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 impl Runner {
     pub fn new(containers: Arc<Containers>, node: NodeHandle) -> Runner {
-        let (probes, awaited, starts) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+        let probes = BTreeMap::new();
+        let awaited = BTreeMap::new();
+        let starts = BTreeMap::new();
         Runner { containers, node, probes, awaited, starts, inits: Arc::default() }
     }
 
@@ -264,7 +266,8 @@ impl Runner {
     pub fn remove(&mut self, run: RunId, outcome: RunOutcome) {
         self.unprobe(run);
         locked(&self.inits).remove(&run);
-        let (containers, node) = (self.containers.clone(), self.node.clone());
+        let containers = self.containers.clone();
+        let node = self.node.clone();
         tokio::spawn(async move {
             loop {
                 let containers = containers.clone();
@@ -287,7 +290,8 @@ impl Runner {
                 Target::Container { exe: self.containers.exe.clone(), bundle: self.containers.bundle(run) }
             }
         };
-        let (containers, length) = (self.containers.clone(), Duration::from_millis(health.timeout_ms));
+        let containers = self.containers.clone();
+        let length = Duration::from_millis(health.timeout_ms);
         let task = tokio::spawn(probe::watch(check, health, of, good, move |ok, text| {
             if ok || !containers.pauses.was_frozen_within(run, length) {
                 node.tell(Event::Run { run, event: RunEvent::Health { check, ok, text } });
@@ -301,7 +305,8 @@ impl Runner {
 
     /// Waits until enough ports of a run are open.
     pub fn await_ports(&mut self, run: RunId, ports: Vec<u16>, needed: PortsNeeded) {
-        let (node, addr) = (self.node.clone(), self.containers.reach(run));
+        let node = self.node.clone();
+        let addr = self.containers.reach(run);
         let inits = self.inits.clone();
         let pid = move || Some(locked(&inits).get(&run)?.pid);
         let task = tokio::spawn(async move {

@@ -47,11 +47,14 @@ pub fn seal(who: &IdentityHandle, value: &[u8]) -> Result<Sealed, Refusal> {
 /// This node does not have both authorities.
 pub(crate) fn reseal<'a>(
     who: &IdentityHandle,
-    (old, new): (&CellId, &CellId),
+    old: &CellId,
+    new: &CellId,
     values: impl Iterator<Item = &'a Sealed>,
 ) -> Result<Vec<(String, Sealed)>, Refusal> {
-    let (from, to) = (cell_key(who, old)?, cell_key(who, new)?.to_public());
-    let (mut resealed, mut bytes) = (Vec::new(), 0);
+    let from = cell_key(who, old)?;
+    let to = cell_key(who, new)?.to_public();
+    let mut resealed = Vec::new();
+    let mut bytes = 0;
     for sealed in values.take(MAX_RESEALED) {
         let again = match decrypt(&from, &sealed.text) {
             Ok(value) => Sealed { authority: new.clone(), text: encrypt(&to, &value)? },
@@ -195,7 +198,8 @@ mod tests {
 
     #[test]
     fn only_the_same_authority_opens_a_secret() {
-        let (ours, other) = (Authority::create("a").unwrap(), Authority::create("a").unwrap());
+        let ours = Authority::create("a").unwrap();
+        let other = Authority::create("a").unwrap();
         let text = encrypt(&derive(&ours).unwrap().to_public(), b"hunter2").unwrap();
         assert!(STANDARD.decode(&text).unwrap().starts_with(b"age-encryption.org/v1\n"));
         assert_eq!(decrypt(&derive(&ours).unwrap(), &text).unwrap(), b"hunter2");

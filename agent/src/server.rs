@@ -177,7 +177,8 @@ impl Out {
     }
 
     pub(crate) async fn send(&mut self, reply: &Reply) -> Answered {
-        (self.has_replied, self.is_writing) = (true, true);
+        self.has_replied = true;
+        self.is_writing = true;
         let written = frame::write(&mut self.write, reply).await;
         self.is_writing = false;
         match written {
@@ -282,7 +283,8 @@ async fn answer(
 /// Serves one request from the network. `principal` is the subject of the client's certificate, `key` the hash of its key.
 pub(crate) async fn remote(
     stream: Stream,
-    (principal, key): (Principal, String),
+    principal: Principal,
+    key: String,
     services: &Services,
 ) -> Result<(), FrameError> {
     let Stream { outgoing, mut incoming } = stream;
@@ -345,9 +347,9 @@ async fn execute(cx: Context<'_>, client: &Caller, read: Incoming<'_>, out: &mut
             attach::client(cx, call, read, out).await
         }
         Call::UpgradeUpload { digest, bytes } => {
-            upgrade::upload(cx.services, (digest, *bytes), read, out).await
+            upgrade::upload(cx.services, digest, *bytes, read, out).await
         }
-        Call::ImageUpload { name, bytes } => image::upload(&cx, (name, *bytes), read, out).await,
+        Call::ImageUpload { name, bytes } => image::upload(&cx, name, *bytes, read, out).await,
         _ => tokio::select! {
             result = route::route(cx, client, out) => result,
             () = gone(read) => Err(Stopped::Frame(FrameError::Broken(ErrorKind::ConnectionAborted.into()))),

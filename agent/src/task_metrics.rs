@@ -65,7 +65,8 @@ impl Target {
 impl Scraper {
     /// Follows the node's tasks until its loop ends.
     pub(crate) async fn run(self: Arc<Self>, mut tasks: Snapshots, address_of: AddressOf, cell: Cell) {
-        let (address_of, mut readers) = (Arc::new(address_of), JoinSet::new());
+        let address_of = Arc::new(address_of);
+        let mut readers = JoinSet::new();
         loop {
             let snapshot = tasks.borrow_and_update().clone();
             let wanted: BTreeMap<RunId, &MetricsSource> =
@@ -102,9 +103,11 @@ impl Scraper {
 
     /// Reads one run; does not return.
     async fn follow(self: Arc<Self>, target: Arc<Target>, cell: Cell) {
-        let (interval, job) =
-            (Duration::from_millis(target.source.metrics.interval_ms), target.source.job.base());
-        let (mut first, mut answers, mut readings) = (None, 0_u32, 0_u32);
+        let interval = Duration::from_millis(target.source.metrics.interval_ms);
+        let job = target.source.job.base();
+        let mut first = None;
+        let mut answers = 0_u32;
+        let mut readings = 0_u32;
         loop {
             let is_new = answers < 2 && readings < MAX_START_READINGS;
             let due = next_tick(if is_new { interval.min(START_INTERVAL) } else { interval });
@@ -113,9 +116,11 @@ impl Scraper {
             let mono_ms = (due - *first.get_or_insert(due)).as_millis() as u64;
             let turn = target.turns.acquire().await;
             let answer = target.get().await;
-            (answers, readings) = (answers.saturating_add(answer.is_ok().into()), readings.saturating_add(1));
-            let (at, ledger, job) =
-                (Now { mono_ms, wall_ms: clock::now().wall_ms }, cell.state(), job.clone());
+            answers = answers.saturating_add(answer.is_ok().into());
+            readings = readings.saturating_add(1);
+            let at = Now { mono_ms, wall_ms: clock::now().wall_ms };
+            let ledger = cell.state();
+            let job = job.clone();
             let scraped = target.scraped.clone();
             let cost = self.parse(move || {
                 let begun = cpu_time();

@@ -180,7 +180,8 @@ impl Volumes {
 pub(crate) async fn report(volumes: Volumes, node: NodeHandle) {
     let mut due = Instant::now();
     loop {
-        let (here, begun) = (volumes.clone(), Instant::now());
+        let here = volumes.clone();
+        let begun = Instant::now();
         let measure = begun >= due;
         let look = spawn_blocking(move || {
             if measure {

@@ -21,7 +21,9 @@ fn files(dir: &Path, found: &mut Vec<PathBuf>) -> io::Result<()> {
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo::rerun-if-changed=page");
-    let (mut paths, mut hash, mut list) = (Vec::new(), DefaultHasher::new(), String::new());
+    let mut paths = Vec::new();
+    let mut hash = DefaultHasher::new();
+    let mut list = String::new();
     files(Path::new("page"), &mut paths)?;
     paths.sort();
     for path in &paths {

@@ -48,7 +48,8 @@ pub(crate) fn tasks(path: &Path) -> Result<Vec<Task>, Failure> {
         let band = fields.remove("band").unwrap_or_default();
         let band: Band =
             band.parse().map_err(|_| wrong("band", band, "free, batch, production or monitoring"))?;
-        let (lowest, highest) = (band.min_priority(), band.min_priority() + 99);
+        let lowest = band.min_priority();
+        let highest = band.min_priority() + 99;
         let priority = match fields.remove("priority").unwrap_or_default() {
             "" => band.default_priority(),
             text => (text.parse().ok().filter(|priority| (lowest..=highest).contains(priority))).ok_or_else(
@@ -81,7 +82,9 @@ fn read<T>(
     // Some programs write a byte order mark first.
     let mut lines = text.trim_start_matches('\u{feff}').lines();
     let columns = header(lines.next().unwrap_or_default(), required).map_err(invalid)?;
-    let (mut all, mut errors, mut names) = (Vec::new(), Vec::new(), BTreeSet::new());
+    let mut all = Vec::new();
+    let mut errors = Vec::new();
+    let mut names = BTreeSet::new();
     for (line, number) in lines.zip(2..).filter(|(line, _)| !line.trim().is_empty()) {
         let made = row(line, &columns).and_then(|(name, amounts, others)| match names.insert(name) {
             true if !name.is_empty() => make(name.to_owned(), amounts, others),
@@ -125,7 +128,9 @@ fn row<'a>(line: &'a str, columns: &[&'a str]) -> Result<(&'a str, Resources, Fi
     if found != columns.len() {
         return Err(format!("it has {found} columns, the header {}", columns.len()));
     }
-    let (mut name, mut amounts, mut others) = ("", Resources::default(), Fields::new());
+    let mut name = "";
+    let mut amounts = Resources::default();
+    let mut others = Fields::new();
     for (column, text) in columns.iter().copied().zip(line.split(',').map(str::trim)) {
         let number = || {
             let number = text.parse::<u64>().ok().filter(|number| *number <= MAX_AMOUNT);

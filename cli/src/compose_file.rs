@@ -124,7 +124,8 @@ pub(crate) async fn read(
     let (input, first) = input(request)?;
     let owner = request.owner.map_or(current_user(), String::as_str);
     let cell = ask_cell(owner, session).await;
-    let (mut facts, disk) = (Facts::default(), RealDisk::default());
+    let mut facts = Facts::default();
+    let disk = RealDisk::default();
     facts.volumes.extend(cell.iter().flat_map(|(_, volumes)| volumes.iter().cloned()));
     // The files are checked before anything is built. The port of a domain may still come from the image.
     let draft = compose::convert(&input, &disk, &facts).map_err(failure)?;
@@ -291,11 +292,13 @@ async fn describe_images(
     let named = stack.jobs.iter().filter(|job| !job.image.starts_with("file://"));
     let images: BTreeMap<&String, &compose::Job> = named.map(|job| (&job.image, job)).collect();
     let ask = |(image, job): (&String, &compose::Job)| {
-        let (image, place) = (image.clone(), job.place_of_image().clone());
+        let image = image.clone();
+        let place = job.place_of_image().clone();
         async move { (image.clone(), place, session.ask(Call::ImagePorts { reference: image }).await) }
     };
     let answers: Vec<_> = stream::iter(images.into_iter().map(ask)).buffered(PARALLEL_IMAGES).collect().await;
-    let (mut all, mut errors) = (BTreeMap::new(), Vec::new());
+    let mut all = BTreeMap::new();
+    let mut errors = Vec::new();
     for (image, place, answer) in answers {
         match (answer, purpose) {
             (Ok(answer), _) => {

@@ -117,7 +117,7 @@ pub(crate) async fn evaluate(
             told.recv().unwrap_or_else(|_| Err("covey is ending".to_owned()))
         };
         let mut print = |text: &str| say!("{text}");
-        render::render(Path::new("/proc/self/exe"), &file, (arguments, test), &mut cell, &mut print)
+        render::render(Path::new("/proc/self/exe"), &file, arguments, test, &mut cell, &mut print)
     });
     // The channel closes when the evaluation ends.
     while let Some(tell) = asked.recv().await {

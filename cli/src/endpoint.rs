@@ -194,7 +194,8 @@ impl RemoteCell {
             .map_err(|_| format!("the lookup of its name took more than {} s", LOOKUP_TIMEOUT.as_secs()))?
             .map_err(|why| format!("cannot look up its name: {why}"))?;
         let mut why = "its name has no address".to_owned();
-        let (me, login) = (self.me.credentials().map_err(|why| why.to_string())?, self.me.clone());
+        let me = self.me.credentials().map_err(|why| why.to_string())?;
+        let login = self.me.clone();
         let take: OnRenewal = Arc::new(move |renewed| login.renew(renewed));
         for to in addresses {
             match client::send_to(to, &me, request, Some(take.clone())).await {

@@ -233,7 +233,8 @@ impl Outage {
         let first = self.since.is_none();
         let since = *self.since.get_or_insert_with(Instant::now);
         if since.elapsed() >= RECONNECT_TIMEOUT {
-            let (place, waited_s) = (endpoint.to_string(), RECONNECT_TIMEOUT.as_secs());
+            let place = endpoint.to_string();
+            let waited_s = RECONNECT_TIMEOUT.as_secs();
             return Err(Failure::ConnectionLost { place, why: why.to_string(), waited_s });
         }
         if first {

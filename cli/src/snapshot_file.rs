@@ -66,7 +66,8 @@ pub(crate) fn workload(snapshot: CellSnapshot) -> (Vec<Node>, Vec<Task>) {
     for wanted in jobs.iter().filter(|job| !job.record.queued) {
         tasks.extend(wanted.indexes().filter_map(|index| {
             let job = wanted.job_of(index).ok().filter(|job| job.alloc.is_none())?;
-            let (name, limit) = (format!("{}/{index}", wanted.key), job.template(index).limit.clone());
+            let name = format!("{}/{index}", wanted.key);
+            let limit = job.template(index).limit.clone();
             Some(Task { name, limit, band: job.band, priority: job.priority })
         }));
     }

@@ -24,7 +24,8 @@ const TRUNCATED: &str = "the file ends in the middle of this line: it may be inc
 
 /// Reads a trace, and shows the progress in `bar`.
 pub(crate) fn read(path: &Path, bar: &ProgressBar) -> Result<Trace, Failure> {
-    let (name, hint) = (path.display(), Some(HINT));
+    let name = path.display();
+    let hint = Some(HINT);
     let unreadable = |source| Failure::new("io", format!("cannot read {name}: {source}"), hint);
     let invalid = |message| Failure::new("invalid", message, hint);
     let file = File::open(path).map_err(unreadable)?;

@@ -282,7 +282,8 @@ impl MembershipLoop {
                 MembershipEvent::Down(peer)
             }
             Output::DuplicateNode(later) => {
-                let (transport, own) = (self.transport.clone(), self.membership.me().addr);
+                let transport = self.transport.clone();
+                let own = self.membership.me().addr;
                 return drop(self.sought.spawn(async move {
                     // The address is this node's own, so there is no duplicate.
                     let age = if later.addr == own { None } else { transport.duplicate_at(later.addr).await };

@@ -286,7 +286,8 @@ impl Bundle {
     }
     /// Read `config.json`, and add the secret variables. Only for the start of a process.
     pub(crate) fn spec_with_secrets(&self) -> Result<Spec, Error> {
-        let (mut spec, path) = (self.spec()?, self.secret_variables());
+        let mut spec = self.spec()?;
+        let path = self.secret_variables();
         let Some(process) = spec.process_mut().as_mut().filter(|_| path.is_symlink()) else {
             return Ok(spec);
         };

@@ -295,7 +295,8 @@ fn kill_in_rounds(
     pauses: RangeInclusive<Duration>,
     prepare: impl Fn(&mut BTreeSet<i32>),
 ) -> BTreeSet<i32> {
-    let (deadline, mut pause) = (Instant::now() + patience, *pauses.start());
+    let deadline = Instant::now() + patience;
+    let mut pause = *pauses.start();
     loop {
         let mut left = list();
         if left.is_empty() || Instant::now() > deadline {

@@ -146,7 +146,8 @@ mod tests {
     fn a_directory_that_becomes_a_link_meanwhile_leads_nowhere() {
         const FILES: usize = 500;
         let around = tempfile::tempdir().unwrap();
-        let (kept, volume) = (around.path().join("kept"), around.path().join("volume"));
+        let kept = around.path().join("kept");
+        let volume = around.path().join("volume");
         let inside = ["a", "b"].map(|name| volume.join(name));
         for dir in inside.iter().chain([&kept]) {
             fs::create_dir_all(dir).unwrap();

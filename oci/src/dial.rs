@@ -24,7 +24,8 @@ pub fn dial(init: &Process, port: u16) -> io::Result<TcpStream> {
     if !init.exists() {
         return Err(io::ErrorKind::NotFound.into());
     }
-    let (ours, theirs) = (fs::metadata("/proc/thread-self/ns/net")?, there.metadata()?);
+    let ours = fs::metadata("/proc/thread-self/ns/net")?;
+    let theirs = there.metadata()?;
     if (ours.dev(), ours.ino()) == (theirs.dev(), theirs.ino()) {
         return connect(loopbacks(), port);
     }

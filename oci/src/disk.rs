@@ -105,7 +105,9 @@ fn below(root: &Path, seen: &mut BTreeSet<(u64, u64)>) -> u64 {
 
 /// Disk usage of the entries of one directory, and its subdirectories.
 fn list(dir: &mut Dir, seen: &mut BTreeSet<(u64, u64)>) -> (u64, Vec<CString>) {
-    let (fd, mut bytes, mut below) = (dir.as_raw_fd(), 0, Vec::new());
+    let fd = dir.as_raw_fd();
+    let mut bytes = 0;
+    let mut below = Vec::new();
     for entry in dir.iter().flatten().filter(|entry| !matches!(entry.file_name().to_bytes(), b"." | b"..")) {
         let Ok(stat) = fstatat(Some(fd), entry.file_name(), AtFlags::AT_SYMLINK_NOFOLLOW) else { continue };
         let directory = stat.st_mode & libc::S_IFMT == libc::S_IFDIR;
@@ -138,7 +140,8 @@ mod tests {
     #[test]
     fn everything_below_is_counted_once_and_nothing_outside() {
         let dir = tempfile::tempdir().unwrap();
-        let (upper, log) = (dir.path().join("upper"), dir.path().join("log"));
+        let upper = dir.path().join("upper");
+        let log = dir.path().join("log");
         fs::create_dir_all(upper.join("a/b/c")).unwrap();
         fs::create_dir_all(&log).unwrap();
         let empty = used(&[&upper, &log]);
@@ -159,7 +162,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         // Other tests compare the mounts of the machine.
         sched::unshare(sched::CloneFlags::CLONE_NEWNS).unwrap();
-        let (none, private) = (None::<&str>, mount::MsFlags::MS_REC | mount::MsFlags::MS_PRIVATE);
+        let none = None::<&str>;
+        let private = mount::MsFlags::MS_REC | mount::MsFlags::MS_PRIVATE;
         mount::mount(none, "/", none, private, none).unwrap();
         mount::mount(
             Some("test"),

@@ -168,7 +168,9 @@ impl Networks {
     /// Must be called once, before anything else. `runs`: name, attachment, and whether the run is still running.
     pub fn adopt(&self, runs: impl IntoIterator<Item = (String, Attachment, bool)>) -> Result<(), Error> {
         let state = &mut *self.state.lock();
-        let (mut needed, mut ended, mut subnet) = (Vec::new(), Vec::new(), None);
+        let mut needed = Vec::new();
+        let mut ended = Vec::new();
+        let mut subnet = None;
         for (run, mut attachment, running) in runs {
             match running {
                 true => {
@@ -217,7 +219,8 @@ impl Networks {
         let attachment = Attachment { address, prefix: subnet.prefix(), ports };
         let link = self.link(&attachment);
         let linked = links::remove(&mut active.host, &link).and_then(|()| {
-            let (gateway, mtu) = (subnet.gateway(), active.mtu);
+            let gateway = subnet.gateway();
+            let mtu = active.mtu;
             links::connect(&mut active.host, &link, namespace, gateway, address, mtu)?;
             forwarding::configure(&link)
         });

@@ -97,12 +97,15 @@ fn only_published_ports_are_reachable() {
     networks.adopt([]).unwrap();
     assert_eq!((links(), tables()), (vec![], 0), "made before it is needed");
 
-    let (mut a, mut b) = (Namespace::create().unwrap(), Namespace::create().unwrap());
+    let mut a = Namespace::create().unwrap();
+    let mut b = Namespace::create().unwrap();
     let at_a = networks.attach("a", &mut a, published(20000, 20000), 20000).unwrap();
     let at_b = networks.attach("b", &mut b, published(20001, 80), 20001).unwrap();
     assert_eq!(at_b.address.to_bits(), at_a.address.to_bits() + 1);
-    let (a, b) = (a.path().to_path_buf(), b.path().to_path_buf());
-    let (a, b) = (&a, &b);
+    let a = a.path().to_path_buf();
+    let b = b.path().to_path_buf();
+    let a = &a;
+    let b = &b;
     serve(a, 20000, b'a');
     serve(a, 9999, b'!');
     serve(b, 80, b'b');
@@ -188,7 +191,8 @@ fn a_container_reaches_no_metadata_service() {
     let added = Command::new("ip").args(["addr", "add", "169.254.169.254/32", "dev", "lo"]).status().unwrap();
     assert!(added.success());
     let mut a = Namespace::create().unwrap();
-    let (service, resolver) = (TcpListener::bind((metadata, 80)), TcpListener::bind((metadata, 53)));
+    let service = TcpListener::bind((metadata, 80));
+    let resolver = TcpListener::bind((metadata, 53));
     let networks = Networks::new(NODE, None);
     networks.attach("a", &mut a, Vec::new(), 0).unwrap();
     assert!(TcpStream::connect((metadata, 80)).is_ok());
@@ -206,7 +210,8 @@ fn a_container_reaches_no_metadata_service() {
 fn a_killed_agents_successor_goes_on_and_cleans_up() {
     host();
     let earlier = Networks::new(NODE, None);
-    let (mut a, mut dead) = (Namespace::create().unwrap(), Namespace::create().unwrap());
+    let mut a = Namespace::create().unwrap();
+    let mut dead = Namespace::create().unwrap();
     let at_a = earlier.attach("a", &mut a, published(20000, 20000), 20000).unwrap();
     let at_dead = earlier.attach("dead", &mut dead, published(20005, 20005), 20005).unwrap();
     let path = a.path();
@@ -252,8 +257,10 @@ fn a_killed_agents_successor_goes_on_and_cleans_up() {
 fn two_agents_on_one_machine_do_not_conflict() {
     host();
     // Their ids lead to the same default subnet.
-    let (one, two) = (Networks::new(NODE, None), Networks::new(NODE + (1 << 32) + (1 << 11), None));
-    let (mut a, mut b) = (Namespace::create().unwrap(), Namespace::create().unwrap());
+    let one = Networks::new(NODE, None);
+    let two = Networks::new(NODE + (1 << 32) + (1 << 11), None);
+    let mut a = Namespace::create().unwrap();
+    let mut b = Namespace::create().unwrap();
     let at_a = one.attach("a", &mut a, published(20000, 80), 0).unwrap();
     let at_b = two.attach("a", &mut b, published(20001, 80), 0).unwrap();
     assert!(at_a.subnet().find_overlap(&[at_b.subnet()]).is_none());
@@ -303,7 +310,9 @@ fn many_at_once_and_none_is_mixed_up() {
     let here = File::open("/proc/thread-self/ns/net").unwrap();
     thread::scope(|scope| {
         for n in 0..8u16 {
-            let (networks, tell, here) = (&networks, tell.clone(), &here);
+            let networks = &networks;
+            let tell = tell.clone();
+            let here = &here;
             scope.spawn(move || {
                 setns(here, CloneFlags::CLONE_NEWNET).unwrap();
                 for round in 0..10 {

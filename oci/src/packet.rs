@@ -14,7 +14,8 @@ pub(crate) fn socket_pair() -> io::Result<(OwnedFd, OwnedFd)> {
 
 pub(crate) fn send(to: &OwnedFd, bytes: &[u8], fds: &[RawFd]) -> io::Result<()> {
     let rights = (!fds.is_empty()).then_some(ControlMessage::ScmRights(fds));
-    let (packet, control) = ([IoSlice::new(bytes)], rights.as_slice());
+    let packet = [IoSlice::new(bytes)];
+    let control = rights.as_slice();
     loop {
         match socket::sendmsg::<()>(to.as_raw_fd(), &packet, control, MsgFlags::MSG_NOSIGNAL, None) {
             Err(Errno::EINTR) => {}
@@ -26,7 +27,8 @@ pub(crate) fn send(to: &OwnedFd, bytes: &[u8], fds: &[RawFd]) -> io::Result<()> 
 /// The length of the next packet, and its descriptors; `None` when the other side has closed the socket.
 pub(crate) fn receive(from: &impl AsRawFd, buffer: &mut [u8]) -> io::Result<Option<(usize, Vec<OwnedFd>)>> {
     let mut space = nix::cmsg_space!([RawFd; 3]);
-    let (mut packet, flags) = ([IoSliceMut::new(buffer)], MsgFlags::MSG_CMSG_CLOEXEC);
+    let mut packet = [IoSliceMut::new(buffer)];
+    let flags = MsgFlags::MSG_CMSG_CLOEXEC;
     let received = loop {
         match socket::recvmsg::<()>(from.as_raw_fd(), &mut packet, Some(&mut space), flags) {
             Err(Errno::EINTR) => {}

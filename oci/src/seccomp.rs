@@ -191,7 +191,8 @@ mod tests {
             let rules = profile.syscalls().iter().flatten().filter(|rule| rule.action() == action);
             rules.flat_map(|rule| rule.names().clone()).collect()
         };
-        let (allow, refuse) = (LinuxSeccompAction::ScmpActAllow, LinuxSeccompAction::ScmpActErrno);
+        let allow = LinuxSeccompAction::ScmpActAllow;
+        let refuse = LinuxSeccompAction::ScmpActErrno;
         let plain = profile(&[]).unwrap();
         let admin = profile(&[Capability::SysAdmin, Capability::NetAdmin]).unwrap();
         for name in ["mount", "unshare", "setns", "bpf"] {

@@ -241,7 +241,8 @@ impl Side {
         if now.duration_since(self.begun) > RESET_DELAY_AFTER {
             self.delay = MIN_RESTART_DELAY;
         }
-        (self.pid, self.due) = (None, now + self.delay);
+        self.pid = None;
+        self.due = now + self.delay;
         log(&format!(
             "side process {} {how}; starting again in {} s",
             self.of.name,

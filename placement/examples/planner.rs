@@ -48,7 +48,8 @@ fn quantile(mut values: Vec<f64>, share: f64) -> f64 {
 
 /// A new planner reads all nodes and places all tasks.
 fn from_empty(name: &str, largest: u32, random: &mut Random) -> Cell {
-    let (nodes, mut jobs) = (generated::nodes(NODES, random), generated::jobs(TASKS, largest, random));
+    let nodes = generated::nodes(NODES, random);
+    let mut jobs = generated::jobs(TASKS, largest, random);
     generated::fill(&mut jobs, &nodes, 0.85);
     let mut cell = Cell::new(&nodes);
     println!("{name}_jobs {}", jobs.len());
@@ -116,7 +117,8 @@ fn nothing_fits(cell: &mut Cell, random: &mut Random) {
                 cell.submit(&owner, Job { count: 50, band, priority, ..job })
             };
             let jobs: Vec<_> = (0..200).map(submit).collect();
-            let ((plan, first), (_, again)) = (timed(cell), timed(cell));
+            let (plan, first) = timed(cell);
+            let (_, again) = timed(cell);
             assert_eq!(plan.pending.len(), 10_000);
             jobs.into_iter().for_each(|uid| _ = cell.withdraw(uid));
             (first, again)
@@ -151,10 +153,11 @@ fn one_preemptor(cell: &mut Cell, random: &mut Random) {
 
 /// Compaction of a cell of 600 nodes, with two workloads.
 fn packing(random: &mut Random) {
-    let (nodes, mut jobs) = (generated::nodes(600, random), generated::jobs(6_000, 500, random));
+    let nodes = generated::nodes(600, random);
+    let mut jobs = generated::jobs(6_000, 500, random);
     let print = |workload: &str, tasks: Vec<Task>| {
         for policy in [Policy::Covey, Policy::BestFit] {
-            let found = compact(&nodes, &tasks, (policy, 1), &mut || {}).unwrap();
+            let found = compact(&nodes, &tasks, policy, 1, &mut || {}).unwrap();
             println!(
                 "{workload}_{} {}\n{workload}_bound {}",
                 policy.as_str(),

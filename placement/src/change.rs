@@ -27,7 +27,8 @@ pub enum Change {
 /// The change that is required to get from `old` to `new`. Ignored are `restart_at`, and what only the updates of the job need.
 pub fn required_change(old: &TaskSpec, new: &TaskSpec) -> Change {
     let mut bare = new.clone();
-    (bare.restart_at, bare.watch_ms) = (old.restart_at, old.watch_ms);
+    bare.restart_at = old.restart_at;
+    bare.watch_ms = old.watch_ms;
     bare.gate.clone_from(&old.gate);
     if old.alloc.as_ref().zip(new.alloc.as_ref()).is_some_and(|(old, new)| old.set == new.set) {
         bare.alloc.clone_from(&old.alloc);
@@ -49,9 +50,12 @@ pub fn required_change(old: &TaskSpec, new: &TaskSpec) -> Change {
         return Change::Restart;
     }
     bare.limit.clone_from(&old.limit);
-    (bare.grace_ms, bare.settle_ms, bare.retries) = (old.grace_ms, old.settle_ms, old.retries);
+    bare.grace_ms = old.grace_ms;
+    bare.settle_ms = old.settle_ms;
+    bare.retries = old.retries;
     bare.estimate = old.estimate;
-    (bare.container.pids, bare.container.io) = (old.container.pids, old.container.io);
+    bare.container.pids = old.container.pids;
+    bare.container.io = old.container.io;
     bare.container.class = old.container.class;
     bare.container.signal.clone_from(&old.container.signal);
     bare.container.metrics.clone_from(&old.container.metrics);
@@ -66,7 +70,8 @@ pub fn describe(old: &TaskSpec, new: &TaskSpec) -> String {
     let mut words = Vec::new();
     let names: BTreeSet<&String> = old.limit.0.keys().chain(new.limit.0.keys()).collect();
     for name in names {
-        let (from, to) = (old.limit.get(name), new.limit.get(name));
+        let from = old.limit.get(name);
+        let to = new.limit.get(name);
         if from != to {
             let short = name.strip_suffix("_milli").or(name.strip_suffix("_bytes")).unwrap_or(name);
             words.push(format!("{short} {} → {}", format_amount(name, from), format_amount(name, to)));
@@ -78,7 +83,8 @@ pub fn describe(old: &TaskSpec, new: &TaskSpec) -> String {
         }
     };
     let or_none = |limit: Option<u64>| limit.map_or("none".to_string(), |n| n.to_string());
-    let (was, now) = (&old.container, &new.container);
+    let was = &old.container;
+    let now = &new.container;
     number("pids", or_none(was.pids), or_none(now.pids));
     number("io.iops", or_none(was.io.iops), or_none(now.io.iops));
     number("io.bandwidth", or_none(was.io.bandwidth), or_none(now.io.bandwidth));

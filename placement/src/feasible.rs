@@ -35,7 +35,8 @@ impl NodeView {
             NodeStatus::Live if self.draining => Some(Infeasible::Draining),
             NodeStatus::Live if self.is_shutting_down() => Some(Infeasible::ShuttingDown),
             NodeStatus::Live if self.has_most_tasks(band) => {
-                let (resource, capacity) = (TASKS.into(), max_tasks_per_node(band) as u64);
+                let resource = TASKS.into();
+                let capacity = max_tasks_per_node(band) as u64;
                 Some(Infeasible::InsufficientResource { resource, wanted: 1, free: 0, capacity })
             }
             NodeStatus::Live => {
@@ -50,7 +51,8 @@ impl NodeView {
 
     /// One plan may offer more. The node refuses those.
     fn has_most_tasks(&self, band: Band) -> bool {
-        let (tasks, most) = (&self.tasks, max_tasks_per_node(band).saturating_sub(self.offers.len()));
+        let tasks = &self.tasks;
+        let most = max_tasks_per_node(band).saturating_sub(self.offers.len());
         tasks.len() >= most && tasks.values().filter(|copy| copy.state.holds_resources()).count() >= most
     }
 }

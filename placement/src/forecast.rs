@@ -55,7 +55,8 @@ impl Forecast {
         {
             if let (Some(node), Some(member)) = (self.view.nodes.get_mut(node), self.ledger.roster.get(node))
             {
-                (node.draining, node.drain_deadline_ms) = (member.draining, member.drain_deadline_ms);
+                node.draining = member.draining;
+                node.drain_deadline_ms = member.drain_deadline_ms;
                 node.labels.clone_from(&member.labels);
             }
         } else {
@@ -70,7 +71,8 @@ impl Forecast {
         nodes::finish_orders(&mut self.view, &self.intent);
         let mut planner = Planner::default();
         // A stop takes longer than orders and entries do, and a start still longer. The placer sees their results in that order.
-        let (mut stopping, mut starting) = (Vec::new(), Vec::new());
+        let mut stopping = Vec::new();
+        let mut starting = Vec::new();
         for _ in 0..MAX_PLANS {
             if !has_time() {
                 break;

@@ -140,7 +140,8 @@ mod tests {
             ("j amd64=x", false),
             ("j amd64=x arm64=b", false),
         ] {
-            let (index, other) = (Pinned("i amd64=x arm64=a"), Pinned(other));
+            let index = Pinned("i amd64=x arm64=a");
+            let other = Pinned(other);
             assert_eq!([index.is_same(other), other.is_same(index)], [is_same; 2], "{other:?}");
         }
     }

@@ -116,8 +116,10 @@ impl Intent {
         self.cell = ledger.cell.as_ref().map_or(0, |c| c.generation);
         self.applied = ledger.applied;
         self.volumes = ledger.volumes.clone();
-        (self.unheard, self.recoveries) = (ledger.unheard(), ledger.recoveries.clone());
-        (self.freeze, self.thawed_ms) = (ledger.freeze.clone(), ledger.thawed_ms);
+        self.unheard = ledger.unheard();
+        self.recoveries = ledger.recoveries.clone();
+        self.freeze = ledger.freeze.clone();
+        self.thawed_ms = ledger.thawed_ms;
     }
 
     /// Reads the jobs in which `ledger` differs from `before`, from which this was read. Returns their keys.
@@ -199,10 +201,10 @@ impl DesiredJob {
             .map(|job| if record.schedule.is_some() { Job { count: 0, ..job } } else { job });
         let settled = record.settled_record().map(|old| {
             let job = parse(&with_job_settings(&old.document.value(), &record.document));
-            let changes = changes(key, record, old.version, (&job, &old.images));
+            let changes = changes(key, record, old.version, &job, &old.images);
             SettledVersion { version: old.version, images: old.images.clone(), job, changes }
         });
-        let changes = changes(key, record, record.version, (&job, &record.images));
+        let changes = changes(key, record, record.version, &job, &record.images);
         let moved_ports = job.as_ref().map(|job| record.moved_ports(job)).unwrap_or_default();
         let new = DesiredJob::new(key.clone(), record.clone(), job);
         DesiredJob { changes, settled, moved_ports, ..new }.with(record)

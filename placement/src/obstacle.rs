@@ -239,7 +239,8 @@ impl Obstacle {
 
 impl fmt::Display for Obstacle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (nodes, many) = (self.names(), self.nodes.len() > 1);
+        let nodes = self.names();
+        let many = self.nodes.len() > 1;
         let (is, has) = if many { ("are", "have") } else { ("is", "has") };
         match &self.reason {
             Infeasible::Job(text) | Infeasible::Alloc(text) => f.write_str(text),
@@ -255,11 +256,13 @@ impl fmt::Display for Obstacle {
             Infeasible::NoNode => f.write_str("the cell has no node"),
             Infeasible::InsufficientResource { resource, wanted, free, capacity } => {
                 let (wanted, left) = wanted_and_left(resource, *wanted, *free, *capacity);
-                let (name, most) = (resource_name(resource), if many { "at most " } else { "" });
+                let name = resource_name(resource);
+                let most = if many { "at most " } else { "" };
                 write!(f, "{name}: needs {wanted}, {most}{left} free on {nodes}")
             }
             Infeasible::ReservedForProd { resource, reserved } => {
-                let (name, reserved) = (resource_name(resource), format_amount(resource, *reserved));
+                let name = resource_name(resource);
+                let reserved = format_amount(resource, *reserved);
                 write!(f, "{name}: less than {reserved} free on {nodes}, reserved for production")
             }
             Infeasible::InsufficientPorts { wanted, free } => {
@@ -337,7 +340,8 @@ impl Obstacle {
     }
 
     fn lease(&self, f: &mut fmt::Formatter<'_>, lease_ms: u64) -> fmt::Result {
-        let (nodes, lease) = (self.names(), format_duration(lease_ms));
+        let nodes = self.names();
+        let lease = format_duration(lease_ms);
         write!(
             f,
             "it is a strict singleton and may still run on {nodes}: it starts when its lease of {lease} has ended"

@@ -113,7 +113,8 @@ impl Nodes {
 
     /// Whether the constraints and the search allow this row.
     pub(crate) fn allows(&mut self, search: &mut Search, row: usize) -> bool {
-        let (class, place) = (self.class_of(search), self.table.place(row));
+        let class = self.class_of(search);
+        let place = self.table.place(row);
         self.classes[class].allowed.contains(place)
             && search.only.as_ref().is_none_or(|only| only.contains(place))
     }
@@ -121,7 +122,8 @@ impl Nodes {
     /// The best row with room. If there is none, the row where preemption costs least.
     pub(crate) fn best(&mut self, search: &mut Search, spread: &Spread) -> Option<Place> {
         let class = self.class_of(search);
-        let (table, class) = (&self.table, &mut self.classes[class]);
+        let table = &self.table;
+        let class = &mut self.classes[class];
         if let Some(row) = search.best(table, class, spread, Mode::Room) {
             return Some(Place { row, victims: Vec::new() });
         }
@@ -172,7 +174,7 @@ impl Search {
                     && class.bound(table, block, mode).is_some_and(|tier| may_win(tier, first))
                     && let Some(top) = class.top(table, block, mode)
                     && may_win(top.tier, top.scored)
-                    && let Some(own) = self.in_block(table, (class, mode), spread, (block, top))
+                    && let Some(own) = self.in_block(table, class, mode, spread, block, top)
                 {
                     best = best.min(Rank { crowd: crowd | own.crowd, ..own });
                 }
@@ -188,9 +190,11 @@ impl Search {
     fn in_block(
         &mut self,
         table: &Table,
-        (class, mode): (&Class, Mode),
+        class: &Class,
+        mode: Mode,
         spread: &Spread,
-        (block, top): (usize, Top),
+        block: usize,
+        top: Top,
     ) -> Option<Rank> {
         let only = self.only.as_ref().map_or(u64::MAX, |only| only.0[block]);
         let liked = only & !self.avoided.as_ref().map_or(0, |avoided| avoided.0[block]);

@@ -213,7 +213,9 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
     /// The keys that were added, written to or removed since `old`, in order, each with its old and its new value. What the maps share
     /// is skipped: if neither was made from the other, all keys are returned.
     pub fn changes_since<'a>(&'a self, old: &'a Self) -> Vec<(&'a K, Option<&'a V>, Option<&'a V>)> {
-        let (mut old, mut new, mut changes) = (old.iter(), self.iter(), Vec::new());
+        let mut old = old.iter();
+        let mut new = self.iter();
+        let mut changes = Vec::new();
         loop {
             let order = match (old.peek(), new.peek()) {
                 (None, None) => return changes,

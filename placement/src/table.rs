@@ -151,7 +151,8 @@ impl Row {
     fn new(id: NodeId, node: &NodeView) -> Row {
         let reported = node.info.as_ref().map(|info| (info.labels.clone(), info.capacity.clone()));
         let (reported, capacity) = reported.unwrap_or_default();
-        let (labels, taints) = ([node.labels.clone(), reported], node.label(TAINT).map(String::from));
+        let labels = [node.labels.clone(), reported];
+        let taints = node.label(TAINT).map(String::from);
         Row { id, name: node.name.clone(), taints, labels, capacity, ..Row::default() }
     }
 
@@ -213,7 +214,8 @@ impl Table {
         nodes.sort_by_key(|(domain, ..)| *domain);
         let mut table = Table { version: 1, ..Table::default() };
         for block in nodes.chunk_by(|a, b| a.0 == b.0).flat_map(|rack| rack.chunks(MAX_BLOCK_ROWS)) {
-            let (start, at) = (table.rows.len(), table.blocks.len());
+            let start = table.rows.len();
+            let at = table.blocks.len();
             table.rows.extend(block.iter().map(|(_, id, node)| Row { block: at, ..Row::new(*id, node) }));
             table.blocks.push(Block { rows: start..table.rows.len(), ..Block::default() });
         }
@@ -261,7 +263,8 @@ impl Table {
     }
 
     fn read(&mut self, row: usize, node: &NodeView) {
-        let (free, used_ports) = (node.free_capacity(), node.used_ports());
+        let free = node.free_capacity();
+        let used_ports = node.used_ports();
         let (block, bit) = self.place(row);
         let set = |rows: &mut u64, is_in: bool| *rows = *rows & !bit | if is_in { bit } else { 0 };
         for (side, band) in BAND_OF.into_iter().enumerate() {
@@ -368,8 +371,10 @@ impl Table {
     /// The obstacle of a row that has too little in this column.
     pub(crate) fn insufficient(&self, at: usize, row: usize, demand: &Demand) -> Infeasible {
         let column = &self.columns[at];
-        let (wanted, free) = (demand.amounts[at] as u64, column.free[demand.side][row].max(0) as u64);
-        let (resource, capacity) = (column.name.clone(), column.capacity[row] as u64);
+        let wanted = demand.amounts[at] as u64;
+        let free = column.free[demand.side][row].max(0) as u64;
+        let resource = column.name.clone();
+        let capacity = column.capacity[row] as u64;
         match at {
             PORTS => Infeasible::InsufficientPorts { wanted, free },
             _ => Infeasible::InsufficientResource { resource, wanted, free, capacity },

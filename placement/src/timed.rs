@@ -53,7 +53,8 @@ pub fn due(intent: &Intent, view: &View) -> Due {
             Some(Next::At(ms)) => ms,
             Some(Next::AfterReports) => view.wall_ms + REPORT_CHECK_INTERVAL_MS,
             Some(Next::Do(action)) => {
-                let (job, since_ms) = (wanted.key.clone(), record.timed_since_ms());
+                let job = wanted.key.clone();
+                let since_ms = record.timed_since_ms();
                 due.steps.push(TimedStep {
                     job,
                     uid: record.uid,
@@ -72,7 +73,8 @@ pub fn due(intent: &Intent, view: &View) -> Due {
 }
 
 fn of_batch(intent: &Intent, view: &View, wanted: &DesiredJob) -> Option<Next> {
-    let (job, record) = (wanted.job.as_ref().ok()?, &wanted.record);
+    let job = wanted.job.as_ref().ok()?;
+    let record = &wanted.record;
     if record.queued {
         let reason = format!("not started: {}", intent.failed_predecessor(wanted)?);
         return Some(Next::Do(TimedAction::Fail { reason }));
@@ -90,7 +92,9 @@ fn of_batch(intent: &Intent, view: &View, wanted: &DesiredJob) -> Option<Next> {
 }
 
 fn of_schedule(intent: &Intent, view: &View, wanted: &DesiredJob) -> Option<Next> {
-    let (schedule, next_ms, now_ms) = (wanted.schedule()?, wanted.next_run_ms?, view.wall_ms);
+    let schedule = wanted.schedule()?;
+    let next_ms = wanted.next_run_ms?;
+    let now_ms = view.wall_ms;
     if now_ms < next_ms {
         return Some(Next::At(next_ms));
     }

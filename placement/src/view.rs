@@ -310,7 +310,8 @@ impl NodeView {
 
     /// The copies that hold resources in an alloc. None if it is another kind of task.
     pub fn tasks_in(&self, alloc: &Report) -> impl Iterator<Item = &Report> + Clone + use<'_> {
-        let (all, generation) = ((alloc.kind == Kind::Alloc).then(|| self.tasks.values()), alloc.generation);
+        let all = (alloc.kind == Kind::Alloc).then(|| self.tasks.values());
+        let generation = alloc.generation;
         all.into_iter().flatten().filter(move |copy| {
             copy.state.holds_resources()
                 && copy.alloc.as_ref().is_some_and(|link| link.generation == generation)

@@ -110,7 +110,8 @@ pub fn whatif(mut before: Forecast, scenario: &Scenario, has_time: HasTime<'_>) 
     };
     let mut after = before.clone();
     make(&mut after, scenario)?;
-    let (mut evicted, mut remarks) = (BTreeMap::new(), BTreeMap::new());
+    let mut evicted = BTreeMap::new();
+    let mut remarks = BTreeMap::new();
     let observe = |plan: &Plan| {
         for offer in &plan.offers {
             evicted.extend(
@@ -121,13 +122,15 @@ pub fn whatif(mut before: Forecast, scenario: &Scenario, has_time: HasTime<'_>) 
     };
     let rest = after.settle(has_time, observe).ok_or_else(out_of_time)?;
 
-    let (old, new) = (copies(&before.view), copies(&after.view));
+    let old = copies(&before.view);
+    let new = copies(&after.view);
     let wanted =
         after.intent.jobs.values().flat_map(|job| job.indexes().map(|index| (job.task(index), &job.key)));
     let unwanted = old.iter().filter(|(key, _)| after.intent.verdict(**key) != Verdict::Wanted);
     let mut tasks = Vec::new();
     for (key, job) in wanted.chain(unwanted.map(|(key, (.., copy))| (*key, &copy.job))) {
-        let (old, new) = (old.get(&key), new.get(&key));
+        let old = old.get(&key);
+        let new = new.get(&key);
         let is_asked = |id: &NodeId| matches!(scenario, Scenario::Drain(nodes) if nodes.contains(id));
         let outcome = match (old, new) {
             (_, None) if rest.pending.contains_key(&key) && !old_rest.pending.contains_key(&key) => {
@@ -158,7 +161,9 @@ pub fn whatif(mut before: Forecast, scenario: &Scenario, has_time: HasTime<'_>) 
         let [node, to] = [old, new].map(|copy| copy.map(|(_, name, _)| name.to_string()));
         let evicted_by = evicted.remove(&key).map(|(job, index)| format!("{job}/{index}"));
         let text = truncate(texts.collect::<Vec<_>>().join("; "), crate::obstacle::MAX_SHOWN_BYTES);
-        let (owner, job, change) = (job.owner.clone(), job.name.clone(), outcome.into());
+        let owner = job.owner.clone();
+        let job = job.name.clone();
+        let change = outcome.into();
         tasks.push(TaskOutcome { job, owner, index: key.index, change, node, to, evicted_by, text });
     }
     tasks.sort_by(|a, b| {
@@ -225,7 +230,8 @@ fn make(cell: &mut Forecast, scenario: &Scenario) -> Result<(), Refusal> {
             let last = cell.view.nodes.keys().next_back().map_or(0, |id| id.0);
             for number in 1..=*count {
                 // No member can have this name.
-                let (id, name) = (NodeId(last.wrapping_add(number.into())), format!("new#{number}"));
+                let id = NodeId(last.wrapping_add(number.into()));
+                let name = format!("new#{number}");
                 let info = new.info.clone().map(|info| NodeInfo { id, name: name.clone(), ..info });
                 cell.view.nodes.entry(id).or_insert(NodeView { name, info, ..new.clone() });
             }

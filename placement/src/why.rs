@@ -157,7 +157,8 @@ impl<'a> Case<'a> {
             copies.extend(own.map(|(key, copy)| (key.index, (node.name.as_str(), copy))));
         }
         copies.sort_by_key(|(_, (_, copy))| copy.generation);
-        let (name, now) = (short_name(job, asker), plan(&cell.intent, &cell.view));
+        let name = short_name(job, asker);
+        let now = plan(&cell.intent, &cell.view);
         let copies = copies.into_iter().collect();
         Some(Case { cell, wanted, asker, name, now, copies, rest: OnceCell::new(), has_time })
     }
@@ -227,7 +228,8 @@ fn of_job(wanted: &DesiredJob) -> Option<Infeasible> {
 fn of_index(case: &Case<'_>, index: u32) -> Vec<Obstacle> {
     let Case { wanted, now, name, .. } = case;
     let everywhere = |text: String| Vec::from([Obstacle::everywhere(Infeasible::Job(text))]);
-    let (key, copy) = (wanted.task(index), case.copies.get(&index).copied());
+    let key = wanted.task(index);
+    let copy = case.copies.get(&index).copied();
     match wanted.verdict(index) {
         // A success is no obstacle.
         Verdict::Finished if wanted.record.has_succeeded(index) => return Vec::new(),

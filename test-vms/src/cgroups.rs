@@ -53,7 +53,8 @@ impl Cgroups {
             }
             // A new v1 cpuset has no CPUs and no memory nodes, and accepts no process until it has both.
             for file in ["cpuset.cpus", "cpuset.mems"] {
-                let (from, to) = (parent.join(file), root.join(file));
+                let from = parent.join(file);
+                let to = root.join(file);
                 if from.exists() && fs::read_to_string(&to).is_ok_and(|now| now.trim().is_empty()) {
                     fs::copy(&from, &to).map_err(Error::file("copy", &from))?;
                 }
@@ -92,7 +93,8 @@ impl Cgroups {
     /// When the kernel refuses the limit or the controller is missing.
     pub fn limit(&self, cpu_milli: u64, memory_bytes: u64) -> Result<()> {
         let quota = cpu_milli * PERIOD_US / 1000;
-        let (mut cpu, mut memory) = (false, false);
+        let mut cpu = false;
+        let mut memory = false;
         for root in &self.roots {
             cpu |= write_if_there(&root.join("cpu.cfs_quota_us"), &quota.to_string())?;
             cpu |= write_if_there(&root.join("cpu.max"), &format!("{quota} {PERIOD_US}"))?;

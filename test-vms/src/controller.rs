@@ -52,17 +52,21 @@ pub struct Outcome {
 /// # Errors
 /// A command has failed, or a step has not happened within three minutes.
 pub fn batch_under_faults(lab: &Lab, name: &str) -> Result<Outcome> {
-    let (hosts, workers, task) = (lab.hosts()?, format!("{name}-workers"), format!("{name}/0"));
+    let hosts = lab.hosts()?;
+    let workers = format!("{name}-workers");
+    let task = format!("{name}/0");
     let placer_of = |host: &str| {
         wait("a placer", || lab.json(host, &["cell"]), |cell| cell["placer"].is_string())
             .map(|cell| text(&cell["placer"]))
     };
     let first = placer_of("h1")?;
     let home = hosts.iter().find(|host| **host != first).cloned().unwrap_or_default();
-    let (file, image) = (gated_example(&lab::directory(lab.name()))?, busybox_image()?);
+    let file = gated_example(&lab::directory(lab.name()))?;
+    let image = busybox_image()?;
     lab.covey("h1", &["image", "load", &image.path().display().to_string()])?;
     set_gate(lab, "h1", "wait")?;
-    let (named, prefers) = (format!("name={name}"), format!("prefer=[\"node={home}\"]"));
+    let named = format!("name={name}");
+    let prefers = format!("prefer=[\"node={home}\"]");
     lab.covey("h1", &["run", &file, "--set", &named, "--set", &prefers])?;
 
     // Then each host has the image too.

@@ -63,7 +63,8 @@ impl PackageSet {
         Self::get_from(&cache(), name, programs, &|scratch| {
             let keys = Self::get("debian-keys-1", &[], &|| Ok(vec!["debian-archive-keyring".to_owned()]))?;
             let keys = keys.root.join("usr/share/keyrings/debian-archive-keyring.gpg");
-            let (sources, lists) = (scratch.join("sources.list"), scratch.join("lists"));
+            let sources = scratch.join("sources.list");
+            let lists = scratch.join("lists");
             let line =
                 format!("deb [signed-by={}] http://deb.debian.org/debian {suite} main\n", keys.display());
             fs::write(&sources, line).map_err(Error::file("write", &sources))?;

@@ -88,14 +88,15 @@ impl Pebble {
     /// As [`Pebble::start`].
     pub fn serve(lab: &Lab, names: &[(&str, &str)]) -> Result<(Self, Client, [String; 2])> {
         let set = PackageSet::get("pebble-1", &[], &|| with_dependencies("pebble"))?;
-        let (dir, at) = (lab::directory(lab.name()), address(lab, ACME_HOST, 14000)?);
+        let dir = lab::directory(lab.name());
+        let at = address(lab, ACME_HOST, 14000)?;
         let write = |name: &str, text: &str| {
             let path = dir.join(name);
             fs::write(&path, text).map_err(Error::file("write", &path)).map(|()| path)
         };
         let own = rcgen::generate_simple_self_signed([at.ip().to_string()]).map_err(failed)?;
-        let (certificate, management) =
-            (write("pebble.pem", &own.cert.pem())?, SocketAddr::new(at.ip(), 15000));
+        let certificate = write("pebble.pem", &own.cert.pem())?;
+        let management = SocketAddr::new(at.ip(), 15000);
         let config = json!({"pebble": {
             "listenAddress": at, "managementListenAddress": management, "httpPort": 80, "tlsPort": 443,
             "certificate": certificate, "privateKey": write("pebble.key", &own.signing_key.serialize_pem())?,
@@ -128,17 +129,16 @@ impl Pebble {
 /// Writes the server's `/etc/hosts`.
 fn write_names(lab: &Lab, names: &[(&str, &str)]) -> Result<PathBuf> {
     let line = |(name, host): &(&str, &str)| Ok(format!("{} {name}\n", address(lab, host, 0)?.ip()));
-    let (path, text) = (
-        lab::directory(lab.name()).join("pebble.hosts"),
-        names.iter().map(line).collect::<Result<String>>()?,
-    );
+    let path = lab::directory(lab.name()).join("pebble.hosts");
+    let text = names.iter().map(line).collect::<Result<String>>()?;
     fs::write(&path, text).map_err(Error::file("write", &path))?;
     Ok(path)
 }
 
 /// Waits until the server answers, and returns a client that trusts its root.
 fn root(lab: &Lab, at: SocketAddr, own: &str) -> Result<Client> {
-    let (inside, client) = (lab.holder_pid(ACME_HOST)?, Client::trusting(own).map_err(failed)?);
+    let inside = lab.holder_pid(ACME_HOST)?;
+    let client = Client::trusting(own).map_err(failed)?;
     in_network(inside, || {
         let until = Instant::now() + START_TIMEOUT;
         loop {

@@ -169,7 +169,8 @@ impl Node {
     /// # Errors
     /// When the binary cannot be replaced, or an agent does not stop or start.
     pub fn upgrade(&mut self, version: usize) -> Result<Duration> {
-        let (path, new) = (self.scratch.path().join("covey"), self.scratch.path().join("covey.new"));
+        let path = self.scratch.path().join("covey");
+        let new = self.scratch.path().join("covey.new");
         fs::copy(&self.covey, &new).map_err(Error::file("copy", &self.covey))?;
         let file = fs::OpenOptions::new().append(true).open(&new);
         file.and_then(|mut file| write!(file, "{version}")).map_err(Error::file("write", &new))?;

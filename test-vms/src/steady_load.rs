@@ -90,10 +90,12 @@ impl fmt::Display for FailedRequest {
 
 impl SteadyLoad {
     pub fn start(load: &Load) -> Self {
-        let (end, begun) = (Arc::new(AtomicBool::new(false)), Instant::now());
+        let end = Arc::new(AtomicBool::new(false));
+        let begun = Instant::now();
         let gap = Duration::from_secs(1) * CLIENTS / load.per_second;
         let client = |number| {
-            let (end, load) = (end.clone(), load.clone());
+            let end = end.clone();
+            let load = load.clone();
             spawn(move || {
                 let mut client = Client { kept: load.servers.iter().map(|_| None).collect(), load, begun };
                 client.run(gap, gap * number / CLIENTS, &end)
@@ -220,7 +222,8 @@ fn connect(server: SocketAddr) -> io::Result<Stream> {
 /// Sends one request and reads the whole response.
 fn get(stream: &mut Stream, connections: Connections) -> Result<(), Failure> {
     use io::ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset};
-    let (mut status, mut length) = (String::new(), 0);
+    let mut status = String::new();
+    let mut length = 0;
     let request: &[u8] = match connections {
         Connections::New => b"GET / HTTP/1.1\r\nHost: task\r\nConnection: close\r\n\r\n",
         Connections::Kept => b"GET / HTTP/1.1\r\nHost: task\r\n\r\n",

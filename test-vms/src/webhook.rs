@@ -28,7 +28,8 @@ impl Webhook {
     /// # Errors
     /// When it cannot enter that network, or listen there.
     pub fn start(lab: &Lab, host: &str) -> Result<Self> {
-        let (inside, at) = (lab.agent_pid(host)?.unwrap_or(0), address(lab, host, 9099)?);
+        let inside = lab.agent_pid(host)?.unwrap_or(0);
+        let at = address(lab, host, 9099)?;
         let listener =
             in_network(inside, || TcpListener::bind(at).map_err(Error::context("start a webhook")))?;
         let got = Arc::new(Mutex::new(Vec::new()));

@@ -65,7 +65,9 @@ pub(crate) fn of(entry: &Entry) -> Node {
 
 /// All nodes below a tree with their paths, each directory before its content. No path leads out of the tree.
 pub(crate) fn list(repo: &Repo, indexed: &Indexed, tree: TreeId) -> Result<Vec<(PathBuf, Node)>> {
-    let (mut all, mut bounds, mut trees) = (Vec::new(), Bounds::default(), vec![(PathBuf::new(), tree)]);
+    let mut all = Vec::new();
+    let mut bounds = Bounds::default();
+    let mut trees = vec![(PathBuf::new(), tree)];
     while let Some((dir, tree)) = trees.pop() {
         for node in repo.checked(indexed.get_tree(&tree))?.nodes {
             let path = child(&dir, &node, &mut bounds);

@@ -95,7 +95,8 @@ pub(crate) fn paused<T>(
 ) -> Result<Paused<T>> {
     let mut cgroups = writers.cgroups(Moment::BeforePause)?;
     cgroups.retain(|cgroup| cgroup.exists());
-    let (cgroups, begun) = (&cgroups, Instant::now());
+    let cgroups = &cgroups;
+    let begun = Instant::now();
     let (result, has_held, length) = thread::scope(|scope| {
         // Dropped also by a panic.
         let (working, done) = mpsc::channel::<()>();

@@ -63,7 +63,9 @@ struct Writer<'a> {
 }
 
 pub(crate) fn restore(repo: &Repo, restore: &Restore) -> Result<Backup> {
-    let (snapshot, indexed, into) = (repo.find(restore.backup.as_deref())?, repo.indexed()?, &*restore.into);
+    let snapshot = repo.find(restore.backup.as_deref())?;
+    let indexed = repo.indexed()?;
+    let into = &*restore.into;
     let nodes = nodes::list(repo, &indexed, snapshot.tree)?;
     let is_misplaced = |(path, node): &&(PathBuf, Node)| {
         path.components().count() == 1 && (!node.is_dir() || path.as_os_str().as_bytes().starts_with(b"."))
@@ -88,7 +90,8 @@ pub(crate) fn restore(repo: &Repo, restore: &Restore) -> Result<Backup> {
 impl<'a> Writer<'a> {
     /// Creates an entry, a file without its data. Returns false if it is left out, or is a further name of a file.
     fn create(&mut self, path: &'a Path, node: &Node) -> Result<bool> {
-        let (to, failed) = (self.into.join(path), Error::file("restore", path));
+        let to = self.into.join(path);
+        let failed = Error::file("restore", path);
         let id = (node.meta.device_id, node.meta.inode);
         let created = match &node.node_type {
             NodeType::File if node.meta.links > 1 && self.linked.contains_key(&id) => {
@@ -117,7 +120,8 @@ impl<'a> Writer<'a> {
 
     /// The blobs of a file with their offsets, and its size.
     fn blobs(&self, node: &Node) -> Result<(Vec<(u64, DataId)>, u64)> {
-        let (mut blobs, mut size) = (Vec::new(), 0);
+        let mut blobs = Vec::new();
+        let mut size = 0;
         for blob in node.content.iter().flatten() {
             blobs.push((size, *blob));
             size += u64::from(self.repo.checked(self.indexed.get_index_entry(blob))?.data_length());

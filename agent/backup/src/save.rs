@@ -89,7 +89,8 @@ impl Parent {
 
     /// `is_trusted`: each write after `content` was read changes the file's times.
     fn item(&self, entry: &Entry, content: Content, is_trusted: bool) -> ReadSourceEntry<Content> {
-        let (mut node, is_read) = (nodes::of(entry), entry.kind == Kind::File && !self.has(entry));
+        let mut node = nodes::of(entry);
+        let is_read = entry.kind == Kind::File && !self.has(entry);
         if is_read && (!is_trusted || self.similar(entry).is_some()) {
             // No file has this time. So its content is neither taken from the parent now, nor from this snapshot later.
             node.meta.ctime = Some(Timestamp::now());
@@ -182,7 +183,8 @@ pub(crate) fn save(
     snapshot.tags.add(format!("{ORIGIN}{}", save.origin));
     pause.into_iter().for_each(|tag| snapshot.tags.add(tag));
     snapshot.description = Some(save.left_out.join("\n")).filter(|text| !text.is_empty());
-    (snapshot.parent, snapshot.parents) = (None, Vec::new());
+    snapshot.parent = None;
+    snapshot.parents = Vec::new();
     repo.checked(repo.open.save_snapshots(vec![snapshot.clone()]))?;
     let all = repo.snapshots()?;
     let new = all
@@ -220,10 +222,12 @@ fn cut(
     parent: &Parent,
     writers: &mut dyn Writers,
 ) -> Result<Cut> {
-    let (mut stage, mut longest_pause) = (Stage::new(save.stage.clone()), None);
+    let mut stage = Stage::new(save.stage.clone());
+    let mut longest_pause = None;
     for attempt in 1..=MAX_PAUSES {
         for _ in 0..MAX_PASSES {
-            let (begun, entries) = (Instant::now(), source.list()?);
+            let begun = Instant::now();
+            let entries = source.list()?;
             let files = parent.lacks(&entries);
             stage.retain(&files);
             let written = stage.update(source, &files, Some(thresholds.min_age))?;
@@ -232,7 +236,8 @@ fn cut(
             }
         }
         let pause = paused(writers, Duration::from_millis(save.max_pause_ms), || {
-            let (time, entries) = (Timestamp::now(), source.list()?);
+            let time = Timestamp::now();
+            let entries = source.list()?;
             let files = parent.lacks(&entries);
             // A large file has changed just now, for the first time. It is copied while the writers run.
             if attempt < MAX_PAUSES && stage.missing_bytes(&files) > thresholds.few_bytes {

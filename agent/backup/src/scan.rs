@@ -83,7 +83,8 @@ impl Bounds {
     /// `more`: the bytes that the entry has beside its path.
     pub(crate) fn add(&mut self, path: &Path, more: usize) -> io::Result<()> {
         let length = path.as_os_str().len();
-        (self.entries, self.text_bytes) = (self.entries + 1, self.text_bytes + length + more);
+        self.entries = self.entries + 1;
+        self.text_bytes = self.text_bytes + length + more;
         let why = if length > MAX_PATH_BYTES || path.components().count() > MAX_DEPTH {
             format!("a path may have {MAX_PATH_BYTES} bytes and {MAX_DEPTH} directories")
         } else if self.entries > MAX_ENTRIES || self.text_bytes > MAX_TEXT_BYTES {
@@ -218,7 +219,8 @@ impl Source {
 
     fn children(&self, path: &Path, listing: &mut Listing) -> io::Result<Vec<Entry>> {
         let dir = self.resolve(path, OFlag::O_DIRECTORY)?;
-        let (is_top, mut children) = (path.as_os_str().is_empty(), Vec::new());
+        let is_top = path.as_os_str().is_empty();
+        let mut children = Vec::new();
         for child in fs::read_dir(path_of(&dir))? {
             let child = child?;
             let name = child.file_name();
@@ -247,7 +249,8 @@ pub(crate) fn path_of(file: &File) -> PathBuf {
 
 /// `child`: in a directory that is given by descriptor. The last part of its path is never followed.
 fn entry(path: PathBuf, child: &DirEntry, now: Duration, kept: Attributes) -> io::Result<Option<Entry>> {
-    let (at, meta) = (&child.path(), child.metadata()?);
+    let at = &child.path();
+    let meta = child.metadata()?;
     let (kind, attributes) = match meta.file_type() {
         kind if kind.is_dir() => (Kind::Directory, kept.read(at)?),
         kind if kind.is_file() => (Kind::File, kept.read(at)?),

@@ -12,7 +12,8 @@ const MAX_RESERVE_BYTES: u64 = 2 << 30;
 /// Checks that so many bytes can be written into a directory.
 pub(crate) fn check(dir: &Path, bytes: u64) -> Result<()> {
     let stat = statvfs(dir).map_err(|why| Error::file("measure", dir)(why.into()))?;
-    let (free, size) = (stat.blocks_available() * stat.fragment_size(), stat.blocks() * stat.fragment_size());
+    let free = stat.blocks_available() * stat.fragment_size();
+    let size = stat.blocks() * stat.fragment_size();
     let reserve = (size / 20).min(MAX_RESERVE_BYTES);
     if free.saturating_sub(reserve) >= bytes.max(1) {
         return Ok(());

@@ -111,17 +111,20 @@ impl Stage {
     }
 
     fn update_part(&self, source: &Source, entry: &Entry, range: Range<u64>) -> io::Result<u64> {
-        let (file, copy) =
-            (source.read(entry)?, File::options().read(true).write(true).open(self.path(entry.id))?);
+        let file = source.read(entry)?;
+        let copy = File::options().read(true).write(true).open(self.path(entry.id))?;
         let is_empty = !has_data(&copy, &range);
         if !has_data(&file, &range) && is_empty {
             return Ok(0);
         }
         let most = BLOCK_BYTES.min((range.end - range.start) as usize);
-        let (mut new, mut old, mut written) = (vec![0; most], vec![0; most], 0);
+        let mut new = vec![0; most];
+        let mut old = vec![0; most];
+        let mut written = 0;
         for offset in range.clone().step_by(BLOCK_BYTES) {
             let length = most.min((range.end - offset) as usize);
-            let (new, old) = (&mut new[..length], &mut old[..length]);
+            let new = &mut new[..length];
+            let old = &mut old[..length];
             file.read_exact_at(new, offset)?;
             if !is_empty {
                 copy.read_exact_at(old, offset)?;
@@ -146,7 +149,8 @@ pub(crate) fn write_differences(file: &File, offset: u64, new: &[u8], old: &[u8]
         return Ok(0);
     }
     let end_of = |at: usize| new.len().min(at + PAGE_BYTES);
-    let (mut at, mut written) = (0, 0);
+    let mut at = 0;
+    let mut written = 0;
     while at < new.len() {
         let start = at;
         while at < new.len() && new[at..end_of(at)] != old[at..end_of(at)] {

@@ -74,7 +74,9 @@ impl Site {
         writers: &mut dyn Writers,
     ) -> Result<Backup> {
         let stage = tempfile::tempdir().unwrap();
-        let (source, host, origin) = (self.path("source"), "n1".into(), "o".into());
+        let source = self.path("source");
+        let host = "n1".into();
+        let origin = "o".into();
         let save = Save {
             source,
             stage: stage.path().into(),
@@ -121,7 +123,8 @@ fn a_backup_has_the_files_of_its_pause_and_restic_reads_it() {
     let changes =
         "echo y | dd of=a/big bs=1 seek=2000000 conv=notrunc; rm -f gone; echo z >> new; mv a.b c; mv c a.b";
     for (round, thresholds) in [&DIRECT, &save::USUAL, &TRUSTING].into_iter().enumerate() {
-        let (mut state, mut pauses) = (String::new(), 0);
+        let mut state = String::new();
+        let mut pauses = 0;
         let backup = site.save(thresholds, |moment| match moment {
             Moment::BeforePause if pauses == 0 => state = (site.shell(changes), site.state("source")).1,
             Moment::BeforePause => state = site.state("source"),
@@ -227,7 +230,8 @@ fn a_hostile_backup_writes_nothing_outside() {
     for (number, attack) in attacks.into_iter().enumerate() {
         let mut snapshot = SnapshotFile::default();
         snapshot.tags.add(repository::COMPLETE.into());
-        let (options, paths) = (BackupOptions::default(), [number.to_string().into()]);
+        let options = BackupOptions::default();
+        let paths = [number.to_string().into()];
         site.repo
             .indexed()
             .unwrap()
@@ -290,9 +294,11 @@ fn cgroup(name: &str) -> PathBuf {
 #[testing::needs(root, tools)]
 #[test]
 fn writers_are_thawed_when_the_time_is_over_and_one_that_ran_spoils_the_pause() {
-    let (first, second) = (cgroup("first"), cgroup("second"));
+    let first = cgroup("first");
+    let second = cgroup("second");
     let is_frozen = || fs::read_to_string(first.join("cgroup.freeze")).unwrap() == "1\n";
-    let (mut writers, long) = (At(|_| vec![first.clone()]), Duration::from_secs(60));
+    let mut writers = At(|_| vec![first.clone()]);
+    let long = Duration::from_secs(60);
     let held = pause::paused(&mut writers, long, || Ok(is_frozen())).unwrap();
     assert_eq!((held.result, held.length.is_some(), is_frozen()), (Some(true), true, false));
     let thaw = || Ok(fs::write(first.join("cgroup.freeze"), "0").is_ok());

@@ -89,7 +89,8 @@ impl Tracker {
         is_complete: bool,
         now_ms: u64,
     ) -> Vec<Alert> {
-        let (mut changed, mut present) = (Vec::new(), BTreeSet::new());
+        let mut changed = Vec::new();
+        let mut present = BTreeSet::new();
         let mut subjects: BTreeMap<AlertKey, usize> = BTreeMap::new();
         for alert in self.state.alerts.values().filter(|alert| is_open(alert)) {
             *subjects.entry(others(&alert.key)).or_default() += 1;
@@ -138,7 +139,8 @@ impl Tracker {
             }
             alert.pending = None;
             if let Some(episode) = alert.episode.as_mut().filter(|episode| episode.ended_ms.is_none()) {
-                (episode.ended_ms, episode.told) = (Some(since_ms.max(episode.since_ms)), BTreeSet::new());
+                episode.ended_ms = Some(since_ms.max(episode.since_ms));
+                episode.told = BTreeSet::new();
                 changed.push(alert.clone());
             }
         }
@@ -259,7 +261,8 @@ fn advance(alert: &mut Alert, seen: Observation, now_ms: u64) -> bool {
     let fires = now_ms >= pending.due_ms;
     alert.pending = (!fires).then_some(pending);
     if fires {
-        let (since_ms, severity) = (pending.since_ms, seen.severity);
+        let since_ms = pending.since_ms;
+        let severity = seen.severity;
         alert.episode = Some(Episode { since_ms, ended_ms: None, severity, text, told: BTreeSet::new() });
     }
     fires

@@ -41,7 +41,8 @@ use crate::{
 /// None: the cell is not frozen.
 pub fn frozen(ledger: &Ledger) -> Option<Box<wire::documents::freeze::Frozen>> {
     let freeze = ledger.freeze.as_ref()?;
-    let (since, until) = (rfc3339(freeze.since_ms), freeze.until_ms.map(rfc3339));
+    let since = rfc3339(freeze.since_ms);
+    let until = freeze.until_ms.map(rfc3339);
     Some(Box::new(wire::documents::freeze::Frozen { since, until, by: freeze.by.clone().map(|by| by.0) }))
 }
 
@@ -88,7 +89,8 @@ pub fn node(row: &NodeRow, seen: &Seen) -> Node {
         true if row.is_empty => AdminState::Drained,
         true => AdminState::Draining,
     };
-    let (info, predicted) = (row.info.as_ref(), row.predicted.as_ref());
+    let info = row.info.as_ref();
+    let predicted = row.predicted.as_ref();
     Node {
         id: row.id,
         name: row.name.clone(),
@@ -126,7 +128,9 @@ fn volumes(held: &BTreeMap<String, BTreeMap<u32, IndexVolumes>>) -> Vec<NodeVolu
         held.iter().flat_map(|(job, indexes)| indexes.iter().map(move |(index, held)| (job, index, held)));
     let row = |(job, index, held): (&String, &u32, &IndexVolumes)| {
         let (owner, name) = job.rsplit_once('/').unwrap_or(("", job));
-        let (owner, job, names) = (owner.to_owned(), name.to_owned(), held.names.clone());
+        let owner = owner.to_owned();
+        let job = name.to_owned();
+        let names = held.names.clone();
         NodeVolumes { owner, job, index: *index, names, bytes: held.bytes }
     };
     rows.map(row).collect()

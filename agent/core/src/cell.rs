@@ -161,7 +161,8 @@ mod tests {
 
     #[test]
     fn the_level_rises_with_the_last_voter_and_older_nodes_do_not_vote_then() {
-        let (mut ledger, voters) = (Ledger::default(), three());
+        let mut ledger = Ledger::default();
+        let voters = three();
         let next = |ledger: &Ledger, levels: &[u32], ids: &[NodeId]| {
             let levels = IDS.iter().copied().zip(levels.iter().copied()).collect();
             next_voter_change(ledger, &voters, candidates(ids), &levels, 1_000_000)
@@ -189,7 +190,8 @@ mod tests {
 
     #[test]
     fn a_node_without_a_majority_asks_for_no_votes() {
-        let (voters, alone) = (three().voters, BTreeSet::from([IDS[0]]));
+        let voters = three().voters;
+        let alone = BTreeSet::from([IDS[0]]);
         let two = BTreeSet::from([IDS[0], IDS[2]]);
         assert!(!may_campaign(&voters, &alone, false) && may_campaign(&voters, &two, false));
         assert!(!may_campaign(&voters, &two, true) && may_campaign(&BTreeSet::new(), &alone, false));

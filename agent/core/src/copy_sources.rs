@@ -31,7 +31,8 @@ pub fn answer_delay(members: usize, random: u64) -> Duration {
 pub fn fail_over_delay(
     members: usize,
     since_activation: Duration,
-    (wait, waited): (Duration, Duration),
+    wait: Duration,
+    waited: Duration,
     random: u64,
 ) -> Duration {
     let Some(left) =
@@ -100,8 +101,7 @@ mod tests {
     #[test]
     fn after_a_change_of_placer_answers_wait_but_not_longer_than_the_node() {
         let seconds = Duration::from_secs;
-        let delay =
-            |since, waited| fail_over_delay(10_000, seconds(since), (seconds(10), seconds(waited)), 0);
+        let delay = |since, waited| fail_over_delay(10_000, seconds(since), seconds(10), seconds(waited), 0);
         assert_eq!([delay(1, 0), delay(1, 13), delay(1, 15), delay(11, 0)], [9, 1, 0, 0].map(seconds));
     }
 

@@ -193,7 +193,8 @@ impl CellFacts {
 }
 
 fn finding(kind: &'static str, nodes: Vec<String>, text: String, means: &str, hint: &str) -> Finding {
-    let (means, hint) = (means.to_owned(), hint.to_owned());
+    let means = means.to_owned();
+    let hint = hint.to_owned();
     Finding { severity: Severity::Problem, kind, nodes, text, means, hint }
 }
 

@@ -401,6 +401,7 @@ pub fn of_job(kind: &str, job: &JobKey, text: String) -> EventRecord {
 
 /// Makes an event one about a copy of a task.
 pub fn about_task(job: &JobKey, copy: CopyId, event: EventRecord) -> EventRecord {
-    let (owner, job) = (Some(job.owner.clone()), Some(job.name.clone()));
+    let owner = Some(job.owner.clone());
+    let job = Some(job.name.clone());
     EventRecord { owner, job, index: Some(copy.key.index), generation: Some(copy.generation), ..event }
 }

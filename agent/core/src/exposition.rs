@@ -48,7 +48,7 @@ impl Page {
     }
 
     /// `covey_SCOPE_RESOURCE_WHAT_UNIT` for each resource that an item has.
-    fn add_resources(&mut self, (scope, what): (&str, &str), help: &str, items: &[(Labels, &Resources)]) {
+    fn add_resources(&mut self, scope: &str, what: &str, help: &str, items: &[(Labels, &Resources)]) {
         for (key, name, unit, per_unit) in RESOURCES {
             let amount = |(labels, all): &(Labels, &Resources)| {
                 let amount = all.0.get(key).copied().or((key != DISK).then_some(0))?;
@@ -86,7 +86,8 @@ pub fn page(
     cell: Membership,
     survey: Option<(&CellSummary, &[Problem])>,
 ) -> String {
-    let (mut page, node): (Page, Labels) = (Page::default(), vec![("node", own.node.name.clone())]);
+    let mut page: Page = Page::default();
+    let node: Labels = vec![("node", own.node.name.clone())];
     let cell_name = ledger.cell.as_ref().map_or("", |cell| &cell.name);
     let info = with(&with(&node, "cell", cell_name), "version", &own.node.version);
     page.add("node_info", "The node, its cell and its version of covey.", [(info, 1.0)]);
@@ -105,10 +106,10 @@ pub fn page(
     let of_voter = |count: usize| own.voter.then(|| (node.clone(), count as f64));
     page.add("cell_voters", "The voters. Only they know it.", of_voter(cell.voters));
     page.add("cell_voters_alive", "Voters that this one sees alive.", of_voter(cell.alive_voters));
-    page.add_resources(("node", "capacity"), "What tasks may use.", &[(node.clone(), &own.node.capacity)]);
-    page.add_resources(("node", "usage"), "What all tasks use.", &[(node.clone(), &own.usage)]);
+    page.add_resources("node", "capacity", "What tasks may use.", &[(node.clone(), &own.node.capacity)]);
+    page.add_resources("node", "usage", "What all tasks use.", &[(node.clone(), &own.usage)]);
     let peak: Vec<_> = own.allocations.predicted.iter().map(|it| (node.clone(), &it.peak)).collect();
-    page.add_resources(("node", "predicted"), "The predicted peak of all tasks.", &peak);
+    page.add_resources("node", "predicted", "The predicted peak of all tasks.", &peak);
     bands(&mut page, &node, own);
     tasks(&mut page, &node, own);
     if let Some((summary, problems)) = survey {
@@ -131,7 +132,7 @@ fn bands(page: &mut Page, node: &Labels, own: &NodeSnapshot) {
     });
     for (at, what) in ["usage", "reservation", "limit"].into_iter().enumerate() {
         let items: Vec<_> = sums.iter().map(|(labels, all)| (labels.clone(), &all[at])).collect();
-        page.add_resources(("band", what), "The sum over the tasks of the band.", &items);
+        page.add_resources("band", what, "The sum over the tasks of the band.", &items);
     }
     let pressure: Vec<_> = own.pressure.iter().map(|(band, it)| (labels(*band), *it)).collect();
     page.add_pressure("band", &pressure);
@@ -147,7 +148,9 @@ fn tasks(page: &mut Page, node: &Labels, own: &NodeSnapshot) {
     let by_name: BTreeMap<_, &Report> =
         own.tasks.iter().map(|task| ((&task.job, task.key.index), task)).collect();
     let labelled = |task: &Report| {
-        let (owner, job, index) = (task.job.owner.clone(), task.job.name.clone(), task.key.index.to_string());
+        let owner = task.job.owner.clone();
+        let job = task.job.name.clone();
+        let index = task.key.index.to_string();
         let own = [("owner", owner), ("job_name", job), ("index", index), ("band", task.band.to_string())];
         node.iter().cloned().chain(own).collect::<Labels>()
     };
@@ -160,7 +163,7 @@ fn tasks(page: &mut Page, node: &Labels, own: &NodeSnapshot) {
     page.add("task_restarts_total", "Restarts on this node.", each(|task| task.restarts.into()));
     let mut add_amounts = |what, help, of: fn(&Report) -> &Resources| {
         let amounts: Vec<_> = tasks.iter().map(|(labels, task)| (labels.clone(), of(task))).collect();
-        page.add_resources(("task", what), help, &amounts);
+        page.add_resources("task", what, help, &amounts);
     };
     add_amounts("usage", "What the task uses.", |task| &task.usage);
     add_amounts("reservation", "What it is expected to need.", |task| &task.reservation);

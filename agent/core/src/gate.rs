@@ -69,7 +69,8 @@ impl Meter {
 
     fn with(gate: &Gate, compile: Compile, from_start: bool, max_series: usize) -> Result<Meter, String> {
         let sum = |selector: &str| -> Result<Sum, String> {
-            let (matcher, last) = (compile(selector)?, from_start.then(Vec::new));
+            let matcher = compile(selector)?;
+            let last = from_start.then(Vec::new);
             Ok(Sum { selector: selector.to_string(), matcher, last, max_series, increase: 0.0 })
         };
         Ok(Meter {
@@ -94,7 +95,8 @@ impl Meter {
     /// Why there is no figure.
     pub fn read(&mut self, text: &str, at_ms: u64) -> Result<Option<i64>, String> {
         self.is_idle = false;
-        let (metric, of) = (self.metric.read(text), self.of.as_mut().map(|of| of.read(text)));
+        let metric = self.metric.read(text);
+        let of = self.of.as_mut().map(|of| of.read(text));
         let now = Reading { at_ms, metric: metric?, of: of.transpose()? };
         if self.readings.is_empty() {
             let start = |total| if let Total::Gauge(_) = total { total } else { Total::Counter(0.0) };
@@ -143,7 +145,9 @@ impl Sum {
     fn read(&mut self, text: &str) -> Result<Total, String> {
         let metric = &self.matcher.metric;
         let counts = is_counter(text, metric);
-        let (mut values, mut sum, mut known) = (Vec::new(), 0.0, false);
+        let mut values = Vec::new();
+        let mut sum = 0.0;
+        let mut known = false;
         for series in series(text, metric) {
             known = known || self.matcher.knows(&series);
             if self.matcher.matches(&series) {

@@ -333,7 +333,8 @@ mod tests {
         }
         assert_eq!((history.jobs().len(), history.jobs().contains_key(&job("j0049"))), (MAX_JOBS, false));
         // From a thousandth of a core to a thousand cores: every bucket is used.
-        let (of, begin) = (job("j1000"), START + 10_000);
+        let of = job("j1000");
+        let begin = START + 10_000;
         for s in 0..200 {
             for at in [0, 1000, MEMORY_WINDOW_MS] {
                 history.record_usage(run(1), &of, &usage(s), begin + s * 2 * MEMORY_WINDOW_MS + at);

@@ -42,7 +42,8 @@ fn name(text: &str) -> Option<(&str, &str)> {
 fn label(text: &str) -> Option<(&str, &str, &str)> {
     let (name, rest) = name(text.trim_ascii_start())?;
     let rest = rest.trim_ascii_start().strip_prefix('=')?.trim_ascii_start();
-    let (quote, mut end) = (rest.bytes().next().filter(|byte| matches!(byte, b'"' | b'\''))?, 1);
+    let quote = rest.bytes().next().filter(|byte| matches!(byte, b'"' | b'\''))?;
+    let mut end = 1;
     loop {
         match *rest.as_bytes().get(end)? {
             byte if byte == quote => break,
@@ -59,7 +60,8 @@ fn unescape(value: &str) -> Cow<'_, str> {
     if !value.contains('\\') {
         return value.into();
     }
-    let (mut plain, mut chars) = (String::new(), value.chars());
+    let mut plain = String::new();
+    let mut chars = value.chars();
     while let Some(next) = chars.next() {
         match (next, if next == '\\' { chars.next() } else { None }) {
             (_, Some('n')) => plain.push('\n'),

@@ -236,7 +236,8 @@ impl PlacerCore {
         now: Now,
         events: impl IntoIterator<Item = PlacerEvent>,
     ) -> Vec<PlacerAction> {
-        let (mut actions, mut effect) = (Vec::new(), Effect::Nothing);
+        let mut actions = Vec::new();
+        let mut effect = Effect::Nothing;
         for event in events {
             match (event, &mut self.active) {
                 (PlacerEvent::Activated { activation, ledger }, _) => {
@@ -256,7 +257,8 @@ impl PlacerCore {
         }
         let Some(active) = &mut self.active else { return actions };
         active.out = actions;
-        (active.view.now_ms, active.view.wall_ms) = (now.mono_ms, now.wall_ms);
+        active.view.now_ms = now.mono_ms;
+        active.view.wall_ms = now.wall_ms;
         let is_due = active.expire(now) | active.update_leases(now);
         let is_due = active.review_workers(now, is_due || effect == Effect::Replan) | is_due;
         active.volumes.has_news |= is_due;
@@ -399,7 +401,8 @@ impl Active {
                 NodeView { status: standing, ..NodeView::default() }
             });
             node.name.clone_from(&member.name);
-            (node.draining, node.drain_deadline_ms) = (member.draining, member.drain_deadline_ms);
+            node.draining = member.draining;
+            node.drain_deadline_ms = member.drain_deadline_ms;
             node.labels.clone_from(&member.labels);
         }
     }

@@ -148,14 +148,16 @@ pub(crate) fn not_running(jobs: &[Census<'_>], problems: &[Found]) -> Vec<Found>
 /// One problem for many jobs that wait for the same resource.
 fn cell_is_full(resource: &str, same: &mut [Found]) -> Option<Found> {
     same.sort_by_key(Found::rank);
-    let (first, tasks) = (same.first()?, same.iter().map(|one| one.problem.tasks).sum());
+    let first = same.first()?;
+    let tasks = same.iter().map(|one| one.problem.tasks).sum();
     let job = format!("{}/{}", first.problem.owner.as_ref()?, first.problem.subject);
     let cause = format!(
         "{tasks} tasks of {} jobs wait, as no node that they can use has enough free {resource}",
         same.len()
     );
     let mut all = Found::new(first.severity, first.kind, resource.into(), cause);
-    (all.band, all.problem.tasks) = (first.band, tasks);
+    all.band = first.band;
+    all.problem.tasks = tasks;
     all.jobs = same.iter().flat_map(|one| &one.jobs).copied().collect();
     all.since_ms = same.iter().filter_map(|one| one.since_ms).min();
     all.fix("covey advise", "shows which jobs ask for more than they use");

@@ -27,7 +27,8 @@ pub enum Move {
 
 /// A node's next move. It never goes back to the old authority, also if its ledger does.
 pub fn next_move(rotation: &Rotation, has: &Authorities) -> Option<Move> {
-    let (old, new) = (&rotation.old, rotation.new_fingerprint()?);
+    let old = &rotation.old;
+    let new = rotation.new_fingerprint()?;
     let other = has.other.as_ref();
     if has.present == *new {
         let has_old = other == Some(old) || has.keys.contains(old);
@@ -82,7 +83,8 @@ pub fn to_ask(ledger: &Ledger, alive: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
 
 /// None: the placer waits, or there is nothing to do.
 pub fn next_step(ledger: &Ledger, seen: &Seen) -> Option<Step> {
-    let (rotation, own) = (ledger.rotation.as_deref()?, seen.answers.get(&seen.me)?);
+    let rotation = ledger.rotation.as_deref()?;
+    let own = seen.answers.get(&seen.me)?;
     let stage = rotation.stage;
     // Nothing is sealed to the new authority yet, so one whose key was lost with a placer can be replaced.
     if stage == RotationStage::Prepare

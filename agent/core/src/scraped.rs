@@ -105,7 +105,8 @@ fn chosen<'t>(text: &'t str, matchers: &'t [Matcher]) -> impl Iterator<Item = Se
 /// # Errors
 /// The selector cannot be used, or the answer has too many series.
 pub fn select(text: &str, selector: &str) -> Result<TaskMetrics, String> {
-    let (series, matchers) = (count(text)? as u32, [Matcher::small(selector)?]);
+    let series = count(text)? as u32;
+    let matchers = [Matcher::small(selector)?];
     let counter = is_counter(text, &matchers[0].metric);
     let item = |series: Series<'_>| {
         let value = Some(series.value).filter(|value| value.is_finite());
@@ -146,7 +147,8 @@ impl Scraped {
     fn keep_series(&mut self, text: &str, at_ms: u64) -> Result<(), String> {
         let compile = || self.keep.iter().map(|selector| Matcher::small(selector)).collect();
         let matchers = self.matchers.get_or_insert_with(compile).as_ref().map_err(String::clone)?;
-        let (mut found, mut before) = (chosen(text, matchers), std::mem::take(&mut self.kept));
+        let mut found = chosen(text, matchers);
+        let mut before = std::mem::take(&mut self.kept);
         for series in found.by_ref().take(MAX_KEPT) {
             let mut kept = match before.iter().position(|kept| kept.name == series.id) {
                 Some(at) => before.remove(at),

@@ -102,7 +102,8 @@ impl ServiceList {
             let ports = service.ports.len() + service.published.len() + service.moved_ports.len();
             1 + aliases + ports / 2 + endpoints.sum::<usize>()
         };
-        let (mut messages, mut entries): (Vec<ServiceChanges>, _) = (Vec::new(), 0);
+        let mut messages: Vec<ServiceChanges> = Vec::new();
+        let mut entries = 0;
         for (number, _) in (0..PARTS).zip(own).filter(|(n, own)| digests.get(*n as usize) != Some(*own)) {
             let services =
                 || self.0.iter().filter(|(job, _)| part(job) == number).map(|(_, service)| service);

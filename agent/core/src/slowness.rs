@@ -90,7 +90,8 @@ impl Run {
     fn disk_is_slow(&mut self, pressure: &ResourcePressure) -> bool {
         let bytes = pressure.io_bytes_per_second.filter(|bytes| *bytes > 0);
         let Some((permille, bytes)) = pressure.waits_for_io_permille.zip(bytes) else { return false };
-        let (waits, (usual_waits, usual_bytes)) = (permille * 1000, self.usual_io);
+        let waits = permille * 1000;
+        let (usual_waits, usual_bytes) = self.usual_io;
         let longer = u128::from(waits) * u128::from(usual_bytes) * 10
             >= u128::from(usual_waits) * u128::from(bytes) * u128::from(SLOW_TENTHS);
         if self.io_samples == USUAL_SAMPLES && permille >= MIN_WAIT_PERMILLE && longer {
@@ -108,12 +109,14 @@ mod tests {
     use super::*;
 
     fn cpu(waits: u64, throttled: u64) -> ResourcePressure {
-        let (waits_for_cpu_permille, throttled_permille) = (Some(waits), Some(throttled));
+        let waits_for_cpu_permille = Some(waits);
+        let throttled_permille = Some(throttled);
         ResourcePressure { waits_for_cpu_permille, throttled_permille, ..ResourcePressure::default() }
     }
 
     fn disk(waits: u64, bytes: u64) -> ResourcePressure {
-        let (waits_for_io_permille, io_bytes_per_second) = (Some(waits), Some(bytes));
+        let waits_for_io_permille = Some(waits);
+        let io_bytes_per_second = Some(bytes);
         ResourcePressure { waits_for_io_permille, io_bytes_per_second, ..ResourcePressure::default() }
     }
 

@@ -55,7 +55,8 @@ impl Base {
                 FirstReport::Difference(difference) => *difference,
             };
         let StandbyReport { node: old_node, mut tasks } = self.report;
-        let (mut fits, mut kept) = (kept.len() == tasks.len(), kept.into_iter());
+        let mut fits = kept.len() == tasks.len();
+        let mut kept = kept.into_iter();
         tasks.retain_mut(|task| {
             let Some(figures) = kept.next().flatten() else { return false };
             fits &= put_figures(task, figures);

@@ -67,11 +67,14 @@ pub struct Survey {
 impl Survey {
     /// None: this node is not the placer.
     pub fn new(core: &PlacerCore, seen: Seen) -> Option<Survey> {
-        let ((_, view), census) = (core.view()?, core.census());
+        let (_, view) = core.view()?;
+        let census = core.census();
         let reuse_ms = reuse_ms(view.nodes.len() * NODE_COST + census.iter().map(cost).sum::<usize>());
         let mut summary =
             CellSummary { refresh_ms: reuse_ms.max(MIN_REFRESH_MS), ..nodes::summary(core, view, &seen) };
-        let (mut lines, mut found, mut updates) = (Vec::new(), Vec::new(), Vec::new());
+        let mut lines = Vec::new();
+        let mut found = Vec::new();
+        let mut updates = Vec::new();
         for job in &census {
             let (row, update) = job.status();
             let tally = Tally::new(job, row);
@@ -100,7 +103,8 @@ impl Survey {
         let jobs = worst_first(lines, &found);
         summary.job_counts.troubled = jobs.iter().filter(|job| job.troubled).count() as u32;
         summary.jobs = jobs::lines(view, jobs.iter().take(MAX_SUMMARY_ITEMS));
-        let (problems, activation) = (with_documents(found, view), core.activation());
+        let problems = with_documents(found, view);
+        let activation = core.activation();
         let last_lines = BTreeMap::new();
         Some(Survey { seen, activation, reuse_ms, summary, problems, not_running, jobs, last_lines })
     }
@@ -140,7 +144,8 @@ impl Survey {
 
     /// The answer to `ReadCall::Problems`.
     pub fn problems(&self, may_read: MayRead<'_>) -> Problems {
-        let (as_of, coverage) = (self.summary.as_of.clone(), self.summary.coverage.clone());
+        let as_of = self.summary.as_of.clone();
+        let coverage = self.summary.coverage.clone();
         let items = self.shown(self.problems.iter(), may_read);
         let notes = self.not_running.iter().chain(&self.summary.notes).take(MAX_SUMMARY_ITEMS).cloned();
         Problems { as_of, coverage, counts: self.summary.problem_counts, items, notes: notes.collect() }
@@ -197,11 +202,15 @@ impl Survey {
         &self,
         core: &PlacerCore,
         seen: &Seen,
-        (job, index): (&JobKey, Option<u32>),
+        job: &JobKey,
+        index: Option<u32>,
         may_read: MayRead<'_>,
     ) -> Option<JobOverview> {
-        let (ledger, now) = (&*seen.ledger, seen.now);
-        let ((_, view), census, record) = (core.view()?, core.job_census(job)?, ledger.jobs.get(job)?);
+        let ledger = &*seen.ledger;
+        let now = seen.now;
+        let (_, view) = core.view()?;
+        let census = core.job_census(job)?;
+        let record = ledger.jobs.get(job)?;
         let (row, update) = census.status();
         let JobRecord { uid, version, revision, .. } = *census.wanted.record;
         let mut found = with_documents(problems::of_job(&census, view, now), view);

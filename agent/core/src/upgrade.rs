@@ -107,7 +107,8 @@ fn next_turn(nodes: &[Node], release: &Release, done: &BTreeSet<NodeId>) -> Resu
     let next = || left().min_by_key(|node| (node.placer, &node.rack, node.voter, &node.name));
     let Some(first) = canary.or_else(next) else { return Ok(None) };
     let voters = || nodes.iter().filter(|node| node.voter);
-    let (all, others) = (voters().count(), voters().filter(|n| n.is_live() && n.id != first.id).count());
+    let all = voters().count();
+    let others = voters().filter(|n| n.is_live() && n.id != first.id).count();
     // With fewer than three voters, each restart interrupts the ledger.
     if first.voter && all >= 3 && others * 2 <= all {
         let away = names(nodes, |node| node.voter && !node.is_live()).unwrap_or_default();
@@ -139,7 +140,8 @@ pub fn plan(ledger: &Ledger, nodes: &[Node], release: &Release) -> Result<Vec<Tu
         let hint = "name one binary for each kind of processor in the cell";
         return Err(Refusal::new("invalid", message, Some(hint)));
     }
-    let (mut turns, mut done) = (Vec::new(), BTreeSet::new());
+    let mut turns = Vec::new();
+    let mut done = BTreeSet::new();
     let hint = "start the missing nodes, or remove them: covey node rm";
     let no_majority = |why| Refusal::conflict(why, hint);
     while let Some(turn) = next_turn(nodes, release, &done).map_err(no_majority)? {

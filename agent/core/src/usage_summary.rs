@@ -81,7 +81,8 @@ impl Seen {
     }
 
     fn cell(&self) -> CellUsage {
-        let (mut capacity, mut available) = (Resources::default(), Allocatable::default());
+        let mut capacity = Resources::default();
+        let mut available = Allocatable::default();
         for part in &self.parts {
             capacity.add(&part.node.capacity);
             available.add(&self.available(part));
@@ -203,8 +204,10 @@ fn grouped<K: Ord, T>(items: impl Iterator<Item = (K, T)>) -> impl Iterator<Item
 
 fn share<'a>(reports: impl IntoIterator<Item = &'a Report>) -> Share {
     // CPU and memory are always present.
-    let (mut limit, mut reservation) = (Resources::new(0, 0), Resources::new(0, 0));
-    let (mut tasks, mut usage) = (0, Resources::default());
+    let mut limit = Resources::new(0, 0);
+    let mut reservation = Resources::new(0, 0);
+    let mut tasks = 0;
+    let mut usage = Resources::default();
     for report in reports {
         tasks += 1;
         limit.add(&report.limit);

@@ -98,7 +98,8 @@ impl Belief {
     pub fn info(&self, info: &mut NodeInfo, wall_ms: u64) {
         let Worker { capacity: pinned, arch } = self.member.worker.clone().unwrap_or_default();
         let name = |text: &mut String| *text = truncate(std::mem::take(text), MAX_NAME_BYTES);
-        (info.id, info.name) = (self.id, self.member.name.clone());
+        info.id = self.id;
+        info.name = self.member.name.clone();
         let mut arch = arch.or_else(|| info.labels.remove(ARCH));
         arch.iter_mut().chain([&mut info.version, &mut info.addr]).for_each(name);
         info.labels = arch.map(|arch| (ARCH.to_owned(), arch)).into_iter().collect();
@@ -161,7 +162,8 @@ impl Belief {
             PeerResponse::Pong { applied, .. } => *applied = applied.map(|index| index.min(self.applied)),
             PeerResponse::Runs { newest, runs, left } => {
                 runs.retain(has_run);
-                (*newest, *left) = (newest.take().filter(has_run), left.take().filter(has_run));
+                *newest = newest.take().filter(has_run);
+                *left = left.take().filter(has_run);
             }
             PeerResponse::History { jobs } => jobs.retain(|job, _| {
                 self.entrusted.tasks.values().any(|task| task.job.base().to_string() == *job)
@@ -185,11 +187,13 @@ impl Belief {
         self.tasks(&mut snapshot.tasks);
         self.allocations(&mut snapshot.allocations, snapshot.tasks.iter());
         // It is no source of the ledger.
-        (snapshot.applied, snapshot.voter) = (0, false);
+        snapshot.applied = 0;
+        snapshot.voter = false;
     }
 
     fn diagnosis(&self, said: &mut NodeDiagnosis) {
-        (said.node, said.name) = (self.id, self.member.name.clone());
+        said.node = self.id;
+        said.name = self.member.name.clone();
         (said.voter, said.is_placer, said.newer_copy, said.brake) = Default::default();
         said.unavailable_volumes.clear();
         (said.not_reporting, said.held_jobs, said.missed_backups) = Default::default();

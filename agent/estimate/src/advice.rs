@@ -108,7 +108,8 @@ fn cpu(profile: &JobProfile, limit: u64, risk: f64, margin: f64, enough: bool, n
         false => Some(held_back(advised)),
     };
     let known = profile.cpu.most() > 0.0;
-    let (risk_now, risk) = (known.then_some(risk_now), risk.filter(|_| known));
+    let risk_now = known.then_some(risk_now);
+    let risk = risk.filter(|_| known);
     LimitAdvice { limit, advised, used: used as u64, current_risk: risk_now, advised_risk: risk }
 }
 
@@ -138,7 +139,8 @@ fn memory(
 /// above all of them; its height is distributed exponentially, according to the spread of the others.
 fn kill_probability(profile: &JobProfile, now_ms: u64) -> impl Fn(f64) -> f64 {
     // Older windows count less.
-    let (most, windows) = (profile.memory.most(), profile.memory.total(now_ms));
+    let most = profile.memory.most();
+    let windows = profile.memory.total(now_ms);
     let spread = profile.memory.spread().max(MIN_SPREAD);
     move |limit| {
         if most <= 0.0 || limit <= 0.0 {

@@ -57,7 +57,9 @@ impl UsageWindows {
 
     /// Predicts the peak of these tasks, given with their limits, from the samples so far.
     pub(super) fn predict(&self, resource: usize, tasks: impl Iterator<Item = (u32, f64)>) -> Baselines {
-        let (mut limit, mut cold, mut percentiles) = (0.0, 0.0, 0.0);
+        let mut limit = 0.0;
+        let mut cold = 0.0;
+        let mut percentiles = 0.0;
         let mut sums = [0.0; WINDOW_SAMPLES];
         for (task, of) in tasks {
             limit += of;
@@ -71,7 +73,8 @@ impl UsageWindows {
                 *sum += f64::from(samples[(ring.next + age) % WINDOW_SAMPLES]);
             }
         }
-        let (rc_like, n_sigma) = (limit.min(cold + percentiles), limit.min(cold + mean_and_sigmas(&sums)));
+        let rc_like = limit.min(cold + percentiles);
+        let n_sigma = limit.min(cold + mean_and_sigmas(&sums));
         Baselines { limit, borg_default: BORG_SHARE * limit, rc_like, n_sigma, max: rc_like.max(n_sigma) }
     }
 }

@@ -111,11 +111,13 @@ impl Estimator {
     /// Adds a sample of the tasks' usage. Tasks that were not [set](Self::set_tasks) are ignored.
     pub fn observe<'a>(&mut self, now_ms: u64, usage: impl IntoIterator<Item = (&'a Arc<str>, Amounts)>) {
         let part = self.advance(now_ms);
-        let (now_ms, horizon_ms) = (self.state.now_ms, self.settings.horizon_ms as f64);
+        let now_ms = self.state.now_ms;
+        let horizon_ms = self.settings.horizon_ms as f64;
         let since_ms = now_ms.saturating_sub(self.state.sampled_ms) as f64;
         let weight = |age_ms: f64| (since_ms / age_ms.clamp(1.0, horizon_ms)).min(1.0);
         let smoothing = 1.0 - (-since_ms / CPU_SMOOTHING_MS).exp();
-        let (before, mut sum) = (self.peaks(), [0.0; 2]);
+        let before = self.peaks();
+        let mut sum = [0.0; 2];
         let mut is_first = false;
         for (task, usage) in usage {
             let Some(task) = self.state.tasks.get_mut(task) else { continue };
@@ -149,7 +151,8 @@ impl Estimator {
     /// What all tasks together need.
     pub fn forecast(&self) -> [Need; 2] {
         RESOURCES.map(|resource| {
-            let (tasks, now_ms) = (&self.state.tasks, self.state.now_ms);
+            let tasks = &self.state.tasks;
+            let now_ms = self.state.now_ms;
             let untested = tasks.values().map(|task| task.untested(resource, now_ms, &self.settings)).sum();
             let limit = tasks.values().map(|task| f64::from(task.limit[resource])).sum();
             self.need(&self.state.sum[resource], untested, limit, self.age_ms(resource))
@@ -163,7 +166,8 @@ impl Estimator {
 
     /// The reservation of a task: its limit at first.
     pub fn reservation(&self, task: &str) -> Option<Amounts> {
-        let (task, now_ms) = (self.state.tasks.get(task)?, self.state.now_ms);
+        let task = self.state.tasks.get(task)?;
+        let now_ms = self.state.now_ms;
         let series = task.usage.unwrap_or_default();
         Some(RESOURCES.map(|resource| {
             let untested = task.untested(resource, now_ms, &self.settings);
@@ -186,7 +190,8 @@ impl Estimator {
     fn advance(&mut self, now_ms: u64) -> u64 {
         let part = |ms: u64| ms / (self.settings.horizon_ms / PARTS_PER_HORIZON).max(1);
         let now_ms = now_ms.max(self.state.now_ms);
-        let (last, part) = (part(self.state.now_ms), part(now_ms));
+        let last = part(self.state.now_ms);
+        let part = part(now_ms);
         if part > last {
             let forecast = self.forecast();
             let EstimatorState { tasks, sum, audit, .. } = &mut self.state;
@@ -202,7 +207,8 @@ impl Estimator {
     fn rescale(&mut self, before: Amounts, part: u64) {
         let after = self.peaks();
         for resource in RESOURCES {
-            let (before, after) = (before[resource], after[resource]);
+            let before = before[resource];
+            let after = after[resource];
             let by = if before > 0.0 { after / before } else { 0.0 };
             self.state.sum[resource].scale(by);
             self.state.audit[resource].scale(by);
@@ -219,10 +225,12 @@ impl Estimator {
 
     /// The tasks' mean age, weighted by their peaks.
     fn age_ms(&self, resource: usize) -> f64 {
-        let (mut ages, mut peaks) = (0.0, 0.0);
+        let mut ages = 0.0;
+        let mut peaks = 0.0;
         for task in self.state.tasks.values() {
             let peak = task.peak(resource);
-            (ages, peaks) = (ages + peak * task.age_ms(self.state.now_ms), peaks + peak);
+            ages = ages + peak * task.age_ms(self.state.now_ms);
+            peaks = peaks + peak;
         }
         if peaks > 0.0 { ages / peaks } else { 0.0 }
     }

@@ -148,7 +148,8 @@ impl<const IS_MEMORY: bool> Histogram<IS_MEMORY> {
     /// The smallest amount that was exceeded for at most this share of the time, within a thousandth of the highest.
     pub fn exceeded_for(&self, share: f64) -> f64 {
         let most = self.most();
-        let (mut low, mut high) = (0.0, most);
+        let mut low = 0.0;
+        let mut high = most;
         while high - low > (most / 1000.0).max(0.5) {
             let middle = (low + high) / 2.0;
             if self.share_above(middle) <= share { high = middle } else { low = middle }

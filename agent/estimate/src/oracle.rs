@@ -16,7 +16,8 @@ pub(super) fn peaks(node: &NodeTrace, horizon_ms: u64, mut step: impl FnMut()) -
     let mut peaks = Vec::with_capacity(times.len());
     let mut end = 0;
     // `sums`: the summed usage of the tasks in `of`, from time `from` on.
-    let (mut of, mut from): (Vec<u32>, usize) = (Vec::new(), 0);
+    let mut of: Vec<u32> = Vec::new();
+    let mut from: usize = 0;
     let mut sums = [Vec::<f64>::new(), Vec::new()];
     for at in 0..times.len() {
         while end < times.len() && times[end] - times[at] <= horizon_ms {
@@ -25,7 +26,8 @@ pub(super) fn peaks(node: &NodeTrace, horizon_ms: u64, mut step: impl FnMut()) -
         let mut present: Vec<u32> = node.at(at).iter().map(|sample| sample.task).collect();
         present.sort_unstable();
         if present != of {
-            (of, from) = (present, at);
+            of = present;
+            from = at;
             sums = [Vec::new(), Vec::new()];
         }
         // The sums are reused as long as the tasks are the same.
@@ -64,7 +66,8 @@ fn series(node: &NodeTrace) -> Vec<Series> {
 /// Adds what the task used from time `begin` on.
 fn add(series: &Series, resource: usize, begin: usize, to: &mut [f64]) {
     let usage = &series.usage[resource];
-    let (skip_to, skip_usage) = (series.first.saturating_sub(begin), begin.saturating_sub(series.first));
+    let skip_to = series.first.saturating_sub(begin);
+    let skip_usage = begin.saturating_sub(series.first);
     let (Some(to), Some(usage)) = (to.get_mut(skip_to..), usage.get(skip_usage..)) else { return };
     for (sum, usage) in to.iter_mut().zip(usage) {
         *sum += f64::from(*usage);

@@ -95,7 +95,8 @@ impl Replay<'_> {
         moments.sort_unstable();
         let mut present = Vec::new();
         for (now_ms, place, at) in moments {
-            let (node, ids) = (&nodes[place], &ids[place]);
+            let node = &nodes[place];
+            let ids = &ids[place];
             let samples = node.at(at);
             let limits = |resource| samples.iter().map(move |s| (s.task, f64::from(s.limit[resource])));
             let baselines = [CPU, MEMORY].map(|resource| windows[place].predict(resource, limits(resource)));
@@ -174,7 +175,10 @@ impl Replay<'_> {
     }
 
     fn score(&self, policy: Policy, peaks: &[Peaks], resource: usize) -> PolicyScore {
-        let (mut savings, mut violations, mut severity, mut samples) = (0.0, 0, 0.0, 0);
+        let mut savings = 0.0;
+        let mut violations = 0;
+        let mut severity = 0.0;
+        let mut samples = 0;
         for (limit, peak, truth) in self.figures(peaks, resource) {
             samples += 1;
             savings += if limit > 0.0 { (limit - peak.min(limit)) / limit } else { 0.0 };
@@ -210,7 +214,8 @@ impl Replay<'_> {
     pub fn savings_at_max_violations(&self, policy: Policy, resource: usize) -> f64 {
         let Some((_, peaks)) = self.predicted.iter().find(|(of, _)| *of == policy) else { return 0.0 };
         let way = |(limit, peak, truth): (f64, f64, f64)| {
-            let (room, missing) = (limit - peak, truth - peak);
+            let room = limit - peak;
+            let missing = truth - peak;
             if missing <= 0.0 || room <= 0.0 { 0.0 } else { (missing / room).min(1.0) }
         };
         let way = tolerated(self.figures(peaks, resource).map(way).collect(), resource);

@@ -79,7 +79,8 @@ async fn run(count: usize, dir: &std::path::Path) {
 
     // Every tenth node runs on a thread of its own, which stops when they lose power. One thread for all others would be
     // busy while the machine is not.
-    let (most, tenth) = ([(); 3].map(|()| node::thread()), node::thread());
+    let most = [(); 3].map(|()| node::thread());
+    let tenth = node::thread();
     let known = watch::Sender::new(voters.iter().map(|voter| (voter.peer.id, voter.peer)).collect());
     let start = |number: usize| {
         let thread = if number % 10 == 9 { &tenth } else { &most[number % most.len()] };
@@ -107,7 +108,9 @@ async fn run(count: usize, dir: &std::path::Path) {
 /// new placers; the times then describe the machine.
 async fn phase(name: &str, work: impl Future<Output = ()>) {
     let cpu = || Duration::from(ClockId::CLOCK_PROCESS_CPUTIME_ID.now().unwrap());
-    let (begun, used, elections) = (Instant::now(), cpu(), COUNTS.elections.load(Relaxed));
+    let begun = Instant::now();
+    let used = cpu();
+    let elections = COUNTS.elections.load(Relaxed);
     work.await;
     println!("{name}_cores {}", (cpu() - used).div_duration_f64(begun.elapsed()));
     println!("{name}_elections {}", COUNTS.elections.load(Relaxed) - elections);
@@ -197,12 +200,15 @@ async fn fail_over(voters: &mut Vec<Voter>, known: &watch::Sender<Members>, node
     let old = voters.remove(voters.iter().position(Voter::is_placer).expect("there is a placer"));
     let fewest = voters.iter().map(|voter| voter.cell.peers.transport().connections()).min();
     println!("connections {}", fewest.unwrap_or(0));
-    let (sessions, offers, begun) =
-        (COUNTS.sessions.load(Relaxed), COUNTS.offers.load(Relaxed), Instant::now());
-    let (id, cpu) = (old.peer.id, voters.iter().map(Voter::cpu).collect::<Vec<_>>());
+    let sessions = COUNTS.sessions.load(Relaxed);
+    let offers = COUNTS.offers.load(Relaxed);
+    let begun = Instant::now();
+    let id = old.peer.id;
+    let cpu = voters.iter().map(Voter::cpu).collect::<Vec<_>>();
     old.kill();
     // The nodes hear of its death when the voters do.
-    let (mut members, known) = (voters[0].cell.peers.watch(), known.clone());
+    let mut members = voters[0].cell.peers.watch();
+    let known = known.clone();
     tokio::spawn(async move {
         drop(members.wait_for(|alive| !alive.contains_key(&id)).await);
         known.send_modify(|voters| _ = voters.remove(&id));
@@ -227,7 +233,9 @@ async fn fail_over(voters: &mut Vec<Voter>, known: &watch::Sender<Members>, node
 
 /// Declares nodes dead, and waits until all tasks run on the others.
 async fn lose(voters: &[Voter], alive: &watch::Sender<Members>, lost: Vec<NodeId>, tasks: usize) {
-    let (offers, begun, lost) = (COUNTS.offers.load(Relaxed), Instant::now(), Arc::new(lost));
+    let offers = COUNTS.offers.load(Relaxed);
+    let begun = Instant::now();
+    let lost = Arc::new(lost);
     alive.send_modify(|alive| lost.iter().for_each(|id| _ = alive.remove(id)));
     for voter in voters {
         lost.iter().for_each(|id| voter.cell.peers.transport().disconnect(*id));

@@ -72,9 +72,11 @@ pub(crate) fn thread() -> Handle {
 
 /// Returns when it is connected to all voters.
 pub(crate) async fn start(me: Credentials, number: u32, voters: watch::Receiver<Members>) -> Peer {
-    let (id, ip) = (me.subject.node, Ipv4Addr::from_bits(0x7f01_0001 + number));
+    let id = me.subject.node;
+    let ip = Ipv4Addr::from_bits(0x7f01_0001 + number);
     let (transport, mut events) = Transport::bind((ip, 0).into(), &me).unwrap();
-    let (peer, node) = (Peer::new(id, transport.local_addr().unwrap(), 1), Node::new(id, NODE_CORES));
+    let peer = Peer::new(id, transport.local_addr().unwrap(), 1);
+    let node = Node::new(id, NODE_CORES);
     let ids: BTreeSet<NodeId> = voters.borrow().keys().copied().collect();
     let peers = Peers::new(id, transport, voters);
     for voter in &ids {
@@ -83,7 +85,8 @@ pub(crate) async fn start(me: Credentials, number: u32, voters: watch::Receiver<
     let (known, sources) = watch::channel(CopySources::default());
     known.send_modify(|sources| sources.pulled(id, ids, true));
     let phase = Duration::from_millis(id.0 % INTERVAL.as_millis() as u64);
-    let (reporter, own) = (node.clone(), OwnReport::default());
+    let reporter = node.clone();
+    let own = OwnReport::default();
     tokio::spawn(keep_connected(peers.clone(), sources, node.clone(), own.clone()));
     tokio::spawn(disconnect_dead(peers.clone()));
     tokio::spawn(pull(peers, known, node.clone(), phase));
@@ -97,7 +100,8 @@ pub(crate) async fn start(me: Credentials, number: u32, voters: watch::Receiver<
     tokio::spawn(async move {
         while let Some(event) = events.recv().await {
             if let Event::Stream { kind: StreamKind::Session, stream, .. } = event {
-                let (node, stream) = (node.clone(), tokio::io::join(stream.incoming, stream.outgoing));
+                let node = node.clone();
+                let stream = tokio::io::join(stream.incoming, stream.outgoing);
                 let own = own.clone();
                 tokio::spawn(async move { session::agent_end(stream, &own, |end| node.handle(end)).await });
             }
@@ -108,7 +112,8 @@ pub(crate) async fn start(me: Credentials, number: u32, voters: watch::Receiver<
 
 /// As the thread of membership does.
 async fn disconnect_dead(peers: Peers) {
-    let (mut members, before) = (peers.watch(), peers.members());
+    let mut members = peers.watch();
+    let before = peers.members();
     while members.changed().await.is_ok() {
         before.keys().filter(|id| !peers.is_alive(**id)).for_each(|id| peers.transport().disconnect(*id));
     }
@@ -188,7 +193,8 @@ impl Node {
             AgentEnd::Hello { hello, fresh, out } => {
                 let session = SessionId { placer: hello.nonce, agent: fresh };
                 let _ = out.send(ToPlacer::Welcome(Welcome::Open { session, epoch: 1 }));
-                (node.placer, node.session) = (Some(hello.placer), Some((session, out, 0)));
+                node.placer = Some(hello.placer);
+                node.session = Some((session, out, 0));
                 node.report(node.model.full());
                 COUNTS
                     .sessions

@@ -57,7 +57,9 @@ impl Voter {
         dir: &Path,
         nodes: watch::Receiver<Members>,
     ) -> Voter {
-        let (id, name, others) = (me.subject.node, me.subject.name.clone(), threads("members"));
+        let id = me.subject.node;
+        let name = me.subject.name.clone();
+        let others = threads("members");
         let listen = ([127, 0, 0, 1], 0).into();
         let mut driver =
             driver::start(Settings { me, listen, advertise: None, epoch: 1, seed: id.0, seeds }).unwrap();
@@ -68,17 +70,21 @@ impl Voter {
         let (members, all) = watch::channel(Members::new());
         let peers = Peers::new(id, driver.transport.clone(), all);
         runtime.spawn(merge([driver.members.clone(), nodes], members, peers.clone()));
-        let (path, raft) = (dir.join(format!("{name}.redb")), raft_transport::ask(peers.clone()));
+        let path = dir.join(format!("{name}.redb"));
+        let raft = raft_transport::ask(peers.clone());
         let ledger = runtime.spawn(async move { LedgerHandle::open_with_peers(&path, id, raft).await });
         let cell = Cell::new(peers, ledger.await.unwrap().unwrap());
         runtime.spawn(count_elections(cell.ledger.role()));
 
         let (history, _) = History::open(&dir.join(&name), id, &name, Box::new(|| i64::MAX)).unwrap();
-        let (own, (to_node, mut inbox)) = (Node::new(id, 0), unbounded_channel());
+        let own = Node::new(id, 0);
+        let (to_node, mut inbox) = unbounded_channel();
         let (run, placer) =
             PlacerLoop::new(cell.clone(), NodeHandle::new(to_node), Journal::new(&name, 0, history));
         runtime.spawn(run.run());
-        let (node, served, (_, mut arrived)) = (own.clone(), cell.clone(), driver.take_receivers());
+        let node = own.clone();
+        let served = cell.clone();
+        let (_, mut arrived) = driver.take_receivers();
         runtime.spawn(async move {
             while let Some(message) = inbox.recv().await {
                 if let NodeMsg::Session(end) = message {

@@ -51,7 +51,8 @@ fn main() -> Result<()> {
 }
 
 fn record(node: &mut Directory, end_s: u64) -> Result<()> {
-    let (mut sampler, mut slots) = (Sampler::default(), Vec::new());
+    let mut sampler = Sampler::default();
+    let mut slots = Vec::new();
     let mut keepers = [(NodeId(2), BTreeMap::new()), (NodeId(3), BTreeMap::new())];
     for now_s in (START_S..end_s).step_by(2) {
         slots.extend(sampler.add(now_s * 1000, (0..TASKS).map(|task| measure(task, now_s)).collect()));
@@ -88,7 +89,8 @@ fn measure(task: u32, now_s: u64) -> (Subject, Measured) {
         let usage = limit / 200 * (100 + now_s * u64::from(task + 1) % 97);
         Figures { usage, peak: usage, reservation: limit / 10 * 9, limit }
     };
-    let (owner, job) = ("ann".to_string(), format!("service-{}", task / 5));
+    let owner = "ann".to_string();
+    let job = format!("service-{}", task / 5);
     (
         Subject { owner, job, index: task, band: Band::Production, in_alloc: false },
         Measured { slots: 1, cpu: figures(4_000), memory: figures(8 << 30) },

@@ -140,7 +140,8 @@ where
 {
     let mut asked = JoinSet::new();
     for group in nodes.chunks(nodes.len().div_ceil(FAN_OUT).max(1)) {
-        let (mut group, ask) = (group.to_vec(), ask.clone());
+        let mut group = group.to_vec();
+        let ask = ask.clone();
         asked.spawn(async move {
             loop {
                 let asking = ask(group.pop()?, group.clone());

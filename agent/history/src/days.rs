@@ -69,7 +69,8 @@ impl Directory {
     pub(crate) fn sum_next_day(&mut self) -> bool {
         let sum = |db: &Connection, directory: &Directory| -> Result<bool> {
             for (id, file) in &directory.files {
-                let (name, sql) = (file::name(*id), "SELECT last_minute FROM summed WHERE file = ?");
+                let name = file::name(*id);
+                let sql = "SELECT last_minute FROM summed WHERE file = ?";
                 let summed = db.query_row(sql, [&name], |row| uint(row, 0)).optional()?.unwrap_or(0);
                 // The writes and queries of a damaged history file report it.
                 let Ok(Some((sums, last))) = next_day(*id, file, summed) else { continue };
@@ -173,7 +174,8 @@ fn insert(db: &Connection, sums: &[DailySum]) -> Result<()> {
         WHERE NOT EXISTS (SELECT 1 FROM days WHERE time_s = ?1 AND id = ?2 AND seconds >= ?8)",
     )?;
     for sum in sums {
-        let (cpu, memory) = (sum.cpu_core_hours, sum.memory_gib_hours);
+        let cpu = sum.cpu_core_hours;
+        let memory = sum.memory_gib_hours;
         insert.execute(params![
             int(sum.time_s),
             id(sum),

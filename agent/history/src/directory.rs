@@ -60,7 +60,8 @@ pub struct Directory {
 impl Directory {
     /// Opens the files in `path` for the node `me`. Files that cannot be used lead to warnings.
     pub fn open(path: &Path, me: NodeId, name: &str, spare: SpareBytes) -> Directory {
-        let (path, name) = (path.to_owned(), name.to_owned());
+        let path = path.to_owned();
+        let name = name.to_owned();
         let bounds = Bounds { node: 256 << 20, least: 4 << 20 };
         let (files, warnings) = Default::default();
         let mut directory =
@@ -141,7 +142,8 @@ impl Directory {
         }
         let Some(id) = self.current else { return };
         if let Some(file) = self.files.get(&id).filter(|file| file.is_in_memory) {
-            let (path, least) = (self.path(id), self.bounds.least);
+            let path = self.path(id);
+            let least = self.bounds.least;
             let fits = (self.spare)() > file.bytes.cast_signed();
             if fits && self.with(id, |file| file.save(&path, true).map(|saved| *file = saved)).is_ok() {
                 self.open_files();
@@ -173,7 +175,8 @@ impl Directory {
     /// Frees disk space if it is short: deletes copies, then the oldest part of this node's history.
     pub(crate) fn give_way(&mut self) {
         loop {
-            let (spare, own) = ((self.spare)(), bytes_of(self.of(self.me)));
+            let spare = (self.spare)();
+            let own = bytes_of(self.of(self.me));
             if spare >= 0 || own + bytes_of(self.copies()) <= self.bounds.least {
                 return;
             }

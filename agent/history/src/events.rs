@@ -55,7 +55,8 @@ pub(crate) fn insert(db: &Connection, events: &[EventRecord]) -> Result<()> {
     let mut insert = db.prepare("INSERT OR IGNORE INTO events VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)")?;
     for event in events {
         let EventRecord { kind, owner, job, index, about, by, text, .. } = event;
-        let (seq, time) = (int(event.seq), int(parse_rfc3339(&event.time).unwrap_or(0)));
+        let seq = int(event.seq);
+        let time = int(parse_rfc3339(&event.time).unwrap_or(0));
         let generation = event.generation.map(|generation| json!(generation).to_string());
         let detail = (!event.detail.is_empty()).then(|| json!(event.detail).to_string());
         insert.execute(params![seq, time, kind, owner, job, index, generation, about, by, text, detail])?;
@@ -107,7 +108,8 @@ pub(crate) fn latest(
         "SELECT * FROM events WHERE time_ms BETWEEN ?1 AND ?2 AND {of_job} AND (?4 IS NULL OR about = ?4)
             AND (?5 IS NULL OR kind = ?5) ORDER BY time_ms DESC, seq DESC"
     ))?;
-    let (since, until) = (int(call.since_ms.unwrap_or(0)), int(call.until_ms.unwrap_or(u64::MAX)));
+    let since = int(call.since_ms.unwrap_or(0));
+    let until = int(call.until_ms.unwrap_or(u64::MAX));
     let about = call.about.as_ref().filter(|about| *about != node);
     select
         .query_map(params![since, until, job, about, call.kind], |row| decode(row, node))?

@@ -71,8 +71,8 @@ impl File {
     }
 
     fn new(db: Connection, is_in_memory: bool) -> Result<File> {
-        let (node, position) =
-            (db.query_row("SELECT node FROM file", [], |row| row.get(0))?, Position::default());
+        let node = db.query_row("SELECT node FROM file", [], |row| row.get(0))?;
+        let position = Position::default();
         let mut file =
             File { db, node, position, bytes: 0, is_in_memory, written: None, unchecked_events: 0 };
         file.measure()?;
@@ -156,7 +156,8 @@ impl File {
     }
 
     pub(crate) fn read(&self, query: &Query) -> Result<Answer> {
-        let (File { db, node, .. }, mut answer) = (self, Answer::default());
+        let File { db, node, .. } = self;
+        let mut answer = Answer::default();
         match query {
             Query::Events { call, owners } => {
                 answer.events = events::latest(db, node, call, owners.as_ref())?

@@ -82,12 +82,14 @@ impl History {
             seq: file.position.event,
             time_ms: file.last_event_ms().unwrap_or(0),
         });
-        let ((jobs, inbox), (wrote, written)) = (mpsc::channel(), watch::channel(()));
+        let (jobs, inbox) = mpsc::channel();
+        let (wrote, written) = watch::channel(());
         let pending = Arc::<AtomicUsize>::default();
         let (events, slots, due, expired) = Default::default();
         let writer = Writer { directory, events, slots, due, expired, pending: pending.clone(), wrote };
         thread::Builder::new().name("history".into()).spawn(move || writer.run(&inbox))?;
-        let (queries, senders) = (Arc::new(Semaphore::new(1)), Arc::default());
+        let queries = Arc::new(Semaphore::new(1));
+        let senders = Arc::default();
         Ok((History { jobs, pending, queries, senders, written }, last))
     }
 
@@ -288,7 +290,8 @@ impl Writer {
         if self.due.take().is_none() {
             return;
         }
-        let (events, slots) = (std::mem::take(&mut self.events), std::mem::take(&mut self.slots));
+        let events = std::mem::take(&mut self.events);
+        let slots = std::mem::take(&mut self.slots);
         self.directory.give_way();
         self.directory.record(&events, &slots);
         self.pending.fetch_sub(events.len() + slots.len(), Relaxed);

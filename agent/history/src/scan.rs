@@ -97,13 +97,17 @@ impl Directory {
 
 /// The conditions of a request in SQL, with their parameters from `?4` on, and the keys that are left to read.
 fn filter(table: &Table, source: &Source, request: &PageRequest) -> (String, Vec<Value>, [i64; 2]) {
-    let (mut from, mut to) = (request.from.unwrap_or(i64::MIN), i64::MAX);
-    let (mut filter, mut values) = (String::new(), Vec::<Value>::new());
+    let mut from = request.from.unwrap_or(i64::MIN);
+    let mut to = i64::MAX;
+    let mut filter = String::new();
+    let mut values = Vec::<Value>::new();
     for (column, condition) in &request.scan.conditions {
-        let (value, next) = (expression(table, column), values.len() + 4);
+        let value = expression(table, column);
+        let next = values.len() + 4;
         let test = match *condition {
             Condition::Between(min, max) if value == source.key => {
-                (from, to) = (from.max(min), to.min(max));
+                from = from.max(min);
+                to = to.min(max);
                 continue;
             }
             Condition::Between(min, max) => {
@@ -133,9 +137,10 @@ fn filter(table: &Table, source: &Source, request: &PageRequest) -> (String, Vec
 }
 
 fn read(db: &Connection, node: &str, table: &Table, request: &PageRequest) -> Result<Page> {
-    let (source, columns) = (source(table), &request.scan.columns);
-    let (Source { table: stored, key, id, .. }, (filter, values, [from, to])) =
-        (source, filter(table, &source, request));
+    let source = source(table);
+    let columns = &request.scan.columns;
+    let (filter, values, [from, to]) = filter(table, &source, request);
+    let Source { table: stored, key, id, .. } = source;
     let end = format!(
         "SELECT {key} FROM {stored} WHERE {key} BETWEEN ? AND ? ORDER BY {key} LIMIT 1 OFFSET {PAGE_ROWS}"
     );
@@ -157,7 +162,8 @@ fn read(db: &Connection, node: &str, table: &Table, request: &PageRequest) -> Re
     ))?;
     let first = [Value::Text(node.into()), Value::Integer(from), Value::Integer(end.unwrap_or(to))];
     let mut rows = select.query(params_from_iter(first.into_iter().chain(values)))?;
-    let (mut page, mut last_key) = (PageWriter::new(&table.kinds(columns)), None);
+    let mut page = PageWriter::new(&table.kinds(columns));
+    let mut last_key = None;
     let mut subjects = BTreeMap::<i64, Vec<i64>>::new();
     while let Some(row) = rows.next()? {
         if page.bytes() > PAGE_BYTES {

@@ -33,8 +33,11 @@ fn open(dir: &Path, node: u64) -> Directory {
 
 /// An event of ann's task web/0, `seq` seconds after `T0`.
 fn event(seq: u64) -> EventRecord {
-    let (owner, job, time) = (Some("ann".into()), Some("web".into()), rfc3339((T0 + seq) * 1000));
-    let (kind, text) = ("started".into(), "x".repeat(900));
+    let owner = Some("ann".into());
+    let job = Some("web".into());
+    let time = rfc3339((T0 + seq) * 1000);
+    let kind = "started".into();
+    let text = "x".repeat(900);
     EventRecord {
         seq,
         time,

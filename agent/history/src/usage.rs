@@ -54,7 +54,8 @@ fn insert<'a>(
     let mut find =
         db.prepare("SELECT id FROM subjects WHERE owner = ? AND job = ? AND task_index = ? AND band = ? AND in_alloc = ?")?;
     let into = |table| db.prepare(&format!("REPLACE INTO {table} VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"));
-    let (mut tasks, mut bands) = (into(tables[0])?, into(tables[1])?);
+    let mut tasks = into(tables[0])?;
+    let mut bands = into(tables[1])?;
     for (time_s, rows) in periods {
         for (Subject { owner, job, index, band, in_alloc }, Measured { slots, cpu, memory }) in rows {
             let subject = params![owner, job, index, band.as_str(), in_alloc];
@@ -149,7 +150,8 @@ pub(crate) fn after(db: &Connection, seq: u64, max_rows: usize) -> Result<Vec<Mi
         .map(|table| format!("SELECT * FROM {table} CROSS JOIN subjects ON id = subject WHERE time_s = ?1"));
     let mut select = db.prepare(&format!("{bands} UNION ALL {tasks} LIMIT {max_rows}"))?;
     let mut list = db.prepare("SELECT seq, time_s FROM minutes WHERE seq > ? ORDER BY seq")?;
-    let (mut minutes, mut count) = (Vec::new(), 0);
+    let mut minutes = Vec::new();
+    let mut count = 0;
     for minute in list.query_map([int(seq)], |row| Ok((uint(row, 0)?, uint(row, 1)?)))? {
         let (seq, time_s) = minute?;
         let rows = select.query_map([int(time_s)], |row| Ok((subject(row, 12)?, measured(row)?)))?;
@@ -168,7 +170,8 @@ fn scan(
     db: &Connection,
     tables: Tables,
     call: &SeriesCall,
-    (start_s, end_s): (u64, u64),
+    start_s: u64,
+    end_s: u64,
     mut each: impl FnMut(u64, Measured),
 ) -> Result<()> {
     // The job, and the runs of its schedule: `NAME.NUMBER`. `/` follows `.`.
@@ -203,19 +206,19 @@ pub(crate) fn series(
 ) -> Result<BTreeMap<u32, Measured>> {
     let mut sums = BTreeMap::<u64, Measured>::new();
     if call.span == Span::Hour {
-        scan(db, SLOTS, call, (start_s, end_s), |time, row| {
+        scan(db, SLOTS, call, start_s, end_s, |time, row| {
             add(sums.entry(time).or_default(), &row, 1, Peaks::Sum)
         })?;
         // A copy has only minutes.
         let exact: BTreeSet<u64> = sums.keys().copied().collect();
-        scan(db, MINUTES, call, (start_s / 60 * 60, end_s), |minute, row| {
+        scan(db, MINUTES, call, start_s / 60 * 60, end_s, |minute, row| {
             let times = (0..6).filter(|slot| row.slots >> slot & 1 == 1).map(|slot| minute + slot * SLOT_S);
             for time in times.filter(|time| !exact.contains(time)) {
                 add(sums.entry(time).or_default(), &Measured { slots: 1, ..row }, 1, Peaks::Sum);
             }
         })?;
     } else {
-        scan(db, MINUTES, call, (start_s, end_s), |time, row| {
+        scan(db, MINUTES, call, start_s, end_s, |time, row| {
             add(sums.entry(time).or_default(), &row, row.slots.count_ones().into(), Peaks::Sum);
         })?;
     }
@@ -262,7 +265,8 @@ pub(crate) fn by_subject(
     let mut select = db.prepare("SELECT * FROM task_minutes WHERE time_s >= ? AND time_s < ?")?;
     let mut rows = select.query([int(period.start), int(period.end)])?;
     while let Some(row) = rows.next()? {
-        let ((sum, slots), row) = (sums.entry(row.get(1)?).or_default(), measured(row)?);
+        let (sum, slots) = sums.entry(row.get(1)?).or_default();
+        let row = measured(row)?;
         add(sum, &row, row.slots.count_ones().into(), Peaks::Highest);
         *slots += u64::from(row.slots.count_ones());
     }

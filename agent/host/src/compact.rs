@@ -22,7 +22,8 @@ pub fn compact(path: &Path, db: &mut Database) -> Result<(), redb::Error> {
     let write = db.begin_write()?;
     let stats = write.stats()?;
     write.abort()?;
-    let (used, all) = (stats.stored_bytes() + stats.metadata_bytes(), fs::metadata(path)?.len());
+    let used = stats.stored_bytes() + stats.metadata_bytes();
+    let all = fs::metadata(path)?.len();
     if used < all / 2 {
         db.compact()?;
         tracing::info!("compacted {}: {} of {} MiB were in use", path.display(), used >> 20, all >> 20);

@@ -35,7 +35,8 @@ impl Supervisor {
     /// ended, the cause first.
     pub fn start() -> (Supervisor, UnboundedReceiver<String>) {
         let (reports, ended) = unbounded_channel();
-        let (report, before) = (reports.clone(), panic::take_hook());
+        let report = reports.clone();
+        let before = panic::take_hook();
         // The hook runs before the panicking component drops anything. So no other component can end earlier
         // because of it.
         panic::set_hook(Box::new(move |info| {

@@ -85,11 +85,13 @@ impl LedgerCopy {
             Err(panic) => make_again(panic)?,
         };
         let kept = ledger.applied;
-        let (generation, entered) = (ledger.cell_generation(), view.ledger().cell_generation());
+        let generation = ledger.cell_generation();
+        let entered = view.ledger().cell_generation();
         if kept > 0 && (generation == entered || generation.number > entered.number) {
             view.set_copy(Arc::new(ledger));
         }
-        let (path, room_bytes) = (path.to_owned(), MIN_SNAPSHOT_INTERVAL_BYTES);
+        let path = path.to_owned();
+        let room_bytes = MIN_SNAPSHOT_INTERVAL_BYTES;
         Ok(LedgerCopy { db, path, view, stored_index: kept, room_bytes, generation })
     }
 
@@ -116,7 +118,8 @@ impl LedgerCopy {
         if first > has + 1 || ledger.part_of.is_some() {
             return Err(CopyError::Gap { first, has });
         }
-        let (mut new, mut clocks) = (Vec::new(), Vec::new());
+        let mut new = Vec::new();
+        let mut clocks = Vec::new();
         for (index, text) in (first..).zip(entries) {
             if index > has {
                 let text = serde_json::to_string(text)?;

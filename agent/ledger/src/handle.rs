@@ -295,7 +295,8 @@ impl LedgerHandle {
     /// Opens this node's copy of the ledger, for the time that it does not vote. [`LedgerHandle::state`]
     /// returns the copy if it is newer.
     pub async fn open_copy(&self, path: &Path) -> Result<LedgerCopy, CopyError> {
-        let (path, view) = (path.to_owned(), self.view.clone());
+        let path = path.to_owned();
+        let view = self.view.clone();
         spawn_blocking(move || LedgerCopy::open(&path, view)).await.map_err(|_| CopyError::TaskFailed)?
     }
 

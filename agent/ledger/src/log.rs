@@ -75,7 +75,8 @@ impl<C: LedgerTypeConfig, D: Disk> RaftLogReader<C> for RaftLog<D> {
         start: u64,
         end: u64,
     ) -> Result<Vec<Entry<C>>, StorageError<NodeId>> {
-        let (mut entries, mut bytes) = (Vec::new(), 0);
+        let mut entries = Vec::new();
+        let mut bytes = 0;
         // Not much more than one message takes: the whole range may have hundreds of megabytes.
         for index in start..end {
             let next: Vec<Entry<C>> = self.try_get_log_entries(index..=index).await?;

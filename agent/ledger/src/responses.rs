@@ -46,7 +46,8 @@ impl ResponseTracker {
 
     fn record_answer(&self, node: NodeId, lost_ledger: bool, now_ms: u64) {
         if let Some(calls) = self.0.lock().get_mut(&node) {
-            (calls.unanswered_since_ms, calls.lost_ledger_ms) = (None, lost_ledger.then_some(now_ms));
+            calls.unanswered_since_ms = None;
+            calls.lost_ledger_ms = lost_ledger.then_some(now_ms);
         }
     }
 
@@ -76,7 +77,8 @@ impl ResponseTracker {
 pub fn track_responses(ask: SendRpc, responses: ResponseTracker, now_ms: fn() -> u64) -> SendRpc {
     Arc::new(move |node, call| {
         responses.record_call(node, now_ms());
-        let (asked, responses) = (ask(node, call), responses.clone());
+        let asked = ask(node, call);
+        let responses = responses.clone();
         Box::pin(async move {
             let answer = asked.await;
             if let Ok(reply) = &answer {

@@ -238,7 +238,10 @@ impl<D: Disk> StateMachine<D> {
         &mut self,
         entries: impl Iterator<Item = Entry<C>>,
     ) -> Result<Vec<Vec<Answer>>, (LogId<NodeId>, DiskError)> {
-        let (disk, view, last, members) = (&self.disk, &self.view, &mut self.last, &mut self.members);
+        let disk = &self.disk;
+        let view = &self.view;
+        let last = &mut self.last;
+        let members = &mut self.members;
         let unknown = |at: LogId<NodeId>, e: serde_json::Error| {
             (at, disk.damaged_record(format!("log entry {}", at.index), e.to_string()))
         };

@@ -252,9 +252,13 @@ impl RaftSupervisor {
 /// Updates role and quorum clock from the core's metrics, until the core ends. A core that waits for its disk does not notice
 /// that another leader was elected, so it has no role meanwhile.
 fn publish_role(raft: &Raft<TokioTypeConfig>, setup: &Setup, start: u64) -> JoinHandle<()> {
-    let (mut metrics, mut stalled) = (raft.metrics(), setup.file.stalled());
-    let (role, quorum_clock) = (setup.role.clone(), setup.quorum_clock.clone());
-    let (shown, core, raft) = (role.clone(), raft.clone(), raft.clone());
+    let mut metrics = raft.metrics();
+    let mut stalled = setup.file.stalled();
+    let role = setup.role.clone();
+    let quorum_clock = setup.quorum_clock.clone();
+    let shown = role.clone();
+    let core = raft.clone();
+    let raft = raft.clone();
     let publish = move |metrics: &Metrics, stalled: bool| {
         let leads = metrics.state == ServerState::Leader;
         let is_sole_voter = metrics.membership_config.voter_ids().count() == 1;
@@ -293,7 +297,8 @@ fn publish_role(raft: &Raft<TokioTypeConfig>, setup: &Setup, start: u64) -> Join
 
 async fn start_core(setup: &Setup) -> Result<Raft<TokioTypeConfig>, ProposeError> {
     let Setup { file, node, config, view, .. } = setup;
-    let (disk, shown) = (file.clone(), view.clone());
+    let disk = file.clone();
+    let shown = view.clone();
     let open = move || {
         let entered = generation::entered(&disk)?;
         let generation = entered.as_ref().map(|ledger| ledger.cell_generation()).unwrap_or_default();

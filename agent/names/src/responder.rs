@@ -138,7 +138,8 @@ impl Server {
 
     /// Wait for a socket or the next deadline.
     fn wait(&self, event: BorrowedFd<'_>, until: Instant) -> io::Result<Vec<Source>> {
-        let (mut sources, mut polled) = (Vec::new(), Vec::new());
+        let mut sources = Vec::new();
+        let mut polled = Vec::new();
         let mut add = |source, socket, flags| {
             sources.push(source);
             polled.push(PollFd::new(socket, flags));

@@ -91,7 +91,8 @@ impl Zone {
     /// The whole file is written, and read by the responder: collect frequent changes. Nothing is flushed to disk: write
     /// it anew when the agent starts.
     pub fn write(&self, dir: &Path) -> io::Result<()> {
-        let (new, path) = (dir.join(NEW_ZONE_FILE), dir.join(ZONE_FILE));
+        let new = dir.join(NEW_ZONE_FILE);
+        let path = dir.join(ZONE_FILE);
         // After an interrupted write this may be a zone that the responder has open. A pipe stays: a test blocks the write with one.
         if new.is_file() {
             fs::remove_file(&new)?;

@@ -193,7 +193,8 @@ mod tests {
     #[test]
     fn a_write_after_an_interrupted_one_does_not_change_the_open_zone() {
         let dir = tempfile::tempdir().unwrap();
-        let (path, left) = (dir.path().join(ZONE_FILE), dir.path().join("zone.new"));
+        let path = dir.path().join(ZONE_FILE);
+        let left = dir.path().join("zone.new");
         fs::write(&left, ZONE).unwrap();
         fs::write(&path, ZONE).unwrap();
         let open = OpenZone::open(&left).unwrap();

@@ -32,7 +32,8 @@ const NICENESS: i32 = 10;
 
 /// Runs before any thread exists.
 pub fn main() -> ExitCode {
-    let (start, agent): (Start, Arc<dyn Agent>) = (receive(), Arc::new(Parent));
+    let start: Start = receive();
+    let agent: Arc<dyn Agent> = Arc::new(Parent);
     match confine(&start) {
         Ok(()) => engine::run(&start, &agent),
         Err(error) => {

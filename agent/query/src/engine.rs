@@ -66,7 +66,9 @@ fn select(db: &Connection, sql: &str, agent: &dyn Agent) -> Result<()> {
     }
     let names = statement.column_names().map(|name| name.chars().take(MAX_NAME_LENGTH).collect());
     agent.send(FromChild::Columns(unique(names)));
-    let (mut rows, mut batch, mut bytes) = (statement.query([])?, Vec::new(), 0);
+    let mut rows = statement.query([])?;
+    let mut batch = Vec::new();
+    let mut bytes = 0;
     while let Some(row) = rows.next()? {
         let values = (0..width).map(|column| row.get_ref(column).map(json)).collect::<Result<Vec<_>>>()?;
         bytes += values.iter().map(|value| 8 + value.as_str().map_or(0, str::len)).sum::<usize>();
@@ -86,7 +88,8 @@ fn select(db: &Connection, sql: &str, agent: &dyn Agent) -> Result<()> {
 pub(crate) fn unique(names: impl Iterator<Item = String>) -> Vec<String> {
     let mut all = Vec::new();
     for name in names {
-        let (mut free, mut number) = (name.clone(), 1);
+        let mut free = name.clone();
+        let mut number = 1;
         while all.contains(&free) {
             number += 1;
             free = format!("{name}_{number}");

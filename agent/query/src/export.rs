@@ -108,7 +108,8 @@ fn codec() -> Codec {
 impl Avro {
     /// A column of a table has its type and description. An expression may have another type in each row.
     fn new(columns: &[String], table: Option<&Table>) -> Result<(Avro, Vec<u8>), apache_avro::Error> {
-        let (mut fields, mut described) = (Vec::new(), Vec::new());
+        let mut fields = Vec::new();
+        let mut described = Vec::new();
         for (column, name) in columns.iter().zip(unique(columns.iter().map(|name| avro_name(name)))) {
             let known = table.and_then(|table| table.columns.iter().find(|known| known.name == column));
             let kinds = known.map_or(vec![Kind::Integer, Kind::Real, Kind::Text], |known| vec![known.kind]);

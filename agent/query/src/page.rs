@@ -79,7 +79,9 @@ impl PageWriter {
 /// The cells of a page, row by row. None: it is not valid.
 pub(crate) fn cells(page: &Page, kinds: &[Kind]) -> Option<Vec<i64>> {
     let mut cells: Vec<i64> = Vec::new();
-    let (mut number, mut shift, mut place) = (0u64, 0u32, 0);
+    let mut number = 0u64;
+    let mut shift = 0u32;
+    let mut place = 0;
     for byte in BASE64_STANDARD.decode(&page.cells).ok()? {
         number |= u64::from(byte & 0x7f).checked_shl(shift)?;
         shift += 7;
@@ -93,7 +95,9 @@ pub(crate) fn cells(page: &Page, kinds: &[Kind]) -> Option<Vec<i64>> {
             return None;
         }
         cells.push(cell);
-        (number, shift, place) = (0, 0, if place + 1 == kinds.len() { 0 } else { place + 1 });
+        number = 0;
+        shift = 0;
+        place = if place + 1 == kinds.len() { 0 } else { place + 1 };
     }
     (shift == 0 && place == 0).then_some(cells)
 }

@@ -78,7 +78,8 @@ impl Rows {
 
     /// Of rows with the same id, keeps the one with the highest cell at a place.
     pub(crate) fn keep_newest(&mut self, place: usize) {
-        let (mut order, width) = (self.sorted(&[(0, false), (place, true)]), self.kinds.len());
+        let mut order = self.sorted(&[(0, false), (place, true)]);
+        let width = self.kinds.len();
         order.dedup_by_key(|row| self.cell(*row as usize, 0));
         self.cells =
             order.iter().flat_map(|row| &self.cells[*row as usize * width..][..width]).copied().collect();

@@ -229,7 +229,8 @@ fn all_but_one_select_is_refused() {
 
 #[test]
 fn a_page_keeps_its_values_and_a_damaged_one_is_refused() {
-    let (kinds, numbers) = ([Kind::Integer, Kind::Text], [0, 1, -1, i64::MAX, -i64::MAX, 300]);
+    let kinds = [Kind::Integer, Kind::Text];
+    let numbers = [0, 1, -1, i64::MAX, -i64::MAX, 300];
     let mut writer = PageWriter::new(&kinds);
     for number in numbers {
         let values = [Sql::Integer(number), Sql::Text((number % 2 == 0).to_string())];
@@ -284,7 +285,8 @@ fn the_book_has_the_tables_and_examples() {
     );
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/sql.md");
     let page = fs::read_to_string(path).unwrap();
-    let (start, end) = (page.find("## Tables\n").unwrap(), page.find("\n## Daily sums").unwrap());
+    let start = page.find("## Tables\n").unwrap();
+    let end = page.find("\n## Daily sums").unwrap();
     match env::var_os("UPDATE") {
         Some(_) => fs::write(path, format!("{}{text}{}", &page[..start], &page[end..])).unwrap(),
         None => assert_eq!(&page[start..end], text),

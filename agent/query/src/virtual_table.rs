@@ -100,7 +100,8 @@ impl Plan {
         for (number, (&(place, comparison), value)) in self.arguments.iter().zip(values.iter()).enumerate() {
             let condition = match (table.columns[self.columns[place - 1]].kind, comparison, value) {
                 (_, Comparison::Among, _) => {
-                    let (mut list, mut texts) = (values.in_values(number)?, Vec::new());
+                    let mut list = values.in_values(number)?;
+                    let mut texts = Vec::new();
                     while texts.len() <= MAX_TEXTS
                         && let Some(value) = list.next()?
                     {
@@ -127,7 +128,8 @@ impl Plan {
         rows: &Rows,
         conditions: impl Iterator<Item = &'a (usize, Condition)>,
     ) -> Option<Vec<Bound>> {
-        let (mut bounds, mut range) = (Vec::new(), None::<Bound>);
+        let mut bounds = Vec::new();
+        let mut range = None::<Bound>;
         for (place, condition) in conditions {
             match *condition {
                 Condition::OneOf(ref texts) => {
@@ -190,7 +192,8 @@ impl VirtualTable {
         let name = |column: &usize| self.table.columns[*column].name.to_owned();
         let conditions = conditions.iter().map(|(place, it)| (name(&plan.columns[place - 1]), it.clone()));
         let columns: Vec<String> = plan.columns.iter().map(name).collect();
-        let (number, kinds) = (SCANS.fetch_add(1, Relaxed), self.table.kinds(&columns));
+        let number = SCANS.fetch_add(1, Relaxed);
+        let kinds = self.table.kinds(&columns);
         let scan = Scan { table: self.table.name.into(), columns, conditions: conditions.collect() };
         self.agent.send(FromChild::Open(number, scan));
         Pages { agent: self.agent.clone(), number, kinds, has_unique_ids: self.table.newest_by.is_some() }
@@ -290,7 +293,9 @@ unsafe impl VTab for VirtualTable {
     }
 
     fn open<'a>(&'a self) -> Result<Cursor<'a>> {
-        let (base, plan, rows) = (sqlite3_vtab_cursor::default(), Rc::default(), Rc::default());
+        let base = sqlite3_vtab_cursor::default();
+        let plan = Rc::default();
+        let rows = Rc::default();
         Ok(Cursor { base, table: self, plan, rows, order: None, left: 0..0, pages: None })
     }
 }
@@ -358,8 +363,11 @@ unsafe impl VTabCursor for Cursor<'_> {
     fn filter(&mut self, plan: c_int, _: Option<&CStr>, values: &Filters<'_>) -> Result<()> {
         let plan = self.table.plans.borrow().get(plan as usize).cloned();
         let plan = plan.ok_or_else(|| failure("SQLite uses a plan that it was not given"))?;
-        (self.plan, self.rows) = (plan.clone(), Rc::default());
-        (self.order, self.left, self.pages) = (None, 0..0, None);
+        self.plan = plan.clone();
+        self.rows = Rc::default();
+        self.order = None;
+        self.left = 0..0;
+        self.pages = None;
         let Some(wanted) = plan.conditions(self.table.table, values)? else { return Ok(()) };
         let mut state = plan.state.borrow_mut();
         if state.common.is_some() || !plan.order.is_empty() || self.table.table.newest_by.is_some() {

@@ -131,12 +131,17 @@ impl Cell {
 
     pub(crate) async fn start(&mut self, id: NodeId) {
         self.starts += 1;
-        let (group, config, disk) = (self.starts, self.config.clone(), self.nodes[&id].disk.clone());
-        let (view, responses) = (Arc::<LedgerView>::default(), ResponseTracker::default());
+        let group = self.starts;
+        let config = self.config.clone();
+        let disk = self.nodes[&id].disk.clone();
+        let view = Arc::<LedgerView>::default();
+        let responses = ResponseTracker::default();
         let transport =
             RaftTransport(track_responses(self.net.send_rpc(id), responses.clone(), || now() / 1_000_000));
         let node = self.nodes.get_mut(&id).unwrap();
-        (node.view, node.responses, node.checked) = (view.clone(), responses, 0);
+        node.view = view.clone();
+        node.responses = responses;
+        node.checked = 0;
         let (started, start) = oneshot::channel();
         spawn_in(group, async move {
             let machine = StateMachine::open(disk, view).unwrap();

@@ -165,7 +165,8 @@ async fn scenario() -> Outcome {
 
 #[test]
 fn nothing_acknowledged_is_lost_and_the_ledger_comes_back() {
-    let (seeds, all) = (seeds(50), Mutex::new(Outcome::default()));
+    let seeds = seeds(50);
+    let all = Mutex::new(Outcome::default());
     let count = seeds.clone().count();
     run_seeds(seeds, |seed| {
         let (outcome, _) = run(seed, scenario());
@@ -190,7 +191,8 @@ fn nothing_acknowledged_is_lost_and_the_ledger_comes_back() {
 fn the_same_seed_is_the_same_run() {
     let mut hashes = BTreeSet::new();
     for seed in 0..10 {
-        let (first, again) = (run(seed, scenario()), run(seed, scenario()));
+        let first = run(seed, scenario());
+        let again = run(seed, scenario());
         assert_eq!(first, again, "seed {seed}");
         hashes.insert(first.1);
     }

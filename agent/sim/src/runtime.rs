@@ -258,7 +258,8 @@ impl Ord for TimerRef {
 pub(crate) struct Sleep(Arc<Timer>);
 
 pub(crate) fn sleep_until(deadline: u64) -> Sleep {
-    let (world, timer) = (world(), Arc::new(Timer::default()));
+    let world = world();
+    let timer = Arc::new(Timer::default());
     let entry = (deadline, world.next_id(), TimerRef(timer.clone()));
     world.timers.borrow_mut().push(Reverse(entry));
     Sleep(timer)

@@ -17,7 +17,8 @@ pub(super) fn run_seeds(
     seeds: Range<u64>,
     run: impl Fn(u64) -> Result<(), String> + Sync,
 ) -> Option<(u64, String)> {
-    let (next, failed) = (Mutex::new(seeds), Mutex::new(None));
+    let next = Mutex::new(seeds);
+    let failed = Mutex::new(None);
     let threads = std::thread::available_parallelism().unwrap().get();
     std::thread::scope(|scope| {
         for _ in 0..threads {

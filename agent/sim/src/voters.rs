@@ -88,7 +88,9 @@ async fn manage_voters(
             let enough = if reached { CHECKS_UNTIL_ALIVE } else { CHECKS_UNTIL_DEAD };
             // Sometimes a wrong result.
             if *mismatch_count >= enough || (node != id && known.alive && chance(2)) {
-                (known.alive, known.since_ms, *mismatch_count) = (!known.alive, now_ms, 0);
+                known.alive = !known.alive;
+                known.since_ms = now_ms;
+                *mismatch_count = 0;
             }
         }
         let current = voter_set(&raft.metrics().borrow());
@@ -158,7 +160,8 @@ impl Scenario {
         for id in self.cell.live() {
             let (Some(group), Some(raft)) = (self.cell.group(id), self.cell.raft(id)) else { continue };
             if self.managed.insert(id, group) != Some(group) {
-                let (eyes, roster) = ((self.cell.net.clone(), self.cell.responses(id)), self.roster.clone());
+                let eyes = (self.cell.net.clone(), self.cell.responses(id));
+                let roster = self.roster.clone();
                 spawn_in(group, manage_voters(raft, id, eyes, roster, self.steps.clone()));
             }
         }
@@ -229,7 +232,8 @@ impl Scenario {
 
     /// Waits for the right voters, and commits an entry.
     async fn wait_until_settled(&mut self, stopped: &BTreeSet<NodeId>) {
-        let (start, limit) = (now(), now() + SETTLE_TIMEOUT_SECONDS * 1_000_000_000);
+        let start = now();
+        let limit = now() + SETTLE_TIMEOUT_SECONDS * 1_000_000_000;
         while !self.is_settled() {
             if now() >= limit {
                 let leader = self.cell.leader().and_then(|id| self.cell.raft(id));
@@ -402,7 +406,8 @@ async fn finish(mut scenario: Scenario, crashes: usize) -> Outcome {
 
 #[test]
 fn voters_follow_the_nodes_and_nothing_is_lost() {
-    let (seeds, all) = (seeds(10), Mutex::new(Outcome::default()));
+    let seeds = seeds(10);
+    let all = Mutex::new(Outcome::default());
     let count = seeds.clone().count();
     run_seeds(seeds, |seed| {
         let (outcome, _) = run(seed, scenario());

@@ -123,7 +123,8 @@ fn run_seeds(seeds: Range<u64>, all: &Mutex<Outcome>, without: Option<Rule>) -> 
 
 #[test]
 fn whole_cell() {
-    let (seeds, all) = (seeds(500), Mutex::default());
+    let seeds = seeds(500);
+    let all = Mutex::default();
     let count = seeds.clone().count();
     if let Some((seed, text)) = run_seeds(seeds, &all, rule_from_environment()) {
         panic!("{text}\nplay it alone: {}", replay_command(seed, rule_from_environment()));
@@ -175,10 +176,8 @@ fn whole_cell() {
 #[test]
 fn the_same_seed_is_the_same_story() {
     for seed in 0..3 {
-        let (first, again) = (
-            run(seed, scenario(seed, TraceMode::Keep, None)),
-            run(seed, scenario(seed, TraceMode::Keep, None)),
-        );
+        let first = run(seed, scenario(seed, TraceMode::Keep, None));
+        let again = run(seed, scenario(seed, TraceMode::Keep, None));
         assert_eq!(first.1, again.1, "seed {seed}");
         assert_eq!(first, again, "seed {seed}");
     }

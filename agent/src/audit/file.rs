@@ -73,7 +73,8 @@ impl AuditFile {
         let write = self.0.begin_write()?;
         {
             let age = write.open_table(AGE)?.get(())?.map_or(0, |age| age.value());
-            let (mut table, mut positions) = (write.open_table(ENTRIES)?, write.open_table(POSITIONS)?);
+            let mut table = write.open_table(ENTRIES)?;
+            let mut positions = write.open_table(POSITIONS)?;
             for entry in entries {
                 if positions.get(entry.node_id.0)?.is_none_or(|last| last.value() < entry.seq) {
                     let json = serde_json::to_vec(entry).map_err(|error| Error::Io(error.into()))?;
@@ -93,7 +94,8 @@ impl AuditFile {
         most: usize,
     ) -> Result<Vec<AuditEntry>, Error> {
         let table = self.0.begin_read()?.open_table(ENTRIES)?;
-        let (since, mut found) = (rfc3339(since_ms), Vec::new());
+        let since = rfc3339(since_ms);
+        let mut found = Vec::new();
         for node in self.positions()?.into_keys() {
             for row in table.range(keys(node, after))? {
                 found.extend(Some(parse(row?.1.value().1)?).filter(|entry| entry.time >= since));
@@ -136,7 +138,8 @@ impl AuditFile {
     pub(super) fn age(&self, minutes: u64) -> Result<(), Error> {
         let write = self.0.begin_write()?;
         {
-            let (mut ages, mut table) = (write.open_table(AGE)?, write.open_table(ENTRIES)?);
+            let mut ages = write.open_table(AGE)?;
+            let mut table = write.open_table(ENTRIES)?;
             // An entry may have been stored at the end of these minutes, so they count only from the next call.
             let age = ages.get(())?.map_or(0, |age| age.value());
             ages.insert((), age + minutes)?;

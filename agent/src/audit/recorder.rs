@@ -86,11 +86,13 @@ impl Recorder {
         let mut key = (outcome, login, verb, clean(arguments, MAX_ARGUMENT_BYTES));
         let repeated = self.repeated.entry(account.clone()).or_default();
         if is_refusal && repeated.len() >= MAX_DIFFERENT_REFUSALS && !repeated.contains_key(&key) {
-            (key, detail) = ((outcome, None, "other", "requests".into()), String::new());
+            key = (outcome, None, "other", "requests".into());
+            detail = String::new();
             user.clone_from(&account);
         }
         let entry = if let Some((entry, reported)) = repeated.get_mut(&key) {
-            (entry.count, entry.time) = (entry.count + 1, rfc3339(now.wall_ms));
+            entry.count = entry.count + 1;
+            entry.time = rfc3339(now.wall_ms);
             if entry.count < 10 * *reported {
                 return;
             }

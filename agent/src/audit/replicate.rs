@@ -43,7 +43,8 @@ pub(super) fn can_wait(entry: &AuditEntry) -> bool {
 /// Runs as long as the agent.
 pub(crate) async fn replicate(audit: Audit, cell: Cell) {
     let mut written = audit.0.written.subscribe();
-    let (mut known, mut complete) = (Vec::new(), Vec::new());
+    let mut known = Vec::new();
+    let mut complete = Vec::new();
     loop {
         let mut has_waited = false;
         tokio::select! {

@@ -63,7 +63,8 @@ pub(super) fn assemble(config: &Config, opened: &mut Opened) -> Result<Agent, Ag
     info.labels.extend(https.as_ref().map(|site| (placement::node::HTTPS.to_owned(), site.address.clone())));
     warnings.extend(machine::capacity_warnings(&info.capacity, &config.capacity));
     let registries = Registries::open(config.registries.clone(), &dir.join("registries.json"))?;
-    let (content, timing) = (content.clone(), Timing::default());
+    let content = content.clone();
+    let timing = Timing::default();
     let images = Images::new(content, node.clone(), journal.clone(), cell.clone(), registries, timing);
     let who = IdentityHandle::new(dir, identity.clone())?;
     let files = TaskFiles::new(cell.clone(), who.clone(), journal.clone(), &info);
@@ -74,7 +75,8 @@ pub(super) fn assemble(config: &Config, opened: &mut Opened) -> Result<Agent, Ag
     info.failures = take(&mut opened.state.failures);
 
     let runner = Runner::new(containers.clone(), opened.node.clone());
-    let (epoch, found) = (opened.state.epoch, runner.scan()?);
+    let epoch = opened.state.epoch;
+    let found = runner.scan()?;
     let (core, first) = restore_core(config, opened, info.clone(), found);
     let Opened { dir, identity, store, node, addr, cell, journal, warnings, .. } = opened;
     let (placer, placer_handle) = PlacerLoop::new(cell.clone(), node.clone(), journal.clone());
@@ -110,7 +112,8 @@ pub(super) fn assemble(config: &Config, opened: &mut Opened) -> Result<Agent, Ag
     });
     let (withdraw, withdrawals) = unbounded_channel();
     let node = NodeLoop::new(core, store.clone(), runner, journal.clone(), publish, withdraw);
-    let (cell, warnings) = (identity.cell_name.clone(), take(warnings));
+    let cell = identity.cell_name.clone();
+    let warnings = take(warnings);
     let report = Ready { node: info, cell, socket: config.socket.clone(), warnings };
     Ok(Agent { https_port, node, withdrawals, first, placer, services, report })
 }

@@ -75,7 +75,8 @@ impl EpochFile {
     }
 
     pub(super) fn remember(&self, epoch: u64) -> Result<(), AgentError> {
-        let (new, path) = (self.0.with_extension("new"), self.0.clone());
+        let new = self.0.with_extension("new");
+        let path = self.0.clone();
         let write = || fs::write(&new, format!("{epoch}\n")).and_then(|()| fs::rename(&new, &path));
         write().map_err(|source: io::Error| AgentError::Io { what: "write", path: path.clone(), source })
     }

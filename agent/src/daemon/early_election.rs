@@ -57,7 +57,8 @@ fn leader_of(role: Role) -> Option<NodeId> {
 /// This node's position among the live voters that could follow the leader. None: it is no candidate. Lower ids come first,
 /// since within a term openraft lets a higher id outvote a lower one.
 fn turn(cell: &Cell, leader: NodeId) -> Option<u64> {
-    let (voters, mut alive) = (cell.ledger.voters(), cell.peers.alive());
+    let voters = cell.ledger.voters();
+    let mut alive = cell.peers.alive();
     alive.remove(&leader);
     let leaving = cell.state().roster.get(&cell.me()).is_some_and(|member| member.leaving);
     let position = voters.intersection(&alive).position(|voter| *voter == cell.me())?;

@@ -85,7 +85,9 @@ impl Running {
     pub(super) async fn end(self, end: End) -> Result<(), AgentError> {
         let Running { dir, record: _locked, discovery: service_discovery, driver, services, dev, .. } = self;
         let Services { node, cell, journal, containers, .. } = &*services;
-        let (me, store, ledger) = (cell.me(), &containers.store, &cell.ledger);
+        let me = cell.me();
+        let store = &containers.store;
+        let ledger = &cell.ledger;
         let is_shutting_down = timeout(USAGE_WRITE_TIMEOUT, node.read(|core| core.is_shutting_down())).await;
         end.record(journal, is_shutting_down == Ok(Some(true)));
         let _ = timeout(USAGE_WRITE_TIMEOUT, measure::learned::keep_now(node, store)).await;
@@ -100,7 +102,8 @@ impl Running {
         }
         if !stays || containers.tree.list().is_empty() {
             service_discovery.abort();
-            let (containers, data) = (containers.clone(), dir.path().to_path_buf());
+            let containers = containers.clone();
+            let data = dir.path().to_path_buf();
             let cleared = spawn_blocking(move || {
                 discovery::clear(&containers.networks, &data);
                 record::remove(me);

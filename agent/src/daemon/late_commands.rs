@@ -37,7 +37,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_success_is_forgotten_only_when_the_copy_has_it() {
-        let ((sender, mut told), applied) = (unbounded_channel(), watch::Sender::new(4));
+        let (sender, mut told) = unbounded_channel();
+        let applied = watch::Sender::new(4);
         let forget = PlacerCommand::Forget { key: TaskKey { uid: Uid::default(), index: 0 } };
         let session = wire::SessionId { placer: 1, agent: 2 };
         let message = ToAgent { needs_entry: 6, ..ToAgent::new(session, forget.clone()) };

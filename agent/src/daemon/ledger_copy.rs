@@ -56,7 +56,8 @@ pub(super) async fn keep(cell: Cell, copy: LedgerCopy, node: NodeHandle) {
     let sources = watch::Sender::new(CopySources::default());
     let voters = || sources.borrow().voters() | &cell.ledger.voters();
     let leave_report = |mut voters: BTreeSet<NodeId>| {
-        let (is_large, placer) = (is_large(&cell.state()), cell.placer());
+        let is_large = is_large(&cell.state());
+        let placer = cell.placer();
         voters.retain(|voter| is_large && Some(*voter) != placer);
         let read = node.read(|core| standby_report(core.node_info().clone(), core.reports()));
         cell.own_report.refresh(&cell.peers, voters, read)
@@ -68,7 +69,8 @@ pub(super) async fn keep(cell: Cell, copy: LedgerCopy, node: NodeHandle) {
 }
 
 async fn pull_all(cell: &Cell, copy: LedgerCopy, sources: &watch::Sender<CopySources>) {
-    let (copy, mut failed) = (Arc::new(Mutex::new(copy)), false);
+    let copy = Arc::new(Mutex::new(copy));
+    let mut failed = false;
     let mut role = cell.ledger.role();
     while role.wait_for(|role| !role.is_leader()).await.is_ok() {
         let Some((from, wait)) = whom(cell, sources) else {
@@ -89,7 +91,8 @@ async fn pull_all(cell: &Cell, copy: LedgerCopy, sources: &watch::Sender<CopySou
             continue;
         }
         failed = false;
-        let (has, members) = (cell.state().applied, cell.state().roster.len());
+        let has = cell.state().applied;
+        let members = cell.state().roster.len();
         if wait.is_zero() {
             while_raft_delivers(cell).await;
         } else if cell.peers.is_worker_here() {
@@ -170,8 +173,9 @@ async fn pull(
 }
 
 /// Waits until the ledger has an entry after `after`, at most `wait_ms`. It does not wait for another generation.
-async fn await_entry(cell: &Cell, (generation, after): (CellGeneration, u64), wait_ms: u64) {
-    let (begun, mut applied) = (Instant::now(), cell.ledger.applied_index());
+async fn await_entry(cell: &Cell, generation: CellGeneration, after: u64, wait_ms: u64) {
+    let begun = Instant::now();
+    let mut applied = cell.ledger.applied_index();
     let wait = Duration::from_millis(wait_ms).min(MAX_WAIT);
     let is_same = || cell.state().cell_generation() == generation;
     if wait > Duration::ZERO && is_same() && *applied.borrow() <= after {
@@ -185,8 +189,7 @@ async fn await_entry(cell: &Cell, (generation, after): (CellGeneration, u64), wa
     }
     if wait > Duration::ZERO && is_large(&cell.state()) {
         let members = cell.state().roster.len();
-        let delay =
-            fail_over_delay(members, cell.activation_age(), (wait, begun.elapsed()), session::fresh());
+        let delay = fail_over_delay(members, cell.activation_age(), wait, begun.elapsed(), session::fresh());
         if !delay.is_zero() {
             sleep(delay).await;
         }
@@ -202,10 +205,11 @@ pub(super) async fn answer_part(
     mut stream: Stream,
     cell: &Cell,
     from: NodeId,
-    (generation, after): (CellGeneration, u64),
+    generation: CellGeneration,
+    after: u64,
     wait_ms: u64,
 ) {
-    await_entry(cell, (generation, after), wait_ms).await;
+    await_entry(cell, generation, after, wait_ms).await;
     let ledger = cell.state();
     let sent = if ledger.cell_generation() != generation {
         stream.write(&other_generation()).await
@@ -229,7 +233,7 @@ pub async fn answer(
     wait_ms: u64,
     level: u32,
 ) {
-    await_entry(cell, (generation, after), wait_ms).await;
+    await_entry(cell, generation, after, wait_ms).await;
     let sent = match cell.ledger.updates_since(after) {
         _ if cell.state().cell_generation() != generation => stream.write(&other_generation()).await,
 

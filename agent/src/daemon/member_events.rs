@@ -60,7 +60,8 @@ pub(super) async fn note(
         match event {
             MembershipEvent::Up(peer) => {
                 cell.peers.remember(peer.id, peer.addr);
-                let (cell, journal) = (cell.clone(), journal.clone());
+                let cell = cell.clone();
+                let journal = journal.clone();
                 tokio::spawn(async move {
                     let name = name_soon(&cell, peer.id).await;
                     journal.add(of_node("node_alive", &name, format!("{name} is here, at {}", peer.addr)));
@@ -113,7 +114,8 @@ pub(super) async fn follow(cell: Cell, held: IdentityHandle, node: NodeHandle, j
         let state = cell.state();
         if state.removed != cut_off {
             cut_off.clone_from(&state.removed);
-            let (transport, removed) = (cell.peers.transport().clone(), proven(&state, &held));
+            let transport = cell.peers.transport().clone();
+            let removed = proven(&state, &held);
             tokio::spawn(async move {
                 sleep(DISCONNECT_DELAY).await;
                 transport.revoke(removed);
@@ -155,7 +157,8 @@ pub(super) async fn keep(cell: Cell, path: PathBuf) {
         if next == written {
             continue;
         }
-        let (path, addrs) = (path.clone(), next.clone());
+        let path = path.clone();
+        let addrs = next.clone();
         match spawn_blocking(move || dir::write_json(&path, &addrs)).await {
             Ok(Ok(())) => {
                 locked(&cell.stored_addresses).clone_from(&next);

@@ -62,7 +62,10 @@ impl NodeLoop {
         withdrawals: UnboundedSender<Withdrawal>,
     ) -> NodeLoop {
         let tasks = watch::Sender::new(Arc::new(core.eviction_snapshot()));
-        let (out, session, wake, unpublished) = (None, None, None, 0);
+        let out = None;
+        let session = None;
+        let wake = None;
+        let unpublished = 0;
         NodeLoop {
             core,
             store,

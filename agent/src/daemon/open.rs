@@ -233,7 +233,8 @@ fn clock_warning(last_ms: u64, now_ms: u64) -> Option<String> {
 /// The identity of this node: the one in the data directory, else one in the cell to join, else one in a new
 /// cell.
 pub(super) async fn enter(config: &Config, dir: &DataDir) -> Result<Identity, AgentError> {
-    let (name, cell) = (config.name.as_deref(), config.cell.as_deref());
+    let name = config.name.as_deref();
+    let cell = config.cell.as_deref();
     if config.join.is_empty() || Identity::read(dir)?.is_some() {
         return Ok(Identity::open(dir, name, cell)?);
     }

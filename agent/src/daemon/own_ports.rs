@@ -41,7 +41,8 @@ fn sockets_on(protocol: &str, port: u16) -> BTreeSet<PathBuf> {
     let port = format!(":{port:04X}");
     let socket = |line: &str| {
         let fields: Vec<&str> = line.split_ascii_whitespace().collect();
-        let (local, inode) = (fields.get(1)?, fields.get(9)?);
+        let local = fields.get(1)?;
+        let inode = fields.get(9)?;
         local.ends_with(&port).then(|| PathBuf::from(format!("socket:[{inode}]")))
     };
     (table("") + &table("6")).lines().filter_map(socket).collect()

@@ -197,7 +197,8 @@ impl PlacerLoop {
     }
 
     async fn new_entries(&mut self) {
-        let (begun, ledger) = (Instant::now(), self.cell.state());
+        let begun = Instant::now();
+        let ledger = self.cell.state();
         let has_new_roster = !ledger.roster.changes_since(&self.roster).is_empty();
         self.event(PlacerEvent::Ledger(ledger)).await;
         if has_new_roster {
@@ -208,7 +209,8 @@ impl PlacerLoop {
 
     /// Reports that arrive together get one plan. Reads see its result.
     async fn messages(&mut self, messages: Vec<PlacerMsg>) {
-        let (mut events, mut reads) = (Vec::new(), Vec::new());
+        let mut events = Vec::new();
+        let mut reads = Vec::new();
         for message in messages {
             match message {
                 PlacerMsg::Read(read) => reads.push(read),
@@ -289,7 +291,9 @@ impl PlacerLoop {
     /// Commits this node's activation. When `propose` returns, the index of the activation is in the ledger's
     /// state.
     fn activate(&self) {
-        let (cell, journal, tell) = (self.cell.clone(), self.journal.clone(), self.tell.clone());
+        let cell = self.cell.clone();
+        let journal = self.journal.clone();
+        let tell = self.tell.clone();
         tokio::spawn(async move {
             let done = match cell.propose(Command::Activate { node: cell.me() }).await {
                 Ok(Answer::Done { .. }) => true,
@@ -308,7 +312,8 @@ impl PlacerLoop {
 
     /// Updates the liveness of the roster's nodes, and passes changes to the core.
     async fn update_liveness(&mut self) {
-        let (ledger, alive) = (self.cell.state(), self.cell.peers.alive());
+        let ledger = self.cell.state();
+        let alive = self.cell.peers.alive();
         let events = self.liveness.update(ledger.roster.keys().copied(), &alive, clock::now().mono_ms);
         self.unreached.extend(ledger.roster.changes_since(&self.roster).into_iter().map(|(node, ..)| node));
         self.roster = ledger.roster.clone();

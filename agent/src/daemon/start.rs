@@ -45,7 +45,8 @@ impl Agent {
             journal.warn(format!("cannot record in /run where this node's data is: {error}; if the directory is deleted while the agent is down, its packet rules stay"));
         });
         let tasks = node_loop.snapshots();
-        let (addr, range) = (services.addr, config.service_range);
+        let addr = services.addr;
+        let range = config.service_range;
         let settings = discovery::Settings { dir: dir.path().to_path_buf(), addr, range };
         let discovery = Discovery::new(containers.clone(), node.clone(), journal.clone(), settings);
         let discovery = supervisor
@@ -90,7 +91,8 @@ impl Agent {
             removed::begin(identity, node, journal);
         }
         report.warnings.iter().for_each(|warning| journal.warn(warning.clone()));
-        let (discovery, requests) = (discovery.abort_handle(), requests.abort_handle());
+        let discovery = discovery.abort_handle();
+        let requests = requests.abort_handle();
         (Running { dir, record: record.ok(), discovery, requests, driver, services, dev: config.dev }, report)
     }
 }
@@ -134,7 +136,8 @@ fn start_upgrades_and_recovery(supervisor: &Supervisor, services: &Arc<Services>
 /// Starts the parts that manage the cell: voters, elections, the roster, certificates and the audit log.
 fn start_cell(supervisor: &Supervisor, services: &Services, ends: UnboundedSender<End>) {
     let Services { node, placer, cell, journal, identity, .. } = services;
-    let (cell, identity) = (|| cell.clone(), || identity.clone());
+    let cell = || cell.clone();
+    let identity = || identity.clone();
     let survey = level::Survey::new(services.upgrades.known_since.clone());
     supervisor.spawn("voters", voters::run(cell(), placer.clone(), identity(), journal.clone(), survey));
     supervisor.spawn("audit log", services.audit.clone().keep(journal.clone()));
@@ -148,7 +151,9 @@ fn start_cell(supervisor: &Supervisor, services: &Services, ends: UnboundedSende
     supervisor.spawn("rotation steps", rotation::lead::run(cell(), identity(), journal.clone()));
     supervisor.spawn("missed rotation", rotation::warn_if_missed(cell()));
     supervisor.spawn("roster", member_events::follow(cell(), identity(), node.clone(), journal.clone()));
-    let (held, node, log) = (identity(), node.clone(), journal.clone());
+    let held = identity();
+    let node = node.clone();
+    let log = journal.clone();
     let learn = move |proof: &str| removed::learn(&held, &node, &log, proof);
     supervisor.spawn("certificates", certificates::keep(cell(), identity(), learn));
     supervisor.spawn("role", role::follow(cell(), identity(), journal.clone(), ends));
@@ -157,12 +162,14 @@ fn start_cell(supervisor: &Supervisor, services: &Services, ends: UnboundedSende
 /// Starts the parts that copy, report and delete images and volumes.
 fn start_storage(supervisor: &Supervisor, services: &Services, config: &Config) {
     let Services { node, cell, journal, containers, storage, .. } = services;
-    let (images, volumes) = (|| storage.images.clone(), || storage.volumes.clone());
+    let images = || storage.images.clone();
+    let volumes = || storage.volumes.clone();
     let bundles = || containers.bundles.clone();
     if !cell.peers.is_worker_here() {
         supervisor.spawn("image copies", images::maintain_replicas(images()));
     }
-    let (logs, retained) = (storage.logs.clone(), storage.retained.clone());
+    let logs = storage.logs.clone();
+    let retained = storage.retained.clone();
     supervisor.spawn("image pruning", images::collect_garbage(images(), config.collect, logs, retained));
     supervisor.spawn("image reports", images::report(images(), node.clone()));
     supervisor.spawn("volume reports", volumes::report(volumes(), node.clone()));
@@ -182,17 +189,22 @@ fn start_storage(supervisor: &Supervisor, services: &Services, config: &Config) 
 /// Starts the parts that enforce the limits of tasks, and that evict tasks when the node runs short.
 fn start_evictors(supervisor: &Supervisor, services: &Services, tasks: Snapshots, config: &Config) {
     let Services { node, journal, containers, .. } = services;
-    let (node, journal, tree) = (|| node.clone(), || journal.clone(), || containers.tree.clone());
-    let (data, limit) = (config.data.clone(), config.capacity.clone());
+    let node = || node.clone();
+    let journal = || journal.clone();
+    let tree = || containers.tree.clone();
+    let data = config.data.clone();
+    let limit = config.capacity.clone();
     let parts = Parts { tree: tree(), tasks: tasks.clone(), node: node(), journal: journal(), data, limit };
     eviction::memory::start(parts);
-    let (history, examined) = (services.journal.history().clone(), services.examined.clone());
+    let history = services.journal.history().clone();
+    let examined = services.examined.clone();
     let examine = move || drop(examined.send_replace(None));
     supervisor.spawn(
         "disk evictor",
         eviction::disk::run(containers.clone(), tasks.clone(), node(), history, examine),
     );
-    let (gated, address_of) = (tasks.clone(), containers.addresses());
+    let gated = tasks.clone();
+    let address_of = containers.addresses();
     let signals = Signals { tree: tree(), tasks, address_of, node: node(), journal: journal() };
     supervisor.spawn("signals", signals.run());
     supervisor.spawn("gates", gates::run(gated, containers.addresses(), node()));

@@ -39,7 +39,7 @@ pub(super) async fn serve(mut arrived: mpsc::Receiver<Event>, services: Arc<Serv
             Event::Request { from, key, stream } => {
                 tokio::spawn(async move {
                     let name = from.0.clone();
-                    if let Err(error) = server::remote(stream, (from, key), &services).await {
+                    if let Err(error) = server::remote(stream, from, key, &services).await {
                         // The client has disconnected, so it cannot receive the error.
                         tracing::debug!("a request of {name}: {error}");
                     }
@@ -53,7 +53,8 @@ pub(super) async fn serve(mut arrived: mpsc::Receiver<Event>, services: Arc<Serv
             }
             Event::Joining { from, stream, binding } => {
                 tokio::spawn(async move {
-                    let (cell, held) = (&services.cell, &services.identity);
+                    let cell = &services.cell;
+                    let held = &services.identity;
                     let record =
                         |wanted: &_, answer: &_| server::record_join(&services.audit, from, wanted, answer);
                     if let Err(error) = join::handle_join(cell, held, stream, binding, record).await {
@@ -114,7 +115,8 @@ async fn placed(from: NodeId, stream: Stream, services: &Services) {
             services.node.session(AgentEnd::Hello { hello, fresh, out });
         }
         AgentEnd::Order(message) if message.needs_entry > 0 => {
-            let (node, applied) = (services.node.clone(), services.cell.ledger.applied_index());
+            let node = services.node.clone();
+            let applied = services.cell.ledger.applied_index();
             late_commands::deliver(message, applied, move |message| node.session(AgentEnd::Order(message)));
         }
         other => services.node.session(other),
@@ -139,11 +141,12 @@ async fn asked(from: NodeId, mut stream: Stream, services: &Services) {
 
 async fn dispatch(from: NodeId, request: PeerRequest, stream: Stream, services: &Services) {
     let Services { cell, identity, upgrades, .. } = services;
-    let (images, history) = (&services.storage.images, services.journal.history());
+    let images = &services.storage.images;
+    let history = services.journal.history();
     let answer = match request {
         // These write to the stream themselves.
         PeerRequest::Worker(WorkerRequest::PullPart { after, wait_ms, generation }) => {
-            return ledger_copy::answer_part(stream, cell, from, (generation, after), wait_ms).await;
+            return ledger_copy::answer_part(stream, cell, from, generation, after, wait_ms).await;
         }
         PeerRequest::PullLedger { after, wait_ms, level, generation, changed_ms } => {
             services.recovery.saw(cell, from, generation);

@@ -48,7 +48,8 @@ pub(super) async fn run(
     let mut company = NodeLiveness::default();
     // The node without a vote that has got the authority, and when to send it again.
     let mut entrusted: Option<(NodeId, Instant)> = None;
-    let (mut role, mut applied) = (cell.ledger.role(), cell.ledger.applied_index());
+    let mut role = cell.ledger.role();
+    let mut applied = cell.ledger.applied_index();
     loop {
         if role.wait_for(|role| role.is_leader()).await.is_err() {
             return;
@@ -56,11 +57,13 @@ pub(super) async fn run(
         applied.mark_unchanged();
         let now = clock::now().mono_ms;
         let about = placer.nodes().await;
-        let (ledger, alive) = (cell.state(), cell.peers.alive());
+        let ledger = cell.state();
+        let alive = cell.peers.alive();
         let _ = company.update(ledger.full_nodes().map(|(node, _)| *node), &alive, now);
         let drained = |id| ledger.roster.get(&id).is_some_and(|member| member.draining);
         let leaving = |id| ledger.roster.get(&id).is_some_and(|member| member.leaving);
-        let (rack, silent) = (|node| rack(&ledger, &about, node), |node| cell.ledger.unresponsive(node));
+        let rack = |node| rack(&ledger, &about, node);
+        let silent = |node| cell.ledger.unresponsive(node);
         let mut nodes = company.voter_candidates(rack, drained, leaving, silent);
         nodes.iter_mut().for_each(|(id, node)| node.lost_ledger = cell.ledger.has_lost_ledger(*id));
         let levels = about.iter().map(|(id, node)| (*id, node.ledger_level)).collect();
@@ -98,7 +101,8 @@ pub(super) async fn run(
 /// receive would otherwise depose every leader. Shortly after a start, no other node is seen yet, and there
 /// is no leader.
 pub(super) async fn stand(cell: Cell) {
-    let (mut members, mut applied) = (cell.peers.watch(), cell.ledger.applied_index());
+    let mut members = cell.peers.watch();
+    let mut applied = cell.ledger.applied_index();
     loop {
         members.mark_unchanged();
         applied.mark_unchanged();

@@ -105,7 +105,8 @@ mod tests {
     #[test]
     fn another_users_directory_is_taken_over_but_not_what_he_put_there() {
         let temp = tempfile::tempdir().unwrap();
-        let (dir, precious) = (temp.path().join("data"), temp.path().join("precious"));
+        let dir = temp.path().join("data");
+        let precious = temp.path().join("precious");
         fs::create_dir(&dir).unwrap();
         fs::write(&precious, "text").unwrap();
         chown(&dir, Some(1000), None).unwrap();

@@ -104,9 +104,12 @@ impl Dns {
         // A damaged zone is replaced by an empty one, so the next write is due whatever has changed.
         self.finish_write().await;
         self.written = LocalServices::default();
-        let (exe, dir, cgroups, addresses) =
-            (self.exe.clone(), self.dir.clone(), self.cgroups.clone(), self.tasks.addresses);
-        let (cell, ended) = (self.tasks.cell_name.clone(), self.ended.clone());
+        let exe = self.exe.clone();
+        let dir = self.dir.clone();
+        let cgroups = self.cgroups.clone();
+        let addresses = self.tasks.addresses;
+        let cell = self.tasks.cell_name.clone();
+        let ended = self.ended.clone();
         let started = spawn_blocking(move || {
             private_files::create_directory(&dir)
                 .map_err(|e| format!("cannot create {}: {e}", dir.display()))?;
@@ -152,10 +155,13 @@ impl Dns {
             let is_due = self.next_store.is_some_and(|at| at <= Instant::now());
             let data = (is_due || must_store(&self.written, services)).then(|| self.data.clone());
             self.next_store.take_if(|_| data.is_some());
-            let (zone, places) = (self.zone(services, cell, range), (data, self.dir.clone()));
+            let zone = self.zone(services, cell, range);
+            let places = (data, self.dir.clone());
             let stacks = self.stacks(services, cell);
             let task = tokio::spawn(write(zone, stacks, services.clone(), self.tasks.clone(), places));
-            (self.writing, self.last_write, self.next_write) = (Some(task), Instant::now(), None);
+            self.writing = Some(task);
+            self.last_write = Instant::now();
+            self.next_write = None;
         }
     }
 

@@ -36,7 +36,9 @@ pub(super) fn end_when_silent(
     let nodes = ledger.roster.keys().filter_map(|node| Some((cell.peers.address(*node)?.ip(), *node)));
     let nodes: BTreeMap<IpAddr, NodeId> = nodes.collect();
     for (machine, lost) in of_machines {
-        let (cell, end, node) = (cell.clone(), end.clone(), nodes.get(&IpAddr::V4(machine)).copied());
+        let cell = cell.clone();
+        let end = end.clone();
+        let node = nodes.get(&IpAddr::V4(machine)).copied();
         tokio::spawn(async move {
             // A node that was removed does not come back.
             while let Some(node) = node.filter(|node| cell.state().roster.contains_key(node))

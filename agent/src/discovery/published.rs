@@ -87,7 +87,8 @@ mod tests {
         let program = TcpListener::bind("127.0.0.1:0").unwrap();
         let at = program.local_addr().unwrap();
         let wanted = vec![(format!("{at}:80").parse().unwrap(), Vec::new())];
-        let (mut ports, warnings) = (PublishedPorts::default(), Cell::new(0));
+        let mut ports = PublishedPorts::default();
+        let warnings = Cell::new(0);
         let mut served = |wanted: &[_]| {
             ports.retry = Some(Instant::now());
             ports.hold(wanted.to_vec(), |_| warnings.set(warnings.get() + 1)).len()

@@ -90,7 +90,8 @@ async fn try_order(settings: &DomainSettings, account: &KeyPair, name: &str) -> 
             return Err(format!("the order has the status {:?}", other?).into());
         }
     }
-    let (key, mut request) = (KeyPair::generate()?, CertificateParams::new([name.to_owned()])?);
+    let key = KeyPair::generate()?;
+    let mut request = CertificateParams::new([name.to_owned()])?;
     request.distinguished_name = DistinguishedName::new();
     order.finalize_csr(request.serialize_request(&key)?.der()).await?;
     check(&order.poll_certificate(&POLLING).await?, &key)
@@ -114,7 +115,8 @@ fn check(chain: &str, key: &KeyPair) -> Result<Issued, Cause> {
     let pair = CertifiedKey::from_der(certificates, der, &rustls::crypto::ring::default_provider())?;
     let own = pair.end_entity_cert()?.clone().into_owned();
     let (from, until) = gossip::tls::validity(&own, &own)?;
-    let (from_ms, until_ms) = (clock::wall_ms(from), clock::wall_ms(until));
+    let from_ms = clock::wall_ms(from);
+    let until_ms = clock::wall_ms(until);
     Ok(Issued { chain: chain.into(), key: key.serialize_pem(), from_ms, until_ms })
 }
 

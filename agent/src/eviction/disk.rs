@@ -97,7 +97,8 @@ impl DiskEvictor {
         };
         if !self.victims.is_evicting() && self.collected.is_none_or(is_due) {
             let limit = if shortage.urgent { URGENT_COLLECT_TIMEOUT } else { COLLECT_TIMEOUT };
-            let (containers, until) = (self.containers.clone(), bundles.clone());
+            let containers = self.containers.clone();
+            let until = bundles.clone();
             let history = self.history.clone();
             // A task of its own: it goes on after the timeout.
             let collecting = tokio::spawn(async move {

@@ -50,7 +50,8 @@ pub(crate) struct Parts {
 
 /// Starts the evictor's thread. It ends with the node's loop.
 pub(crate) fn start(parts: Parts) {
-    let (mut changes, journal) = (parts.tasks.clone(), parts.journal.clone());
+    let mut changes = parts.tasks.clone();
+    let journal = parts.journal.clone();
     let spawned = thread::Builder::new().name("memory evictor".into()).spawn(move || {
         raise_priority(0);
         threads("members").for_each(raise_priority);
@@ -116,7 +117,8 @@ impl MemoryEvictor {
             journal.node("warning", format!("batch and free tasks have no common memory limit: {error}"));
             None
         });
-        let (protection, trigger) = (tree.memory_protection(), tree.pressure_trigger());
+        let protection = tree.memory_protection();
+        let trigger = tree.pressure_trigger();
         Some(MemoryEvictor {
             parts,
             monitor,

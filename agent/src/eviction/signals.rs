@@ -104,13 +104,15 @@ impl Signals {
         let mut high = None;
         for source in sources {
             let reading = readings.entry(source.run).or_default();
-            let (figure, above) = (self.figure(source, reading).await, source.signal.above);
+            let figure = self.figure(source, reading).await;
+            let above = source.signal.above;
             let now = clock::now().mono_ms;
             match figure {
                 Ok(figure) if figure > above as f64 => {
                     let since = *reading.high_since_ms.get_or_insert(now);
                     if now >= since + source.signal.for_ms {
-                        let (name, what) = (&source.name, &source.signal.source);
+                        let name = &source.name;
+                        let what = &source.signal.source;
                         let why = format!("{name}: {what} is {figure:.0}, and should not be above {above}");
                         high = Some((source, why));
                     }
@@ -137,7 +139,8 @@ impl Signals {
                 let stalled = cgroup
                     .stalled_us(&what)
                     .ok_or_else(|| format!("this node has no {what} pressure (PSI) of cgroups"))?;
-                let (before, at) = (reading.stalled_us.replace(stalled), replace(&mut reading.at_ms, now));
+                let before = reading.stalled_us.replace(stalled);
+                let at = replace(&mut reading.at_ms, now);
                 let Some(before) = before else { return Ok(0.0) };
                 Ok(stalled.saturating_sub(before) as f64 / 10.0 / now.saturating_sub(at).max(1) as f64)
             }

@@ -49,7 +49,8 @@ impl RotationKeys {
         let is_new = |cell: &CellId| new.as_ref().is_some_and(|(_, authority)| authority.cell() == cell);
         let kept = self.0.iter().filter(|(_, it)| stays(it.cell()) && !is_new(it.cell()));
         let all: Vec<_> = kept.chain(&new).cloned().collect();
-        let (path, keys) = (dir.join(ROTATION_KEYS), all.iter().map(|(key, _)| key).collect::<Vec<_>>());
+        let path = dir.join(ROTATION_KEYS);
+        let keys = all.iter().map(|(key, _)| key).collect::<Vec<_>>();
         if keys.is_empty() { remove(&path) } else { write_json(&path, &keys) }?;
         self.0 = all;
         Ok(())

@@ -105,7 +105,8 @@ impl Images {
 
     /// What an image says of itself. Fetches its manifest and its config if they are missing, but no layer.
     pub async fn describe(&self, name: &str, digest: Digest) -> Result<oci::content::Image, FetchError> {
-        let (phase, mut leases) = (watch::Sender::new(FetchPhase::Locating), Vec::new());
+        let phase = watch::Sender::new(FetchPhase::Locating);
+        let mut leases = Vec::new();
         // The manifest, then the config, which is listed before the layers.
         for _ in 0..2 {
             if self.0.store.image(&digest).is_ok() {
@@ -174,10 +175,13 @@ impl Images {
         let mut transfers = JoinSet::new();
         for blob in blobs {
             let from = locations.nodes.remove(&blob.digest).unwrap_or_default();
-            let (images, name, phase) = (self.clone(), name.to_string(), phase.clone());
+            let images = self.clone();
+            let name = name.to_string();
+            let phase = phase.clone();
             transfers.spawn(async move { images.transfer(&name, blob, from, &phase).await });
         }
-        let (mut leases, mut failed) = (Vec::new(), None);
+        let mut leases = Vec::new();
+        let mut failed = None;
         while let Some(result) = transfers.join_next().await {
             match result {
                 Ok(Ok(lease)) => {

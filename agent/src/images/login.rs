@@ -59,7 +59,8 @@ impl Images {
         if registries.is_empty() || nodes.is_empty() {
             return (Vec::new(), Vec::new());
         }
-        let (mut answered, mut unanswered) = (Vec::new(), Vec::new());
+        let mut answered = Vec::new();
+        let mut unanswered = Vec::new();
         for (node, answer) in self.request_each(nodes, ImageRequest::Credentials { registries }).await {
             let name = self.node_name(node);
             match answer {

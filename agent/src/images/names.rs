@@ -98,7 +98,8 @@ impl Images {
                     Resolved::Index(variants) => pin_index(&variants),
                 };
                 let digest = Pinned(&image).digest();
-                let (from, ms) = (self.registry_name(&reference), begun.elapsed().as_millis());
+                let from = self.registry_name(&reference);
+                let ms = begun.elapsed().as_millis();
                 let text = format!("{from} resolved {reference} to {digest} in {ms} ms");
                 self.0.journal.node("image_resolved", text);
                 Ok(image)
@@ -169,7 +170,8 @@ impl Images {
                 return Ok(digest.to_string());
             }
             // An index is not stored, but names know it.
-            let (names, index) = (self.list().await?.names, digest.to_string());
+            let names = self.list().await?.names;
+            let index = digest.to_string();
             let image = names.iter().map(|image| image.name.pinned()).find(|image| image.digest() == index);
             return image
                 .and_then(checked)
@@ -247,7 +249,8 @@ impl Images {
         nodes.sort();
         match mine.or(theirs) {
             Some(digest) if !nodes.is_empty() => {
-                let (reference, missing) = (text.to_owned(), asked.unanswered);
+                let reference = text.to_owned();
+                let missing = asked.unanswered;
                 Ok(ImageRemoved { reference, digest, changed: true, nodes, missing })
             }
             _ => {
@@ -335,7 +338,9 @@ impl Images {
 
     /// The same of the other nodes, and which of them answered.
     async fn remote_names(&self, reference: Option<String>) -> (Vec<(NodeId, ImageName)>, QueriedNodes) {
-        let (mut all, mut answered, mut unanswered) = (Vec::new(), Vec::new(), Vec::new());
+        let mut all = Vec::new();
+        let mut answered = Vec::new();
+        let mut unanswered = Vec::new();
         for (node, answer) in self.request_each(self.other_nodes(), ImageRequest::Names { reference }).await {
             match answer.inspect_err(|error| tracing::debug!("names of images: {error}")) {
                 Ok(ImageResponse::Names { names }) => {

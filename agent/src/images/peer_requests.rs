@@ -33,7 +33,8 @@ type Answered = (NodeId, Result<ImageResponse, String>);
 
 impl Images {
     async fn ask(self, node: NodeId, request: ImageRequest) -> Answered {
-        let (request, within) = (PeerRequest::Image(request), self.0.timing.request_timeout);
+        let request = PeerRequest::Image(request);
+        let within = self.0.timing.request_timeout;
         match self.0.cell.peers.ask_within(node, &request, within).await {
             Ok(PeerResponse::Image(response)) => (node, Ok(response)),
             Ok(_) => (node, Err(format!("node {node} sent an answer to another request"))),
@@ -55,7 +56,8 @@ impl Images {
 
     /// The names of the members that are not alive, and so are not asked.
     pub(super) fn absent_nodes(&self) -> Vec<String> {
-        let (me, alive) = (self.0.cell.me(), self.0.cell.peers.alive());
+        let me = self.0.cell.me();
+        let alive = self.0.cell.peers.alive();
         let ledger = self.0.cell.state();
         let absent = ledger.full_nodes().filter(|(id, _)| **id != me && !alive.contains(id));
         absent.map(|(_, member)| member.name.clone()).collect()

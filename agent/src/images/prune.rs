@@ -88,7 +88,8 @@ impl Images {
     pub async fn prune(&self, unused_ms: u64, loaded: bool) -> (Vec<NodePruned>, Vec<String>) {
         let others = self.request_each(self.other_members(), ImageRequest::Prune { unused_ms, loaded });
         let (here, others) = tokio::join!(self.prune_local(unused_ms, loaded), others);
-        let (mut all, mut unanswered) = (vec![here], Vec::new());
+        let mut all = vec![here];
+        let mut unanswered = Vec::new();
         for (node, answer) in others {
             let node = self.node_name(node);
             match answer

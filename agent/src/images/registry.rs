@@ -321,7 +321,8 @@ mod tests {
         let mirrors = [("127.0.0.1:3".to_string(), mirrors.to_vec())].into();
         let settings = Settings { mirror: mirrors, ..Settings::named_only() };
         let registries = Registries::open(settings, &dir.path().join("registries.json")).unwrap();
-        let (reference, asked) = ("127.0.0.1:3/web:1".parse().unwrap(), Mutex::new(Vec::new()));
+        let reference = "127.0.0.1:3/web:1".parse().unwrap();
+        let asked = Mutex::new(Vec::new());
         let ask = |endpoint: Endpoint, _: Client| {
             let port = endpoint.host.chars().last().unwrap();
             locked(&asked).push(port);

@@ -52,7 +52,9 @@ impl Images {
                 && let Some(node) = self.choose_replica_node(&name.digest, &replicas, &failed)
             {
                 replicas.insert(node);
-                let (images, name, progress_sender) = (self.clone(), name.clone(), progress_sender.clone());
+                let images = self.clone();
+                let name = name.clone();
+                let progress_sender = progress_sender.clone();
                 copying
                     .spawn(async move { (node, images.replicate_to(node, &name, &progress_sender).await) });
             }
@@ -137,7 +139,8 @@ impl Images {
             }
             phase.changed().await.map_err(agent_ending)?;
         };
-        let (variants, set_ms) = (variants_of(name.pinned()), name.set_ms);
+        let variants = variants_of(name.pinned());
+        let set_ms = name.set_ms;
         let set_name = if name.loaded { Store::set_loaded_name_at } else { Store::set_name_at };
         let kept = self.blocking(move |store| {
             store.ensure_unpacked(&digest)?;

@@ -72,7 +72,8 @@ impl Images {
         }
         let (phase, watched) = watch::channel(FetchPhase::Locating);
         fetches.insert(digest, phase.clone());
-        let (images, name) = (self.clone(), name.to_string());
+        let images = self.clone();
+        let name = name.to_string();
         tokio::spawn(async move { images.run_fetch(&name, digest, phase).await });
         watched
     }

@@ -255,7 +255,8 @@ impl Transfer<'_> {
     /// Verifies and stores the complete blob, whose last bytes are from `source`. False if its content is wrong.
     async fn store(&mut self, mut lease: Lease, source: Source) -> Result<(Lease, bool), FetchError> {
         let Some(blob) = self.incoming.take() else { return Ok((lease, false)) };
-        let (size, store) = (blob.size(), self.images.0.store.clone());
+        let size = blob.size();
+        let store = self.images.0.store.clone();
         let done = self.lock.blocking(move || (store.store_blob(blob, &mut lease), lease)).await;
         let (stored, lease) = done.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
         match stored {
@@ -284,7 +285,8 @@ impl Transfer<'_> {
         let mut from: Vec<String> =
             self.contributors.iter().map(|source| self.source_name(*source)).collect();
         from.extend(self.resumed.then(|| "an earlier attempt".to_string()));
-        let (ImageBlob { what, digest, .. }, from) = (self.blob, join_names(&from));
+        let ImageBlob { what, digest, .. } = self.blob;
+        let from = join_names(&from);
         let text =
             format!("discarded {what} {digest} of {} from {from}: it does not match its digest", self.image);
         tracing::warn!("{text}");

@@ -43,7 +43,8 @@ impl Images {
     }
 
     async fn blobs_for(&self, worker: NodeId) -> BTreeSet<Digest> {
-        let (images, store) = (self.entrusted_to(worker), self.0.store.clone());
+        let images = self.entrusted_to(worker);
+        let store = self.0.store.clone();
         let blobs = spawn_blocking(move || {
             let manifests = images.iter().flat_map(|(_, pinned)| Pinned(pinned).manifests());
             let manifests = manifests.filter_map(|(_, manifest)| manifest.parse::<Digest>().ok());

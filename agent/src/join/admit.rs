@@ -69,7 +69,9 @@ pub async fn admit(
     let authority = authority.ok_or_else(|| later("its placer does not hold the authority yet"))?;
     let Some(cell) = ledger.state().cell.clone() else { return Err(later("it is not founded yet")) };
     let new_node = |certificate, promise| {
-        let (authority, cell, members) = (authority.certificate().into(), cell.name.clone(), members.clone());
+        let authority = authority.certificate().into();
+        let cell = cell.name.clone();
+        let members = members.clone();
         JoinResponse::Node(Box::new(NewNode { certificate, authority, cell, promise, members }))
     };
     match &wanted.credentials {

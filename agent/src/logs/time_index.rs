@@ -155,7 +155,8 @@ pub(crate) fn order_marks(dir: &Path) -> VecDeque<StreamEnds> {
 /// ends. What is written meanwhile is left out.
 pub(crate) fn tail_positions(dir: &Path, lines: usize) -> Result<(StreamEnds, StreamEnds), logs::Error> {
     let marks = order_marks(dir);
-    let (mut all, mut ends) = (Vec::new(), StreamEnds::default());
+    let mut all = Vec::new();
+    let mut ends = StreamEnds::default();
     for (stream, which) in [Stream::Stdout, Stream::Stderr].into_iter().enumerate() {
         let (starts, end) = line_starts(dir, which, lines)?;
         ends[stream] = end;
@@ -173,7 +174,8 @@ pub(crate) fn tail_positions(dir: &Path, lines: usize) -> Result<(StreamEnds, St
 
 /// Where the last lines of a stream begin, at least `lines` if there are as many, oldest first; and the stream's end.
 fn line_starts(dir: &Path, stream: Stream, lines: usize) -> Result<(Vec<u64>, u64), logs::Error> {
-    let (mut starts, mut begins) = (Vec::new(), true);
+    let mut starts = Vec::new();
+    let mut begins = true;
     let mut chunk = logs::read(dir, stream, Position::Tail(lines), CHUNK_BYTES)?;
     let [out, err] = logs::end_offsets(dir)?;
     let end = if stream == Stream::Stdout { out } else { err };
@@ -247,7 +249,8 @@ mod tests {
     #[test]
     fn a_log_is_looked_at_until_what_its_run_wrote_last_is_there() {
         let temp = tempfile::tempdir().unwrap();
-        let (dir, run) = (temp.path(), "1.7.0-1.2.3-0".parse().unwrap());
+        let dir = temp.path();
+        let run = "1.7.0-1.2.3-0".parse().unwrap();
         let segment = dir.join(Stream::Stdout.segment(0));
         let noted = || fs::read_to_string(dir.join(FILE)).unwrap_or_default();
         let mut marks = TimeIndex::default();

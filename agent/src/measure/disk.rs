@@ -57,7 +57,8 @@ impl Disks {
     pub(super) fn used(
         &mut self,
         containers: &Containers,
-        (run, cgroup): (RunId, &Placement),
+        run: RunId,
+        cgroup: &Placement,
         most: Option<u64>,
         cpu_us: Option<u64>,
         now_ms: u64,
@@ -67,7 +68,8 @@ impl Disks {
         {
             return last.used;
         }
-        let (bundle, anonymous) = (containers.bundle(run), &containers.storage.anonymous);
+        let bundle = containers.bundle(run);
+        let anonymous = &containers.storage.anonymous;
         let began = Instant::now();
         let used = oci::disk::used(&[&bundle.upper(), &bundle.log(), &anonymous.copy_dir(run)])
             + oci::disk::used_by_deleted(&cgroup.processes());
@@ -76,7 +78,9 @@ impl Disks {
             Some(_) => MIN_LIMITED_INTERVAL_MS.max(took * LIMITED_PAUSE_FACTOR),
             None => MIN_UNLIMITED_INTERVAL_MS.max(took * UNLIMITED_PAUSE_FACTOR),
         };
-        let (free, next_ms, soonest_ms) = (self.free, now_ms + pause, now_ms + took * URGENT_PAUSE_FACTOR);
+        let free = self.free;
+        let next_ms = now_ms + pause;
+        let soonest_ms = now_ms + took * URGENT_PAUSE_FACTOR;
         self.runs.insert(run, Look { used, cpu_us, free, next_ms, soonest_ms });
         used
     }

@@ -92,7 +92,8 @@ impl Counted {
         let ms = self.at_ms.saturating_sub(before.at_ms).max(1);
         let grown = |now: Option<u64>, then: Option<u64>| now?.checked_sub(then?);
         let permille = |now, then| grown(now, then).map(|us| us / ms);
-        let (now, then) = (&self.counters, &before.counters);
+        let now = &self.counters;
+        let then = &before.counters;
         let waits =
             |at: usize| permille(now.stalled_us[at], then.stalled_us[at]).map(|share| share.min(1000));
         ResourcePressure {

@@ -92,7 +92,8 @@ mod tests {
         let run = tempfile::tempdir().unwrap();
         fs::write(run.path().join("00000000000000b2.epoch"), "7\n").unwrap();
         fs::write(run.path().join("00000000000000c3.dir"), "").unwrap();
-        let (node, data) = (NodeId(0xa1), Path::new("/var/lib/covey"));
+        let node = NodeId(0xa1);
+        let data = Path::new("/var/lib/covey");
         drop(write_in(run.path(), node, Path::new("/a/longer/path/of/an/earlier/agent")).unwrap());
         let record = write_in(run.path(), node, data).unwrap();
         let found = |runs| BTreeMap::from([(node, Recorded { data: data.into(), runs })]);

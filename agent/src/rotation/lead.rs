@@ -34,14 +34,16 @@ const MAX_ASKED_NODES: usize = 64;
 
 /// Runs until the ledger is shut down.
 pub(crate) async fn run(cell: Cell, who: IdentityHandle, journal: Journal) {
-    let (mut role, mut applied, mut members) =
-        (cell.ledger.role(), cell.ledger.applied_index(), cell.peers.watch());
+    let mut role = cell.ledger.role();
+    let mut applied = cell.ledger.applied_index();
+    let mut members = cell.peers.watch();
     // The stage with its authority, and the monotonic time since which this placer sees it.
     let mut last = None;
     loop {
         applied.mark_unchanged();
         members.mark_unchanged();
-        let (leads, ledger) = (role.borrow_and_update().is_leader(), cell.state());
+        let leads = role.borrow_and_update().is_leader();
+        let ledger = cell.state();
         let open = ledger.rotation.clone().filter(|it| leads && (it.is_running() || !it.missed.is_empty()));
         let is_open = open.is_some();
         let Some(rotation) =
@@ -57,7 +59,8 @@ pub(crate) async fn run(cell: Cell, who: IdentityHandle, journal: Journal) {
             }
             continue;
         };
-        let (stage, now) = ((rotation.stage, rotation.new.clone()), clock::now().mono_ms);
+        let stage = (rotation.stage, rotation.new.clone());
+        let now = clock::now().mono_ms;
         last.take_if(|(known, _)| *known != stage);
         let seen = look(&cell, &who, &ledger, now - last.get_or_insert((stage, now)).1).await;
         // Before it acts, a new leader may lack entries.
@@ -91,10 +94,12 @@ pub(crate) fn holders(cell: &Cell, ledger: &Ledger, alive: &BTreeSet<NodeId>) ->
 
 /// Asks the nodes that the rotation waits for, and sends the keys to those that need them.
 async fn look(cell: &Cell, who: &IdentityHandle, ledger: &Ledger, stage_age_ms: u64) -> Seen {
-    let (me, alive) = (cell.me(), cell.peers.alive());
+    let me = cell.me();
+    let alive = cell.peers.alive();
     let holders = holders(cell, ledger, &alive);
     let lacks_keys = |has: &Authorities| ledger.rotation.as_ref().is_some_and(|it| !has_keys(it, has));
-    let (is_holder, lacks_keys) = (&|node| holders.contains(&node), &lacks_keys);
+    let is_holder = &|node| holders.contains(&node);
+    let lacks_keys = &lacks_keys;
     let ask = |node: NodeId| async move {
         let has = authorities_of(cell, node).await?;
         if is_holder(node)
@@ -109,7 +114,8 @@ async fn look(cell: &Cell, who: &IdentityHandle, ledger: &Ledger, stage_age_ms: 
     others.remove(&me);
     let answers: Vec<_> = stream::iter(others).map(ask).buffer_unordered(MAX_ASKED_NODES).collect().await;
     let answers = answers.into_iter().flatten().chain([(me, who.authorities())]).collect();
-    let (voters, now_ms) = (cell.ledger.voters(), clock::now().wall_ms);
+    let voters = cell.ledger.voters();
+    let now_ms = clock::now().wall_ms;
     Seen { me, alive, voters, holders, answers, stage_age_ms, now_ms }
 }
 
@@ -143,7 +149,7 @@ async fn reseal(
     new: CellId,
 ) -> Result<RotationStep, Refusal> {
     let work = move || {
-        let values = secrets::reseal(&who, (&old, &new), ledger.sealed_to(&old))?;
+        let values = secrets::reseal(&who, &old, &new, ledger.sealed_to(&old))?;
         Ok(RotationStep::Reseal { new, values })
     };
     spawn_blocking(work).await.map_err(failed)?

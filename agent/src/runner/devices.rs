@@ -41,11 +41,13 @@ pub(super) fn of(
     data: &[String],
 ) -> Result<Surroundings, Failure> {
     let volumes = &containers.storage.volumes;
-    let (owner, privileges) = (&start.spec.job.owner, &start.spec.container.privileges);
+    let owner = &start.spec.job.owner;
+    let privileges = &start.spec.container.privileges;
     let names = privileges.capabilities.iter();
     let capabilities = names.map(|name| spec::capability(name)).collect::<Result<_, _>>().map_err(lasting)?;
     let (job, index) = start.spec.container.volume_holder(&start.spec.job, start.run.key.index);
-    let (mut tmpfs, mut binds) = (Vec::new(), Vec::new());
+    let mut tmpfs = Vec::new();
+    let mut binds = Vec::new();
     for volume in &start.spec.container.volumes {
         let target = PathBuf::from(&volume.path);
         let (source, kind) = match &volume.source {
@@ -148,7 +150,7 @@ fn exact_path(path: &str, write: bool) -> Result<(PathBuf, BindKind), Failure> {
 fn host_path(ledger: &Ledger, owner: &str, path: &str) -> Result<PathBuf, Failure> {
     // The shim reports a path that does not exist.
     let Ok(real) = Path::new(path).canonicalize() else { return Ok(path.into()) };
-    permitted(ledger, (owner, HOST_PATH), path, real)
+    permitted(ledger, owner, HOST_PATH, path, real)
 }
 
 /// The same for writing. A directory that is missing is created.
@@ -158,7 +160,7 @@ fn writable_path(ledger: &Ledger, owner: &str, path: &str) -> Result<PathBuf, Fa
         Some(above.canonicalize().ok()?.components().chain(rest.components()).collect::<PathBuf>())
     };
     let real = Path::new(path).ancestors().find_map(resolve).unwrap_or_else(|| path.into());
-    let real = permitted(ledger, (owner, HOST_WRITE), path, real)?;
+    let real = permitted(ledger, owner, HOST_WRITE, path, real)?;
     if !real.exists() {
         fs::create_dir_all(&real).map_err(|e| lasting(format!("cannot create {path} on this node: {e}")))?;
     }
@@ -168,7 +170,8 @@ fn writable_path(ledger: &Ledger, owner: &str, path: &str) -> Result<PathBuf, Fa
 /// `real`: where `path` leads.
 fn permitted(
     ledger: &Ledger,
-    (owner, kind): (&str, &str),
+    owner: &str,
+    kind: &str,
     path: &str,
     real: PathBuf,
 ) -> Result<PathBuf, Failure> {

@@ -99,14 +99,16 @@ impl TaskFiles {
     pub(super) fn create(
         &self,
         start: &StartRun,
-        (bundle, config): (&Bundle, &BundleConfig),
+        bundle: &Bundle,
+        config: &BundleConfig,
         rendered: &Rendered,
     ) -> Result<(), Failure> {
         if start.spec.container.files.is_empty() {
             return Ok(());
         }
         let create = || {
-            let (directory, mut state) = (self.root.create(start.run)?, State::new(start, config));
+            let directory = self.root.create(start.run)?;
+            let mut state = State::new(start, config);
             directory.write(&mut state, rendered)?;
             directory.make_mount_points(&state, start, config)?;
             directory.link_variables(bundle, rendered)?;
@@ -181,7 +183,8 @@ impl TaskFiles {
 impl Containers {
     /// Tells the runs of changes in the ledger, and forgets the secrets that no task needs any more.
     pub async fn watch_secrets(self: Arc<Self>, node: NodeHandle) {
-        let (files, mut applied) = (&self.files, self.cell.ledger.applied_index());
+        let files = &self.files;
+        let mut applied = self.cell.ledger.applied_index();
         let mut known = None;
         let announce = async {
             loop {
@@ -222,9 +225,11 @@ impl Watched {
         start: &StartRun,
         called_off: &mut oneshot::Receiver<()>,
     ) -> Result<Rendered, Failure> {
-        let (shared, files) = (&self.containers.files, &start.spec.container.files);
+        let shared = &self.containers.files;
+        let files = &start.spec.container.files;
         let wait = async {
-            let (mut changed, mut pause) = (shared.changed.subscribe(), RETRY_INTERVALS[0]);
+            let mut changed = shared.changed.subscribe();
+            let mut pause = RETRY_INTERVALS[0];
             loop {
                 let inputs = shared.inputs(start.run, &start.spec.job.owner, files, Age::Newest).await;
                 match inputs.and_then(|inputs| render(files, &inputs, &start.env)) {

@@ -46,7 +46,8 @@ mod tests {
     #[test]
     fn a_check_is_excused_only_if_it_overlaps_a_pause_of_its_run() {
         let [run, other] = ["1.7.0-1.2.3-0", "1.7.1-1.2.4-0"].map(|run| run.parse::<RunId>().unwrap());
-        let (pauses, no_time) = (Pauses::default(), Duration::ZERO);
+        let pauses = Pauses::default();
+        let no_time = Duration::ZERO;
         pauses.begin([run].into_iter());
         assert!(pauses.is_any_frozen() && pauses.was_frozen_within(run, no_time));
         pauses.end([run].into_iter());

@@ -108,7 +108,7 @@ pub(super) async fn spawn(
             tracing::warn!("{}: its disk is measured, and not held to a quota: {error}", config.run);
         }
         etc.write().map_err(transient)?;
-        containers.files.create(&start, (&bundle, &config), &files)?;
+        containers.files.create(&start, &bundle, &config, &files)?;
         containers.create_identity(&start)?;
         let origin = logs::Origin { job: start.spec.job.clone(), version: start.version.number };
         logs::record_origin(&bundle.log(), &origin).map_err(transient)?;
@@ -160,7 +160,8 @@ fn bundle(
     let args = match container.processes.is_empty() && !container.init {
         true => args,
         false => {
-            let (source, target) = (containers.exe.clone(), supervisor::PATH.into());
+            let source = containers.exe.clone();
+            let target = supervisor::PATH.into();
             surroundings.binds.push(Bind { source, target, kind: BindKind::Host });
             supervised(args, start, &env)?
         }
@@ -258,7 +259,8 @@ pub(super) fn signal_number(name: &str) -> Option<i32> {
 /// the maximum size of its logs, but at least half of the limit. The logs are subtracted because a quota
 /// cannot stop them.
 pub(super) fn layer(TaskSpec { limit, container, .. }: &TaskSpec) -> Option<u64> {
-    let (all, logs) = (limit.get(DISK), 2 * container.log_bytes.unwrap_or(DEFAULT_MAX_LOG_BYTES));
+    let all = limit.get(DISK);
+    let logs = 2 * container.log_bytes.unwrap_or(DEFAULT_MAX_LOG_BYTES);
     (all > 0).then(|| all.saturating_sub(logs).max(all / 2))
 }
 

@@ -9,10 +9,12 @@ use crate::machine::cgroup_band;
 
 impl Runner {
     pub fn update(&self, update: UpdateRun) {
-        let (containers, node) = (self.containers.clone(), self.node.clone());
+        let containers = self.containers.clone();
+        let node = self.node.clone();
         let UpdateRun { run, version, from, to } = update;
         tokio::spawn(async move {
-            let (shared, old_files) = (containers.clone(), from.container.files.clone());
+            let shared = containers.clone();
+            let old_files = from.container.files.clone();
             let has_new_files = to.container.files != old_files;
             if has_new_files
                 && let result @ Err(_) = shared.change_files(run, to.container.files.clone()).await
@@ -32,7 +34,8 @@ impl Runner {
                 // If either the old or the new limits contain an IO limit, both need the disk, so that the
                 // limit can be set or removed.
                 let disk = from.io.disk.or(to_limits.io.disk);
-                (from.io.disk, to_limits.io.disk) = (disk, disk);
+                from.io.disk = disk;
+                to_limits.io.disk = disk;
                 let bundle = containers.bundle(run);
                 let config = bundle.config().map_err(|e| e.to_string())?;
                 let cgroup = containers.tree.with_io(config.cgroup, &to_limits);

@@ -72,7 +72,8 @@ impl Watched {
         let said = announcement(channel.into()).await;
         if wired.namespace.is_some() {
             // The container holds the namespace from now on.
-            let (address, containers) = (wired.attachment.map(|a| a.address), self.containers.clone());
+            let address = wired.attachment.map(|a| a.address);
+            let containers = self.containers.clone();
             drop(wired.namespace);
             if let Some(address) = address {
                 self.tell(RunEvent::Address(address));
@@ -149,7 +150,8 @@ impl Watched {
     async fn failed(&self, mut failure: Failure) {
         // It may have created volumes, to which the task is bound from now on.
         self.containers.storage.volumes.request_report();
-        let (containers, run) = (self.containers.clone(), self.run);
+        let containers = self.containers.clone();
+        let run = self.run;
         // A full disk causes all kinds of errors: overlayfs, for one, mounts read-only. They must not count against the version.
         if failure.fault != Fault::Job && is_disk_full(&containers.bundles) {
             failure = transient(format!("the node's disk is full: {}", failure.why));

@@ -96,7 +96,8 @@ impl SecretCache {
     }
 
     fn cached(&self, task: TaskKey, key: &SecretKey) -> Option<Value> {
-        let (ledger, mut values) = (self.cell.state(), locked(&self.values));
+        let ledger = self.cell.state();
+        let mut values = locked(&self.values);
         let cached = values.get_mut(key)?;
         let record = ledger.secrets.get(key).filter(|record| record.index == cached.index);
         let is_current = match cached.generation == ledger.cell_generation() {
@@ -124,7 +125,7 @@ impl SecretCache {
             _ if self.who.authority().is_none() && self.cell.state().secrets.get(key).is_some() => None,
             Ok(record) => {
                 let value = open(&self.who, &record.sealed);
-                Some(value.map(|value| self.keep(task, key, (generation, record.index), value.into())))
+                Some(value.map(|value| self.keep(task, key, generation, record.index, value.into())))
             }
             Err(refusal) => Some(Err(refusal)),
         }
@@ -159,7 +160,7 @@ impl SecretCache {
         };
         Some(timeout(ASK_TIMEOUT, asked).await.ok()??.and_then(|(index, sealed)| {
             let new = sealed.map(|text| decrypt(&self.key, &text)).transpose()?;
-            Ok(self.keep(task, key, (generation, index), new.map_or(old, Value::from)))
+            Ok(self.keep(task, key, generation, index, new.map_or(old, Value::from)))
         }))
     }
 
@@ -168,7 +169,8 @@ impl SecretCache {
         &self,
         task: TaskKey,
         key: &SecretKey,
-        (generation, index): (CellGeneration, u64),
+        generation: CellGeneration,
+        index: u64,
         value: Value,
     ) -> Value {
         let mut values = locked(&self.values);

@@ -44,7 +44,8 @@ pub struct Opened {
 /// # Errors
 /// age has failed.
 pub fn new_key(passphrase: &str) -> Result<(String, String), Refusal> {
-    let (key, mut lock) = (Identity::generate(), scrypt::Recipient::new(SecretString::from(passphrase)));
+    let key = Identity::generate();
+    let mut lock = scrypt::Recipient::new(SecretString::from(passphrase));
     lock.set_work_factor(WORK_FACTOR);
     let locked = age::encrypt(&lock, key.to_string().expose_secret().as_bytes()).map_err(failed)?;
     Ok((key.to_public().to_string(), STANDARD.encode(locked)))
@@ -58,7 +59,9 @@ pub(crate) fn seal_part<'a>(
     receivers: impl Iterator<Item = (&'a String, &'a Receiver)>,
 ) -> Result<BackupResponse, Refusal> {
     let recipient = parse_recipient(recipient)?;
-    let (mut part, mut bytes, mut last) = (Vec::new(), 0, None);
+    let mut part = Vec::new();
+    let mut bytes = 0;
+    let mut last = None;
     for (key, record) in secrets {
         let value = Secret::encode(&super::open(who, &record.sealed)?);
         bytes += value.0.len() + key.owner.len() + key.name.len();
@@ -136,7 +139,8 @@ mod tests {
 
     #[test]
     fn only_the_key_opens_what_was_sealed_to_it() {
-        let (key, other) = (Identity::generate(), Identity::generate());
+        let key = Identity::generate();
+        let other = Identity::generate();
         let recipient = parse_recipient(&key.to_public().to_string()).unwrap();
         let part = encrypt(&recipient, br#"[{"owner": "ann", "name": "pw", "value": "aGk="}]"#).unwrap();
         let saved = SavedSecrets { count: 1, key: None, parts: vec![part], receivers: None };

@@ -56,7 +56,8 @@ impl<'a> Access<'a> {
     /// # Errors
     /// `denied`, with who may.
     pub(super) async fn check(&self) -> Result<(), Refusal> {
-        let (cell, Caller { user: principal, login: key }) = (&self.services.cell, self.client);
+        let cell = &self.services.cell;
+        let Caller { user: principal, login: key } = self.client;
         let is_known = || {
             let ledger = cell.state();
             if principal.is_task() {
@@ -84,7 +85,8 @@ impl<'a> Access<'a> {
 
     /// Returns when the client has lost the login or the right. Never for a change: it is short, and may itself end the login.
     pub(super) async fn ended(&self) -> Refusal {
-        let (cell, Caller { user: principal, login: key }) = (&self.services.cell, self.client);
+        let cell = &self.services.cell;
+        let Caller { user: principal, login: key } = self.client;
         if self.is_change || key.is_none() {
             return pending().await;
         }
@@ -161,7 +163,8 @@ fn check_task(ledger: &Ledger, principal: &Principal, action: &Action) -> Result
 
 /// Checks that a principal has what the verb needs.
 pub(super) fn check_rights(ledger: &Ledger, principal: &Principal, action: &Action) -> Result<(), Refusal> {
-    let (who, owner) = (&principal.0, &action.owner);
+    let who = &principal.0;
+    let owner = &action.owner;
     let Some(role) = ledger.role(principal) else {
         return Err(ledger.unknown_principal(principal));
     };
@@ -232,7 +235,8 @@ mod tests {
                 .into_iter()
                 .enumerate()
         {
-            let (hash, key) = (format!("{number:064x}"), format!("{:064x}", number + 100));
+            let hash = format!("{number:064x}");
+            let key = format!("{:064x}", number + 100);
             let name = Some(name.to_string());
             apply(Command::Token { hash: hash.clone(), role, name, uses: 1, ttl_ms: 9_999 });
             apply(Command::Login { key_hash: key, token_hash: hash });

@@ -63,7 +63,8 @@ pub(super) async fn client(
             node
         }
     };
-    (cx.forwarded.to, cx.forwarded.task) = (ForwardTarget::Node, Some(task));
+    cx.forwarded.to = ForwardTarget::Node;
+    cx.forwarded.task = Some(task);
     if node != cx.cell.me() {
         return relay(&cx, node, read, out).await;
     }
@@ -112,7 +113,8 @@ fn admitted(cx: &Context<'_>, call: &AttachCall) -> Result<About, Refusal> {
 }
 
 async fn begin(here: &Here<'_>, call: AttachCall, read: Incoming<'_>, out: &mut Out) -> Answered {
-    let (Context { services, stamp, .. }, job) = (here.cx, &here.about.job);
+    let Context { services, stamp, .. } = here.cx;
+    let job = &here.about.job;
     // A worker knows no rights. The full node that has asked it has checked the versions in its ledger.
     if !here.over && !services.cell.peers.is_worker_here() {
         // The ledgers that were asked so far may not know the version that runs.
@@ -124,7 +126,8 @@ async fn begin(here: &Here<'_>, call: AttachCall, read: Incoming<'_>, out: &mut 
     match call {
         AttachCall::Exec { command, env, user, workdir, terminal, .. } => {
             let env = env.into_iter().map(|(name, value)| format!("{name}={value}")).collect();
-            let (cwd, terminal) = (workdir.map(Into::into), terminal.map(exec::size));
+            let cwd = workdir.map(Into::into);
+            let terminal = terminal.map(exec::size);
             let exec = Exec { args: command, env, cwd, user, terminal, kill_children_first: false };
             exec::exec(here, exec, read, out).await
         }

@@ -145,8 +145,10 @@ async fn gather(
     nodes.insert(services.cell.me());
     let mut asked = JoinSet::new();
     for node in nodes.iter().copied().filter(|node| services.cell.peers.is_alive(*node)) {
-        let (peers, audit) = (services.cell.peers.clone(), services.audit.clone());
-        let (filter, after) = (filter.clone(), after.clone());
+        let peers = services.cell.peers.clone();
+        let audit = services.audit.clone();
+        let filter = filter.clone();
+        let after = after.clone();
         asked.spawn(async move {
             if node == peers.me() {
                 return Some((node, audit.read(filter, after).await.ok()?));

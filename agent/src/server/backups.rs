@@ -182,7 +182,7 @@ pub(super) async fn answer(cx: &Context<'_>, call: BackupCall, out: &mut Out) ->
                 }
                 VolumeVerb::Backup => with_progress(out, volumes::save(cx, &index)).await,
                 VolumeVerb::Restore { backup, on, replace } => {
-                    with_progress(out, volumes::restore(cx, &index, (backup, on, replace))).await
+                    with_progress(out, volumes::restore(cx, &index, backup, on, replace)).await
                 }
                 VolumeVerb::Move { to } => {
                     with_progress(out, moving::request(cx, index, Destination::Node(to))).await
@@ -249,7 +249,7 @@ fn handle(
     match request {
         BackupRequest::Store => Box::pin(async { store::unseal(services).map(BackupResponse::Store) }),
         BackupRequest::Secrets { recipient, after, by } => {
-            Box::pin(snapshots::seal(services, (from, by), recipient, after))
+            Box::pin(snapshots::seal(services, from, by, recipient, after))
         }
         BackupRequest::Holders { job, index } => Box::pin(volumes::holders_here(services, (job, index))),
         BackupRequest::Step { job, index, step, by } => Box::pin(step::run(services, (job, index), step, by)),

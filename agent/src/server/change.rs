@@ -68,7 +68,10 @@ async fn execute(cx: &Context<'_>, call: &ChangeCall) -> Decided {
     let key = |name| cx.key(name);
     match call {
         ChangeCall::Run { document, owner, create, read, keep_images, keep_origin, again, force } => {
-            let (keep_images, keep_origin, again, force) = (*keep_images, *keep_origin, *again, *force);
+            let keep_images = *keep_images;
+            let keep_origin = *keep_origin;
+            let again = *again;
+            let force = *force;
             let expect = read.filter(|_| !create).map_or(Expect::Absent, as_read);
             let wish = Wish { owner: owner.as_ref(), expect, keep_images, keep_origin, again, force };
             run(cx, document, wish).await
@@ -112,7 +115,7 @@ async fn execute(cx: &Context<'_>, call: &ChangeCall) -> Decided {
         }
         ChangeCall::Grant { principal, give, take } => cell::grant(cx, principal, give, take).await,
         ChangeCall::SetQuota { owner, band, limits, until_ms, force } => {
-            quota::set(cx, (owner, *band), limits.clone(), *until_ms, *force).await
+            quota::set(cx, owner, *band, limits.clone(), *until_ms, *force).await
         }
         ChangeCall::RemoveQuota { owner, band } => quota::remove(cx, (owner, *band)).await,
         ChangeCall::SetBounds { owner, bounds } => quota::set_bounds(cx, owner, *bounds).await,
@@ -124,7 +127,7 @@ async fn execute(cx: &Context<'_>, call: &ChangeCall) -> Decided {
         ChangeCall::Resolve { verb, names, all } => recover::resolve(cx, *verb, names, *all).await,
         ChangeCall::NodeRemove { node, leaves, force } => member::remove(cx, node, *leaves, *force).await,
         ChangeCall::Drain { node, on, leaves, deadline_ms } => {
-            member::drain(cx, node, (*on, *leaves), *deadline_ms).await
+            member::drain(cx, node, *on, *leaves, *deadline_ms).await
         }
     }
 }
@@ -172,7 +175,9 @@ async fn run(cx: &Context<'_>, document: &Value, wish: Wish<'_>) -> Decided {
     let by = cx.stamp.principal.name();
     // Only `SubmitAll` stores an origin, but it would not run a finished job again.
     let kept = ledger.jobs.get(&key).filter(|record| wish.keep_origin && !record.is_finished());
-    let (job, document, Wish { expect, again, force, .. }) = (key.clone(), document.clone(), wish);
+    let job = key.clone();
+    let document = document.clone();
+    let Wish { expect, again, force, .. } = wish;
     let command = match kept.and_then(|record| record.origin().cloned()) {
         None => Command::Submit { job, document, images, expect, again, force },
         origin => Command::SubmitAll {
@@ -249,7 +254,9 @@ async fn run_all(cx: &Context<'_>, jobs: &[RunJob], owner: String, again: bool, 
         check_count(job.count)?;
         alerts::check_rules(&job.alerts)?;
         let expect = read.map_or(Expect::Absent, as_read);
-        let (document, images, origin) = (document.clone(), digests_of(&job, &images), origin.clone());
+        let document = document.clone();
+        let images = digests_of(&job, &images);
+        let origin = origin.clone();
         let job = JobKey { owner: owner.clone(), name: job.name };
         Ok(Submission { job, document, images, expect, origin })
     };

@@ -123,7 +123,8 @@ pub(crate) async fn examine(services: &Services) -> NodeDiagnosis {
 
 /// The nodes after this one, then the nodes before it.
 pub(super) fn next_nodes(services: &Services) -> Vec<NodeId> {
-    let (me, ledger) = (services.cell.me(), services.cell.state());
+    let me = services.cell.me();
+    let ledger = services.cell.state();
     let next = ledger.roster.range(me..).chain(ledger.roster.range(..me));
     next.map(|(id, _)| *id).filter(|id| *id != me).collect()
 }
@@ -198,7 +199,8 @@ pub(super) async fn examine_with(
 /// Measures the round-trip time and the clock offset of another node.
 async fn reach(peers: Peers, node: NodeId) -> Reachability {
     let patience = if peers.is_alive(node) { PING_TIMEOUT } else { DEAD_NODE_PING_TIMEOUT };
-    let (sent, before) = (clock::now().wall_ms, Instant::now());
+    let sent = clock::now().wall_ms;
+    let before = Instant::now();
     let answer = peers.ask_within(node, &PeerRequest::Ping, patience).await;
     let took = before.elapsed();
     let unreached = |why: String| Reachability { node, error: Some(why), ..Reachability::default() };
@@ -275,8 +277,9 @@ fn finding(found: core::Finding) -> Finding {
 
 /// All members of the cell, by name.
 fn nodes(facts: &CellFacts) -> Vec<ExaminedNode> {
-    let (newest, voting, clocks) =
-        (facts.newest_ledger_index(), facts.all_voters(), facts.clock_offsets_ms());
+    let newest = facts.newest_ledger_index();
+    let voting = facts.all_voters();
+    let clocks = facts.clock_offsets_ms();
     let warning = |warned: &wire::diagnosis::NodeWarning| Warning {
         text: warned.text.clone(),
         time: clock::rfc3339(warned.at_ms),

@@ -159,7 +159,8 @@ async fn explain_moves(
     for (before, at) in unexplained_moves(events).into_iter().rev().take(MAX_EXPLAINED_MOVES) {
         let from = events[before].node.clone();
         let [since_ms, until_ms] = [before, at].map(|at| clock::parse_rfc3339(&events[at].time));
-        let (about, kind) = (Some(from.clone()), Some("node_gone".to_string()));
+        let about = Some(from.clone());
+        let kind = Some("node_gone".to_string());
         let call = EventsCall { about, kind, since_ms, until_ms, last: Some(20), ..EventsCall::default() };
         let found = EventFilter { call, ..filter.clone() }.gather(services).await?;
         let is_gone = found.answer.events.iter().any(|event| event.about.as_ref() == Some(&from));
@@ -174,7 +175,8 @@ async fn explain_moves(
 
 /// The positions of an `accepted` on one node, and of the next one on another, if no event in between says why.
 fn unexplained_moves(events: &[EventRecord]) -> Vec<(usize, usize)> {
-    let (mut moves, mut before) = (Vec::new(), None::<usize>);
+    let mut moves = Vec::new();
+    let mut before = None::<usize>;
     for (at, event) in events.iter().enumerate() {
         match event.kind.as_str() {
             "moved" | "stopped" | "deleted" => before = None,
@@ -220,8 +222,11 @@ impl PassedOn {
 async fn follow(cx: &Context<'_>, filter: &EventFilter, mut passed_on: PassedOn, out: &mut Out) -> Answered {
     let mut question = cx.with_call(Call::Events(filter.call.clone())).forwarded;
     question.to = ForwardTarget::Node;
-    let (cell, (tell, mut told)) = (cx.cell, mpsc::channel(MAX_BUFFERED_EVENTS));
-    let (mut members, mut followed, mut tasks) = (cell.peers.watch(), BTreeSet::new(), JoinSet::new());
+    let cell = cx.cell;
+    let (tell, mut told) = mpsc::channel(MAX_BUFFERED_EVENTS);
+    let mut members = cell.peers.watch();
+    let mut followed = BTreeSet::new();
+    let mut tasks = JoinSet::new();
     let is_wanted = |node| filter.call.node.as_ref().is_none_or(|only| *only == cell.name(node));
     loop {
         while tasks.try_join_next().is_some() {}

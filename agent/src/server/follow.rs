@@ -59,7 +59,8 @@ pub(super) async fn logs(cx: &Context<'_>, about: Index<'_>, mut wanted: Wanted,
                     read = Some(last.map_or(run, |last: RunId| last.max(run)));
                 }
                 if follow && place.is_some() {
-                    (wanted.from, wanted.tail) = (place, None);
+                    wanted.from = place;
+                    wanted.tail = None;
                 }
                 if !follow {
                     return broke_off.map_or(Ok(()), |why| Err(broken(&about, &why).into()));
@@ -106,10 +107,12 @@ async fn from_node(
         return Ok(None);
     }
     let mut question = cx.forwarded.clone();
-    (question.to, question.task) = (ForwardTarget::Node, Some(task));
+    question.to = ForwardTarget::Node;
+    question.task = Some(task);
     question.run = wanted.run.map(|run| run.to_string());
     if let Call::Logs { tail, from, .. } = &mut question.request.call {
-        (*tail, *from) = (wanted.tail, wanted.from.clone());
+        *tail = wanted.tail;
+        *from = wanted.from.clone();
     }
     let name = cx.cell.name(node);
     let broken = |why: String| Ok(Some(format!("{name}: {why}")));
@@ -193,7 +196,9 @@ mod tests {
     fn a_reader_goes_on_behind_what_it_was_sent() {
         let mut place = None;
         let mut sent = |run: &str, stream: LogStream, offset, text: &str, bytes: &[u8]| {
-            let (run, text, bytes) = (run.to_string(), text.to_string(), bytes.to_vec());
+            let run = run.to_string();
+            let text = text.to_string();
+            let bytes = bytes.to_vec();
             advance(
                 &mut place,
                 &Reply::Log { run, stream, offset, text, bytes, lost: 0, time_ms: None, version: None },

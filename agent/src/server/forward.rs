@@ -166,7 +166,9 @@ pub(super) async fn redirect(
 
 /// Returns when a placer is found that is neither `known` nor `asked`, the node that handles the request now.
 pub(super) async fn another(cell: &Cell, known: Option<NodeId>, asked: Option<NodeId>) {
-    let (mut acting, mut role, mut members) = (cell.acting(), cell.ledger.role(), cell.peers.watch());
+    let mut acting = cell.acting();
+    let mut role = cell.ledger.role();
+    let mut members = cell.peers.watch();
     loop {
         // Marked before the check, so that no change between the check and the wait is missed.
         acting.mark_unchanged();

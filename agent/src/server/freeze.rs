@@ -10,7 +10,8 @@ use crate::{api, journal::of_cell};
 /// Commits a `Command::Freeze` or `Command::Thaw`.
 pub(super) async fn change(cx: &Context<'_>, command: Command) -> Decided {
     let (_, changed) = cx.propose(command).await?;
-    let (frozen, by) = (api::frozen(&cx.ledger()), cx.by());
+    let frozen = api::frozen(&cx.ledger());
+    let by = cx.by();
     if changed {
         let event = match frozen.as_deref() {
             None => of_cell("thawed", format!("{by} ended the freeze")),

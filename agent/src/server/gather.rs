@@ -222,7 +222,8 @@ pub(super) async fn parts(services: &Services, within: Duration) -> Result<Vec<N
 
 /// What `covey usage` and `covey top` are calculated from.
 pub(super) async fn usage(services: &Services) -> Result<usage_summary::Seen, Refusal> {
-    let (cell, parts) = (&services.cell, parts(services, SNAPSHOT_TIMEOUT).await?);
+    let cell = &services.cell;
+    let parts = parts(services, SNAPSHOT_TIMEOUT).await?;
     Ok(usage_summary::Seen::new(parts, &cell.state(), cell.placer(), clock::now().wall_ms))
 }
 

@@ -36,7 +36,8 @@ impl Backend for Agent {
             Ok(request) => Cursor::new(request),
             Err(why) => return stream::iter([Reply::Error(invalid(why))]).boxed(),
         };
-        let (services, (replies, ours)) = (self.0.clone(), duplex(BUFFER_BYTES));
+        let services = self.0.clone();
+        let (replies, ours) = duplex(BUFFER_BYTES);
         let from = caller.clone();
         let (read, write) = split(ours);
         tokio::spawn(async move { client(&mut request.chain(read), Out::new(write), from, &services).await });

@@ -51,13 +51,14 @@ pub(super) async fn load(services: &Services, path: String, name: Option<String>
     }
     let name = name.as_deref().map(Reference::from_str).transpose().map_err(invalid)?;
     let what = format!("loading {}", path.display());
-    load_file(services, (path, name), None, what, out).await
+    load_file(services, path, name, None, what, out).await
 }
 
 /// Receives an archive from the client, and loads it.
 pub(super) async fn upload(
     cx: &Context<'_>,
-    (name, bytes): (&str, u64),
+    name: &str,
+    bytes: u64,
     read: Incoming<'_>,
     out: &mut Out,
 ) -> Answered {
@@ -76,13 +77,14 @@ pub(super) async fn upload(
     let what = format!("loading {name}");
     let turn = cx.services.intake.loads.of(&cx.stamp.principal).acquire_owned();
     let turn = out.during(&what, MAX_PROGRESS_INTERVAL, turn).await?.ok();
-    load_file(cx.services, (archive.path().into(), Some(reference)), turn, what, out).await
+    load_file(cx.services, archive.path().into(), Some(reference), turn, what, out).await
 }
 
 /// `turn`: held by the work, which goes on if the client disconnects. `what`: for the progress.
 async fn load_file(
     services: &Services,
-    (path, name): (PathBuf, Option<Reference>),
+    path: PathBuf,
+    name: Option<Reference>,
     turn: Option<OwnedSemaphorePermit>,
     what: String,
     out: &mut Out,
@@ -141,7 +143,8 @@ pub(super) async fn pull(cx: &Context<'_>, reference: String, out: &mut Out) -> 
             ..Image::default()
         },
     };
-    let (pulled_bytes, from) = (Some(pulled.fetched.bytes), Some(pulled.fetched.sources));
+    let pulled_bytes = Some(pulled.fetched.bytes);
+    let from = Some(pulled.fetched.sources);
     let items = vec![Image { pulled_bytes, from, ..image }];
     out.item(json!(api::list(clock::now().wall_ms, Coverage::default(), items))).await
 }

@@ -109,7 +109,8 @@ async fn emptied(
         let stuck = moved.elapsed() >= NO_PROGRESS_TIMEOUT;
         if said.replace(left) != Some(left) || stuck {
             moved = Instant::now();
-            let (done, total) = (most.saturating_sub(left) as u64, most as u64);
+            let done = most.saturating_sub(left) as u64;
+            let total = most as u64;
             let what = match stuck {
                 false => gone,
                 true => {

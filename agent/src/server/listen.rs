@@ -55,7 +55,8 @@ pub(crate) async fn serve(listener: UnixListener, services: Arc<Services>) {
     loop {
         match listener.accept().await {
             Ok((stream, _)) => {
-                let (services, web) = (services.clone(), web.clone());
+                let services = services.clone();
+                let web = web.clone();
                 tokio::spawn(async move {
                     if let Err(error) = answer(stream, &services, &web).await {
                         // The client has disconnected, or did not use the protocol: no error can be sent to

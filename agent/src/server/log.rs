@@ -169,7 +169,8 @@ fn last_line_in(dir: &Path) -> Result<String, segments::Error> {
 
 /// The runs of the task that have logs; with `earlier`, those of earlier jobs of that name.
 async fn stored_runs(services: &Services, task: TaskKey, earlier: Option<JobKey>) -> Result<Runs, Refusal> {
-    let (bundles, kept) = (services.containers.bundles.clone(), services.storage.logs.dir().to_path_buf());
+    let bundles = services.containers.bundles.clone();
+    let kept = services.storage.logs.dir().to_path_buf();
     let list = move || match earlier {
         Some(job) => logs::runs_of_earlier_jobs(&bundles, &kept, task, &job),
         None => logs::runs_of_task(&bundles, &kept, task),
@@ -240,7 +241,8 @@ impl Reader {
     }
 
     fn at(run: RunId, dir: PathBuf, from: StreamEnds) -> Reader {
-        let (marks, times) = (time_index::order_marks(&dir), time_index::entries(&dir));
+        let marks = time_index::order_marks(&dir);
+        let times = time_index::entries(&dir);
         let version = logs::origin(&dir).map(|origin| origin.version);
         Reader { run, version, dir, from, marks, times, until: None }
     }
@@ -289,8 +291,9 @@ impl Reader {
 
     /// Sends the available output, at most one chunk of each stream. Returns false if there is none.
     async fn send_some(&mut self, out: &mut Out) -> Result<bool, Stopped> {
-        let (dir, from, lengths) =
-            (self.dir.clone(), self.from.map(segments::Position::Offset), self.next_lengths());
+        let dir = self.dir.clone();
+        let from = self.from.map(segments::Position::Offset);
+        let lengths = self.next_lengths();
         let read = reading(move || {
             let chunks = segments::read_both(&dir, from, lengths).map_err(invalid)?;
             let is_new = chunks.iter().any(|chunk| !chunk.bytes.is_empty());
@@ -319,7 +322,9 @@ impl Reader {
                 continue;
             }
             some = true;
-            let (mut offset, mut lost, mut rest) = (chunk.offset, chunk.dropped, &chunk.bytes[..]);
+            let mut offset = chunk.offset;
+            let mut lost = chunk.dropped;
+            let mut rest = &chunk.bytes[..];
             while !rest.is_empty() || lost > 0 {
                 let (length, time_ms) = time_index::first_piece(&self.times, place, offset, rest);
                 let (piece, later) = rest.split_at(length);
@@ -339,7 +344,9 @@ impl Reader {
                     version: self.version,
                 })
                 .await?;
-                (offset, lost, rest) = (offset + length as u64, 0, later);
+                offset = offset + length as u64;
+                lost = 0;
+                rest = later;
             }
         }
         Ok(some)

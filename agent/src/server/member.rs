@@ -32,7 +32,8 @@ pub(super) async fn label(cx: &Context<'_>, node: &str, labels: BTreeMap<String,
         let message = "the label `node.role` cannot be set: `covey node demote` and `promote` change it";
         return Err(invalid(message).into());
     }
-    let (by, remark) = (cx.by(), cx.remark());
+    let by = cx.by();
+    let remark = cx.remark();
     let show = |(key, value): (_, &Option<_>)| match value {
         Some(value) => format!("{key}={value}"),
         None => format!("{key}-"),
@@ -60,7 +61,8 @@ pub(super) fn check_labels(labels: &BTreeMap<String, Option<String>>) -> Result<
 pub(super) async fn drain(
     cx: &Context<'_>,
     node: &str,
-    (on, leaves): (bool, bool),
+    on: bool,
+    leaves: bool,
     deadline_ms: Option<u64>,
 ) -> Decided {
     let id = find(&cx.ledger(), node)?;
@@ -85,7 +87,8 @@ pub(super) async fn drain(
             cx.record(EventRecord { index: Some(index), ..event });
         }
     }
-    let (voters, here) = (cx.cell.ledger.voters(), cx.cell.full_nodes_alive());
+    let voters = cx.cell.ledger.voters();
+    let here = cx.cell.full_nodes_alive();
     let next_loss = voter_loss::consequence_without(id, &voters, &here).filter(|_| on && !leaves);
     let next_loss = next_loss.map(|means| format!("while {name} is off, {means}"));
     super::gather::catch_up(cx.services).await;
@@ -152,7 +155,8 @@ pub(super) async fn remove(cx: &Context<'_>, node: &str, leaves: bool, force: bo
 
 /// Whether a node has the key of the cell's authority now. One that is leaving may have given up its vote a moment ago.
 fn has_key(services: &Services, node: NodeId) -> bool {
-    let (cell, ledger) = (&services.cell, services.cell.state());
+    let cell = &services.cell;
+    let ledger = services.cell.state();
     let present = cell.peers.alive().into_iter().chain([node]).collect();
     crate::rotation::lead::holders(cell, &ledger, &present).contains(&node)
         || ledger.roster.get(&node).is_some_and(|member| member.leaving)
@@ -166,7 +170,8 @@ const DEMOTION_TIMEOUT: Duration = Duration::from_secs(5);
 /// heard of its removal, and then make itself necessary for a majority.
 async fn take_vote(cx: &Context<'_>, node: NodeId) -> Result<(), ForwardError> {
     let cell = cx.cell;
-    let (voters, alive) = (cell.ledger.voters(), cell.peers.alive());
+    let voters = cell.ledger.voters();
+    let alive = cell.peers.alive();
     let stays = |voter: &&NodeId| **voter != node && cell.state().roster.contains_key(voter);
     let is_needed =
         node == cell.me() || voters.intersection(&alive).filter(stays).count() * 2 <= voters.len();

@@ -110,9 +110,11 @@ pub(super) async fn page(
 }
 
 async fn own(services: &Services) -> Result<String, Refusal> {
-    let (cell, own) = (&services.cell, gather::own(services).await?);
+    let cell = &services.cell;
+    let own = gather::own(services).await?;
     let survey = survey::fresh(services).await;
-    let (ledger, voters) = (cell.state(), cell.ledger.voters());
+    let ledger = cell.state();
+    let voters = cell.ledger.voters();
     let alive_voters = voters.iter().filter(|voter| cell.peers.is_alive(**voter)).count();
     let knows_placer = cell.placer().is_some_and(|placer| placer != cell.me() && cell.peers.is_alive(placer));
     let membership = Membership {
@@ -134,7 +136,8 @@ async fn own(services: &Services) -> Result<String, Refusal> {
 
 /// The nodes that serve HTTPS.
 async fn nodes(services: &Services) -> Result<String, Refusal> {
-    let (principal, id) = (Some(Principal(ROOT.into())), RequestId("metrics".into()));
+    let principal = Some(Principal(ROOT.into()));
+    let id = RequestId("metrics".into());
     let request = Request { protocol: PROTOCOL.into(), principal, id, call: Call::Read(ReadCall::Nodes) };
     let stamp = super::admit(&request, services.cell.me())?;
     let list = gather::gather(&Context::new(services, request, stamp), &Read::Nodes).await?;
@@ -147,7 +150,8 @@ async fn nodes(services: &Services) -> Result<String, Refusal> {
 
 /// The ready tasks of a job that have the key `metrics` in their version.
 fn targets(services: &Services, ledger: &Ledger, service: &Service) -> Vec<Value> {
-    let (key, mut all) = (&service.job, Vec::new());
+    let key = &service.job;
+    let mut all = Vec::new();
     let Some(record) = ledger.jobs.get(key) else { return all };
     let in_use = |version| service.endpoints.values().any(|endpoint| endpoint.version == version);
     let older = record.versions.iter().filter(|old| old.version != record.version && in_use(old.version));

@@ -49,7 +49,8 @@ pub(super) fn add_hint(refusal: &mut Refusal, ledger: &Ledger, job: &JobKey, use
     let name = &job.name;
     let names: Vec<&str> = ledger.jobs_of(&job.owner).map(|(key, _)| key.name.as_str()).collect();
     // The jobs of a Compose file are named STACK-SERVICE.
-    let (stack, service) = (format!("{name}-"), format!("-{name}"));
+    let stack = format!("{name}-");
+    let service = format!("-{name}");
     let in_stack = || names.iter().copied().find(|job| job.starts_with(&stack) || job.ends_with(&service));
     let similar = nearest(name, &names)
         .or_else(in_stack)

@@ -46,7 +46,8 @@ async fn answer(stream: UnixStream, why: String) -> Result<(), FrameError> {
         return http::refuse(stream, refusal).await.map_err(FrameError::Broken);
     }
     let (mut read, write) = stream.into_split();
-    let (mut out, limit) = (Out::new(write), if uid == 0 { u64::MAX } else { MAX_REFUSED_BYTES });
+    let mut out = Out::new(write);
+    let limit = if uid == 0 { u64::MAX } else { MAX_REFUSED_BYTES };
     let request = timeout(REFUSED_REQUEST_TIMEOUT, frame::read::<Value>(&mut (&mut read).take(limit))).await;
     let result = match request {
         Ok(Ok(Some(request))) if uid == 0 && request["call"] == json!(Call::Doctor) => {
@@ -58,7 +59,8 @@ async fn answer(stream: UnixStream, why: String) -> Result<(), FrameError> {
 }
 
 fn doctor(text: String) -> Value {
-    let (severity, kind) = (Severity::Wrong.into(), NOT_STARTED.into());
+    let severity = Severity::Wrong.into();
+    let kind = NOT_STARTED.into();
     let finding =
         Finding { severity, kind, nodes: Vec::new(), text, means: EFFECT.into(), hint: HINT.into() };
     let coverage = Coverage { stale: true, ..Coverage::default() };

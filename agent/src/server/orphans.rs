@@ -18,7 +18,8 @@ const PRUNE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// `node`: `None` selects the node that received the request.
 pub(super) async fn prune(services: &Services, node: Option<&str>) -> Result<Value, Refusal> {
-    let (cell, ledger) = (&services.cell, services.cell.state());
+    let cell = &services.cell;
+    let ledger = services.cell.state();
     let id = node.map_or(Ok(cell.me()), |name| find(&ledger, name))?;
     let items = if id == cell.me() {
         here(services).await?

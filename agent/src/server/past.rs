@@ -131,7 +131,8 @@ pub(super) async fn gather(
     as_of_ms: u64,
 ) -> Result<Arc<Found>, Refusal> {
     let only = node.map(|node| find(&services.cell.state(), node));
-    let (_turn, cell) = (services.queries.turns.all.acquire().await, &services.cell);
+    let _turn = services.queries.turns.all.acquire().await;
+    let cell = &services.cell;
     let members: Vec<NodeId> = cell.state().roster.keys().copied().collect();
     let (wanted, mut asked) = match only {
         Some(Ok(node)) if cell.peers.is_alive(node) => {
@@ -161,8 +162,9 @@ async fn read_copies(services: &Services, query: &Query, all: &mut Answer) {
         while asked.len() < FAN_OUT
             && let Some(copies) = files.pop()
         {
-            let (peers, history, query) =
-                (services.cell.peers.clone(), services.journal.history().clone(), query.clone());
+            let peers = services.cell.peers.clone();
+            let history = services.journal.history().clone();
+            let query = query.clone();
             asked.spawn(async move {
                 for KeptCopy { file, keeper, .. } in copies {
                     let answer = match keeper == peers.me() {
@@ -196,7 +198,8 @@ pub(super) async fn answer_query(
     others.retain(|node| ledger.roster.contains_key(node) && *node != services.cell.me());
     // A worker passes nothing on.
     let workers: Vec<NodeId> = others.extract_if(.., |node| ledger.is_worker(*node)).collect();
-    let (peers, passed_on) = (services.cell.peers.clone(), query.clone());
+    let peers = services.cell.peers.clone();
+    let passed_on = query.clone();
     let pass_on = move |node, others| ask(peers.clone(), node, passed_on.clone(), others, None);
     let (of_workers, own, mut all) = tokio::join!(
         ask_each(&services.cell.peers, workers, query),
@@ -210,7 +213,8 @@ pub(super) async fn answer_query(
 
 /// The answers of these nodes, which are asked directly.
 async fn ask_each(peers: &Peers, mut nodes: Vec<NodeId>, query: &Query) -> Answer {
-    let (mut all, mut asked) = (Answer::default(), JoinSet::new());
+    let mut all = Answer::default();
+    let mut asked = JoinSet::new();
     loop {
         while asked.len() < FAN_OUT
             && let Some(node) = nodes.pop()
@@ -255,12 +259,15 @@ pub(super) async fn series(cx: &Context<'_>, mut call: SeriesCall) -> Result<Val
     complete_job(cx, &mut call.job, call.index)?;
     complete_node(cx, &mut call.node);
     let _turn = cx.services.queries.turn(&cx.stamp.principal).await;
-    let (ledger, now_ms, span) = (cx.ledger(), clock::now().wall_ms, call.span);
+    let ledger = cx.ledger();
+    let now_ms = clock::now().wall_ms;
+    let span = call.span;
     let only = call.node.clone();
     let nodes = if only.is_some() { 1 } else { ledger.roster.len() as u32 };
     let reuse =
         Duration::from_secs(if span == Span::Hour { SLOT_S / 2 } else { 60 }).max(REUSE_PER_NODE * nodes);
-    let (key, (start_s, end_s)) = (format!("{call:?}"), period(span, now_ms));
+    let key = format!("{call:?}");
+    let (start_s, end_s) = period(span, now_ms);
     let query = Query::Series { call, start_s, end_s };
     let found =
         cx.services.queries.shared(key, reuse, gather(cx.services, &query, only.as_deref(), now_ms)).await?;

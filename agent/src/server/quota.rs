@@ -96,10 +96,12 @@ fn token_hashes(ledger: &Ledger) -> BTreeSet<&String> {
 pub(super) fn tokens(ledger: &Ledger) -> Vec<KnownToken> {
     let known = |hash: &String| {
         let members = ledger.nodes_of_token(hash).into_iter().filter_map(|node| ledger.roster.get(&node));
-        let (id, mut nodes) = (short(hash), members.map(|member| member.name.clone()).collect::<Vec<_>>());
+        let id = short(hash);
+        let mut nodes = members.map(|member| member.name.clone()).collect::<Vec<_>>();
         nodes.sort();
         let Some(token) = ledger.tokens.get(hash) else {
-            let (role, used) = (Role::Node.into(), nodes.len());
+            let role = Role::Node.into();
+            let used = nodes.len();
             return KnownToken { id, role, used, nodes, ..KnownToken::default() };
         };
         KnownToken {
@@ -126,7 +128,8 @@ pub(super) fn short(hash: &str) -> String {
 
 pub(super) async fn set(
     cx: &Context<'_>,
-    (owner, band): (&str, Band),
+    owner: &str,
+    band: Band,
     limits: Resources,
     until_ms: Option<u64>,
     force: bool,

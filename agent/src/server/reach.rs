@@ -108,7 +108,8 @@ fn of_nodes(nodes: &[NodeDiagnosis]) -> Vec<NameProblem> {
 
 /// All nodes, since those who connect may be anywhere. In a large cell those with tasks of the job, and this one.
 async fn examine_nodes(services: &Services, service: &Service) -> Vec<NodeDiagnosis> {
-    let (cell, me) = (&services.cell, services.cell.me());
+    let cell = &services.cell;
+    let me = services.cell.me();
     let mut nodes = cell.peers.alive();
     if nodes.len() > MAX_EXAMINED {
         let own: BTreeSet<NodeId> = service.endpoints.values().map(|endpoint| endpoint.node).collect();

@@ -60,7 +60,8 @@ impl Read {
     /// Converts the job names in `call` to keys. A name without an owner is a job of the requesting
     /// principal.
     pub(super) fn of(cx: &Context<'_>, call: &ReadCall) -> Read {
-        let (stamp, images) = (&cx.stamp, cx.forwarded.images.as_ref());
+        let stamp = &cx.stamp;
+        let images = cx.forwarded.images.as_ref();
         let computed = |topic| {
             Read::Computed(Box::new(Question { topic, stamp: stamp.clone(), images: images.cloned() }))
         };
@@ -109,7 +110,8 @@ impl Read {
             Read::Quotas => {
                 let capacity = core.view().map(|(_, view)| view.capacity()).unwrap_or_default();
                 Box::new(move |Seen { ledger, now, .. }, coverage| {
-                    let (items, promised) = (quota::list(ledger), ledger.promised());
+                    let items = quota::list(ledger);
+                    let promised = ledger.promised();
                     let bounds = quota::all_bounds(ledger);
                     let mut document = one(coverage, Quotas { items, capacity, promised, bounds });
                     // It is a list too.
@@ -172,8 +174,11 @@ fn listed<T: Serialize>(items: impl FnOnce(&Seen) -> Result<Vec<T>, Refusal> + S
 }
 
 fn whole_job(core: &PlacerCore, job: JobKey) -> Show {
-    let (row, tasks, schedule) = (core.job(&job), core.job_tasks(&job), core.schedule(&job));
-    let (settled, update) = (core.rollout_status(&job), core.update_status(&job));
+    let row = core.job(&job);
+    let tasks = core.job_tasks(&job);
+    let schedule = core.schedule(&job);
+    let settled = core.rollout_status(&job);
+    let update = core.update_status(&job);
     Box::new(move |seen, coverage| {
         let record = record(&seen.ledger, &job)?;
         // Only a placer knows the rollout status: a merged answer can lack tasks that run on other

@@ -43,7 +43,8 @@ const FOLLOW_TIMEOUT: Duration = Duration::from_secs(3);
 /// # Errors
 /// The cell needs no recovery, another node is making one, or this node cannot make it. The ledger is unchanged then.
 pub(super) async fn recover(services: &Services, call: &RecoverCall, by: &str) -> Result<Recovered, Refusal> {
-    let (cell, me) = (&services.cell, services.cell.me());
+    let cell = &services.cell;
+    let me = services.cell.me();
     cell.ledger.check_complete()?;
     let survey = survey::survey(services).await?;
     check_needed(me, &survey, &cell.state())?;
@@ -84,8 +85,9 @@ pub(super) async fn recover(services: &Services, call: &RecoverCall, by: &str) -
     let age = |ledger: &Ledger| (ledger.cell_generation().number, ledger.applied);
     let (newest, committed) =
         if age(&copy) > age(&halted.newest) { (&copy, &copy) } else { (&halted.newest, &halted.committed) };
-    (document.applied, document.last_change) = (newest.applied, clock::rfc3339(newest.clock_ms));
-    let mut ledger = newest.recovered(committed, (number, me), &off, clock::now().wall_ms);
+    document.applied = newest.applied;
+    document.last_change = clock::rfc3339(newest.clock_ms);
+    let mut ledger = newest.recovered(committed, number, me, &off, clock::now().wall_ms);
     let key = Key::from_pem(&services.identity.identity().key).map_err(failed)?;
     let proof = key.prove_recovery(&ledger, number).map_err(failed)?;
     Arc::make_mut(&mut ledger.recoveries).proofs.push(proof);

@@ -95,7 +95,8 @@ impl Intake {
         };
         if principal.is_task() {
             held.push(self.open_of_tasks.of(principal).try_acquire_owned().map_err(|_| {
-                let (owner, most) = (principal.owner(), MAX_OPEN_TASK_REQUESTS);
+                let owner = principal.owner();
+                let most = MAX_OPEN_TASK_REQUESTS;
                 let message =
                     format!("the tasks of `{owner}` have {most} open requests to this node, the maximum");
                 Refusal::over_quota(message, "end some, and try again")

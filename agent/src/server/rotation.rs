@@ -22,7 +22,8 @@ pub(super) async fn change(cx: &Context<'_>, call: RotateCall) -> Decided {
     let step = match call {
         RotateCall::Finish => RotationStep::Finish,
         RotateCall::Start { grace_ms } => {
-            let (ledger, has) = (cx.ledger(), cx.services.identity.authorities());
+            let ledger = cx.ledger();
+            let has = cx.services.identity.authorities();
             let last = ledger.rotation.as_ref().filter(|last| !last.is_running());
             if last.is_some_and(|last| next_move(last, &has).is_some()) {
                 return Err(ForwardError::Broken("it has not completed the last rotation yet".into()));
@@ -55,7 +56,8 @@ pub(super) async fn show(services: &Services, wait_for: Option<u64>, out: &mut O
                         && next_move(it, &services.identity.authorities()).is_none()
             })
         };
-        let (is_done, status) = (wait_for.is_none_or(is_done), status(&ledger));
+        let is_done = wait_for.is_none_or(is_done);
+        let status = status(&ledger);
         let is_running = ledger.running_rotation().is_some();
         drop(ledger);
         if is_done {
@@ -71,7 +73,8 @@ pub(super) async fn show(services: &Services, wait_for: Option<u64>, out: &mut O
 
 fn progress(status: &Rotation) -> Reply {
     let is_at = |stage| status.stage.as_ref().is_some_and(|it| it.is(stage));
-    let (done, total) = (status.nodes.saturating_sub(status.waiting.len()) as u64, status.nodes as u64);
+    let done = status.nodes.saturating_sub(status.waiting.len()) as u64;
+    let total = status.nodes as u64;
     let what = match &status.grace_ends {
         _ if is_at(RotationStage::Prepare) => "nodes have a new certificate".into(),
         Some(end) if status.sealed_to_old == 0 => {

@@ -30,7 +30,8 @@ pub(super) async fn route(mut cx: Context<'_>, client: &super::Caller, out: &mut
 
 /// The placer answers the first three calls. This node answers the others, and asks other nodes if it lacks data.
 async fn answer(cx: &Context<'_>, client: &super::Caller, notes: Vec<String>, out: &mut Out) -> Answered {
-    let (services, images) = (cx.services, &cx.services.storage.images);
+    let services = cx.services;
+    let images = &cx.services.storage.images;
     let key = |job| cx.key(&job);
     let named = |job: Option<JobName>| existing(cx, job.map(key));
     match cx.forwarded.request.call.clone() {
@@ -140,7 +141,8 @@ async fn read(cx: &Context<'_>, call: &ReadCall, out: &mut Out) -> Answered {
             document = reach::add(cx.services, &job, cx.stamp.principal.owner(), document).await;
         }
         ReadCall::Job { job } => {
-            let (ledger, owner) = (cx.ledger(), cx.key(job).owner);
+            let ledger = cx.ledger();
+            let owner = cx.key(job).owner;
             document = access::redact(&ledger, &cx.stamp.principal, &owner, document);
         }
         ReadCall::Diff { .. } => {

@@ -77,7 +77,8 @@ fn done(cx: &Context<'_>, key: SecretKey, changed: bool) -> Value {
 /// The secrets of the owners whose jobs the reader may see, from this node's ledger.
 pub(super) async fn list(services: &Services, reader: Principal) -> Result<Value, Refusal> {
     services.cell.catch_up().await;
-    let (ledger, who) = (services.cell.state(), services.identity.clone());
+    let ledger = services.cell.state();
+    let who = services.identity.clone();
     // It parses jobs.
     let items = spawn_blocking(move || {
         let mut jobs: BTreeMap<SecretKey, BTreeSet<String>> = BTreeMap::new();

@@ -15,8 +15,10 @@ const FIREWALL_INTERVAL: Duration = Duration::from_secs(900);
 
 /// Never returns.
 pub(crate) async fn run(services: Arc<Services>) {
-    let (cell, mut check) = (&services.cell, SelfCheck::default());
-    let (mut firewalls, mut firewalls_due) = (Vec::new(), Instant::now());
+    let cell = &services.cell;
+    let mut check = SelfCheck::default();
+    let mut firewalls = Vec::new();
+    let mut firewalls_due = Instant::now();
     let mut examined = services.examined.subscribe();
     let is_alive = |node: &NodeId| cell.peers.is_alive(*node);
     let with_name = |node: NodeId| (node, cell.name(node));

@@ -75,7 +75,8 @@ pub(super) async fn take(
         let ledger = ledger.without_members(&numbers);
         reports.retain_mut(|report| {
             let Some(number) = numbers.get(&report.node.id) else { return false };
-            (report.node.id, report.voter) = (*number, false);
+            report.node.id = *number;
+            report.voter = false;
             (report.node.addr, report.node.findings) = Default::default();
             true
         });
@@ -125,7 +126,8 @@ pub fn whatif_on_snapshot(snapshot: CellSnapshot, call: Option<WhatIfCall>) -> R
     }
     let coverage = Coverage { missing: snapshot.missing(), ..Coverage::default() };
     let CellSnapshot { taken_ms, ledger, reports, .. } = snapshot;
-    let (ledger, now) = (Arc::new(ledger), Now { mono_ms: 0, wall_ms: taken_ms });
+    let ledger = Arc::new(ledger);
+    let now = Now { mono_ms: 0, wall_ms: taken_ms };
     let alive = reports.iter().map(|report| report.node.id).collect();
     let cell = PlacerCore::from_node_reports(ledger.clone(), reports, now).forecast();
     let mut cell = cell.ok_or_else(|| invalid("the snapshot has no state"))?;

@@ -74,7 +74,8 @@ fn out_of_time(limit: Duration) -> Refusal {
 }
 
 async fn start<'a>(cx: &Context<'a>, sql: String, limit: Duration) -> Result<Statement<'a>, Refusal> {
-    let (services, user) = (cx.services, &cx.stamp.principal);
+    let services = cx.services;
+    let user = &cx.stamp.principal;
     let machine_bytes = services.containers.tree.capacity().memory_bytes;
     let memory_bytes = (machine_bytes / MEMORY_DIVISOR).clamp(MIN_MEMORY_BYTES, MAX_MEMORY_BYTES);
     let start = Start { sql, user: user.owner().into(), memory_bytes, seconds: limit.as_secs() as u32 + 5 };
@@ -94,9 +95,12 @@ pub(super) async fn sql(cx: &Context<'_>, call: SqlCall, out: &mut Out) -> Answe
 }
 
 async fn collect(mut statement: Statement<'_>) -> Result<SqlAnswer, Refusal> {
-    let (as_of, columns) = (clock::rfc3339(clock::now().wall_ms), statement.columns.clone());
+    let as_of = clock::rfc3339(clock::now().wall_ms);
+    let columns = statement.columns.clone();
     let name_bytes = json!(columns).to_string().len() + columns.len() * VALUE_BYTES;
-    let (mut items, mut bytes, mut truncated) = (Vec::new(), 0, false);
+    let mut items = Vec::new();
+    let mut bytes = 0;
+    let mut truncated = false;
     while !truncated && let Some(rows) = statement.rows().await? {
         for row in rows {
             bytes += name_bytes + serde_json::to_vec(&row).map_or(0, |json| json.len());
@@ -115,11 +119,15 @@ pub(super) async fn export(cx: &Context<'_>, call: SqlCall, out: &mut Out) -> An
     let limit = limit(&call, MAX_TIMEOUT)?;
     let _turn = cx.services.statements.take(&cx.stamp.principal).await?;
     let send = async {
-        let (mut statement, mut offset) = (start(cx, call.sql, limit).await?, 0);
+        let mut statement = start(cx, call.sql, limit).await?;
+        let mut offset = 0;
         loop {
             let rows: Option<Vec<Vec<Value>>> = statement.rows().await?;
-            let (is_last, rows) = (rows.is_none(), rows.unwrap_or_default());
-            let (columns, missing, count) = (statement.columns.clone(), statement.missing(), rows.len());
+            let is_last = rows.is_none();
+            let rows = rows.unwrap_or_default();
+            let columns = statement.columns.clone();
+            let missing = statement.missing();
+            let count = rows.len();
             out.item(json!(ExportPart { offset, columns, rows, missing })).await?;
             if is_last {
                 return Ok::<(), Stopped>(());

@@ -25,7 +25,8 @@ pub(super) async fn stop(cx: &Context<'_>, job: JobKey, index: Option<u32>, out:
     }
     let reason = format!("stopped on {node} by {} with `covey stop --here`", cx.by());
     cx.services.node.tell(Event::StopHere { copies: copies.clone(), reason });
-    let (total, mut shown) = (copies.len() as u64, Instant::now());
+    let total = copies.len() as u64;
+    let mut shown = Instant::now();
     loop {
         let left =
             open(cx.services, &job, index).await?.iter().filter(|copy| copies.contains(copy)).count() as u64;

@@ -105,7 +105,7 @@ fn answer(
         Part::Jobs(filter) => json!(survey.find_jobs(core, filter)),
         Part::Job(job, _) if !ledger.jobs.contains_key(job) => return Err(Refusal::no_job(job)),
         Part::Job(job, index) => {
-            let overview = survey.job(core, seen, (job, *index), may_read);
+            let overview = survey.job(core, seen, job, *index, may_read);
             json!(overview.ok_or_else(|| behind(job))?)
         }
         Part::Node(name) => {
@@ -120,7 +120,8 @@ fn answer(
 async fn add_last_lines(services: &Services, survey: &mut Survey, before: Option<&Survey>) {
     let mut asked = JoinSet::new();
     for failed in survey.failed_runs() {
-        let (task, peers) = (failed.run.key, services.cell.peers.clone());
+        let task = failed.run.key;
+        let peers = services.cell.peers.clone();
         if let Some(line) = before.and_then(|before| before.last_lines.get(&failed)) {
             survey.last_lines.insert(failed, line.clone());
         } else if failed.node == services.cell.me() {

@@ -134,7 +134,8 @@ impl Task {
 
     /// Returns only if it cannot begin.
     async fn accept(self: &Arc<Self>, listener: std::os::unix::net::UnixListener) -> io::Result<()> {
-        let (listener, mut open) = (UnixListener::from_std(listener)?, JoinSet::new());
+        let listener = UnixListener::from_std(listener)?;
+        let mut open = JoinSet::new();
         loop {
             let Ok((stream, _)) = listener.accept().await else {
                 sleep(RETRY_INTERVAL).await;

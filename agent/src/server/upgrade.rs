@@ -15,7 +15,8 @@ use crate::{journal::of_cell, upgrade::roll::members};
 /// Stores a binary. It runs nowhere until the ledger names its digest.
 pub(super) async fn upload(
     services: &Services,
-    (digest, bytes): (&str, u64),
+    digest: &str,
+    bytes: u64,
     mut read: Incoming<'_>,
     out: &mut Out,
 ) -> Answered {

@@ -218,7 +218,9 @@ async fn ask(
     of: &VolumeSelector,
     remove: bool,
 ) -> Result<Answers, Refusal> {
-    let (cell, me, mut answers) = (&services.cell, services.cell.me(), Answers::default());
+    let cell = &services.cell;
+    let me = services.cell.me();
+    let mut answers = Answers::default();
     let (alive, dead): (Vec<_>, Vec<_>) =
         nodes.iter().copied().filter(|node| *node != me).partition(|node| cell.peers.is_alive(*node));
     answers.missing.extend(dead.into_iter().map(|node| (cell.name(node), "it is gone".into())));
@@ -248,10 +250,12 @@ pub(super) async fn here(
     // Prevents a task from starting to use the volumes between the check and the removal.
     let quiet = services.storage.volumes.block_starts().await;
     let VolumeSelector { job, index, name } = of.clone();
-    let (owner, wanted) = (job.clone(), name.clone());
+    let owner = job.clone();
+    let wanted = name.clone();
     let user = services.node.read(move |core| core.uses_volume(&owner, index, wanted.as_deref())).await;
     let user = user.ok_or_else(|| invalid("the agent is ending"))?;
-    let (volumes, bundles) = (services.storage.volumes.clone(), services.containers.bundles.clone());
+    let volumes = services.storage.volumes.clone();
+    let bundles = services.containers.bundles.clone();
     let done = spawn_blocking(move || {
         // Held by this thread, which goes on when the request is cancelled.
         let _quiet = quiet;

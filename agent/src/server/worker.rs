@@ -56,7 +56,8 @@ pub(crate) fn check(
     if !from_worker {
         return Err(Refusal::new("denied", "it is a worker, and takes no such request", None));
     }
-    let (name, now_ms) = (services.cell.name(from), clock::now().mono_ms);
+    let name = services.cell.name(from);
+    let now_ms = clock::now().mono_ms;
     let QuietUntil(quiet) = &services.worker_events;
     if quiet.load(Ordering::Relaxed) <= now_ms {
         quiet.store(now_ms + EVENT_INTERVAL.as_millis() as u64, Ordering::Relaxed);
@@ -80,7 +81,8 @@ pub(crate) fn name_of(request: &PeerRequest) -> String {
 
 /// Answers a request of the worker `from`, other than that for its part of the ledger.
 pub(crate) async fn answer(services: &Services, from: NodeId, request: WorkerRequest) -> PeerAnswer {
-    let (ledger, name) = (services.cell.state(), services.cell.name(from));
+    let ledger = services.cell.state();
+    let name = services.cell.name(from);
     let is_draining = ledger.roster.get(&from).is_some_and(|member| member.draining);
     let (command, kind, text) = match request {
         WorkerRequest::PullPart { .. } => return Err(invalid("the ledger is sent in parts")),

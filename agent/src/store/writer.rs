@@ -98,7 +98,8 @@ impl Writer {
 }
 
 fn write_changes(write: &WriteTransaction, changes: &[StoreChange]) -> Result<(), redb::Error> {
-    let (mut tasks, mut meta) = (write.open_table(TASKS)?, write.open_table(META)?);
+    let mut tasks = write.open_table(TASKS)?;
+    let mut meta = write.open_table(META)?;
     for change in changes {
         match change {
             StoreChange::PutTask(record) => {

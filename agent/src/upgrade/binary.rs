@@ -20,8 +20,10 @@ const CHUNK_BYTES: u64 = 1 << 20;
 
 /// The prefix, the version, a space, the ledger level in four digits, and zeros. Other versions read it, so its form must stay.
 static STAMP: [u8; STAMP_BYTES] = {
-    let (prefix, version) = (STAMP_PREFIX.as_bytes(), env!("CARGO_PKG_VERSION").as_bytes());
-    let (mut stamp, mut at) = ([0; STAMP_BYTES], 0);
+    let prefix = STAMP_PREFIX.as_bytes();
+    let version = env!("CARGO_PKG_VERSION").as_bytes();
+    let mut stamp = [0; STAMP_BYTES];
+    let mut at = 0;
     while at < prefix.len() + version.len() {
         stamp[at] = if at < prefix.len() { prefix[at] } else { version[at - prefix.len()] };
         at += 1;
@@ -79,7 +81,8 @@ pub struct Inspected {
 /// # Errors
 /// The text continues a sentence that begins with the file's name.
 pub fn inspect(path: &Path) -> Result<Inspected, BinaryError> {
-    let (mut file, mut window) = (File::open(path)?, Vec::new());
+    let mut file = File::open(path)?;
+    let mut window = Vec::new();
     let mut bytes = (&mut file).take(20).read_to_end(&mut window)? as u64;
     let arch = match window[..] {
         [0x7f, b'E', b'L', b'F', .., low, high] if bytes == 20 => match u16::from_le_bytes([low, high]) {

@@ -101,7 +101,8 @@ impl Binaries {
         digest: &str,
         bytes: u64,
     ) -> Result<(), String> {
-        let (path, incoming) = (self.path(digest)?, self.0.join("incoming"));
+        let path = self.path(digest)?;
+        let incoming = self.0.join("incoming");
         if bytes > MAX_BINARY_BYTES {
             return Err(format!("the binary is larger than {} MiB", MAX_BINARY_BYTES >> 20));
         }
@@ -125,7 +126,8 @@ impl Binaries {
         // A write that was cancelled may still be going to the file of that name.
         let _ = tokio::fs::remove_file(to).await;
         let mut file = tokio::fs::File::create_new(to).await?;
-        let (mut chunk, mut left) = (vec![0; CHUNK_BYTES], bytes as usize);
+        let mut chunk = vec![0; CHUNK_BYTES];
+        let mut left = bytes as usize;
         while left > 0 {
             let chunk = &mut chunk[..left.min(CHUNK_BYTES)];
             timeout(CHUNK_TIMEOUT, from.read_exact(chunk)).await??;

@@ -51,13 +51,15 @@ impl KnownSince {
 
 /// Writes the ledger's level into the format of the data directory. Returns when that is the newest level of this version.
 pub(crate) async fn follow(cell: Cell, data: PathBuf, known: KnownSince) {
-    let (mut applied, mut marked) = (cell.ledger.applied_index(), 0);
+    let mut applied = cell.ledger.applied_index();
+    let mut marked = 0;
     loop {
         applied.mark_unchanged();
         // A node of an older version may follow a ledger of a higher level, without a vote.
         let level = cell.state().level.min(known.level);
         if level > marked {
-            let (data, known) = (data.clone(), known.clone());
+            let data = data.clone();
+            let known = known.clone();
             let written = spawn_blocking(move || {
                 if level < known.level {
                     dir::write_json(&data.join(KNOWN_LEVEL), &known)?;

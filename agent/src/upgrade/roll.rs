@@ -29,7 +29,8 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Runs until the ledger is shut down.
 pub(crate) async fn run(upgrades: Arc<Upgrades>, placer: PlacerHandle) {
     let Upgrades { cell, journal, .. } = &*upgrades;
-    let (mut role, mut applied) = (cell.ledger.role(), cell.ledger.applied_index());
+    let mut role = cell.ledger.role();
+    let mut applied = cell.ledger.applied_index();
     // The upgrade at its last step, and the monotonic time of that.
     let mut last: Option<(Arc<Upgrade>, u64)> = None;
     loop {

@@ -87,7 +87,8 @@ impl Upgrades {
     }
 
     async fn prune(&self, spare: usize) {
-        let (binaries, ledger) = (self.binaries.clone(), self.cell.state());
+        let binaries = self.binaries.clone();
+        let ledger = self.cell.state();
         let wanted = ledger.running_upgrade().into_iter().flat_map(|upgrade| &upgrade.release.binaries);
         let wanted: Vec<String> = wanted.map(|binary| binary.digest.clone()).collect();
         let _ = spawn_blocking(move || binaries.prune(&wanted, spare)).await;
@@ -95,7 +96,8 @@ impl Upgrades {
 
     /// Begins to change the binary if the ledger says that it is this node's turn in the upgrade `id` (PROTOCOL 260).
     pub(crate) fn switch(self: &Arc<Self>, id: u64) -> Switch {
-        let (ledger, mut progress) = (self.cell.state(), locked(&self.progress));
+        let ledger = self.cell.state();
+        let mut progress = locked(&self.progress);
         match &*progress {
             Some((of, answer)) if *of == id || *answer == Switch::Working => return answer.clone(),
             _ => {}
@@ -155,7 +157,8 @@ impl Upgrades {
         let installed = (!binaries.holds(exe)).then(launch::identity);
         let begin_trial = move |choice: &mut Choice| {
             if let Some(installed) = installed {
-                (choice.installed, choice.current) = (installed, None);
+                choice.installed = installed;
+                choice.current = None;
             }
             choice.trial = Some(trial);
         };

@@ -33,7 +33,8 @@ impl Scene {
     async fn new(nodes: &[&str], layers: &[usize], timing: Timing) -> Scene {
         let elsewhere = cell(&["elsewhere"]).await;
         let image = load(&elsewhere[0], "web:1", 1, layers);
-        let (store, fake) = (elsewhere[0].images.store(), Fake::start().await);
+        let store = elsewhere[0].images.store();
+        let fake = Fake::start().await;
         let name = fake.publish(store, &image, "team/web", "1");
         let layer = store.image(&image).unwrap().layers[0];
         fake.answers(Answers::Held);
@@ -67,7 +68,8 @@ impl Scene {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_layer_is_passed_on_while_it_is_pulled() {
     let scene = Scene::new(&["h1", "h2"], &[LAYER_BYTES], patient()).await;
-    let (mut first, mut second) = (scene.begin(0).await, scene.begin(1).await);
+    let mut first = scene.begin(0).await;
+    let mut second = scene.begin(1).await;
     for node in &scene.nodes {
         assert_eq!(node.images.store().blob_size(&scene.layer), None, "it is not verified yet");
     }
@@ -108,8 +110,9 @@ async fn nodes_that_start_together_pull_each_layer_once() {
 async fn one_node_continues_a_pull_that_has_ended() {
     for is_lost in [false, true] {
         let scene = Scene::new(&["h1", "h2", "h3"], &[LAYER_BYTES], patient()).await;
-        let (first, mut second, mut third) =
-            (scene.begin(0).await, scene.begin(1).await, scene.begin(2).await);
+        let first = scene.begin(0).await;
+        let mut second = scene.begin(1).await;
+        let mut third = scene.begin(2).await;
         assert_eq!(scene.offsets(), [0]);
         scene.fake.answers(Answers::Well);
         match is_lost {

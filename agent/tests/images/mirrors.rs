@@ -14,7 +14,8 @@ use super::{
 async fn mirrored() -> (Fake, Fake, String, Node) {
     let elsewhere = cell(&["elsewhere"]).await;
     let image = load(&elsewhere[0], "web:1", 1, &[200_000]);
-    let (registry, mirror) = (Fake::start().await, Fake::start().await);
+    let registry = Fake::start().await;
+    let mirror = Fake::start().await;
     let name = registry.publish(elsewhere[0].images.store(), &image, "team/web", "1");
     mirror.publish(elsewhere[0].images.store(), &image, "cache/team/web", "1");
     let address = format!("http://{}/cache", mirror.host);

@@ -144,7 +144,9 @@ impl Node {
         registries: registry::Settings,
         timing: Timing,
     ) -> Node {
-        let (dir, id, cell_id) = (tempfile::tempdir().unwrap(), me.subject.node, me.cell.clone());
+        let dir = tempfile::tempdir().unwrap();
+        let id = me.subject.node;
+        let cell_id = me.cell.clone();
         let listen = "127.0.0.1:0".parse().unwrap();
         let driver =
             driver::start(Settings { me, listen, advertise: None, epoch: 1, seed: id.0, seeds: greet })
@@ -288,8 +290,10 @@ async fn serve(
 ) {
     while let Some(event) = arrived.recv().await {
         let Event::Stream { kind: StreamKind::PeerRequest, mut stream, .. } = event else { continue };
-        let (images, transport, sends, requested) =
-            (images.clone(), transport.clone(), sends.clone(), requested.clone());
+        let images = images.clone();
+        let transport = transport.clone();
+        let sends = sends.clone();
+        let requested = requested.clone();
         tokio::spawn(async move {
             let Ok(Some(PeerRequest::Image(question))) = stream.read::<PeerRequest>().await else { return };
             let sends = *sends.lock().unwrap();

@@ -252,7 +252,8 @@ async fn a_name_that_a_user_pulls_counts_for_him_alone() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_run_gives_a_name_only_to_the_image_that_has_it_at_the_registry() {
     let (_fake, name, real, nodes) = one_image(&["h1"]).await;
-    let (images, his) = (&nodes[0].images, load(&nodes[0], "his:1", 2, &[1_000]));
+    let images = &nodes[0].images;
+    let his = load(&nodes[0], "his:1", 2, &[1_000]);
     let pulled = images.pull_image(&name, Some("ann"), mpsc::channel(1).0).await.unwrap();
     for (image, is_named) in [(his, false), (real, true)] {
         images.name_pulled_image(&name, Pinned(&image.to_string()), &pulled.fetched).await;

@@ -54,7 +54,8 @@ impl Registry {
         if guarded {
             // This address is on this machine, but not a loopback address, for which TLS would be disabled.
             host = format!("0.0.0.0:{port}");
-            let (authority_key, key) = (KeyPair::generate().unwrap(), KeyPair::generate().unwrap());
+            let authority_key = KeyPair::generate().unwrap();
+            let key = KeyPair::generate().unwrap();
             let mut params = CertificateParams::default();
             params.distinguished_name.push(DnType::CommonName, "the authority of the test");
             params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);

@@ -36,7 +36,8 @@ impl Host {
     ) -> Host {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let host = Host { address: listener.local_addr().unwrap().to_string(), asked: Arc::default() };
-        let (asked, tls) = (host.asked.clone(), tls.map(Arc::new));
+        let asked = host.asked.clone();
+        let tls = tls.map(Arc::new);
         thread::spawn(move || {
             for stream in listener.incoming().flatten() {
                 let mut stream: Box<dyn Io> = match tls.clone() {

@@ -29,8 +29,8 @@ fn index(fake: &Fake, tag: &str, variants: &[(&str, Digest)]) -> (String, Digest
             "platform": {"architecture": architecture, "os": "linux"},
         })
     };
-    let (kind, entries) =
-        ("application/vnd.oci.image.index.v1+json", Vec::from_iter(variants.iter().map(entry)));
+    let kind = "application/vnd.oci.image.index.v1+json";
+    let entries = Vec::from_iter(variants.iter().map(entry));
     let document = json!({"schemaVersion": 2, "mediaType": kind, "manifests": entries}).to_string();
     fake.put_manifest("team/web", tag, kind, document.as_bytes());
     (format!("{}/team/web:{tag}", fake.host), Digest::of(document.as_bytes()))
@@ -40,9 +40,11 @@ fn index(fake: &Fake, tag: &str, variants: &[(&str, Digest)]) -> (String, Digest
 #[tokio::test(flavor = "multi_thread")]
 async fn a_name_stands_for_the_same_index_after_a_run_and_after_a_pull() {
     let (fake, amd, nodes) = registry().await;
-    let (arm, other) = (Digest::of(b"arm"), Digest::of(b"other"));
+    let arm = Digest::of(b"arm");
+    let other = Digest::of(b"other");
     let variants = [("s390x", other), ("arm64", arm), ("amd64", amd)];
-    let ((run, digest), (pulled, _)) = (index(&fake, "run", &variants), index(&fake, "pulled", &variants));
+    let (run, digest) = index(&fake, "run", &variants);
+    let (pulled, _) = index(&fake, "pulled", &variants);
     let all = format!("{digest} amd64={amd} arm64={arm}");
     assert_eq!(nodes[0].images.resolve(&run).await.unwrap(), all);
     assert_eq!(own_manifest(&run, Pinned(&all)).unwrap(), amd);
@@ -65,7 +67,8 @@ async fn a_name_stands_for_the_same_index_after_a_run_and_after_a_pull() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_job_can_have_an_image_that_the_asked_node_cannot_pull() {
     let (fake, _, nodes) = registry().await;
-    let (arm, other) = (Digest::of(b"arm"), Digest::of(b"other"));
+    let arm = Digest::of(b"arm");
+    let other = Digest::of(b"other");
     let (name, digest) = index(&fake, "others", &[("s390x", other), ("arm64", arm)]);
     assert_eq!(nodes[0].images.resolve(&name).await.unwrap(), format!("{digest} arm64={arm}"));
     let refusal = nodes[0].images.pull_image(&name, None, mpsc::channel(1).0).await.map(|_| ()).unwrap_err();

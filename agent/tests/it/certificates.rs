@@ -48,10 +48,12 @@ impl Node {
         let peer = Peer::new(identity.node, transport.local_addr().unwrap(), 1);
         let (seen, members) = watch::channel(BTreeMap::new());
         let cell = Cell::new(Peers::new(identity.node, transport, members), ledger);
-        let (serving, keys) = (cell.clone(), held.clone());
+        let serving = cell.clone();
+        let keys = held.clone();
         tokio::spawn(async move {
             while let Some(event) = events.recv().await {
-                let (cell, held) = (serving.clone(), keys.clone());
+                let cell = serving.clone();
+                let held = keys.clone();
                 tokio::spawn(async move {
                     match event {
                         Event::Stream { from, kind: StreamKind::PeerRequest, mut stream } => {

@@ -57,11 +57,13 @@ impl Founder {
         let listen = "127.0.0.1:0".parse().unwrap();
         let (transport, mut events) = Transport::bind(listen, &identity.credentials().unwrap()).unwrap();
         let addr = transport.local_addr().unwrap();
-        let (serving, book) = (held.clone(), ledger.clone());
+        let serving = held.clone();
+        let book = ledger.clone();
         tokio::spawn(async move {
             while let Some(event) = events.recv().await {
                 let Event::Joining { stream, binding, .. } = event else { continue };
-                let (held, ledger) = (serving.clone(), book.clone());
+                let held = serving.clone();
+                let ledger = book.clone();
                 tokio::spawn(async move {
                     let decide = |wanted| async move {
                         let authority = held.authority();

@@ -42,11 +42,14 @@ impl<T> Connections<T> {
     /// that has most of those.
     pub(crate) fn admit(&mut self, from: IpAddr, open: impl FnOnce(Seat) -> T) -> Option<T> {
         let from = source(from);
-        let (mut with_key, mut own, mut without) = (0, 0, BTreeMap::<IpAddr, Vec<usize>>::new());
+        let mut with_key = 0;
+        let mut own = 0;
+        let mut without = BTreeMap::<IpAddr, Vec<usize>>::new();
         self.0.retain(|(_, seat, _)| seat.strong_count() > 0);
         for (at, (address, seat, _)) in self.0.iter().enumerate() {
             if seat.upgrade().is_some_and(|has_key| has_key.load(Relaxed)) {
-                (with_key, own) = (with_key + 1, own + usize::from(*address == from));
+                with_key = with_key + 1;
+                own = own + usize::from(*address == from);
             } else {
                 without.entry(*address).or_default().push(at);
             }
@@ -78,7 +81,8 @@ mod tests {
 
     #[test]
     fn clients_without_a_key_close_only_their_own_connections() {
-        let (mut open, mut seats) = (Connections::default(), Vec::new());
+        let mut open = Connections::default();
+        let mut seats = Vec::new();
         let mut connect = |host: u8, has_key: bool| {
             let before = seats.len();
             let evicted = open.admit([10, 0, 0, host].into(), |seat| {

@@ -62,7 +62,8 @@ pub(crate) async fn document(context: &Context) -> Result<Value, Refusal> {
 }
 
 async fn log(mut replies: Replies) -> Result<Value, Refusal> {
-    let (mut items, mut bytes) = (Vec::new(), 0);
+    let mut items = Vec::new();
+    let mut bytes = 0;
     while let Some(reply) = replies.next().await? {
         let Some(part) = log_part(reply).filter(|part| !part.text.is_empty() || part.lost > 0) else {
             continue;

@@ -85,7 +85,9 @@ pub(crate) async fn accept(listener: TcpListener, tls: Option<Tls>, router: Rout
         };
         let evicted = open.admit(from.ip(), |seat| {
             let _ = stream.set_nodelay(true);
-            let (stream, tls, router) = (with_write_timeout(Box::new(stream)), tls.clone(), router.clone());
+            let stream = with_write_timeout(Box::new(stream));
+            let tls = tls.clone();
+            let router = router.clone();
             let served = tokio::spawn(async move {
                 let Some(tls) = tls else { return serve(stream, router, seat).await };
                 if let Ok(Ok(stream)) = timeout(READ_TIMEOUT, tls.acceptor.accept(stream)).await {

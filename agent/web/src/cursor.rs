@@ -66,7 +66,7 @@ impl Cursor {
                 // A new node with the name of an old one counts from the start, but its times are later.
                 let is_new = at_start.nodes.get(node).is_none_or(|last| seq > last.0 || ms > last.1);
                 if is_new {
-                    now.add((node, seq, ms), now_ms);
+                    now.add(node, seq, ms, now_ms);
                 }
                 is_new
             }
@@ -116,7 +116,7 @@ impl Seen {
         })
     }
 
-    fn add(&mut self, (node, seq, ms): (&str, u64, u64), now_ms: u64) {
+    fn add(&mut self, node: &str, seq: u64, ms: u64, now_ms: u64) {
         let last = self.nodes.entry(node.into()).or_default();
         *last = (seq, last.1.max(ms));
         // A node whose clock has jumped ahead must not hide the records of the others.
@@ -181,7 +181,8 @@ mod tests {
 
     #[test]
     fn an_empty_part_of_a_log_only_moves_the_id() {
-        let (mut cursor, (text, bytes, lost)) = (Cursor::Log(LogPosition::default()), Default::default());
+        let mut cursor = Cursor::Log(LogPosition::default());
+        let (text, bytes, lost) = Default::default();
         let start = Reply::Log {
             run: "r".into(),
             stream: wire::LogStream::Stderr,

@@ -79,7 +79,8 @@ impl Keys {
         if options.ttl_ms > MAX_TTL_MS {
             return Err(Refusal::new("invalid", "a key lasts 90 days at most", Some("give a shorter --ttl")));
         }
-        let (secret, is_code) = (random()?, options.for_page);
+        let secret = random()?;
+        let is_code = options.for_page;
         let expires_ms = now_ms() + if is_code { CODE_TTL_MS } else { options.ttl_ms };
         self.change(|keys| {
             if keys.values().filter(|key| key.caller.user == caller.user).count() >= MAX_KEYS_PER_USER {
@@ -105,7 +106,8 @@ impl Keys {
 
     /// Replaces a code by a key.
     pub(crate) fn exchange(&self, code: &str) -> Result<(String, Key), Refusal> {
-        let (secret, code) = (random()?, hash(code));
+        let secret = random()?;
+        let code = hash(code);
         self.change(|keys| {
             let found = keys.get(&code).filter(|key| key.is_code).cloned();
             let found = found.ok_or_else(|| unauthenticated("this link was used before, or has expired"))?;
@@ -138,7 +140,8 @@ impl Keys {
         &self,
         how: impl FnOnce(&mut BTreeMap<String, Key>) -> Result<T, Refusal>,
     ) -> Result<T, Refusal> {
-        let (now, mut result) = (now_ms(), Err(Refusal::new("internal", "the keys were not changed", None)));
+        let now = now_ms();
+        let mut result = Err(Refusal::new("internal", "the keys were not changed", None));
         self.stored.send_if_modified(|stored| {
             stored.0.retain(|_, key| key.expires_ms > now);
             let changed = how(&mut stored.0);

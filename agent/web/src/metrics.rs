@@ -32,14 +32,15 @@ const PAGES: [(&str, MetricsPage, &str); 3] = [
 pub(crate) fn add_routes(mut router: Router, backend: &Arc<dyn Backend>, is_root: bool) -> Router {
     for (path, page, kind) in PAGES {
         let backend = backend.clone();
-        router = router.route(path, get(move |request| answer(backend, (page, kind), is_root, request)));
+        router = router.route(path, get(move |request| answer(backend, page, kind, is_root, request)));
     }
     router
 }
 
 async fn answer(
     backend: Arc<dyn Backend>,
-    (page, kind): (MetricsPage, &'static str),
+    page: MetricsPage,
+    kind: &'static str,
     is_root: bool,
     request: Request,
 ) -> Result<Response, Error> {

@@ -27,8 +27,8 @@ fn document() -> Value {
         operation["responses"] = responses(route, &mut answers);
         paths[route.path][route.method.as_str().to_lowercase()] = operation;
     }
-    let (mut errors, content) =
-        (json!({}), json!({"application/json": {"schema": answers.subschema_for::<Error>()}}));
+    let mut errors = json!({});
+    let content = json!({"application/json": {"schema": answers.subschema_for::<Error>()}});
     for (status, codes) in STATUSES {
         errors[status.as_str()] = json!({"description": codes.join(", "), "content": content});
     }

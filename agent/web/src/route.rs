@@ -84,7 +84,8 @@ impl Route {
         handler: Handler,
     ) -> Route {
         let (query, body) = if method == Method::POST { (vec![], parameters) } else { (parameters, vec![]) };
-        let (answers, is_for_page) = (vec![answer], method == Method::GET);
+        let answers = vec![answer];
+        let is_for_page = method == Method::GET;
         Route {
             method,
             path,
@@ -152,7 +153,8 @@ impl Route {
 
     /// The parameters in `path`, if it is a path of this route.
     pub(crate) fn matches(&self, path: &str) -> Option<Input> {
-        let (mut given, mut found) = (path.split('/'), Vec::new());
+        let mut given = path.split('/');
+        let mut found = Vec::new();
         for segment in self.path.split('/') {
             match (placeholder(segment), given.next()?) {
                 (Some(name), text) => found.push((name.into(), percent_decode_str(text).decode_utf8_lossy())),

@@ -108,7 +108,8 @@ fn router(place: Place, backend: Arc<dyn Backend>, keys: Arc<Keys>) -> Router {
         }
     };
     let router = router.fallback(no_route("not_found")).method_not_allowed_fallback(no_route("wrong_method"));
-    let (backend, is_root) = (shared.backend.clone(), matches!(shared.place, Place::Socket));
+    let backend = shared.backend.clone();
+    let is_root = matches!(shared.place, Place::Socket);
     metrics::add_routes(router.layer(from_fn_with_state(shared, guarded)), &backend, is_root)
 }
 

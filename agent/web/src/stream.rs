@@ -40,7 +40,8 @@ type Events = mpsc::Sender<Bytes>;
 
 /// Answers a request with `follow`.
 pub(crate) async fn respond(context: Context) -> Result<Response, Refusal> {
-    let ((events, received), mut tasks) = (mpsc::channel(1), JoinSet::new());
+    let (events, received) = mpsc::channel(1);
+    let mut tasks = JoinSet::new();
     let client = context.client.clone();
     if let Plan::Multiplex(paths) = context.plan().await? {
         if paths.len() > MAX_PATHS {
@@ -109,7 +110,8 @@ fn resolve(client: &Client, target: &str) -> Result<Context, Refusal> {
 
 /// Sends the events of one path of a multiplexed stream.
 async fn send_path(client: Client, path: String, events: Events) {
-    let (mut after, mut reported) = (None, None);
+    let mut after = None;
+    let mut reported = None;
     loop {
         let result = match resolve(&client, &path) {
             Ok(context) if context.follow => follow(context, &path, &mut after, &events).await,

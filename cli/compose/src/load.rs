@@ -45,7 +45,8 @@ pub(crate) fn load(input: &Input, disk: &dyn Disk) -> Result<(Node, Variables)> 
     let defaults = values.keys().filter(|name| !is_given(name)).cloned().collect();
     values.append(&mut loader.variables.values);
     values.extend(input.stack.iter().map(|name| (PROJECT_NAME.into(), name.to_lowercase())));
-    let (is_named, usual_name) = (values.contains_key(PROJECT_NAME), input.directory.to_lowercase());
+    let is_named = values.contains_key(PROJECT_NAME);
+    let usual_name = input.directory.to_lowercase();
     values.entry(PROJECT_NAME.into()).or_insert_with(|| usual_name.clone());
     loader.variables.values = values;
     let mut beside = ["yml", "yaml"].into_iter().filter_map(|ending| override_of(first, ending));
@@ -149,7 +150,8 @@ impl Loader<'_> {
                 .says(format!("{} is included twice, or more than {MAX_FILES} files are", path.display())));
         }
         self.included.push(path.clone());
-        let (base, outer) = (directory(&path), self.variables.values.clone());
+        let base = directory(&path);
+        let outer = self.variables.values.clone();
         if self.disk.is_directory(&base.join(".env")) == Some(false) {
             let mut own = BTreeMap::new();
             self.variables.read_file(&read(self.disk, &base.join(".env"), base, None)?, false, &mut own)?;

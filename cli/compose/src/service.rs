@@ -262,7 +262,8 @@ impl<'a> Service<'a> {
 
     /// Adds a value to a list in the document, unless it is there.
     pub(crate) fn push(&mut self, path: &[&str], value: impl Into<Value>, at: &Place) {
-        let (slot, value) = (self.slot(path), value.into());
+        let slot = self.slot(path);
+        let value = value.into();
         let mut items = if let Value::Array(items) = slot.take() { items } else { Vec::new() };
         let position = items.iter().position(|known| *known == value).unwrap_or(items.len());
         if position == items.len() {

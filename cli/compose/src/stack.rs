@@ -24,7 +24,8 @@ const MAX_NAME: usize = 63;
 pub fn convert(input: &Input, disk: &dyn Disk, facts: &Facts) -> Result<Stack, Vec<Message>> {
     let (top, variables) = load(input, disk).map_err(|error| vec![error])?;
     let name = variables.values.get(PROJECT_NAME).map(|name| label(name)).unwrap_or_default();
-    let (notes, secrets) = (Vec::new(), BTreeMap::new());
+    let notes = Vec::new();
+    let secrets = BTreeMap::new();
     let mut project = Project {
         name,
         top: &top,
@@ -103,7 +104,8 @@ fn active_services<'a>(input: &Input, project: &mut Project<'a>) -> Result<Vec<(
     let selected =
         named.into_iter().flat_map(|names| names.split(',')).chain(input.profiles.iter().map(String::as_str));
     let selected: BTreeSet<&str> = selected.map(str::trim).collect();
-    let (all, mut active) = (top.need("services")?, Vec::new());
+    let all = top.need("services")?;
+    let mut active = Vec::new();
     for (name, node) in all.entries()? {
         let profiles = node.items_of("profiles")?;
         let is_selected = |profile: &Node| selected.contains(profile.as_text().unwrap_or_default());
@@ -120,11 +122,14 @@ fn active_services<'a>(input: &Input, project: &mut Project<'a>) -> Result<Vec<(
 
 /// Jobs, published ports and names belong to one service each.
 fn check_names(services: &mut [Service<'_>], project: &mut Project<'_>) -> Result {
-    let (mut jobs, mut ports) = (BTreeMap::new(), BTreeMap::new());
+    let mut jobs = BTreeMap::new();
+    let mut ports = BTreeMap::new();
     let mut aliases: BTreeMap<String, &str> =
         services.iter().map(|s| (s.name.to_lowercase(), s.name)).collect();
     for service in services {
-        let (name, job, at) = (service.name, &service.job.name, &service.node.at);
+        let name = service.name;
+        let job = &service.job.name;
+        let at = &service.node.at;
         if let Some(other) = jobs.insert(job.clone(), name) {
             let error = at.says(format!("the services `{other}` and `{name}` would both be the job {job}"));
             return Err(error.hint("rename one of them"));
@@ -215,7 +220,9 @@ fn order(services: &mut [Service<'_>], _: &mut Project<'_>) -> Result {
 
 /// Each of these services depends on one of them.
 fn circle(services: &[Service<'_>]) -> Message {
-    let (mut path, mut service, mut at) = (Vec::new(), &services[0], &services[0].node.at);
+    let mut path = Vec::new();
+    let mut service = &services[0];
+    let mut at = &services[0].node.at;
     while !path.contains(&service.name) {
         path.push(service.name);
         let next = service

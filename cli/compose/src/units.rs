@@ -15,7 +15,8 @@ fn quantity(text: &str) -> Option<(f64, &str, &str)> {
 pub(crate) fn time(node: &Node) -> Result<Value> {
     let text = node.text()?;
     let wrong = || node.at.says(format!("this must be a time such as 1m30s, not `{text}`"));
-    let (mut ms, mut rest) = (0.0, text);
+    let mut ms = 0.0;
+    let mut rest = text;
     while !rest.is_empty() && rest != "0" {
         let (number, unit, tail) = quantity(rest).ok_or_else(wrong)?;
         let units = [("ns", 1e-6), ("us", 1e-3), ("ms", 1.0), ("s", 1e3), ("m", 6e4), ("h", 3.6e6)];

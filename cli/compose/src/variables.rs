@@ -45,7 +45,8 @@ impl Variables {
     }
 
     fn expand(&mut self, text: &str, at: &Place, more: &More, depth: usize) -> Result<String> {
-        let (mut out, mut rest) = (String::new(), text);
+        let mut out = String::new();
+        let mut rest = text;
         while let Some((before, after)) = rest.split_once('$') {
             out.push_str(before);
             let length = match after.strip_prefix('{') {
@@ -76,7 +77,8 @@ impl Variables {
     /// `inside`: `NAME`, `NAME:-DEFAULT` and so on.
     fn value(&mut self, inside: &str, at: &Place, more: &More, depth: usize) -> Result<String> {
         let (name, operation) = inside.split_at(name_length(inside));
-        let (outer, own) = (self.values.get(name), more.get(name));
+        let outer = self.values.get(name);
+        let own = more.get(name);
         let value = if self.defaults.contains(name) { own.or(outer) } else { outer.or(own) }.cloned();
         let (value, rest) = match operation.strip_prefix(':') {
             Some(rest) => (value.filter(|value| !value.is_empty()), rest),
@@ -112,9 +114,11 @@ impl Variables {
         raw: bool,
         all: &mut More,
     ) -> Result<Vec<String>> {
-        let (mut names, mut rest) = (Vec::new(), source.text.trim_start());
+        let mut names = Vec::new();
+        let mut rest = source.text.trim_start();
         while !rest.is_empty() {
-            let (start, line) = (source.text.len() - rest.len(), rest.lines().next().unwrap_or(rest));
+            let start = source.text.len() - rest.len();
+            let line = rest.lines().next().unwrap_or(rest);
             let at = Place { source: source.clone(), span: start..start };
             let mut end = line.len();
             let (name, value) = line.split_at(line.find(['=', ':']).unwrap_or(end));
@@ -154,7 +158,8 @@ impl Variables {
 
 /// The text in the quotes with which `text` begins, and the length with them.
 fn unquote(text: &str) -> Option<(String, usize)> {
-    let (mut out, mut characters) = (String::new(), text.char_indices());
+    let mut out = String::new();
+    let mut characters = text.char_indices();
     let (_, quote) = characters.next()?;
     loop {
         match characters.next()? {

@@ -38,8 +38,8 @@ impl Arguments {
                 .iter()
                 .any(|known| *known == value || value.is_f64() && known.as_f64() == value.as_f64())
             {
-                let (known, value) =
-                    (among.iter().map(text_of).collect::<Vec<_>>().join(", "), text_of(&value));
+                let known = among.iter().map(text_of).collect::<Vec<_>>().join(", ");
+                let value = text_of(&value);
                 return Err(format!("the argument {name} must be one of {known}, not `{value}`"));
             }
             self.selectors.insert(name.to_owned());

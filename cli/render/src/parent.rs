@@ -58,7 +58,8 @@ pub enum Failed {
 pub fn render(
     program: &Path,
     file: &Path,
-    (arguments, test): (BTreeMap<String, String>, bool),
+    arguments: BTreeMap<String, String>,
+    test: bool,
     cell: &mut dyn FnMut() -> Result<CellFacts, String>,
     print: &mut dyn FnMut(&str),
 ) -> Result<Found, Failed> {
@@ -143,7 +144,8 @@ fn serve(
 
 /// Where the child was, and what it wrote.
 fn last_words(errors: &mut File) -> (usize, usize, String) {
-    let (mut position, mut text) = ([0; Position::BYTES], String::new());
+    let mut position = [0; Position::BYTES];
+    let mut text = String::new();
     // Without them the message has no place.
     let _ = errors.rewind().and_then(|()| errors.read_exact(&mut position));
     let _ = errors.seek(SeekFrom::Start(PAGE_BYTES)).and_then(|_| errors.read_to_string(&mut text));

@@ -73,7 +73,8 @@ mod tests {
             // A second argument with the name of a global one would never get a value.
             let names: BTreeSet<_> = verb.get_arguments().map(|arg| arg.get_id()).collect();
             assert_eq!(names.len(), verb.get_arguments().count(), "{name}");
-            let (short, long) = (shown.render_help().to_string(), shown.render_long_help().to_string());
+            let short = shown.render_help().to_string();
+            let long = shown.render_long_help().to_string();
             for help in [&short, &long] {
                 let paragraphs: Vec<&str> = help.split("\n\n").collect();
                 assert!(!paragraphs[0].contains('\n') && paragraphs[0].len() <= 100, "{name}: {help}");

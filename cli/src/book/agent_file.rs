@@ -30,7 +30,8 @@ fn body(name: &str) -> Option<&'static str> {
 
 fn section(text: &mut String, title: &str, name: &str) {
     *text += &format!("\n## {title}\n\n| key | value | |\n|---|---|---|\n");
-    let (mut about, mut tables) = (String::new(), Vec::new());
+    let mut about = String::new();
+    let mut tables = Vec::new();
     // Fields that are no keys come last.
     let keys = body(name).unwrap().lines().map(str::trim).take_while(|line| *line != "#[serde(skip)]");
     for line in keys.filter(|line| !line.starts_with("#[")) {

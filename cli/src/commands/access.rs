@@ -98,7 +98,8 @@ pub(super) async fn grant(args: Grant, session: &Session) -> Result<(), Failure>
     let Grant { user, rights, revoke } = args;
     match user {
         Some(user) if !rights.is_empty() || !revoke.is_empty() => {
-            let (give, take) = (rights.into_iter().collect(), revoke.into_iter().collect());
+            let give = rights.into_iter().collect();
+            let take = revoke.into_iter().collect();
             let call = ChangeCall::Grant { principal: Principal(user), give, take };
             session.show(call, output::granted).await
         }

@@ -69,7 +69,8 @@ async fn apply(item: &JobAdvice, session: &Session) -> Result<Value, Failure> {
             document["task"][key] = json!(amount);
         }
     }
-    let (owner, read) = (Some(owner.clone()), there.read);
+    let owner = Some(owner.clone());
+    let read = there.read;
     let mut done = session
         .ask(ChangeCall::Run {
             document,

@@ -17,8 +17,10 @@ pub(super) async fn cell(verb: Option<CellVerb>, session: &Session) -> Result<()
         None => Call::Read(ReadCall::Cell),
         Some(CellVerb::Rotate(args)) => return rotate(args, session).await,
         Some(CellVerb::Set { settings }) => {
-            let (mut lost_after_ms, mut host_network) = (None, None);
-            let (mut node_loss, mut domains) = (NodeLossSettings::default(), DomainSettings::default());
+            let mut lost_after_ms = None;
+            let mut host_network = None;
+            let mut node_loss = NodeLossSettings::default();
+            let mut domains = DomainSettings::default();
             for setting in settings {
                 match setting {
                     Setting::LostAfter(after) => lost_after_ms = Some(after.millis()),

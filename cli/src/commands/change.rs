@@ -53,8 +53,8 @@ pub(super) async fn stop(targets: Targets, here: bool, session: &Session) -> Res
     if !session.is_local() {
         return Err(Failure::local_only("`covey stop --here` stops tasks on the node on which it runs"));
     }
-    let (call, json) =
-        (Call::StopHere { job: target.job.clone(), index: target.index }, session.out.is_json());
+    let call = Call::StopHere { job: target.job.clone(), index: target.index };
+    let json = session.out.is_json();
     let progress = |what: &str, done, total| {
         if !json {
             say!("covey: {}: {done} of {total}", printable(what));
@@ -94,7 +94,8 @@ pub(super) async fn each(action: Action, targets: Targets, session: &Session) ->
         return session.out.print(&session.ask(call).await?, text);
     }
     let Some(selector) = &targets.selector else { return Ok(()) };
-    let (mut items, mut wrong) = (Vec::new(), 0);
+    let mut items = Vec::new();
+    let mut wrong = 0;
     for target in selected(action, selector, session).await? {
         let (call, what, _) = action.on(&target);
         let (item, line) = match session.ask(call).await {

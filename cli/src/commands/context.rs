@@ -51,7 +51,9 @@ pub(super) fn endpoint(node: Option<&str>, socket: impl FnOnce() -> Endpoint) ->
     let context = store.load(&name)?;
     let me = context.credentials(&name)?;
     if let Some(until) = me.expires_at().ok().filter(|until| *until < std::time::SystemTime::now()) {
-        let (who, role, until) = (&me.principal.0, context.role, humantime::format_rfc3339_seconds(until));
+        let who = &me.principal.0;
+        let role = context.role;
+        let until = humantime::format_rfc3339_seconds(until);
         let message =
             format!("the login of `{who}` in the context {name} expired at {until}, by this machine's clock");
         let hint = format!(

@@ -48,7 +48,8 @@ pub(super) async fn drain(args: cell::Drain, session: &Session) -> Result<(), Fa
     if !session.out.is_json() {
         say!("{}", begun(&done, true).trim_end());
     }
-    let (name, display) = (printable(&done.name), Display::new());
+    let name = printable(&done.name);
+    let display = Display::new();
     let hint = format!("`covey nodes` shows what is left; `covey undrain {name}` ends the drain");
     let work = limited(timeout, until_drained(&done, session, &display));
     if let Some(within) = display.during(work, &format!("the drain of {name} continues"), &hint).await? {

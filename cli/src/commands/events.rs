@@ -54,7 +54,8 @@ pub(super) async fn events(args: args::Events, session: &Session) -> Result<(), 
 
 pub(super) async fn audit(args: Audit, session: &Session) -> Result<(), Failure> {
     let Audit { user, since, until, tail, follow } = args;
-    let (since_ms, until_ms) = (since.map(|time| time.0), until.map(|time| time.0));
+    let since_ms = since.map(|time| time.0);
+    let until_ms = until.map(|time| time.0);
     let filter = AuditFilter { user, since_ms, until_ms, limit: tail };
     let call = Call::Audit { filter, follow };
     if !follow {

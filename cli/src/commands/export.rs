@@ -15,7 +15,8 @@ use crate::{args::sql::Export, failure::Failure, output::printable, session::Ses
 const TRACE_PART_S: u64 = 3 * 3_600;
 
 pub(super) async fn export(args: Export, session: &Session) -> Result<(), Failure> {
-    let (what, table) = (args.what.as_str(), Table::named(&args.what));
+    let what = args.what.as_str();
+    let table = Table::named(&args.what);
     check(&args, table.is_some(), session.out.is_json())?;
     let mut download = Download::new(session);
     let mut done = match (what, &args.output) {
@@ -48,7 +49,8 @@ pub(super) async fn export(args: Export, session: &Session) -> Result<(), Failur
 
 /// Refuses options that would have no effect.
 fn check(args: &Export, is_table: bool, is_json: bool) -> Result<(), Failure> {
-    let (is_trace, is_cell) = (args.what == "trace", args.what == "cell");
+    let is_trace = args.what == "trace";
+    let is_cell = args.what == "cell";
     let is_word = args.what.chars().all(|c| c.is_alphanumeric() || c == '_');
     let has_period = args.since.is_some() || args.until.is_some();
     let rules = [
@@ -77,7 +79,8 @@ fn period(args: &Export) -> String {
 
 /// The statements for the parts of a trace. An alloc stands for its tasks.
 async fn trace(args: &Export, download: &mut Download<'_>) -> Result<Vec<String>, Failure> {
-    let (step_s, period) = (args.step.unwrap_or(60), period(args));
+    let step_s = args.step.unwrap_or(60);
+    let period = period(args);
     let part_s = TRACE_PART_S.next_multiple_of(step_s);
     let sql = format!("select distinct time_s / {part_s} from band_usage where {period} order by 1");
     let mut parts: Vec<u64> =
@@ -90,7 +93,8 @@ async fn trace(args: &Export, download: &mut Download<'_>) -> Result<Vec<String>
     let [cpu_limit, cpu, memory_limit, memory] =
         ["cpu_limit_milli", "cpu_milli", "memory_limit_bytes", "memory_bytes"].map(mean);
     let statement = |part: u64| {
-        let (start_s, end_s) = (part * part_s, (part + 1) * part_s);
+        let start_s = part * part_s;
+        let end_s = (part + 1) * part_s;
         format!(
             "select time_s / {step_s} * {step_s} as time_s, node, owner || '/' || job || '/' || task_index as task,
                 min(band) as band, round({cpu_limit}, 1) as cpu_limit_milli, round({cpu}, 1) as cpu_milli,

@@ -188,7 +188,8 @@ fn check_same(node: &Identity, config: &Config, cell: Option<&CellId>) -> Result
     } else {
         return Ok(());
     };
-    let (name, cell) = (&node.name, &node.cell_name);
+    let name = &node.name;
+    let cell = &node.cell_name;
     let message = format_args!("this machine is the node `{name}` of the cell `{cell}` already, and {why}");
     let hint = "run `covey leave` first; `apt purge covey` deletes the node with all its data. If it has missed a rotation: covey recover \
                 trust HOST:PORT --token TOKEN";

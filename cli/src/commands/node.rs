@@ -82,7 +82,8 @@ async fn prune(node: Option<String>, session: &Session) -> Result<(), Failure> {
     let done = session.ask(Call::NodePrune { node }).await?;
     session.out.print(&done, |done: &Pruned| {
         let line = |of: &Orphan| {
-            let (node, dir) = (of.node, printable(&of.dir));
+            let node = of.node;
+            let dir = printable(&of.dir);
             match of.containers {
                 0 => format!("removed the packet rules of node {node} ({dir})"),
                 count => format!("stopped {count} orphaned containers of node {node} ({dir})"),

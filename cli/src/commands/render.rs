@@ -43,7 +43,8 @@ fn report(file: &str, found: &render::Found, out: &Output) -> Result<(), Failure
         let message = format!("{file} has no tests: their names begin with test_");
         return Err(Failure::Arguments(message));
     }
-    let (mut text, mut items) = (String::new(), Vec::new());
+    let mut text = String::new();
+    let mut items = Vec::new();
     for test in tests {
         let error = test.problem.as_ref().map(|problem| explain(problem, found));
         text += &match &error {

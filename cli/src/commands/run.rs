@@ -53,12 +53,15 @@ pub(super) async fn run(args: args::Run, session: &Session) -> Result<(), Failur
         jobs.push(RunJob { document: file.document, read, origin });
         targets.push((file.job, name));
     }
-    let (create, again, force) = (args.create, args.again, args.force);
+    let create = args.create;
+    let again = args.again;
+    let force = args.force;
     let is_one = jobs.len() == 1 && jobs.iter().all(|job| job.origin.is_none());
     let owner = args.owner.clone();
     let call = if is_one {
         let RunJob { document, read, .. } = jobs.remove(0);
-        let (keep_images, keep_origin) = (false, false);
+        let keep_images = false;
+        let keep_origin = false;
         ChangeCall::Run { document, owner, create, read, keep_images, keep_origin, again, force }
     } else {
         ChangeCall::RunAll { jobs, owner, again, force }

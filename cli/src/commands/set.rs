@@ -34,7 +34,9 @@ pub(super) async fn set(args: args::update::Set, session: &Session) -> Result<()
         let call = ReadCall::Diff { documents: vec![document], owner, keep_images };
         return session.show(call, output::diff).await;
     }
-    let (read, again, force) = (there.read, args.again, args.force);
+    let read = there.read;
+    let again = args.again;
+    let force = args.force;
     let call = ChangeCall::Run {
         document,
         owner,

@@ -71,7 +71,8 @@ pub(super) async fn tasks(args: args::Tasks, session: &Session) -> Result<(), Fa
 }
 
 pub(super) async fn task(task: TaskName, session: &Session) -> Result<(), Failure> {
-    let (job, index) = (task.job.clone(), task.index);
+    let job = task.job.clone();
+    let index = task.index;
     let document = session.ask(ReadCall::Task { job: job.clone(), index }).await?;
     session.out.print(&document, |task| output::task(task, SystemTime::now()))?;
     if session.out.is_json() {

@@ -95,7 +95,8 @@ async fn load(source: &Source, session: &Session) -> Result<CellSnapshot, Failur
 }
 
 fn show(snapshot: &CellSnapshot, out: &Output) -> Result<(), Failure> {
-    let (ledger, secrets) = (&snapshot.ledger, snapshot.secrets.as_ref());
+    let ledger = &snapshot.ledger;
+    let secrets = snapshot.secrets.as_ref();
     let live = ledger.jobs.iter().filter(|(_, record)| !record.is_ended() && record.run.is_none());
     let jobs =
         live.map(|(job, record)| json!({"owner": job.owner, "name": job.name, "count": record.last_count()}));
@@ -110,10 +111,13 @@ fn show(snapshot: &CellSnapshot, out: &Output) -> Result<(), Failure> {
 }
 
 fn save(path: &Path, bytes: Vec<u8>, out: &Output) -> Result<(), Failure> {
-    let (snapshot, file) = (snapshot_file::parse(&bytes, path)?, path.display().to_string());
+    let snapshot = snapshot_file::parse(&bytes, path)?;
+    let file = path.display().to_string();
     let write = |new: NewFile| new.file().write_all(&bytes).and_then(|()| new.finish());
     NewFile::create(path).and_then(write).map_err(Failure::file("write", path))?;
-    let (jobs, nodes, missing) = (snapshot.ledger.jobs.len(), snapshot.reports.len(), snapshot.missing());
+    let jobs = snapshot.ledger.jobs.len();
+    let nodes = snapshot.reports.len();
+    let missing = snapshot.missing();
     let tasks: usize = snapshot.reports.iter().map(|report| report.tasks.len()).sum();
     let mut text = match nodes {
         0 => format!("saved {file} (jobs: {jobs})"),
@@ -128,7 +132,8 @@ fn save(path: &Path, bytes: Vec<u8>, out: &Output) -> Result<(), Failure> {
     if !missing.is_empty() {
         text += &format!("\nwithout an answer, and so counted as gone: {}", printable(&missing.join(", ")));
     }
-    let (secrets, omitted) = (snapshot.secrets.map_or(0, |it| it.count), snapshot.omitted_secrets);
+    let secrets = snapshot.secrets.map_or(0, |it| it.count);
+    let omitted = snapshot.omitted_secrets;
     if omitted > 0 {
         text +=
             &format!("\nsecrets that are left out: {omitted}; --password-file or --key seals them into it");

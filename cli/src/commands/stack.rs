@@ -46,7 +46,8 @@ pub(super) async fn prepare(
     if dry_run {
         configuration::note_uncompared_secrets(&converted);
     }
-    let (secrets, owner) = (std::mem::take(&mut converted.secrets), request.owner.cloned());
+    let secrets = std::mem::take(&mut converted.secrets);
+    let owner = request.owner.cloned();
     let places = std::mem::take(&mut converted.places);
     if !dry_run {
         make_way(&converted, owner.as_ref(), prune, session).await?;

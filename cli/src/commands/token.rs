@@ -18,7 +18,9 @@ use crate::{
 };
 
 pub(super) async fn token(args: cell::Token, session: &Session) -> Result<(), Failure> {
-    let (role, uses, ttl_ms) = (args.role, args.uses(), args.ttl.millis());
+    let role = args.role;
+    let uses = args.uses();
+    let ttl_ms = args.ttl.millis();
     if args.metrics {
         let (token, made) = create(|hash| ChangeCall::MetricsToken { hash, ttl_ms }, session).await?;
         return session.out.print_either(&json!(NewToken::new(token.clone(), made)), &token);
@@ -51,7 +53,8 @@ pub(super) async fn create(
 
 /// The command that uses the token.
 fn how(role: Role, made: &documents::cell::Token, token: &str) -> String {
-    let (uses, expires) = (made.uses, printable(&made.expires));
+    let uses = made.uses;
+    let expires = printable(&made.expires);
     let whom = match (role, uses) {
         (Role::Node, 1) => "one node can join".to_owned(),
         (Role::Node, _) => format!("up to {uses} nodes can join"),

@@ -58,7 +58,9 @@ async fn run_live(args: &Top, first: Value, session: &Session, screen: &Screen) 
     let mut resized = signal(SignalKind::window_change()).map_err(system)?;
     let mut told = signal(SignalKind::terminate()).map_err(system)?;
     let mut keys = keys();
-    let (mut document, mut sort, mut left) = (document::read(&first)?, args.sort, args.count);
+    let mut document = document::read(&first)?;
+    let mut sort = args.sort;
+    let mut left = args.count;
     loop {
         screen.draw(&output::top(&document, sort, screen.space()))?;
         left = left.map(|left| left.saturating_sub(1));

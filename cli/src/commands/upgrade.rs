@@ -88,7 +88,8 @@ async fn roll(args: args::Upgrade, session: &Session) -> Result<(), Failure> {
     if args.no_wait {
         return session.out.print(&started, output::upgrade);
     }
-    let (id, display) = (document::read::<Upgrade>(&started)?.id, Display::new());
+    let id = document::read::<Upgrade>(&started)?.id;
+    let display = Display::new();
     let hint = "`covey upgrade --status` shows it, `covey upgrade --abort` ends it";
     let ended = display.during(until_ended(id, session, &display), "the upgrade continues", hint).await?;
     check_complete(&document::read(&ended)?)?;
@@ -101,8 +102,8 @@ fn release(paths: &[PathBuf], digests: &[String]) -> Result<Release, Refusal> {
     for path in paths {
         let refuse = |why: String| Refusal::new("invalid", format_args!("{} {why}", path.display()), None);
         let found = inspect(path).map_err(|why| refuse(why.to_string()))?;
-        let (binary, hex) =
-            (found.binary, |digest: &str| digest.trim_start_matches("sha256:").to_lowercase());
+        let binary = found.binary;
+        let hex = |digest: &str| digest.trim_start_matches("sha256:").to_lowercase();
         if !digests.is_empty() && !digests.iter().any(|digest| hex(digest) == hex(&binary.digest)) {
             return Err(refuse(format!("has the digest {}, which --digest does not name", binary.digest)));
         }
@@ -116,7 +117,8 @@ fn release(paths: &[PathBuf], digests: &[String]) -> Result<Release, Refusal> {
                 found.version, release.version
             )));
         }
-        (release.version, release.level) = (found.version, found.level);
+        release.version = found.version;
+        release.level = found.level;
         release.binaries.push(binary);
     }
     Ok(release)

@@ -75,8 +75,8 @@ fn store_call(verb: Store) -> Result<Call, Failure> {
                     Refusal::new("invalid", format_args!("a bucket needs the variable {name}"), None)
                 }),
             };
-            let (key_id, secret_key) =
-                (variable("AWS_ACCESS_KEY_ID")?, Secret(variable("AWS_SECRET_ACCESS_KEY")?));
+            let key_id = variable("AWS_ACCESS_KEY_ID")?;
+            let secret_key = Secret(variable("AWS_SECRET_ACCESS_KEY")?);
             let password = Secret(first_line(&password_file)?);
             BackupChange::SetStore(NewStore { url, password, region, key_id, secret_key })
         }

@@ -45,7 +45,9 @@ pub(super) async fn until_settled(
 
 /// Returns the document of the settled job.
 async fn settle(target: Target, timeout: Option<DurationArg>, session: &Session) -> Result<Value, Failure> {
-    let (name, display, mut last) = (&target.job, Display::new(), None);
+    let name = &target.job;
+    let display = Display::new();
+    let mut last = None;
     let hint = format!(
         "`covey job {name}` shows how it stands; `covey abort {name}` undoes an update, `covey stop {name}` ends the job"
     );
@@ -122,7 +124,8 @@ async fn watch(
     display: &Display,
     session: &Session,
 ) -> Result<(), Failure> {
-    let (mut left, mut decided) = (PLACER_TIMEOUT, false);
+    let mut left = PLACER_TIMEOUT;
+    let mut decided = false;
     loop {
         let take = |document| {
             let progress = Progress::of(&document::read(&document)?, target);

@@ -56,7 +56,8 @@ pub(super) async fn all(stack: &Stack, session: &Session) -> Result<(), Failure>
 
 /// The arguments of each call of the builder.
 fn steps(builder: &str, build: &Build, image: &str, archive: &str) -> Vec<Vec<String>> {
-    let (context, mut args) = (build.context.display().to_string(), vec!["build".to_owned()]);
+    let context = build.context.display().to_string();
+    let mut args = vec!["build".to_owned()];
     let arguments = build.arguments.iter().map(|(name, value)| format!("{name}={value}"));
     if builder == "buildctl" {
         args.extend(["--frontend=dockerfile.v0".to_owned(), format!("--output=type=oci,dest={archive}")]);

@@ -179,7 +179,9 @@ fn vars(state: &State, more: u32) -> String {
         let _ = writeln!(text, "# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}");
     }
     for n in 0..more {
-        let (kind, code, count) = (n % 8, 200 + n % 4 * 100, state.requests() + u64::from(n));
+        let kind = n % 8;
+        let code = 200 + n % 4 * 100;
+        let count = state.requests() + u64::from(n);
         let _ = writeln!(text, "hello_sample{kind}_total{{path=\"/item/{n}\",code=\"{code}\"}} {count}");
     }
     text
@@ -236,8 +238,10 @@ fn burn(state: &State, query: Query) -> Result<Answer, String> {
 
 /// Uses between `low` and `high` of a CPU in the background, as a sine wave of `period` seconds: like the daily load of a service.
 fn wave(query: Query) -> Result<Answer, String> {
-    let (low, high): (f64, f64) = (query.number("low", Some(0.0))?, query.number("high", Some(1.0))?);
-    let (period, seconds): (f64, f64) = (query.number("period", Some(60.0))?, query.number("seconds", None)?);
+    let low: f64 = query.number("low", Some(0.0))?;
+    let high: f64 = query.number("high", Some(1.0))?;
+    let period: f64 = query.number("period", Some(60.0))?;
+    let seconds: f64 = query.number("seconds", None)?;
     if !(0.0..=1.0).contains(&low)
         || !(low..=1.0).contains(&high)
         || period <= 0.0
@@ -305,7 +309,8 @@ fn write(query: Query) -> Result<Answer, String> {
 
 /// Writes `mib` MiB to an unlinked file in the directory `at`, and keeps it open.
 async fn hide(state: Arc<State>, query: Query<'_>) -> Result<Answer, String> {
-    let (mib, at) = (query.number("mib", None)?, query.given("at").unwrap_or("/dev/shm").to_owned());
+    let mib = query.number("mib", None)?;
+    let at = query.given("at").unwrap_or("/dev/shm").to_owned();
     aside(move || {
         let file =
             antagonist::hide(mib, &at).map_err(|why| format!("cannot write {mib} MiB in {at}: {why}"))?;

@@ -154,8 +154,8 @@ async fn uses_cpu_and_writes_logs_on_request() {
 async fn runs_antagonists_on_request() {
     let server = server().await;
     assert_eq!(get(server.at, "/write?seconds=1").await, (400, "mib=N is missing\n".to_owned()));
-    let (hidden, at) =
-        (get(server.at, "/hide?mib=1&at=/dev/shm").await, get(server.at, "/hide?mib=1&at=/no").await);
+    let hidden = get(server.at, "/hide?mib=1&at=/dev/shm").await;
+    let at = get(server.at, "/hide?mib=1&at=/no").await;
     assert_eq!((hidden.0, at.0), (200, 400));
     assert_eq!(get(server.at, "/reveal").await, (200, "1 files given back\n".to_owned()));
 }

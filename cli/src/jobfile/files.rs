@@ -19,7 +19,8 @@ use serde_json::{Value, json};
 /// # Errors
 /// A sentence: it cannot be read, or is too large for a job.
 pub(crate) fn entries(source: &Path, target: &str) -> Result<Vec<Value>, String> {
-    let (mut found, mut left) = (Vec::new(), MAX_DOCUMENT_BYTES);
+    let mut found = Vec::new();
+    let mut left = MAX_DOCUMENT_BYTES;
     let mut rest = vec![(source.to_path_buf(), target.trim_end_matches('/').to_owned())];
     while let Some((at, path)) = rest.pop() {
         let failed = |error: io::Error| format!("cannot read {}: {error}", at.display());

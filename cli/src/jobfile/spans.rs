@@ -32,10 +32,12 @@ impl SpanTree {
     /// The position of `path`: of its last key if `key` is set, otherwise of its value. If the path does not exist, the position of
     /// the nearest table around it.
     pub(super) fn locate(&self, path: &[PathSegment], key: bool) -> Range<usize> {
-        let (mut here, mut name) = (self, self.span.start..self.span.start);
+        let mut here = self;
+        let mut name = self.span.start..self.span.start;
         for step in path {
             let Some((_, at, tree)) = here.children.iter().find(|(to, ..)| to == step) else { return name };
-            (here, name) = (tree, at.clone());
+            here = tree;
+            name = at.clone();
         }
         // The span of a table is its header or its whole content, so the key is the better position.
         if key || here.is_table { name } else { here.span.clone() }

@@ -57,7 +57,8 @@ fn the_same_job_in_toml_and_json_is_the_same_document() {
     let json = r#"{"name": "web", "count": 16, "require": ["arch=x86_64"], "task": {"image": "hello:1",
         "cpu": 0.5, "env": {"GREETING": "hï"}, "ports": ["http"], "health": {"http": "/healthz", "port": "http"}},
         "override": [{"index": [2, 3], "memory": "1GiB"}]}"#;
-    let (toml, json) = (parse("a.toml", toml, &[]).unwrap(), parse("a.json", json, &[]).unwrap());
+    let toml = parse("a.toml", toml, &[]).unwrap();
+    let json = parse("a.json", json, &[]).unwrap();
     assert_eq!(toml.document, json.document);
     assert_eq!(toml.job, json.job);
     assert_eq!(toml.job.count, 16);
@@ -148,7 +149,8 @@ proptest::proptest! {
     fn mangled_files_are_read_without_a_panic(a in 0usize..4000, b in 0usize..4000, c in 0usize..4000) {
         let golden = include_str!("../../tests/golden/invalid_jobs_toml.txt").as_bytes();
         let part = |from: usize, to: usize| {
-            let (from, to) = (from.min(golden.len()), to.min(golden.len()));
+            let from = from.min(golden.len());
+            let to = to.min(golden.len());
             String::from_utf8_lossy(&golden[from.min(to)..to.max(from)]).into_owned()
         };
         explained(&part(a, b));

@@ -92,7 +92,8 @@ fn percent(share: Option<f64>) -> String {
 /// `enough_s`: the required time.
 fn explanation(item: &JobAdvice, enough_s: u64) -> String {
     let amounts = |sign: i64| {
-        let (cpus, memory) = (saved(item, CPU), saved(item, MEMORY));
+        let cpus = saved(item, CPU);
+        let memory = saved(item, MEMORY);
         let cpus = (cpus * sign > 0).then(|| cpu(cpus.unsigned_abs()) + " CPU");
         let memory = (memory * sign > 0).then(|| bytes(memory.unsigned_abs()));
         let both: Vec<String> = cpus.into_iter().chain(memory).collect();
@@ -203,7 +204,8 @@ pub(crate) fn applied(item: &AppliedAdvice) -> String {
         tasks if tasks == done.same_pid => format!("{tasks} running, none restarted"),
         tasks => format!("{tasks} running, {} restarted", tasks - done.same_pid.min(tasks)),
     };
-    let (was, now) = (version(done.submitted.was.unwrap_or(0)), version(done.submitted.version));
+    let was = version(done.submitted.was.unwrap_or(0));
+    let now = version(done.submitted.version);
     format!("changed {job} {was} → {now}: {}; {how}", changed.join(", "))
 }
 

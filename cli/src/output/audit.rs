@@ -21,6 +21,8 @@ pub(crate) fn audit(list: &List<AuditEntry>, limit: u32) -> String {
 pub(crate) fn audit_line(entry: &AuditEntry) -> String {
     let times = if entry.count > 1 { format!("{} times: ", entry.count) } else { String::new() };
     let what = text(format!("{times}{} {}", entry.verb, entry.arguments).trim_end());
-    let (time, node, user) = (text(&entry.time), text(&entry.node), text(&entry.user));
+    let time = text(&entry.time);
+    let node = text(&entry.node);
+    let user = text(&entry.user);
     format!("{time:.19}Z  {node:<8}  {user:<8}  {:<7}  {what}", text(&entry.outcome))
 }

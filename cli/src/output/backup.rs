@@ -63,8 +63,8 @@ pub(crate) fn store(store: &Store) -> String {
 
 /// `what`: between the volumes and the node.
 fn copied(done: &VolumesCopied, verb: &str, what: String) -> String {
-    let (names, task) =
-        (joined(&done.backup.names, ", "), full_name(&done.owner, &done.job, Some(done.index)));
+    let names = joined(&done.backup.names, ", ");
+    let task = full_name(&done.owner, &done.job, Some(done.index));
     let noun = if done.backup.names.len() == 1 { "volume" } else { "volumes" };
     let mut lines =
         paragraph(&format!("{verb} the {noun} {names} of {task} ({}) {what}", bytes(done.backup.bytes)));
@@ -112,7 +112,8 @@ pub(crate) fn snapshot(snapshot: &CellSnapshot) -> String {
     let mut owners: BTreeMap<&str, [u64; 2]> = BTreeMap::new();
     for (job, record) in ledger.jobs.iter().filter(|(_, record)| !record.is_ended() && record.run.is_none()) {
         let [jobs, tasks] = owners.entry(&job.owner).or_default();
-        (*jobs, *tasks) = (*jobs + 1, *tasks + record.desired_indexes().count() as u64);
+        *jobs = *jobs + 1;
+        *tasks = *tasks + record.desired_indexes().count() as u64;
     }
     let table = Table::new(owners)
         .column("OWNER", |(owner, _)| text(owner))
@@ -125,7 +126,8 @@ pub(crate) fn snapshot(snapshot: &CellSnapshot) -> String {
         None if snapshot.omitted_secrets > 0 => format!("{} left out", snapshot.omitted_secrets),
         None => "0".into(),
     };
-    let (users, quotas) = (ledger.principals.len(), ledger.quotas.len());
+    let users = ledger.principals.len();
+    let quotas = ledger.quotas.len();
     let counts = format!("users: {users}, owners with quotas: {quotas}, secrets: {secrets}\n");
     title(snapshot) + &counts + &table.render("no jobs")
 }
@@ -138,7 +140,8 @@ fn named(jobs: &[JobKey]) -> String {
 pub(crate) fn restore_plan(
     snapshot: &CellSnapshot,
     plan: &RestorePlan,
-    (secrets, omitted): (usize, usize),
+    secrets: usize,
+    omitted: usize,
     receivers: &[&str],
 ) -> String {
     let mut lines = Vec::new();
@@ -149,7 +152,8 @@ pub(crate) fn restore_plan(
         "jobs that stay as they are: {}; ended jobs that are left out: {}",
         plan.unchanged, plan.ended
     ));
-    let (users, quotas) = (snapshot.ledger.principals.len(), snapshot.ledger.quotas.len());
+    let users = snapshot.ledger.principals.len();
+    let quotas = snapshot.ledger.quotas.len();
     lines.push(format!(
         "sets the cell's settings (and users: {users}, owners with quotas: {quotas}, secrets: {secrets})"
     ));

@@ -23,14 +23,18 @@ pub(crate) fn doctor(document: &Doctor) -> String {
     let is_wrong = |finding: &Finding| finding.severity.is(Severity::Wrong);
     for finding in &others {
         let mark = if is_wrong(finding) { "wrong" } else { "note" };
-        let (what, means, to_do) = (text(&finding.text), text(&finding.means), text(&finding.hint));
+        let what = text(&finding.text);
+        let means = text(&finding.means);
+        let to_do = text(&finding.hint);
         lines.push_str(&format!("{mark}: {what}\n  effect: {means}\n  fix: {to_do}\n"));
     }
     if !others.iter().any(|finding| is_wrong(finding)) {
         lines.push_str(if others.is_empty() { "no problems found\n" } else { "no other problems found\n" });
     }
     for hint in hints {
-        let (what, means, to_do) = (text(&hint.text), text(&hint.means), text(&hint.hint));
+        let what = text(&hint.text);
+        let means = text(&hint.means);
+        let to_do = text(&hint.hint);
         lines.push_str(&format!("hint: {what}: {means} ({to_do})\n"));
     }
     lines
@@ -59,7 +63,8 @@ fn certificate(node: &ExaminedNode) -> String {
 
 /// The round-trip times between nodes, in milliseconds. With many nodes only the number of connections.
 fn connections(document: &Doctor) -> String {
-    let (nodes, pairs) = (&document.nodes, &document.pairs);
+    let nodes = &document.nodes;
+    let pairs = &document.pairs;
     if nodes.len() < 2 {
         return String::new();
     }

@@ -33,7 +33,8 @@ pub(crate) fn task_history(list: &List<EventRecord>, task: &str) -> String {
     let line = |event: &&EventRecord| {
         // The placer records what users do, wherever the task is.
         let node = text(if event.generation.is_some() { event.node.as_str() } else { "" });
-        let (time, kind) = (whole_seconds(&event.time), text(&event.kind));
+        let time = whole_seconds(&event.time);
+        let kind = text(&event.kind);
         format!("  {time}  {node:<width$}  {kind:<12}  {}\n", text(&event.text))
     };
     head + &latest.iter().map(line).collect::<String>() + &notes(&list.coverage)

@@ -12,7 +12,8 @@ pub(super) struct Column {
 impl Column {
     /// A heading that begins with `>` aligns the column to the right.
     pub(super) fn new(spare: u8, head: &str, cells: impl Iterator<Item = String>) -> Column {
-        let (right, head) = (head.starts_with('>'), head.trim_start_matches('>').to_owned());
+        let right = head.starts_with('>');
+        let head = head.trim_start_matches('>').to_owned();
         Column { head, drop_order: spare, right, cells: cells.collect() }
     }
 

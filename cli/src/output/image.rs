@@ -23,7 +23,8 @@ pub(crate) fn images(list: &List<Image>) -> String {
         .render("no images; `covey image load FILE` loads one, `covey image pull REF` pulls one");
     for image in &list.items {
         for trouble in image.trouble.iter().flatten() {
-            let (reference, trouble) = (text(&image.reference), printable(trouble));
+            let reference = text(&image.reference);
+            let trouble = printable(trouble);
             lines.push_str(&format!("note: no copy of {reference} on {trouble}\n"));
         }
     }

@@ -103,7 +103,8 @@ pub(crate) fn job(details: &JobDetails, now: SystemTime) -> String {
         text += &format!("only its result is kept; its document had the hash {hash:.12}\n");
     }
     if let Some(update) = update {
-        let (from, to) = (version(update.from), version(update.to));
+        let from = version(update.from);
+        let to = version(update.to);
         text.push_str(&paragraph(&format!("update {from} → {to}: {}", printable(&update.text))));
         let down = &update.unavailable;
         if down.now > 0 {

@@ -64,7 +64,8 @@ pub(crate) fn drain_notes(node: &str, drain: &Drain) -> String {
 fn disk_pressure(nodes: &[Node]) -> String {
     let line = |node: &Node| {
         let kept = node.short.0.get(DISK).filter(|_| !node.state.is(NodeState::Gone))?;
-        let (name, kept) = (text(&node.name), bytes(*kept));
+        let name = text(&node.name);
+        let kept = bytes(*kept);
         Some(format!(
             "{name} has disk pressure: less than {kept} are free; it accepts only production tasks\n"
         ))

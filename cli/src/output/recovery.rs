@@ -19,7 +19,8 @@ pub(crate) fn recovered(done: &Recovered) -> String {
         None => format!("the cell {} has no majority, and can be recovered\n", text(&done.cell)),
     };
     let mut line = |name: &str, value: String| all.push_str(&format!("  {name:<10} {value}\n"));
-    let (node, ago) = (text(&done.copy_of), age(&done.last_change, SystemTime::now()));
+    let node = text(&done.copy_of);
+    let ago = age(&done.last_change, SystemTime::now());
     line("ledger", format!("the copy of {node}; last change {ago}, at {}", text(&done.last_change)));
     for (name, nodes) in [("heard", &done.heard), ("not heard", &done.unheard), ("off", &done.off)] {
         if !nodes.is_empty() {

@@ -138,7 +138,8 @@ fn clause(text: &str, most: usize) -> String {
 
 /// Breaks a sentence into lines of at most `WIDTH` characters. All but the first are indented.
 pub(super) fn paragraph(sentence: &str) -> String {
-    let (mut text, mut column) = (String::new(), 0);
+    let mut text = String::new();
+    let mut column = 0;
     for word in sentence.split_whitespace() {
         let length = word.chars().count();
         if column > 0 && column + 1 + length > WIDTH {

@@ -194,7 +194,8 @@ fn nothing_applied() -> String {
         let items: Vec<Value> = words.iter().map(|word| json!({"advice": word})).collect();
         nothing_to_apply(&read(json!({"items": items, "enough_s": 3600})))
     };
-    let (young, fits) = ("not_enough_history", "keep");
+    let young = "not_enough_history";
+    let fits = "keep";
     [&[][..], &[fits], &[fits, fits], &[young, young], &[fits, young]].map(words).concat()
 }
 
@@ -280,7 +281,8 @@ fn output_for_people() {
     let mut stale = list(json!([etl]));
     stale["stale"] = json!(true);
     stale["missing"] = json!(["n2", "n3"]);
-    let (mut partly, mut stopped) = (web(), web_task(1, "pending"));
+    let mut partly = web();
+    let mut stopped = web_task(1, "pending");
     (partly["stopped"], stopped["stopped"]) = (json!(1), json!(true));
     let off = list(json!([web_task(0, "lost"), stopped]));
     let shown = [

@@ -146,7 +146,8 @@ fn bar(node: &NodeUsage, resource: &str) -> String {
     };
     let share = &node.share;
     let used = part(share.used(resource).unwrap_or(0));
-    let (reserved, limits) = (part(share.reservation.get(resource)), part(share.limit.get(resource)));
+    let reserved = part(share.reservation.get(resource));
+    let limits = part(share.limit.get(resource));
     let cell = |n| match n {
         n if n < used => '#',
         n if n < reserved => '+',

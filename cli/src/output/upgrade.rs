@@ -45,7 +45,8 @@ pub(crate) fn upgrade(upgrade: &Upgrade) -> String {
     if upgrade.state.is(UpgradeState::None) {
         return format!("no upgrade was started in this cell; its ledger has level {level}");
     }
-    let (version, by) = (optional(upgrade.version.as_ref()), optional(upgrade.by.as_ref()));
+    let version = optional(upgrade.version.as_ref());
+    let by = optional(upgrade.by.as_ref());
     let started = optional(upgrade.started.as_ref());
     let mut all =
         format!("upgrade to covey {version}: {} (started by {by} at {started})\n", text(&upgrade.state));

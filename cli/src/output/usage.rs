@@ -24,7 +24,8 @@ struct Row<'a> {
 pub(crate) fn usage(document: &Usage, wide: bool) -> String {
     let total = &document.cell.total;
     let row = |name, share, evicted| Row { name, share, evicted, style: RowStyle::Plain };
-    let (mut reasons, mut of_bands) = (String::new(), String::new());
+    let mut reasons = String::new();
+    let mut of_bands = String::new();
     let (by, mut rows): (&str, Vec<Row<'_>>) = match &document.items {
         UsageItems::Band(items) => {
             of_bands = pressure(items) + &termination_notice(&total.notice);
@@ -68,7 +69,8 @@ pub(crate) fn usage(document: &Usage, wide: bool) -> String {
 /// One line for each node: the most that its tasks are expected to use, and why.
 fn predictions(nodes: &[NodeUsage]) -> String {
     let line = |node: &NodeUsage| {
-        let (peak, measured) = (node.predicted.as_ref()?, node.measured.as_ref()?);
+        let peak = node.predicted.as_ref()?;
+        let measured = node.measured.as_ref()?;
         let untested = node.untested.as_ref()?;
         let one = |name: &str, resource: &str, unit: Format| {
             let [peak, measured, untested] = [peak, measured, untested].map(|of| of.get(resource));

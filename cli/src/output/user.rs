@@ -111,7 +111,9 @@ pub(crate) fn quota_capacity(quotas: &Quotas) -> String {
 }
 
 pub(crate) fn quota_changed(quota: &QuotaChange, limits: &Resources) -> String {
-    let (owner, band, limits) = (text(&quota.owner), text(&quota.band), amounts(limits));
+    let owner = text(&quota.owner);
+    let band = text(&quota.band);
+    let limits = amounts(limits);
     let already = if quota.changed { "" } else { "already " };
     format!("{owner} {already}has this quota in the band {band}: {limits}; other resources have no limit")
 }

@@ -123,7 +123,8 @@ fn state(task: &Why) -> String {
 /// One line for all neighbours with the same state and reason.
 fn states(tasks: &[&Why]) -> String {
     let line = |same: &[&Why]| {
-        let (name, state) = (full_name(&same[0].owner, &same[0].job, Some(same[0].index)), state(same[0]));
+        let name = full_name(&same[0].owner, &same[0].job, Some(same[0].index));
+        let state = state(same[0]);
         match same.len() - 1 {
             0 => format!("{name} is {state}\n"),
             more => format!("{name} and {more} more are {state}\n"),
@@ -135,7 +136,8 @@ fn states(tasks: &[&Why]) -> String {
 /// Describes tasks that have the same obstacles and fixes.
 fn why_group(tasks: &[&Why]) -> String {
     let Some(why) = tasks.first() else { return String::new() };
-    let (obstacles, fixes) = (&why.obstacles, &why.fixes);
+    let obstacles = &why.obstacles;
+    let fixes = &why.fixes;
     let mut text = states(tasks);
     if obstacles.is_empty() && runs_or_succeeded(why) && reason(why).is_empty() {
         text.push_str("  no problems\n");

@@ -23,7 +23,8 @@ pub(crate) fn cell<'a>(dir: &'a Path, names: &[&'static str]) -> (Vec<Node<'a>>,
     let start =
         |name, args: &[&str], token: &str| Node::start_version(dir, name, "127.0.0.1:0", args, token, LEVEL);
     let mut nodes = vec![start(names[0], &[], "")];
-    let (first, token) = (nodes[0].together(&names[..1]), done(nodes[0].command(&["token"])));
+    let first = nodes[0].together(&names[..1]);
+    let token = done(nodes[0].command(&["token"]));
     nodes.extend(names[1..].iter().map(|name| start(name, &["--join", &first], &token)));
     let addresses: Vec<String> = nodes.iter().map(|node| node.together(names)).collect();
     until_settled(&nodes[0]);

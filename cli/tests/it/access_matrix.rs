@@ -204,7 +204,8 @@ async fn each_identity_may_use_exactly_its_verbs_and_the_audit_log_has_it() {
         let mut expected = BTreeSet::new();
         for (number, (verb, call)) in calls().into_iter().enumerate() {
             // What a client claims to be does not count.
-            let (principal, id) = (Some(Principal("root".into())), RequestId(number.to_string()));
+            let principal = Some(Principal("root".into()));
+            let id = RequestId(number.to_string());
             let request = Request { protocol: PROTOCOL.into(), principal, id, call };
             let mut answer = match &credentials {
                 Some(me) => client::send_to(addresses[0].parse().unwrap(), me, &request, None).await.unwrap(),
@@ -226,7 +227,8 @@ async fn each_identity_may_use_exactly_its_verbs_and_the_audit_log_has_it() {
         let audit = nodes[0].json(&["audit", "--user", name, "--json"]);
         let entries = audit["items"].as_array().unwrap().iter().filter(|entry| entry["verb"] != "login");
         let found = entries.map(|entry| (entry["verb"].as_str().unwrap(), entry["outcome"] == "denied"));
-        let (count, mut found): (_, BTreeSet<_>) = (found.clone().count(), found.collect());
+        let count = found.clone().count();
+        let mut found: BTreeSet<_> = found.collect();
         // The log has 100 different denials of a user in an hour, and one entry for all others.
         if found.remove(&("other", true)) {
             assert!(count >= 100 && found.is_subset(&expected), "{name}: {count} entries, {found:?}");
@@ -253,7 +255,8 @@ async fn a_task_of_root_may_use_exactly_the_verbs_for_tasks() {
         let [socket, credential] = ["socket", "credential"]
             .map(|file| std::path::PathBuf::from(format!("/proc/{pid}/root/.covey/identity/{file}")));
         for (number, (verb, call)) in calls().into_iter().enumerate() {
-            let (principal, id) = (Some(Principal("root".into())), RequestId(number.to_string()));
+            let principal = Some(Principal("root".into()));
+            let id = RequestId(number.to_string());
             let request = Request { protocol: PROTOCOL.into(), principal, id, call };
             let mut answer = client::send_as_task(&socket, &credential, &request).await.unwrap();
             let is_denied = loop {
@@ -283,7 +286,8 @@ fn every_verb_has_a_request() {
 #[test]
 fn the_documentation_has_the_table() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/security.md");
-    let (text, head) = (fs::read_to_string(path).unwrap(), "| who | may use |\n|---|---|\n");
+    let text = fs::read_to_string(path).unwrap();
+    let head = "| who | may use |\n|---|---|\n";
     let (before, rest) = text.split_once(head).unwrap();
     let (written, after) = rest.split_once("\n\n").unwrap();
     let rows = access::table().map(|(who, verbs)| format!("| {who} | `{}` |", verbs.join("`, `"))).join("\n");

@@ -239,7 +239,8 @@ fn found_by_nobody(dir: &Path) -> Vec<String> {
 #[test]
 fn other_users_cannot_read_a_data_directory_that_was_open_before() {
     let temp = tempfile::tempdir().unwrap();
-    let (dir, data) = (temp.path(), &temp.path().join("data"));
+    let dir = temp.path();
+    let data = &temp.path().join("data");
     fs::create_dir(data).unwrap();
     open_to_all(&[dir, data]);
     let agent = start_under("0", dir);

@@ -370,7 +370,8 @@ fn files_of_an_ended_task_can_be_copied() {
 #[test]
 fn files_of_the_previous_run_can_be_copied_while_the_task_runs() {
     let cell = Cell::start();
-    let (back, none) = (cell.path("back"), cell.path("none"));
+    let back = cell.path("back");
+    let none = cell.path("none");
     let (code, why) = cell.refused(&["cp", "--previous", "web/0:/busybox", &back]);
     assert_eq!(code, Some(1));
     assert!(why.contains("there are no files that an earlier run of root/web/0 has left"), "{why}");

@@ -98,7 +98,8 @@ const KEYS: [(&str, &str); 2] = [("AWS_ACCESS_KEY_ID", "id"), ("AWS_SECRET_ACCES
 #[testing::needs(root, tools)]
 #[test]
 fn a_running_task_is_backed_up_to_s3_and_restored_and_restic_reads_the_backup() {
-    let ((node, password), moto) = (node_with_password(), Moto::start());
+    let (node, password) = node_with_password();
+    let moto = Moto::start();
     let dump = r#"before_backup = ["/busybox", "sh", "-c", "echo ${COVEY_JOB} > /data/dump"]"#;
     node.run_job(&format!("name = 'db'\nbackup = {{ keep = 2 }}\n{dump}{COUNTER}"));
     refused(&node, "volume backup db/0", "the cell has no store");
@@ -112,8 +113,8 @@ fn a_running_task_is_backed_up_to_s3_and_restored_and_restic_reads_the_backup() 
     assert!(made[2]["pause_ms"].is_u64() && made[2]["names"] == json!(["data", "log"]), "{made:?}");
     assert_eq!(document(&node, "volume backups db/0")["items"], json!([made[2], made[1]]));
 
-    let (id, volumes) =
-        (&made[1]["id"].as_str().unwrap()[..8], node.dir.path().join("data/volumes/root/db/0"));
+    let id = &made[1]["id"].as_str().unwrap()[..8];
+    let volumes = node.dir.path().join("data/volumes/root/db/0");
     refused(&node, "volume restore db/0 --replace", "uses the volumes of root/db/0");
     ok(&node, "stop db/0");
     refused(&node, "volume restore db/0", "--replace");
@@ -127,8 +128,8 @@ fn a_running_task_is_backed_up_to_s3_and_restored_and_restic_reads_the_backup() 
     assert_eq!(ok(&node, "exec db/0 -- /busybox cat /data/dump"), "db");
 
     let restic = |args: &[&str]| {
-        let (mut restic, repository) =
-            (Command::new("restic"), format!("{}/cell-1/volumes/root/db/0", moto.1));
+        let mut restic = Command::new("restic");
+        let repository = format!("{}/cell-1/volumes/root/db/0", moto.1);
         restic.args(["--no-cache", "-p", &password, "-r", &repository]).args(args).envs(KEYS);
         done(restic)
     };
@@ -145,7 +146,8 @@ fn a_running_task_is_backed_up_to_s3_and_restored_and_restic_reads_the_backup() 
 #[testing::needs(root, tools)]
 #[test]
 fn schedules_make_copies_and_doctor_reports_a_store_that_is_full() {
-    let ((node, password), store) = (node_with_password(), tempfile::tempdir().unwrap());
+    let (node, password) = node_with_password();
+    let store = tempfile::tempdir().unwrap();
     let idle = COUNTER.replace("; done", "; /busybox sleep 1; done");
     node.run_job(&format!("name = 'db'\nbackup = {{ schedule = '@every 2s', keep = 1 }}{idle}"));
     assert!(finding(&node, "backup_store").unwrap().contains("root/db"));
@@ -271,7 +273,8 @@ fn backup_process(node: &Node) -> Option<Pid> {
 #[testing::needs(root, tools)]
 #[test]
 fn a_task_is_thawed_whoever_dies_in_its_pause() {
-    let ((mut node, password), store) = (node_with_password(), tempfile::tempdir().unwrap());
+    let (mut node, password) = node_with_password();
+    let store = tempfile::tempdir().unwrap();
     node.run_job(&format!("name = 'db'{}", COUNTER.replace("; done", "; /busybox sleep 9999; done")));
     set_directory(&node, store.path(), &password);
     // They make the pause long enough to be seen.
@@ -338,22 +341,25 @@ fn assert_has_nothing_private(saved: &str, node: &Node) {
 #[testing::needs(root, tools)]
 #[test]
 fn a_snapshot_is_restored_into_another_cell_and_a_bad_one_is_refused() {
-    let ((old, password), new) = (node_with_password(), Node::start("cpu=2,memory=1GiB"));
-    let (file, store) =
-        (old.dir.path().join("cell.json").display().to_string(), tempfile::tempdir().unwrap());
+    let (old, password) = node_with_password();
+    let new = Node::start("cpu=2,memory=1GiB");
+    let file = old.dir.path().join("cell.json").display().to_string();
+    let store = tempfile::tempdir().unwrap();
     let mut set = command(old.dir.path(), &["secret", "set", "pw"]);
     set.stdin(fs::File::open(&password).unwrap());
     done(set);
     old.run_job(SINGLETON);
     let login = |node: &Node| {
-        let (nodes, token) = (document(node, "nodes"), ok(node, "token --role user --name ann"));
+        let nodes = document(node, "nodes");
+        let token = ok(node, "token --role user --name ann");
         User::login(node.dir.path().join("ann"), nodes["items"][0]["addr"].as_str().unwrap(), &token)
     };
     login(&old);
     ["grant ann read.jobs", "quota set ann batch cpu=1", "cell set lost-after=7s"]
         .iter()
         .for_each(|words| drop(ok(&old, words)));
-    let (hook, alerts) = (TcpListener::bind("127.0.0.1:0").unwrap(), old.dir.path().join("alerts.toml"));
+    let hook = TcpListener::bind("127.0.0.1:0").unwrap();
+    let alerts = old.dir.path().join("alerts.toml");
     let receiver =
         format!("[[receiver]]\nname = 'ops'\nwebhook = 'http://{}/s3cret'\n", hook.local_addr().unwrap());
     fs::write(&alerts, receiver + "[[alert]]\nname = 'mine'\nproblem = 'failing'\n").unwrap();
@@ -368,8 +374,8 @@ fn a_snapshot_is_restored_into_another_cell_and_a_bad_one_is_refused() {
     assert_eq!(document(&new, &format!("snapshot show {file}"))["sealed_to"], "passphrase");
 
     new.run_job(&SINGLETON.replace("\"one\"", "\"other\"").replace("secrets", "#"));
-    let (restore, saved) =
-        (format!("snapshot restore {file} --password-file {password}"), fs::read_to_string(&file).unwrap());
+    let restore = format!("snapshot restore {file} --password-file {password}");
+    let saved = fs::read_to_string(&file).unwrap();
     assert_has_nothing_private(&saved, &old);
     for (changed, why) in [
         (saved[..saved.len() / 2].to_owned(), "is not a complete snapshot"),
@@ -395,14 +401,16 @@ fn a_snapshot_is_restored_into_another_cell_and_a_bad_one_is_refused() {
 
     set_directory(&new, store.path(), &password);
     ok(&new, &format!("snapshot restore --stored --yes --password-file {password}"));
-    let ((before, value), (after, restored)) = (environment(&old), environment(&new));
+    let (before, value) = environment(&old);
+    let (after, restored) = environment(&new);
     assert!(after > before && restored == value, "{before} {after} {restored}");
     assert_eq!(document(&new, "job other")["state"], "stopped");
     assert_eq!(document(&new, "cell")["settings"]["lost_after_ms"], 7000);
     assert_eq!(document(&new, "quota ls")["items"][0]["owner"], "ann");
     assert!(document(&new, "quota ls")["as_of"].is_string());
     new.until("all/0", |task| task["state"] == "running");
-    let (before, after) = (document(&old, "alert ls"), document(&new, "alert ls"));
+    let before = document(&old, "alert ls");
+    let after = document(&new, "alert ls");
     assert_eq!(
         (&after["rules"], &after["receivers"][0]["origin"]),
         (&before["rules"], &before["receivers"][0]["origin"])

@@ -100,7 +100,8 @@ fn a_service_that_fails_at_once_is_not_settled() {
 
     let init = "[[task.process]]\nname = \"migrate\"\nkind = \"init\"\n";
     let health = "health = { command = [\"/busybox\", \"true\"] }\n";
-    let (main, fails) = (sh("sleep 1000"), sh("echo no table; exit 7"));
+    let main = sh("sleep 1000");
+    let fails = sh("echo no table; exit 7");
     let run = node.run(&format!("{web}{main}{health}{init}{fails}"));
     refused(&run, &["init process migrate exited with code 7", "\n    no table\n"]);
     node.stop_job("web");

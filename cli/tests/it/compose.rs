@@ -49,7 +49,8 @@ fn start() -> (Node, User) {
 #[test]
 fn a_user_sends_what_he_builds_and_large_files() {
     let (node, ann) = start();
-    let (dir, large) = (node.dir.path().join("shop"), "x".repeat(1 << 20));
+    let dir = node.dir.path().join("shop");
+    let large = "x".repeat(1 << 20);
     let file = write(&dir, "compose.yaml", SHOP);
     for name in ["html/img/large", "data/large", "dump.sql"] {
         write(&dir, name, &large);

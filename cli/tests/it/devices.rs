@@ -23,7 +23,8 @@ fn job(name: &str, count: u32, gpus: u32) -> String {
 #[testing::needs(root, tools)]
 #[test]
 fn each_task_has_its_own_device_also_after_restarts_and_losses() {
-    let (dir, dev) = (tempfile::tempdir().unwrap(), tempfile::tempdir_in("/dev").unwrap());
+    let dir = tempfile::tempdir().unwrap();
+    let dev = tempfile::tempdir_in("/dev").unwrap();
     let gpus = [0, 1].map(|number| format!("{}/gpu{number}", dev.path().display()));
     // The major number 60 is for experiments.
     let plug = |at: usize| mknod(&*gpus[at], SFlag::S_IFCHR, Mode::S_IRWXU, makedev(60, at as u64)).unwrap();

@@ -37,7 +37,8 @@ impl Disk {
         let image = dir.path().join("image");
         fs::File::create(&image).unwrap().set_len(mib * MIB).unwrap();
         fs::create_dir_all(at).unwrap();
-        let (image, place) = (image.to_str().unwrap(), at.to_str().unwrap());
+        let image = image.to_str().unwrap();
+        let place = at.to_str().unwrap();
         does("mkfs.ext4", &["-q", "-m", "0", image]);
         does("mount", &["-o", "loop", image, place]);
         Disk { at: at.to_path_buf(), scheduler: None, _image: dir }

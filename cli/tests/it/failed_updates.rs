@@ -48,7 +48,8 @@ fn a_failed_update_shows_only_the_log_of_its_version() {
 #[testing::needs(root, tools)]
 #[test]
 fn a_failed_batch_job_does_not_show_the_log_of_an_earlier_one() {
-    let (node, job) = (Node::start("cpu=2,memory=1GiB"), "kind = 'batch'\nretries = 0");
+    let node = Node::start("cpu=2,memory=1GiB");
+    let job = "kind = 'batch'\nretries = 0";
     let said = run(&node, job, FAILS, "");
     assert!(said.contains("\n    output-of-bad"), "{said}");
     let said = run(&node, job, "exit 2", "");
@@ -58,7 +59,8 @@ fn a_failed_batch_job_does_not_show_the_log_of_an_earlier_one() {
 #[testing::needs(root, tools)]
 #[test]
 fn why_explains_a_rollback_that_waits_for_a_secret_and_an_update_that_waits_for_a_job() {
-    let (node, update) = (Node::start("cpu=2,memory=1GiB"), "update = { watch = '0s', start_first = true }");
+    let node = Node::start("cpu=2,memory=1GiB");
+    let update = "update = { watch = '0s', start_first = true }";
     let value = node.dir.path().join("value");
     fs::write(&value, "a").unwrap();
     let mut set = command(node.dir.path(), &["secret", "set", "key"]);

@@ -28,7 +28,8 @@ struct Ui(Child, Link);
 
 impl Ui {
     fn start(mut command: Command) -> Ui {
-        let (mut child, mut line) = (command.stdout(Stdio::piped()).spawn().unwrap(), String::new());
+        let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
+        let mut line = String::new();
         BufReader::new(child.stdout.as_mut().unwrap()).read_line(&mut line).unwrap();
         Ui(child, serde_json::from_str(&line).unwrap())
     }
@@ -76,7 +77,8 @@ fn the_socket_answers_root_as_the_command_line_does_and_refuses_others() {
     let node = support::node::Node::start("cpu=1");
     fs::set_permissions(node.dir.path(), fs::Permissions::from_mode(0o755)).unwrap();
     let get = |path: &str, uid| {
-        let (socket, url) = (node.dir.path().join("agent.sock"), format!("http://localhost/v1/{path}"));
+        let socket = node.dir.path().join("agent.sock");
+        let url = format!("http://localhost/v1/{path}");
         support::json(&curl().uid(uid).arg("--unix-socket").arg(socket).arg(url).output().unwrap())
     };
     node.run_job("name = 'idle'\ncount = 0\ntask = { image = 'hello:1', env = { A = 's3cret' } }");
@@ -115,7 +117,8 @@ fn a_metrics_token_reads_metrics_and_targets_but_no_jobs() {
 #[test]
 fn keys_have_the_rights_of_their_maker_and_survive_a_restart_of_the_agent() {
     own_network();
-    let (temp, address) = (tempfile::tempdir().unwrap(), "127.0.0.1:7411");
+    let temp = tempfile::tempdir().unwrap();
+    let address = "127.0.0.1:7411";
     let start =
         || cell::Node::start_version(temp.path(), "n1", address, &["--http", "127.0.0.1:7412"], "", LEVEL);
     let send = |link: &Link, path: &str, more: &[&str]| -> Value {
@@ -130,7 +133,8 @@ fn keys_have_the_rights_of_their_maker_and_survive_a_restart_of_the_agent() {
     };
     let node = start();
     node.together(&["n1"]);
-    let (root, mut root_ui) = (on_node(node.command(&UI)), Ui::start(node.command(&UI)));
+    let root = on_node(node.command(&UI));
+    let mut root_ui = Ui::start(node.command(&UI));
     access::until("the page is listed", || send(&root, "summary", &[])["pages"]["n1"] == "127.0.0.1:7412");
     assert_eq!(error(&root, "jobs", &["-H", "Host: evil.example"]), "denied");
     assert_eq!(error(&root, "jobs", &["-H", "Host: n1:7412"]), Value::Null);
@@ -140,7 +144,8 @@ fn keys_have_the_rights_of_their_maker_and_survive_a_restart_of_the_agent() {
     let user = User::login(temp.path().join("ann"), address, token["token"].as_str().unwrap());
     let too_long = user.command(&["ui", "--on-node", "--ttl", "90d"]).output().unwrap();
     assert!(cell::text(&too_long).contains("must end before your login"));
-    let (ann, ann_ui) = (on_node(user.command(&UI)), Ui::start(user.command(&UI)));
+    let ann = on_node(user.command(&UI));
+    let ann_ui = Ui::start(user.command(&UI));
     assert!(
         !fs::read_to_string(temp.path().join("n1/http-keys.json"))
             .unwrap()

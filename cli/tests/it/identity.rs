@@ -27,7 +27,7 @@ fn submit(node: &Node, owner: &str, job: &str) -> String {
 }
 
 /// Starts a job that sleeps. `keys` are of the job, `more` of its task.
-fn start(node: &Node, owner: &str, name: &str, (keys, more): (&str, &str)) {
+fn start(node: &Node, owner: &str, name: &str, keys: &str, more: &str) {
     let said = submit(node, owner, &format!("name = '{name}'\n{keys}\n{SLEEPS}{more}"));
     assert!(said.starts_with("Some(0)"), "{said}");
 }
@@ -97,10 +97,10 @@ fn a_task_of_root_is_a_plain_user_in_each_kind_of_container() {
         &submit(&node, "root", "name = 'slots'\nkind = 'alloc'\n[task]\ncpu = 1\nmemory = '512MiB'"),
         "Some(0)",
     );
-    start(&node, "root", "ctl", ("identity = true", "user = '7'\nnetwork = 'none'\nread_only = true"));
-    start(&node, "root", "inner", ("identity = true\nalloc = 'slots'", "network = 'private'"));
-    start(&node, "root", "unwalled", ("identity = true", "privileges = { host_users = true }"));
-    start(&node, "shop", "web", ("", ""));
+    start(&node, "root", "ctl", "identity = true", "user = '7'\nnetwork = 'none'\nread_only = true");
+    start(&node, "root", "inner", "identity = true\nalloc = 'slots'", "network = 'private'");
+    start(&node, "root", "unwalled", "identity = true", "privileges = { host_users = true }");
+    start(&node, "shop", "web", "", "");
     for name in ["ctl", "inner", "unwalled"] {
         has(&inside(&node, &format!("{name}/0"), &piped(&format!("by-{name}"), "")), "Some(0): created");
     }
@@ -134,7 +134,8 @@ fn a_task_of_root_is_a_plain_user_in_each_kind_of_container() {
     has(&audit, "root/ctl/0  done     run root/by-ctl");
     has(&audit, "root/ctl/0  denied   token");
 
-    let (door, other) = (Door::of(&node, "ctl/0"), Door::of(&node, "inner/0"));
+    let door = Door::of(&node, "ctl/0");
+    let other = Door::of(&node, "inner/0");
     has(&door.ask(&door.credential(), "GET /v1/session"), "\"user\":\"root/ctl/0\"");
     has(&door.ask(&door.credential(), "GET /v1/audit"), "403 Forbidden");
     has(&door.ask(&door.credential(), "GET /metrics"), "401 Unauthorized");
@@ -158,8 +159,8 @@ fn a_task_of_root_is_a_plain_user_in_each_kind_of_container() {
 #[test]
 fn an_identity_survives_the_agent_is_renewed_and_ends_with_the_run() {
     let mut node = Node::start("cpu=2,memory=2GiB");
-    start(&node, "root", "other", ("", ""));
-    start(&node, "root", "ctl", ("identity = true", "files = [{ path = '/a', content = 'a' }]"));
+    start(&node, "root", "other", "", "");
+    start(&node, "root", "ctl", "identity = true", "files = [{ path = '/a', content = 'a' }]");
     let door = Door::of(&node, "ctl/0");
     let first = door.credential();
     let restart = |node: &mut Node, lifetime_ms: &str| {
@@ -174,7 +175,8 @@ fn an_identity_survives_the_agent_is_renewed_and_ends_with_the_run() {
     until("`covey` works", || inside(&node, "ctl/0", "covey jobs").starts_with("Some(0)"));
 
     // A stream that was carried out of the task ends with it.
-    let (mut carried, pid) = (door.follow("-/other"), node.task("ctl/0")["pid"].clone());
+    let mut carried = door.follow("-/other");
+    let pid = node.task("ctl/0")["pid"].clone();
     let is_new = |old: &Value, task: &Value| task["state"] == "running" && task["pid"] != *old;
     done(command(node.dir.path(), &["restart", "ctl"]));
     let pid = node.until("ctl/0", |task| is_new(&pid, task))["pid"].clone();
@@ -210,8 +212,8 @@ fn a_task_has_only_rights_that_its_owner_has_now_and_a_teammate_gets_none_of_the
     has(&refused, "`ann` lacks rights that the identity of the job ctl needs: jobs:shop");
     root(&["grant", "ann", "jobs:shop"]);
     root(&["grant", "bob", "jobs:ann", &right]);
-    start(&node, "ann", "ctl", (&identity, ""));
-    start(&node, "shop", "web", ("", ""));
+    start(&node, "ann", "ctl", &identity, "");
+    start(&node, "shop", "web", "", "");
     for args in [&["exec", "ann/ctl/0", "--", "/busybox", "id"][..], &["restart", "ann/ctl"]] {
         has(
             &text(&bob.command(args).output().unwrap()),

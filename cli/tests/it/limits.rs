@@ -218,7 +218,8 @@ fn on_cgroup_v1_buffered_writes_are_limited_to_the_io_limit() {
         let io = pids.lines().map(|pid| fs::read_to_string(format!("/proc/{pid}/io")).unwrap_or_default());
         io.map(|text| field(&text, "write_bytes") - field(&text, "cancelled_write_bytes")).sum::<i64>()
     };
-    let (began, before) = (Instant::now(), written());
+    let began = Instant::now();
+    let before = written();
     let most = 128 << 20;
     while written() - before < most {
         assert!(began.elapsed() < TIMEOUT, "the task does not continue");

@@ -106,7 +106,8 @@ fn webhook(listener: TcpListener, statuses: mpsc::Receiver<&'static str>) -> mps
 #[test]
 fn a_receiver_that_fails_is_named_and_then_gets_the_alert_and_nobody_sees_its_url() {
     let node = Node::start("cpu=4,memory=1GiB");
-    let (listener, (status, statuses)) = (TcpListener::bind("127.0.0.1:0").unwrap(), mpsc::channel());
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let (status, statuses) = mpsc::channel();
     let receiver =
         format!("[[receiver]]\nname = 'ops'\nwebhook = 'http://{}/s3cret'\n", listener.local_addr().unwrap());
     status.send("307 Elsewhere\r\nlocation: /other").unwrap();

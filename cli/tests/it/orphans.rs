@@ -48,8 +48,10 @@ fn left_behind(dir: &Path) -> Value {
 #[testing::needs(root, tools)]
 #[test]
 fn containers_without_a_data_directory_are_found_and_stopped() {
-    let (temp, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let (dir, data) = (temp.path(), temp.path().canonicalize().unwrap().join("data"));
+    let temp = tempfile::tempdir().unwrap();
+    let other = tempfile::tempdir().unwrap();
+    let dir = temp.path();
+    let data = temp.path().canonicalize().unwrap().join("data");
     let empty = || {
         fs::remove_dir_all(&data).unwrap();
         fs::create_dir(&data).unwrap();
@@ -110,8 +112,10 @@ fn network(node: &str) -> [bool; 2] {
 #[testing::needs(root, tools)]
 #[test]
 fn packet_rules_are_removed_when_their_data_directory_is_gone() {
-    let (temp, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let (dir, data) = (temp.path(), temp.path().join("data"));
+    let temp = tempfile::tempdir().unwrap();
+    let other = tempfile::tempdir().unwrap();
+    let dir = temp.path();
+    let data = temp.path().join("data");
     let agent = start(dir);
     let job = dir.join("job.toml");
     fs::write(&job, "name = \"web\"\n[task]\nimage = \"hello:1\"\nports = [\"http\"]\n").unwrap();

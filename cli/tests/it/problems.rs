@@ -23,7 +23,8 @@ fn problems_hide_output_from_other_users_and_need_no_placer() {
     const LINE: &str = "hello: exiting with 1, because of --broken exit";
     let temp = tempfile::tempdir().unwrap();
     let (mut nodes, addresses) = cell(temp.path(), &["n1", "n2"]);
-    let (n2, n1) = (nodes.remove(1), nodes.remove(0));
+    let n2 = nodes.remove(1);
+    let n1 = nodes.remove(0);
     let token = done(n1.command(&["token", "--role", "user", "--name", "eve"]));
     let eve = User::login(temp.path().join("eve"), &addresses[1], &token);
     let file = temp.path().join("mailer.toml");

@@ -45,7 +45,8 @@ impl Registry {
             .unwrap()
             .stdout;
         let digest = |bytes: &[u8]| Digest::of(bytes).to_string();
-        let (layer, arch) = (digest(&tar), if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" });
+        let layer = digest(&tar);
+        let arch = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
         let config =
             json!({"architecture": arch, "os": "linux", "rootfs": {"type": "layers", "diff_ids": [layer]}})
                 .to_string();
@@ -55,12 +56,15 @@ impl Registry {
             "layers": [{"mediaType": "application/vnd.oci.image.layer.v1.tar", "digest": layer, "size": tar.len()}],
         });
         let [manifest, newer] = [format!("{manifest}"), format!("{manifest:#}")].map(String::into_bytes);
-        let (has_moved, newer_digest) = (Arc::new(AtomicBool::new(false)), digest(&newer));
+        let has_moved = Arc::new(AtomicBool::new(false));
+        let newer_digest = digest(&newer);
         let mut content = BTreeMap::from([("1".to_owned(), manifest.clone()), (String::new(), Vec::new())]);
         content.extend([manifest, newer, config.into_bytes(), tar].map(|bytes| (digest(&bytes), bytes)));
-        let (login, has_sent_layer) =
-            (STANDARD.encode(format!("ci:{password}")), Arc::new(AtomicBool::new(false)));
-        let (sent, moved, the_layer) = (has_sent_layer.clone(), has_moved.clone(), layer.clone());
+        let login = STANDARD.encode(format!("ci:{password}"));
+        let has_sent_layer = Arc::new(AtomicBool::new(false));
+        let sent = has_sent_layer.clone();
+        let moved = has_moved.clone();
+        let the_layer = layer.clone();
         thread::spawn(move || {
             for mut stream in listener.incoming().flatten() {
                 let lines = BufReader::new(&stream).lines().map_while(Result::ok);

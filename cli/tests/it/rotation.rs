@@ -83,7 +83,8 @@ fn authority_of(user: &User) -> Value {
 #[test]
 fn users_who_are_connected_follow_and_others_are_told_to_log_in() {
     let temp = tempfile::tempdir().unwrap();
-    let (dir, (nodes, addresses)) = (temp.path(), cell(temp.path(), &["n1"]));
+    let dir = temp.path();
+    let (nodes, addresses) = cell(temp.path(), &["n1"]);
     let [brief, watcher, absent] =
         ["brief", "watcher", "absent"].map(|name| user(dir, &nodes[0], &addresses[0], "user", name));
     let admin = user(dir, &nodes[0], &addresses[0], "admin", "ops");
@@ -142,7 +143,8 @@ fn users_who_are_connected_follow_and_others_are_told_to_log_in() {
 #[test]
 fn the_next_placer_finishes_a_rotation_in_each_stage() {
     let temp = tempfile::tempdir().unwrap();
-    let (dir, (mut nodes, _)) = (temp.path(), cell(temp.path(), &NAMES));
+    let dir = temp.path();
+    let (mut nodes, _) = cell(temp.path(), &NAMES);
     let first = placer(&nodes[0]);
     set_secret(&nodes[0], dir, "pw", b"value");
     // The other voters cannot store the new key, so it is lost with the placer.
@@ -185,7 +187,8 @@ fn the_next_placer_finishes_a_rotation_in_each_stage() {
 #[test]
 fn a_cell_of_two_is_recovered_during_a_rotation_and_after_it() {
     let temp = tempfile::tempdir().unwrap();
-    let (dir, (mut nodes, _)) = (temp.path(), cell(temp.path(), &NAMES[..2]));
+    let dir = temp.path();
+    let (mut nodes, _) = cell(temp.path(), &NAMES[..2]);
     set_secret(&nodes[0], dir, "pw", b"value");
     done(nodes[0].command(&START_LONG));
     until_switched(&nodes[1]);

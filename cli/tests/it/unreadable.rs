@@ -43,7 +43,8 @@ fn stop(node: &mut Node) {
 #[test]
 fn second_copies_replace_damaged_keys_but_not_during_a_trial() {
     let mut node = Node::start("cpu=2,memory=1GiB");
-    let (dir, data) = (node.dir.path().to_owned(), node.dir.path().join("data"));
+    let dir = node.dir.path().to_owned();
+    let data = node.dir.path().join("data");
     node.run_job(JOB);
     let pid = node.task("web/0")["pid"].clone();
     let keys =
@@ -58,7 +59,8 @@ fn second_copies_replace_damaged_keys_but_not_during_a_trial() {
         stop(&mut node);
         assert!(Command::new("sh").args(["-ec", damage]).current_dir(&data).status().unwrap().success());
         if !damage.starts_with("rm") {
-            let (damaged, mut on_trial) = (keys(), agent(&dir));
+            let damaged = keys();
+            let mut on_trial = agent(&dir);
             // SAFETY: alarm is async-signal-safe.
             unsafe {
                 on_trial.pre_exec(|| {
@@ -86,12 +88,14 @@ fn second_copies_replace_damaged_keys_but_not_during_a_trial() {
 #[test]
 fn an_agent_that_cannot_go_on_waits_and_tells_each_command_why() {
     let mut node = Node::start("cpu=2,memory=1GiB");
-    let (dir, data) = (node.dir.path().to_owned(), node.dir.path().join("data"));
+    let dir = node.dir.path().to_owned();
+    let data = node.dir.path().join("data");
     node.run_job(JOB);
     let pid = node.task("web/0")["pid"].clone();
     for names in [&["ledger.redb"][..], &["identity.json", "identity.copy"]] {
         stop(&mut node);
-        let (paths, poison) = (names.iter().map(|name| data.join(name)), "poison".repeat(1000));
+        let paths = names.iter().map(|name| data.join(name));
+        let poison = "poison".repeat(1000);
         let good: Vec<_> = paths.map(|path| (fs::read(&path).unwrap(), path)).collect();
         good.iter().for_each(|(_, path)| fs::write(path, &poison).unwrap());
         let mut on_trial = agent(&dir);

@@ -73,7 +73,8 @@ fn usage_by_band_matches_the_cgroups() {
     let pids = |tasks: &[&str]| -> Vec<u64> {
         tasks.iter().map(|task| node.task(task)["pid"].as_u64().unwrap()).collect()
     };
-    let (web, etl) = (pids(&["web/0", "web/1"]), pids(&["etl/0"]));
+    let web = pids(&["web/0", "web/1"]);
+    let etl = pids(&["etl/0"]);
     let used = |pids: &[u64]| pids.iter().map(|pid| memory(*pid)).sum::<u64>();
     let near = |shown: &Value, real: u64| {
         let shown = shown["usage"]["memory_bytes"].as_u64().unwrap_or(0);
@@ -176,7 +177,9 @@ fn tasks_with_a_full_grace_period_are_counted_over_restarts_of_the_agent() {
     node.run_job(&job("web", "production", 2, "grace = \"1s\""));
     node.run_job(&job("etl", "free", 1, ""));
     let pid = |task: &Value| task["pid"].clone();
-    let (first, second, etl) = (node.task("web/0"), node.task("web/1"), node.task("etl/0"));
+    let first = node.task("web/0");
+    let second = node.task("web/1");
+    let etl = node.task("etl/0");
     // `hello` waits for open requests, so this one uses its whole grace period and gets SIGKILL.
     let asks = std::thread::spawn({
         let first = first.clone();

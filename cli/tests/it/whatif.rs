@@ -104,8 +104,8 @@ fn a_snapshot_answers_as_the_cell_did() {
         ["web.toml", "cell.json"].map(|name| node.dir.path().join(name).display().to_string());
     std::fs::write(&file, job("web", 150)).unwrap();
     assert_says(&node, &format!("snapshot save {saved}"), "(nodes: 1, jobs: 1, tasks: 1)");
-    let (member, text) =
-        (&node.json(&["nodes", "--json"])["items"][0], std::fs::read_to_string(&saved).unwrap());
+    let member = &node.json(&["nodes", "--json"])["items"][0];
+    let text = std::fs::read_to_string(&saved).unwrap();
     assert!(["id", "addr"].iter().all(|key| !text.contains(member[key].as_str().unwrap())), "{text}");
     assert_eq!(std::fs::metadata(&saved).unwrap().mode() & 0o777, 0o600);
     let questions = [format!("run {file}"), "add".into(), "more low".into(), "crash os=linux".into()];

@@ -64,7 +64,7 @@ fn set_secret(node: &Node<'_>, dir: &Path, name: &str, value: &str) {
 }
 
 /// Writes a job whose variable, file, secret, log and volume each have a text that begins with `mark`.
-fn job(node: &Node<'_>, dir: &Path, (name, image, mark): (&str, &str, &str), keys: &str) -> String {
+fn job(node: &Node<'_>, dir: &Path, name: &str, image: &str, mark: &str, keys: &str) -> String {
     set_secret(node, dir, name, &format!("{mark}-secret"));
     let file = dir.join(format!("{name}.toml"));
     let task = format!(
@@ -94,12 +94,13 @@ fn files_with(dir: &Path, mark: &str) -> String {
 /// Whether the memory that the agent of this data directory has written contains the text.
 fn memory_has(data: &Path, mark: &str) -> bool {
     let process = Path::new("/proc").join(fs::read_to_string(data.join("lock")).unwrap());
-    let (mut memory, mut dump) =
-        (fs::File::open(process.join("mem")).unwrap(), tempfile::NamedTempFile::new().unwrap());
+    let mut memory = fs::File::open(process.join("mem")).unwrap();
+    let mut dump = tempfile::NamedTempFile::new().unwrap();
     for line in fs::read_to_string(process.join("maps")).unwrap().lines().filter(|line| line.contains(" rw"))
     {
         let mut range = line.split([' ', '-']).map(|number| u64::from_str_radix(number, 16).unwrap());
-        let (start, end) = (range.next().unwrap(), range.next().unwrap());
+        let start = range.next().unwrap();
+        let end = range.next().unwrap();
         memory.seek(SeekFrom::Start(start)).unwrap();
         // It may have been unmapped since.
         let _ = std::io::copy(&mut (&mut memory).take(end - start), &mut dump);
@@ -124,20 +125,22 @@ fn root_on_a_worker_gets_nothing_of_other_tasks() {
     let n1 = &nodes[0];
     let own_registry = Registry::start(dir, n1, "CANARY-own-password");
     let other_registry = Registry::start(dir, n1, &format!("{FOREIGN}-password"));
-    run(n1, &job(n1, dir, ("other", &other_registry.image, FOREIGN), OFF_WORKERS));
+    run(n1, &job(n1, dir, "other", &other_registry.image, FOREIGN, OFF_WORKERS));
     let w1 = join_worker(dir, "w1", n1, &addresses[1]);
     let seen = row(n1, "w1");
     assert!(seen["worker"] == true && seen["voter"] == false && seen["labels"]["public"].is_null(), "{seen}");
     assert!(ok(n1, "nodes").lines().any(|line| line.starts_with("w1") && line.contains(" worker ")));
 
     // Its own tasks have all that they need.
-    run(n1, &job(n1, dir, ("mine", "file:///bin/busybox", "CANARY-own"), ON_WORKER));
+    run(n1, &job(n1, dir, "mine", "file:///bin/busybox", "CANARY-own", ON_WORKER));
     run(
         n1,
         &job(
             n1,
             dir,
-            ("pulled", &own_registry.image, "CANARY-own"),
+            "pulled",
+            &own_registry.image,
+            "CANARY-own",
             &format!("{ON_WORKER}\nsingleton = 'strict'"),
         ),
     );
@@ -171,7 +174,8 @@ fn root_on_a_worker_gets_nothing_of_other_tasks() {
     assert_eq!(document(&w1, "tasks")["items"].as_array().unwrap().len(), 2);
 
     // The search finds what is there.
-    let (full, data) = (dir.join("n1"), dir.join("w1"));
+    let full = dir.join("n1");
+    let data = dir.join("w1");
     assert!(files_with(&full, FOREIGN).contains("registries.json") && memory_has(&full, FOREIGN));
     assert!(!files_with(&data, "CANARY-own-env").is_empty() && memory_has(&data, "CANARY-own-password"));
     for mark in [FOREIGN, token.rsplit('.').next().unwrap()] {
@@ -198,22 +202,26 @@ fn the_placer_is_demoted_and_promoted_while_its_task_runs() {
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path();
     let (mut nodes, _) = cell(dir, &["n1", "n2"]);
-    let (n1, n2) = (&nodes[0], &nodes[1]);
-    run(n1, &job(n1, dir, ("other", "file:///bin/busybox", FOREIGN), "require = ['node=n2']"));
-    run(n1, &job(n1, dir, ("mine", "file:///bin/busybox", "CANARY-own"), "require = ['node=n1']"));
+    let n1 = &nodes[0];
+    let n2 = &nodes[1];
+    run(n1, &job(n1, dir, "other", "file:///bin/busybox", FOREIGN, "require = ['node=n2']"));
+    run(n1, &job(n1, dir, "mine", "file:///bin/busybox", "CANARY-own", "require = ['node=n1']"));
     run(
         n1,
         &job(
             n1,
             dir,
-            ("picky", "file:///bin/busybox", "CANARY-own"),
+            "picky",
+            "file:///bin/busybox",
+            "CANARY-own",
             "require = ['node=n1', 'node.role!=worker']",
         ),
     );
     refused(n2, "node demote n1", "root/picky/0, which needs a full node");
     ok(n1, "stop picky");
     until("it has ended", || document(n1, "tasks picky")["items"].as_array().is_some_and(Vec::is_empty));
-    let (data, before) = (dir.join("n1"), document(n1, "task mine/0"));
+    let data = dir.join("n1");
+    let before = document(n1, "task mine/0");
     assert!(!files_with(&data, FOREIGN).is_empty() && data.join("authority.json").exists());
 
     assert!(ok(n2, "node demote n1").contains("n1 is a worker now"));
@@ -232,7 +240,7 @@ fn the_placer_is_demoted_and_promoted_while_its_task_runs() {
 
     // A task with an identity could speak for its owner.
     let agent =
-        job(n2, dir, ("agent", "file:///bin/busybox", FOREIGN), "identity = true\nrequire = ['node=n1']");
+        job(n2, dir, "agent", "file:///bin/busybox", FOREIGN, "identity = true\nrequire = ['node=n1']");
     ok(n2, &format!("run {agent}"));
     until("it waits for a full node", || {
         document(n2, "tasks agent").to_string().contains("needs a full node")
@@ -308,9 +316,10 @@ fn a_worker_cannot_recover_its_cell_and_follows_the_node_that_does() {
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path();
     let (mut nodes, addresses) = cell(dir, &["n1", "n2"]);
-    let (n2, n1) = (nodes.remove(1), nodes.remove(0));
+    let n2 = nodes.remove(1);
+    let n1 = nodes.remove(0);
     let w1 = join_worker(dir, "w1", &n1, &addresses[0]);
-    run(&n1, &job(&n1, dir, ("mine", "file:///bin/busybox", "CANARY-own"), ON_WORKER));
+    run(&n1, &job(&n1, dir, "mine", "file:///bin/busybox", "CANARY-own", ON_WORKER));
     let before = document(&n1, "task mine/0");
     until("n2 has the authority and the whole ledger", || {
         let doctor = document(&n1, "doctor");

@@ -82,7 +82,8 @@ fn rights_are_listed_granted_and_revoked() {
     });
     let done = fake.covey(&["grant", "ann", "admin.jobs", "--revoke", "host.path:/etc"]);
     assert_eq!(done.out, "ann has the rights: admin.jobs\n");
-    let (give, take) = (["admin.jobs".to_owned()].into(), ["host.path:/etc".to_owned()].into());
+    let give = ["admin.jobs".to_owned()].into();
+    let take = ["host.path:/etc".to_owned()].into();
     assert_eq!(
         fake.calls(),
         [Call::Change(ChangeCall::Grant { principal: Principal("ann".into()), give, take })]
@@ -200,7 +201,8 @@ fn doctor_fails_if_there_are_problems_and_prints_one_document() {
         {"severity": "note", "kind": "versions", "nodes": [], "text": "versions differ", "means": "m", "hint": "h"},
     ]);
     let fake = FakeAgent::new({
-        let (well, ill) = (well.clone(), ill.clone());
+        let well = well.clone();
+        let ill = ill.clone();
         move |n, _| vec![item(if n < 2 { well.clone() } else { ill.clone() }), end()]
     });
     let done = fake.covey(&["doctor"]);

@@ -6,7 +6,8 @@ use wire::{Call, LogPosition, LogStream, Reply};
 use super::fake_agent::{FakeAgent, Finished, Step, end, item, refuse};
 
 fn log(run: &str, stream: LogStream, offset: u64, text: &str) -> Step {
-    let (run, text) = (run.to_owned(), text.to_owned());
+    let run = run.to_owned();
+    let text = text.to_owned();
     Step::Say(Reply::Log { run, stream, offset, text, bytes: vec![], lost: 0, time_ms: None, version: None })
 }
 
@@ -27,7 +28,8 @@ fn with_log(script: impl Fn(usize) -> Vec<Step> + Send + 'static) -> FakeAgent {
 fn stdout_and_stderr_are_printed_separately_and_unchanged() {
     let fake = with_log(|_| {
         let bytes = vec![0xff, b'\n'];
-        let (run, text) = ("r0".to_owned(), "\u{fffd}\n".to_owned());
+        let run = "r0".to_owned();
+        let text = "\u{fffd}\n".to_owned();
         let raw = Reply::Log {
             run,
             stream: LogStream::Stdout,
@@ -78,7 +80,8 @@ fn a_follower_neither_loses_nor_repeats_a_line_over_restarts() {
 #[test]
 fn log_documents_have_their_position() {
     let fake = FakeAgent::new(|_, _| {
-        let (run, text) = ("r0".to_owned(), "b\n".to_owned());
+        let run = "r0".to_owned();
+        let text = "b\n".to_owned();
         let lossy = Reply::Log {
             run,
             stream: LogStream::Stderr,

@@ -17,7 +17,8 @@ fn simulate(trace: &str, more: &[&str]) -> (FakeAgent, Finished) {
 /// Two tasks that use a tenth of their limits for six hours.
 fn trace() -> String {
     let row = |n: u32| {
-        let (time, task) = (n / 2 * 300, n % 2);
+        let time = n / 2 * 300;
+        let task = n % 2;
         format!("{time},n1,web/{task},production,1000,{},1000,100\n", 100 + n % 7)
     };
     HEAD.to_owned() + &(0..144).map(row).collect::<String>()

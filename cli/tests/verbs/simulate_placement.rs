@@ -8,7 +8,8 @@ const TASKS: &str = "name,cpu_milli,memory_mib,band,priority,res:gpu\n";
 /// Returns the plan, too.
 fn simulate(nodes: &str, tasks: &str, more: &[&str]) -> (Finished, String) {
     let fake = FakeAgent::new(|_, _| panic!("asked"));
-    let (nodes, tasks) = (fake.file("nodes.csv", nodes), fake.file("tasks.csv", &format!("{TASKS}{tasks}")));
+    let nodes = fake.file("nodes.csv", nodes);
+    let tasks = fake.file("tasks.csv", &format!("{TASKS}{tasks}"));
     let plan = fake.file("plan.csv", "");
     let args = ["simulate", "placement", "--nodes", &nodes, "--tasks", &tasks, "--plan", &plan, "--json"];
     (fake.covey(&[&args, more].concat()), std::fs::read_to_string(&plan).unwrap())
@@ -33,7 +34,8 @@ fn higher_priorities_take_the_place_of_lower_ones_and_no_node_is_overfull() {
 
 #[test]
 fn bad_files_are_refused_with_their_first_errors() {
-    let (thousand, task) = (format!("{NODES}{}", "n,-1,1,0,r\n".repeat(1000)), "a,1,1,free,0,0\n");
+    let thousand = format!("{NODES}{}", "n,-1,1,0,r\n".repeat(1000));
+    let task = "a,1,1,free,0,0\n";
     for (nodes, tasks, wanted) in [
         (
             thousand.as_str(),

@@ -48,7 +48,9 @@ impl Membership {
 
     /// Merges another member's list.
     pub(super) fn apply_state(&mut self, mut seen: Vec<MemberState>, now: Duration) {
-        let (many, me, before) = (seen.len(), self.me(), self.digest());
+        let many = seen.len();
+        let me = self.me();
+        let before = self.digest();
         seen.retain(|one| one.peer.known_id().is_some());
         for one in seen.iter_mut().filter(|one| one.health == Health::Suspect && one.peer != me) {
             // The suspect would not hear of it, and so could not refute it.

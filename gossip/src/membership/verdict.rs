@@ -35,7 +35,9 @@ impl Membership {
     pub(super) fn check_round(&mut self, id: NodeId, since: Duration, now: Duration) {
         let Some(suspicion) = self.suspicions.open.get(&id) else { return };
         let Some(check) = suspicion.check.as_ref().filter(|check| check.since == since) else { return };
-        let (me, suspect, incarnation) = (self.me(), suspicion.peer, suspicion.incarnation);
+        let me = self.me();
+        let suspect = suspicion.peer;
+        let incarnation = suspicion.incarnation;
         if now >= since + self.suspicions.timeout(me.id, id, check, now) {
             return self.declare(Member::new(suspect, incarnation, State::Down), now);
         }
@@ -61,7 +63,8 @@ impl Membership {
             && let Some(suspicion) = self.suspicions.open.get_mut(&origin.id)
         {
             // It has answered a witness. Its refutation comes by gossip.
-            (suspicion.since, suspicion.check) = (now, None);
+            suspicion.since = now;
+            suspicion.check = None;
         }
         let me = self.me();
         for own in packet.updates.iter().filter(|one| *one.id() == me && one.state() == State::Suspect) {

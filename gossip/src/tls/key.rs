@@ -125,8 +125,10 @@ mod tests {
 
     #[test]
     fn a_proof_is_of_one_key_on_one_connection() {
-        let (one, other) = (Key::generate().unwrap(), Key::generate().unwrap());
-        let (here, there) = (Binding([1; 32]), Binding([2; 32]));
+        let one = Key::generate().unwrap();
+        let other = Key::generate().unwrap();
+        let here = Binding([1; 32]);
+        let there = Binding([2; 32]);
         let proof = one.prove(&here).unwrap();
         assert!(one.public().is_proven(&here, &proof));
         assert!(!one.public().is_proven(&there, &proof));

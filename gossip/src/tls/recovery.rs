@@ -52,7 +52,8 @@ mod tests {
 
     #[test]
     fn only_a_member_proves_a_newer_generation() {
-        let (member, stranger) = (Key::generate().unwrap(), Key::generate().unwrap());
+        let member = Key::generate().unwrap();
+        let stranger = Key::generate().unwrap();
         let old = ledger("a", &member);
         let [real, foreign] = [&member, &stranger].map(|key| key.prove_recovery(&old, 2).unwrap());
         let shows =
@@ -62,7 +63,7 @@ mod tests {
         assert!(!shows(&old, &RecoveryProof { public_key: real.public_key.clone(), ..foreign }), "forged");
         assert!(!shows(&old, &RecoveryProof { number: 9, ..real.clone() }), "for another number");
         assert!(!shows(&ledger("b", &member), &real), "for another cell");
-        let new = old.recovered(&old, (2, member.node()), &Default::default(), 0);
+        let new = old.recovered(&old, 2, member.node(), &Default::default(), 0);
         assert!(!shows(&new, &real), "used against the recovered cell");
         let mut without = old.clone();
         without.roster.remove(&member.node());

@@ -49,7 +49,8 @@ mod tests {
             let certificate = authority.issue(key.public(), "n1", SystemTime::now()).unwrap();
             Credentials::new(&key.pem(), &certificate, authority.certificate()).unwrap()
         };
-        let (one, other) = (Key::generate().unwrap(), Key::generate().unwrap());
+        let one = Key::generate().unwrap();
+        let other = Key::generate().unwrap();
         let proof = authority.prove_removal(one.node()).unwrap();
         assert!(credentials(&one).is_removal(&proof));
         assert!(!credentials(&other).is_removal(&proof), "of another node");

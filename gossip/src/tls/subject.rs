@@ -102,8 +102,10 @@ impl Subject {
     /// Reads the identity from `certificate`. Does not verify the authority's signature.
     pub fn read(certificate: &CertificateDer<'_>, cell: &CellId) -> Result<Subject, BadSubject> {
         let parsed = parse(certificate)?;
-        let (by_id, by_name) = (format!(".{}", suffix(cell)), format!(".name.{}", suffix(cell)));
-        let (mut node, mut name) = (None, None);
+        let by_id = format!(".{}", suffix(cell));
+        let by_name = format!(".name.{}", suffix(cell));
+        let mut node = None;
+        let mut name = None;
         for dns in parsed.valid_dns_names() {
             if let Some(label) = dns.strip_suffix(&by_name) {
                 name = Some(label.to_string());

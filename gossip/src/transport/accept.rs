@@ -50,7 +50,9 @@ pub(super) async fn all(transport: Transport, _events: mpsc::Sender<Event>) {
                 continue;
             }
         };
-        let (transport, limit, handshakes) = (transport.clone(), Arc::clone(&limit), Arc::clone(&handshakes));
+        let transport = transport.clone();
+        let limit = Arc::clone(&limit);
+        let handshakes = Arc::clone(&handshakes);
         tokio::spawn(async move {
             let from = incoming.remote_address();
             let attempt = || limit.lock().attempt(from.ip().to_canonical(), begun.elapsed());
@@ -169,7 +171,8 @@ async fn serve(transport: &Transport, node: NodeId, connection: &Connection) {
             },
             stream = connection.accept_bi() => match stream {
                 Ok((send, recv)) => {
-                    let (transport, from) = (transport.clone(), connection.remote_address());
+                    let transport = transport.clone();
+                    let from = connection.remote_address();
                     tokio::spawn(async move {
                         let event = match first_byte(send, recv, |kind| kind != StreamKind::Join).await {
                             Ok((kind, stream)) => Event::Stream { from: node, kind, stream },
@@ -222,7 +225,9 @@ fn time_left(connection: &Connection) -> Option<Duration> {
 async fn requests(transport: &Transport, (who, key): (Principal, String), connection: &Connection) {
     let from = connection.remote_address();
     while let Ok((send, recv)) = connection.accept_bi().await {
-        let (transport, who, key) = (transport.clone(), who.clone(), key.clone());
+        let transport = transport.clone();
+        let who = who.clone();
+        let key = key.clone();
         tokio::spawn(async move {
             let event = match first_byte(send, recv, |kind| kind == StreamKind::Request).await {
                 Ok((_, stream)) => Event::Request { from: who, key, stream },

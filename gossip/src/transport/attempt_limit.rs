@@ -44,7 +44,8 @@ mod tests {
     #[test]
     fn a_burst_and_then_one_each_second() {
         let mut limit = AttemptLimit::default();
-        let (a, b) = ("10.0.0.1".parse().unwrap(), "10.0.0.2".parse().unwrap());
+        let a = "10.0.0.1".parse().unwrap();
+        let b = "10.0.0.2".parse().unwrap();
         let at = Duration::from_millis;
         for _ in 0..10 {
             assert_eq!(limit.attempt(a, at(5_000)), Ok(()));

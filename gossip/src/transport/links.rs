@@ -107,7 +107,8 @@ impl Links {
         {
             return link.add_other(connection);
         }
-        (link.dialled, link.since) = (dialled, Instant::now());
+        link.dialled = dialled;
+        link.since = Instant::now();
         let replaced = std::mem::replace(&mut link.connection, connection);
         link.add_other(replaced);
     }

@@ -17,9 +17,11 @@ impl Transport {
     pub async fn is_silent(&self, peer: Peer, how_long: Duration) -> bool {
         let Some(connection) = self.shared.links.get(&peer) else { return true };
         let probes = self.shared.runtime.spawn(async move {
-            let (end, received) = (Instant::now() + how_long, connection.stats().udp_rx.datagrams);
+            let end = Instant::now() + how_long;
+            let received = connection.stats().udp_rx.datagrams;
             while Instant::now() < end {
-                let (sent, _) = (Instant::now(), connection.send_datagram(Bytes::new()));
+                let sent = Instant::now();
+                let _ = connection.send_datagram(Bytes::new());
                 sleep(PROBE_INTERVAL.min(end.saturating_duration_since(sent))).await;
                 if connection.stats().udp_rx.datagrams != received || sent.elapsed() > 2 * PROBE_INTERVAL {
                     return false;

@@ -18,7 +18,8 @@ use wire::{
 use crate::golden::{frozen, lines};
 
 fn store() -> NewStore {
-    let (password, secret_key) = (Secret("pw".into()), Secret("key".into()));
+    let password = Secret("pw".into());
+    let secret_key = Secret("key".into());
     NewStore { url: "s3:https://h/b".into(), password, region: "r".into(), key_id: "id".into(), secret_key }
 }
 
@@ -63,7 +64,8 @@ fn calls() -> Vec<Call> {
 
 #[test]
 fn the_wire_is_as_it_was() {
-    let (by, generation) = (Principal("ops".into()), Generation { cell: 1, activation: 2, seq: 3 });
+    let by = Principal("ops".into());
+    let generation = Generation { cell: 1, activation: 2, seq: 3 };
     let restore = Step::Restore { backup: None, generation, replace: false };
     let steps = [
         Step::Save,

@@ -69,7 +69,8 @@ async fn five_find_each_other_miss_one_and_take_it_back() {
 
     // Stops without telling the others.
     let last = drivers.pop().unwrap();
-    let (gone, old) = (id(&cell, &hosts[4]), addr(&last));
+    let gone = id(&cell, &hosts[4]);
+    let old = addr(&last);
     drop(last);
     let begun = Instant::now();
     for driver in &mut drivers {

@@ -12,12 +12,14 @@ use crate::golden::{frozen, lines};
 
 #[test]
 fn the_wire_is_as_it_was() {
-    let (file, position) = (FileId { node: NodeId(7), number: 3 }, Position { minute: 1, event: 2 });
+    let file = FileId { node: NodeId(7), number: 3 };
+    let position = Position { minute: 1, event: 2 };
     let events = vec![EventRecord { about: Some("n1".into()), by: Some("ann".into()), ..Default::default() }];
     let subject =
         Subject { owner: "ann".into(), job: "web".into(), index: 1, band: Band::Batch, in_alloc: false };
     let minutes = vec![Minute { seq: 2, time_s: 60, rows: vec![(subject, Measured::default())] }];
-    let (about, kind) = (Some("n1".into()), Some("moved".into()));
+    let about = Some("n1".into());
+    let kind = Some("moved".into());
     let call =
         EventsCall { index: Some(1), about, kind, until_ms: Some(9), last: Some(5), ..Default::default() };
     let read = |query| PeerRequest::ReadHistory {
@@ -49,7 +51,9 @@ fn the_messages_of_sql_do_not_change() {
         vec![("job".into(), Condition::OneOf(vec!["web".into()])), ("seq".into(), Condition::Between(-1, 9))];
     let scan = Scan { table: "events".into(), columns: vec!["kind".into()], conditions };
     let page = PageRequest { scan, owners: Some(["ann".into()].into()), file: Some(file), from: Some(4) };
-    let (node, owner, (cpu_core_hours, memory_gib_hours)) = ("n1".into(), "ann".into(), Default::default());
+    let node = "n1".into();
+    let owner = "ann".into();
+    let (cpu_core_hours, memory_gib_hours) = Default::default();
     let sum = DailySum {
         file,
         node,

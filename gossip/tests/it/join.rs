@@ -34,7 +34,8 @@ impl Member {
         tokio::spawn(async move {
             while let Some(event) = events.recv().await {
                 let Event::Joining { stream, binding, .. } = event else { continue };
-                let (tell, end) = (tell.clone(), end.clone());
+                let tell = tell.clone();
+                let end = end.clone();
                 tokio::spawn(async move {
                     let decide = |wanted: CertificateRequest| async move {
                         tell.send(wanted).unwrap();
@@ -111,7 +112,8 @@ fn refused(joined: JoinResponse, word: &str) {
 async fn a_proof_is_of_the_own_key_and_of_this_connection() {
     let cell = Cell::new("covey");
     let mut member = Member::new(&cell);
-    let (mine, other) = (Key::generate().unwrap(), Key::generate().unwrap());
+    let mine = Key::generate().unwrap();
+    let other = Key::generate().unwrap();
     let join = |proof: String| JoinRequest {
         protocol: PROTOCOL.into(),
         version: "0.1.0".into(),

@@ -21,7 +21,8 @@ fn wanted(whom: JoinCredentials) -> CertificateRequest {
 }
 
 fn joins() -> Vec<JoinRequest> {
-    let (secret, name) = ("07".repeat(16), "n2".to_string());
+    let secret = "07".repeat(16);
+    let name = "n2".to_string();
     let whom = [
         JoinCredentials::Node { secret: secret.clone(), name: name.clone(), cell: None },
         JoinCredentials::Node { secret: secret.clone(), name, cell: Some("covey".into()) },
@@ -39,7 +40,9 @@ fn joins() -> Vec<JoinRequest> {
 }
 
 fn joined() -> Vec<JoinResponse> {
-    let (certificate, authority, cell) = ("C".to_string(), "A".to_string(), "covey".to_string());
+    let certificate = "C".to_string();
+    let authority = "A".to_string();
+    let cell = "covey".to_string();
     let nodes = vec!["10.0.0.1:7411".parse().unwrap(), "[2001:db8::1]:7411".parse().unwrap()];
     let node = NewNode {
         certificate: certificate.clone(),

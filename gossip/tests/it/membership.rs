@@ -130,7 +130,8 @@ fn figures_joining_and_standing() {
     for nodes in sizes {
         let (mut sim, took) = formed(1, Net { lost: 10, ..LAN }, nodes);
         sim.run(ms(20_000));
-        let (before, downs) = (sim.bytes, sim.downs.len());
+        let before = sim.bytes;
+        let downs = sim.downs.len();
         sim.run(ms(20_000));
         let each = (sim.bytes - before) as f64 / 20.0 / nodes as f64;
         let false_alarms = sim.downs.len() - downs;
@@ -146,7 +147,8 @@ fn figures_joining_and_standing() {
 
 #[test]
 fn figures_false_alarms() {
-    let (mut pauses, mut verdicts) = (0, 0);
+    let mut pauses = 0;
+    let mut verdicts = 0;
     for seed in seeds(2) {
         let (mut sim, _) = formed(seed, Net { lost: 50, twice: 10, delay: ms(20) }, 50);
         sim.run(ms(5_000));
@@ -235,7 +237,8 @@ fn a_leaver_is_gone_at_once() {
 #[test]
 fn what_makes_no_sense_is_named_and_dropped() {
     let addr = |host: u8| SocketAddr::from(([10, 0, 0, host], 7946));
-    let (one, two) = (Peer::new(Sim::id(0), addr(1), 1), Peer::new(Sim::id(1), addr(2), 1));
+    let one = Peer::new(Sim::id(0), addr(1), 1);
+    let two = Peer::new(Sim::id(1), addr(2), 1);
     let mut a = Membership::new(one, 1, ms(0));
     let mut b = Membership::new(two, 2, ms(0));
     let greeting = b.handle(Input::Announce(vec![one.addr]), ms(1));
@@ -271,9 +274,11 @@ fn what_makes_no_sense_is_named_and_dropped() {
 #[test]
 fn a_node_whose_later_life_the_others_remember_outlives_it() {
     let addr = |host: u8| SocketAddr::from(([10, 0, 0, host], 7946));
-    let (old, two) = (Peer::new(Sim::id(0), addr(1), 3), Peer::new(Sim::id(1), addr(2), 1));
+    let old = Peer::new(Sim::id(0), addr(1), 3);
+    let two = Peer::new(Sim::id(1), addr(2), 1);
     let later = Peer { epoch: 7, rejoins: 2, addr: addr(3), ..old };
-    let (mut a, mut b) = (Membership::new(old, 1, ms(0)), Membership::new(two, 2, ms(0)));
+    let mut a = Membership::new(old, 1, ms(0));
+    let mut b = Membership::new(two, 2, ms(0));
     let known = |peer, health| vec![MemberState { peer, incarnation: 0, health }];
     b.handle(Input::State(known(later, Health::Alive)), ms(1));
 
@@ -300,7 +305,8 @@ fn a_worker_cannot_give_another_member_an_address() {
     let alive = |peers: &[Peer]| -> Vec<_> {
         peers.iter().map(|peer| MemberState { peer: *peer, incarnation: 0, health: Health::Alive }).collect()
     };
-    let (mut node, mut liar) = (Membership::new(me, 1, ms(0)), Membership::new(worker, 2, ms(0)));
+    let mut node = Membership::new(me, 1, ms(0));
+    let mut liar = Membership::new(worker, 2, ms(0));
     node.handle(Input::State(alive(&[voter, worker])), ms(1));
     let forged = Peer { epoch: u64::MAX, addr: addr(99), ..voter };
     liar.handle(Input::State(alive(&[me, forged])), ms(1));

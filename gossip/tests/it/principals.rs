@@ -182,7 +182,8 @@ async fn whom_a_certificate_names_cannot_be_forged_by_a_name() {
 
 #[tokio::test]
 async fn a_principal_of_another_cell_is_refused_by_both() {
-    let (ours, theirs) = (Cell::new("covey"), Cell::new("covey"));
+    let ours = Cell::new("covey");
+    let theirs = Cell::new("covey");
     let mut node = Node::new(&ours.node("n1"));
     let error =
         client::send_to(node.peer.addr, &principal(&theirs, "ann"), &request(), None).await.err().unwrap();
@@ -198,7 +199,8 @@ async fn a_principal_of_another_cell_is_refused_by_both() {
 #[tokio::test]
 async fn who_is_removed_is_cut_off_and_stays_out() {
     let cell = Cell::new("covey");
-    let (mut a, mut b) = (Node::new(&cell.node("n1")), Node::new(&cell.node("n2")));
+    let mut a = Node::new(&cell.node("n1"));
+    let mut b = Node::new(&cell.node("n2"));
     let mut out = a.transport.open(b.peer, StreamKind::Request).await.unwrap();
     out.write(&"?").await.unwrap();
     let Event::Stream { mut stream, .. } = b.next().await else { panic!("no stream") };
@@ -300,7 +302,8 @@ async fn forged_packets_do_not_keep_a_user_from_connecting() {
 
 #[tokio::test]
 async fn a_connection_ends_with_its_certificate() {
-    let (cell, key) = (Cell::new("covey"), Key::generate().unwrap());
+    let cell = Cell::new("covey");
+    let key = Key::generate().unwrap();
     let mut node = Node::new(&cell.node("n1"));
     let issued = std::time::SystemTime::now() - tls::PRINCIPAL_CERTIFICATE_LIFETIME + Duration::from_secs(4);
     let certificate = cell.authority.issue_principal(key.public(), &Principal("ann".into()), issued).unwrap();
@@ -313,7 +316,8 @@ async fn a_connection_ends_with_its_certificate() {
 
 #[test]
 fn a_certificate_for_root_is_not_accepted() {
-    let (cell, key) = (Cell::new("covey"), Key::generate().unwrap());
+    let cell = Cell::new("covey");
+    let key = Key::generate().unwrap();
     let now = std::time::SystemTime::now();
     let certificate = cell.authority.issue_principal(key.public(), &Principal("root".into()), now).unwrap();
     let refused = ClientCredentials::new(&key.pem(), &certificate, &cell.certificate).unwrap_err();

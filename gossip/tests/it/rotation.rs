@@ -37,7 +37,9 @@ async fn stream(from: &Transport, to: Peer, events: &mut Receiver<Event>) -> (St
 
 #[tokio::test]
 async fn both_authorities_are_accepted_and_then_only_members_keep_their_connections() {
-    let (old, new, key) = (Cell::new("covey"), Cell::new("covey"), Key::generate().unwrap());
+    let old = Cell::new("covey");
+    let new = Cell::new("covey");
+    let key = Key::generate().unwrap();
     let of = |cell: &Cell| cell.credentials(&key, "n1", SystemTime::now());
     let (node, mut events) = bind(&of(&new).with_other(of(&old)));
     let peer = Peer::new(key.node(), node.local_addr().unwrap(), 1);
@@ -59,16 +61,17 @@ async fn both_authorities_are_accepted_and_then_only_members_keep_their_connecti
 /// Else his connection would count as one of the new authority, and stay open.
 #[tokio::test]
 async fn the_old_authority_cannot_write_the_names_of_the_new_one() {
-    let (stolen, new, key) =
-        (Authority::create("covey").unwrap(), Cell::new("covey"), Key::generate().unwrap());
+    let stolen = Authority::create("covey").unwrap();
+    let new = Cell::new("covey");
+    let key = Key::generate().unwrap();
     let old = Cell { authority: Authority::open(&stolen, "covey").unwrap(), certificate: stolen.certificate };
     let of = |cell: &Cell| cell.credentials(&key, "n1", SystemTime::now());
     let (node, mut events) = bind(&of(&new).with_other(of(&old)));
     let mut issuer = CertificateParams::default();
     issuer.distinguished_name = DistinguishedName::new();
     issuer.distinguished_name.push(DnType::CommonName, "covey cell covey");
-    let (issuer, own) =
-        (Issuer::new(issuer, KeyPair::from_pem(&stolen.key).unwrap()), Key::generate().unwrap());
+    let issuer = Issuer::new(issuer, KeyPair::from_pem(&stolen.key).unwrap());
+    let own = Key::generate().unwrap();
     for (cell, is_accepted) in [(&old, true), (&new, false)] {
         let names = [own.node().to_string(), "thief.name".into()]
             .map(|name| format!("{name}.{:.32}.covey", cell.id().0));
@@ -90,7 +93,9 @@ async fn the_old_authority_cannot_write_the_names_of_the_new_one() {
 
 #[test]
 fn the_old_authority_signs_removals_only_while_it_is_accepted() {
-    let (old, new, key) = (Cell::new("covey"), Cell::new("covey"), Key::generate().unwrap());
+    let old = Cell::new("covey");
+    let new = Cell::new("covey");
+    let key = Key::generate().unwrap();
     let of = |cell: &Cell| cell.credentials(&key, "n1", SystemTime::now());
     let [by_old, by_new] = [&old, &new].map(|cell| cell.authority.prove_removal(key.node()).unwrap());
     let both = of(&new).with_other(of(&old));

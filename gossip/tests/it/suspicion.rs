@@ -14,7 +14,8 @@ fn nobody_dies_in_a_cell_whose_nodes_all_stall() {
             // Half of the nodes stall in each second. Once the load has lasted a little, one of them does for longer than
             // a dead node may be silent in a healthy cell.
             for _ in 0..10 {
-                let (node, how_long) = (sim.below(20), sim.below(500));
+                let node = sim.below(20);
+                let how_long = sim.below(500);
                 sim.pause(node, ms(how_long as u64));
                 sim.run(ms(100));
             }

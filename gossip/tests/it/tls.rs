@@ -48,7 +48,8 @@ fn by_id(to: &Credentials) -> String {
 #[test]
 fn members_know_each_other() {
     let cell = Cell::new("covey");
-    let (a, b) = (cell.node("n1"), cell.node("n2"));
+    let a = cell.node("n1");
+    let b = cell.node("n2");
     assert_eq!(a.subject.name, "n1");
     assert_eq!(handshake(a.client_config().unwrap(), b.server_config().unwrap(), &by_id(&b)), Ok(true));
     assert_eq!(
@@ -60,7 +61,9 @@ fn members_know_each_other() {
 #[test]
 fn another_node_is_not_taken_for_the_wanted_one() {
     let cell = Cell::new("covey");
-    let (a, b, c) = (cell.node("n1"), cell.node("n2"), cell.node("n3"));
+    let a = cell.node("n1");
+    let b = cell.node("n2");
+    let c = cell.node("n3");
     let error = handshake(a.client_config().unwrap(), b.server_config().unwrap(), &by_id(&c)).unwrap_err();
     assert!(error.starts_with("client: "), "{error}");
     assert!(
@@ -71,8 +74,10 @@ fn another_node_is_not_taken_for_the_wanted_one() {
 
 #[test]
 fn another_cell_is_refused_by_both() {
-    let (ours, theirs) = (Cell::new("covey"), Cell::new("covey"));
-    let (a, b) = (ours.node("n1"), theirs.node("n2"));
+    let ours = Cell::new("covey");
+    let theirs = Cell::new("covey");
+    let a = ours.node("n1");
+    let b = theirs.node("n2");
     let error = handshake(a.client_config().unwrap(), b.server_config().unwrap(), &by_id(&b)).unwrap_err();
     assert!(
         error.starts_with("client: ") && error.contains("Unknown") || error.contains("BadSignature"),
@@ -152,7 +157,8 @@ fn a_certificate_is_renewed_long_before_it_expires() {
 
 #[test]
 fn a_stranger_pins_the_authority() {
-    let (cell, other) = (Cell::new("covey"), Cell::new("covey"));
+    let cell = Cell::new("covey");
+    let other = Cell::new("covey");
     let member = cell.node("n1");
     let any = tls::any_server_name(&cell.id());
     assert_eq!(
@@ -167,7 +173,8 @@ fn a_stranger_pins_the_authority() {
 #[test]
 fn no_common_protocol_no_connection() {
     let cell = Cell::new("covey");
-    let (a, b) = (cell.node("n1"), cell.node("n2"));
+    let a = cell.node("n1");
+    let b = cell.node("n2");
     let mut client = a.client_config().unwrap();
     client.alpn_protocols = vec![b"h3".to_vec()];
     let error = handshake(client, b.server_config().unwrap(), &by_id(&b)).unwrap_err();

@@ -51,7 +51,8 @@ impl Node {
 #[tokio::test]
 async fn datagrams_and_streams_flow_both_ways_on_one_connection() {
     let cell = Cell::new("covey");
-    let (mut a, mut b) = (Node::new(&cell.node("n1")), Node::new(&cell.node("n2")));
+    let mut a = Node::new(&cell.node("n1"));
+    let mut b = Node::new(&cell.node("n2"));
     // By address alone, as a node does that has just started.
     a.transport.datagram(Peer::unknown_at(b.peer().addr), Bytes::from_static(b"hello"));
     match b.next().await {
@@ -77,8 +78,10 @@ async fn datagrams_and_streams_flow_both_ways_on_one_connection() {
 #[tokio::test]
 async fn many_at_once_share_a_connection_and_both_sides_may_begin() {
     let cell = Cell::new("covey");
-    let (mut a, mut b) = (Node::new(&cell.node("n1")), Node::new(&cell.node("n2")));
-    let (to_a, to_b) = (a.peer(), b.peer());
+    let mut a = Node::new(&cell.node("n1"));
+    let mut b = Node::new(&cell.node("n2"));
+    let to_a = a.peer();
+    let to_b = b.peer();
     for n in 0..20u8 {
         a.transport.datagram(to_b, Bytes::from(vec![n]));
         b.transport.datagram(to_a, Bytes::from(vec![n]));
@@ -96,8 +99,10 @@ async fn many_at_once_share_a_connection_and_both_sides_may_begin() {
 
 #[tokio::test]
 async fn another_cell_is_refused() {
-    let (ours, theirs) = (Cell::new("covey"), Cell::new("covey"));
-    let (a, mut b) = (Node::new(&ours.node("n1")), Node::new(&theirs.node("n2")));
+    let ours = Cell::new("covey");
+    let theirs = Cell::new("covey");
+    let a = Node::new(&ours.node("n1"));
+    let mut b = Node::new(&theirs.node("n2"));
     let error = a.transport.open(b.peer(), StreamKind::Request).await.unwrap_err().to_string();
     assert!(error.contains("certificate"), "{error}");
     assert!(matches!(b.next().await, Event::Refused { why: Refused::Handshake(_), .. }));
@@ -188,9 +193,11 @@ async fn who_knocks_too_often_is_told_to_wait() {
 #[tokio::test]
 async fn a_restarted_peer_is_found_again() {
     let cell = Cell::new("covey");
-    let (mut a, me) = (Node::new(&cell.node("n1")), cell.node("n2"));
+    let mut a = Node::new(&cell.node("n1"));
+    let me = cell.node("n2");
     let first = Node::new(&me);
-    let (b, old) = (first.peer(), first.transport.clone());
+    let b = first.peer();
+    let old = first.transport.clone();
     a.transport.open(b, StreamKind::Request).await.unwrap();
     // On another port, while the old connection is still open.
     let mut second = Node::new(&me);
@@ -220,7 +227,9 @@ fn a_peer_that_crashed_and_is_back_on_its_port_says_so() {
     let runtime =
         || tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let cell = Cell::new("covey");
-    let (me, crashing, ours) = (cell.node("n2"), runtime(), runtime());
+    let me = cell.node("n2");
+    let crashing = runtime();
+    let ours = runtime();
     let a = ours.block_on(async { Node::new(&cell.node("n1")) });
     let first = crashing.block_on(async { Node::new(&me) });
     let b = first.peer();
@@ -243,7 +252,8 @@ fn a_peer_that_crashed_and_is_back_on_its_port_says_so() {
 #[tokio::test]
 async fn who_waits_for_the_dead_learns_it() {
     let cell = Cell::new("covey");
-    let (a, b) = (Node::new(&cell.node("n1")), Node::new(&cell.node("n2")));
+    let a = Node::new(&cell.node("n1"));
+    let b = Node::new(&cell.node("n2"));
     let mut stream = a.transport.open(b.peer(), StreamKind::Request).await.unwrap();
     a.transport.disconnect(b.id);
     assert!(matches!(stream.read::<String>().await, Err(FrameError::Broken(_))));
@@ -279,7 +289,8 @@ async fn a_verdict_ends_both_connections_of_nodes_that_connected_at_the_same_tim
 #[tokio::test]
 async fn nonsense_is_named_and_contained() {
     let cell = Cell::new("covey");
-    let (a, mut b) = (Node::new(&cell.node("n1")), Node::new(&cell.node("n2")));
+    let a = Node::new(&cell.node("n1"));
+    let mut b = Node::new(&cell.node("n2"));
     let mut stream = a.transport.open(b.peer(), StreamKind::Request).await.unwrap();
     // A frame of 4 GiB, and one with invalid JSON.
     stream.outgoing.write_all(&[0xff; 8]).await.unwrap();
@@ -329,8 +340,8 @@ async fn a_copy_of_a_node_is_turned_away_and_told_how_long_the_node_was_there() 
 async fn a_member_that_refuses_certificates_by_its_clock_is_known() {
     let cell = Cell::new("covey");
     let ahead = SystemTime::now() + Duration::from_secs(24 * 3600);
-    let (right, behind) =
-        (Node::new(&cell.credentials(&Key::generate().unwrap(), "n1", ahead)), Node::new(&cell.node("n2")));
+    let right = Node::new(&cell.credentials(&Key::generate().unwrap(), "n1", ahead));
+    let behind = Node::new(&cell.node("n2"));
     assert!(!right.transport.has_clock_conflict(behind.id));
     // The handshake succeeds on this side, and the other side then closes the connection.
     if let Ok(mut stream) = right.transport.open(behind.peer(), StreamKind::Request).await {
@@ -351,8 +362,10 @@ async fn a_member_that_refuses_certificates_by_its_clock_is_known() {
 #[tokio::test]
 async fn streams_that_nobody_reads_do_not_stop_the_others() {
     let cell = Cell::new("covey");
-    let (a, mut b) = (Node::new(&cell.node("n1")), Node::new(&cell.node("n2")));
-    let (text, mut unread) = ("x".repeat(1_000_000), Vec::new());
+    let a = Node::new(&cell.node("n1"));
+    let mut b = Node::new(&cell.node("n2"));
+    let text = "x".repeat(1_000_000);
+    let mut unread = Vec::new();
     for _ in 0..10 {
         let mut stream = a.transport.open(b.peer(), StreamKind::Request).await.unwrap();
         tokio::time::timeout(Duration::from_secs(20), stream.write(&text)).await.unwrap().unwrap();
@@ -363,7 +376,8 @@ async fn streams_that_nobody_reads_do_not_stop_the_others() {
 #[tokio::test]
 async fn a_connection_that_a_node_keeps_open_serves_the_other_side_and_causes_no_event() {
     let cell = Cell::new("covey");
-    let (mut node, mut voter) = (Node::new(&cell.node("n1")), Node::new(&cell.node("n2")));
+    let mut node = Node::new(&cell.node("n1"));
+    let mut voter = Node::new(&cell.node("n2"));
     node.transport.keep_open(voter.peer());
     let _first = node.transport.open(voter.peer(), StreamKind::PeerRequest).await.unwrap();
     voter.stream().await;

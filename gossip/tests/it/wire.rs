@@ -114,7 +114,8 @@ fn profile() -> JobProfile {
 }
 
 fn commands() -> Vec<ToAgent> {
-    let (key, generation) = (KEY, GENERATION);
+    let key = KEY;
+    let generation = GENERATION;
     let offer = |profile: Option<JobProfile>| {
         Box::new(Offer { profile: profile.map(Box::new), ..Offer::new(key, generation, VERSION, spec()) })
     };
@@ -159,7 +160,8 @@ fn reports() -> Vec<FromAgent> {
         gone: vec![KEY],
         ..Delta::default()
     };
-    let (key, generation) = (KEY, GENERATION);
+    let key = KEY;
+    let generation = GENERATION;
     let refused = [
         OfferRefusal::Short { resource: "cpu_milli".into(), wanted: 250, free: 100 },
         OfferRefusal::NoPort { free: 0 },
@@ -269,7 +271,8 @@ fn standby_reports_are_as_they_were() {
         panic!()
     };
     let kept = vec![Some(Figures(vec![10, 1 << 20], Some(Default::default()))), None];
-    let (services, profiles) = (vec![7], vec![profile()]);
+    let services = vec![7];
+    let profiles = vec![profile()];
     let keep = PeerRequest::KeepReport(Box::new(StandbyReport { node, tasks: tasks.clone() }));
     let difference =
         Difference { session: SESSION, node: None, allocations, usage, kept, tasks, services, profiles };

@@ -299,7 +299,8 @@ impl Sim {
                         (&self.nodes[asking].membership, &self.nodes[there].membership)
                     && a.digest() != b.digest()
                 {
-                    let (mine, theirs) = (a.state(), b.state());
+                    let mine = a.state();
+                    let theirs = b.state();
                     let home = self.nodes[asking].addr;
                     self.push(ms(2), Event::State { to: home, seen: theirs });
                     self.push(ms(3), Event::State { to: asked, seen: mine });
@@ -370,7 +371,9 @@ impl Sim {
                 continue;
             }
             let delay = self.net.delay.mul_f64(self.below(1000) as f64 / 1000.0) + Duration::from_micros(100);
-            let (id, from, bytes) = (to.known_id(), Sim::id(node), bytes.clone());
+            let id = to.known_id();
+            let from = Sim::id(node);
+            let bytes = bytes.clone();
             self.push(delay, Event::Datagram { to: to.addr, id, from, bytes });
         }
     }

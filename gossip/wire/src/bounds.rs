@@ -367,7 +367,9 @@ fn over(field: &str, length: usize, unit: &'static str, most: usize) -> Checked 
 /// Estimates the memory of a parsed JSON text, in bytes. An object or a list is allocated with capacity for
 /// several entries.
 pub fn parsed_bytes(json: &[u8]) -> usize {
-    let (mut bytes, mut in_text, mut escaped) = (json.len(), false, false);
+    let mut bytes = json.len();
+    let mut in_text = false;
+    let mut escaped = false;
     for byte in json {
         match byte {
             _ if escaped => escaped = false,

@@ -179,7 +179,8 @@ impl RuleFigures {
     pub fn add(&mut self, other: RuleFigures) {
         let rank = |it: &RuleFigures| (it.above > 0, it.held_ms, !it.text.is_empty());
         if rank(&other) > rank(self) {
-            (self.held_ms, self.text) = (other.held_ms, other.text);
+            self.held_ms = other.held_ms;
+            self.text = other.text;
         }
         self.above = self.above.saturating_add(other.above);
         self.within = self.within.saturating_add(other.within);

@@ -90,7 +90,8 @@ const MAX_PATH_BYTES: u64 = 4096;
 
 /// Check the ELF header (System V ABI, chapter 4) and the program headers.
 fn check(exe: &File, path: &Path) -> Result<(), Error> {
-    let (io, path) = (|source| Error::Io { path: path.to_owned(), source }, path.to_owned());
+    let io = |source| Error::Io { path: path.to_owned(), source };
+    let path = path.to_owned();
     let mut header = Vec::new();
     exe.take(64).read_to_end(&mut header).map_err(io)?;
     if header.starts_with(b"#!") {
@@ -110,7 +111,9 @@ fn check(exe: &File, path: &Path) -> Result<(), Error> {
         return Err(Error::NotAProgram { path });
     }
     let u64_of = |bytes: &[u8]| bytes.iter().rev().fold(0_u64, |sum, byte| sum << 8 | u64::from(*byte));
-    let (start, size, count) = (u64_of(&header[32..40]), u16_at(54), u16_at(56));
+    let start = u64_of(&header[32..40]);
+    let size = u16_at(54);
+    let count = u16_at(56);
     if size < 56 || count > MAX_SEGMENTS {
         return Err(Error::NotElf { path });
     }

@@ -100,8 +100,8 @@ pub(super) fn set_memory_low(hierarchy: &Hierarchy, bytes: Option<u64>) -> Resul
 fn set_memory_limit(hierarchy: &Hierarchy, bytes: Option<u64>) -> Result<(), Error> {
     match hierarchy {
         Hierarchy::V1(dir) => {
-            let (limit, with_swap) =
-                (dir.join("memory.limit_in_bytes"), dir.join("memory.memsw.limit_in_bytes"));
+            let limit = dir.join("memory.limit_in_bytes");
+            let with_swap = dir.join("memory.memsw.limit_in_bytes");
             if let Some(limit) = bytes.filter(|bytes| *bytes < MIN_MEMORY_BYTES) {
                 let source = io::Error::from_raw_os_error(libc::EBUSY);
                 return Err(Error::MemoryTooSmall { limit, path: dir.join("memory.limit_in_bytes"), source });

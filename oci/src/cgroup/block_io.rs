@@ -51,7 +51,8 @@ impl Disk {
             let mounts = fs::read_to_string("/proc/self/mountinfo").ok()?;
             number = fs::metadata(mount_source(&mounts, path)?).ok()?.rdev();
         }
-        let (major, minor) = (libc::major(number), libc::minor(number));
+        let major = libc::major(number);
+        let minor = libc::minor(number);
         let entry = fs::canonicalize(format!("/sys/dev/block/{major}:{minor}")).ok()?;
         if !entry.join("partition").exists() {
             return Some(Disk { major, minor });
@@ -85,7 +86,8 @@ impl Placement {
                 }
             }
         } else if let Some(Hierarchy::V2(dir)) = self.controller_dir("io") {
-            let (bytes, operations) = (or_max(io.bandwidth), or_max(io.iops));
+            let bytes = or_max(io.bandwidth);
+            let operations = or_max(io.iops);
             let text = format!("{disk} rbps={bytes} wbps={bytes} riops={operations} wiops={operations}");
             write(&dir.join("io.max"), &text)?;
         }

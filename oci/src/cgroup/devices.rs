@@ -26,8 +26,10 @@ impl Device {
     /// The device of a device node; `None` if the file is none.
     pub fn from_path(path: &Path) -> io::Result<Option<Device>> {
         let meta = fs::metadata(path)?;
-        let (block, char) = (meta.file_type().is_block_device(), meta.file_type().is_char_device());
-        let (major, minor) = (libc::major(meta.rdev()), libc::minor(meta.rdev()));
+        let block = meta.file_type().is_block_device();
+        let char = meta.file_type().is_char_device();
+        let major = libc::major(meta.rdev());
+        let minor = libc::minor(meta.rdev());
         Ok((block || char).then_some(Device { block, major, minor: Some(minor) }))
     }
 }
@@ -175,7 +177,8 @@ fn attach(cgroup: &File, program: &OwnedFd) -> io::Result<()> {
     const PROG_ATTACH: libc::c_int = 8;
     const CGROUP_DEVICE: u32 = 6;
     const ALLOW_OVERRIDE: u32 = 1;
-    let (target, program) = (cgroup.as_raw_fd() as u32, program.as_raw_fd() as u32);
+    let target = cgroup.as_raw_fd() as u32;
+    let program = program.as_raw_fd() as u32;
     let attributes = Attach { target, program, kind: CGROUP_DEVICE, flags: ALLOW_OVERRIDE };
     bpf(PROG_ATTACH, &attributes).map(drop)
 }

@@ -21,7 +21,8 @@ impl Placement {
     /// Create a cgroup `name` below the run's. The returned files lead to it, and in the other hierarchies to the
     /// run's own cgroups.
     pub(crate) fn create_exec_cgroup(&self, name: &str) -> Result<(Option<ExecCgroup>, CgroupProcs), Error> {
-        let (mut dirs, mut cgroup) = (self.dirs(), None);
+        let mut dirs = self.dirs();
+        let mut cgroup = None;
         if let Some(run) = [UNIFIED].iter().chain(&V1_CONTROLLERS).find_map(|key| self.dir(key)) {
             let dir = run.join(name);
             // Not `create_dir_all`: if the container has just ended, its cgroup must not be created again.

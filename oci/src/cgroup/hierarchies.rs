@@ -54,7 +54,9 @@ pub(super) fn hierarchies(mountinfo: &str, proc_cgroup: &str) -> BTreeMap<String
 fn own_cgroup<'a>(proc_cgroup: &'a str, key: &str) -> Option<&'a str> {
     proc_cgroup.lines().find_map(|line| {
         let mut fields = line.splitn(3, ':');
-        let (id, controllers, path) = (fields.next()?, fields.next()?, fields.next()?);
+        let id = fields.next()?;
+        let controllers = fields.next()?;
+        let path = fields.next()?;
         let ours = if key == UNIFIED { id == "0" } else { controllers.split(',').any(|c| c == key) };
         ours.then_some(path)
     })

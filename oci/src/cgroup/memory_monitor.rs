@@ -192,7 +192,8 @@ impl MemoryMonitor {
             free = free.min(limit.saturating_sub(used.get(fresh)?));
         }
         let prod = self.prod.iter_mut().map(|used| used.get(fresh)).sum::<Option<u64>>()?;
-        let (preemptible, free_band) = (self.preemptible.get(fresh)?, self.free_band.get(fresh)?);
+        let preemptible = self.preemptible.get(fresh)?;
+        let free_band = self.free_band.get(fresh)?;
         self.tight = free < capacity / LOW_MEMORY_DIVISOR;
         let limit_reached =
             self.waiting.iter_mut().map(|w| w.is_waiting(self.names.unified)).fold(false, |a, b| a | b);

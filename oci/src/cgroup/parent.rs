@@ -26,7 +26,8 @@ pub(super) fn enter(roots: &mut BTreeMap<String, HierarchyMount>, parent: &Path)
                 let _ = fs::write(dir.join(LEAF).join("cgroup.procs"), pid.to_string());
             }
         }
-        (root.own, exists) = (dir, true);
+        root.own = dir;
+        exists = true;
     }
     (!exists).then(|| Warning {
         problem: format!("the cgroup {} does not exist", parent.display()),

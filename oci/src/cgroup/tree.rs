@@ -294,8 +294,8 @@ fn cpu_limit(dir: &Path) -> Option<u64> {
         let (quota, period) = text.trim().split_once(' ')?;
         return Some(quota.parse::<u64>().ok()? * 1000 / period.parse::<u64>().ok()?.max(1));
     }
-    let (quota, period) =
-        (read_number(&dir.join("cpu.cfs_quota_us"))?, read_number(&dir.join("cpu.cfs_period_us"))?);
+    let quota = read_number(&dir.join("cpu.cfs_quota_us"))?;
+    let period = read_number(&dir.join("cpu.cfs_period_us"))?;
     Some(quota * 1000 / period.max(1))
 }
 

@@ -35,7 +35,8 @@ impl ForkServer {
     /// Execute `exe`, a covey binary, so that it is ready for the first container. Its shims run in the cgroups that
     /// `tree` has for them.
     pub fn start(exe: &Path, tree: &Tree) -> Result<ForkServer, Error> {
-        let (exe, cgroups) = (exe.into(), tree.shim_cgroups());
+        let exe = exe.into();
+        let cgroups = tree.shim_cgroups();
         let server = ForkServer { exe, cgroups, running: Mutex::default(), is_stopped: false.into() };
         server.ensure_running()?;
         Ok(server)

@@ -67,7 +67,8 @@ impl Store {
         &self,
         lease: &mut Lease,
         what: &'static str,
-        (digest, size): (&Digest, u64),
+        digest: &Digest,
+        size: u64,
         source: &mut dyn Read,
         progress: &mut dyn FnMut(u64),
     ) -> Result<(), Error> {
@@ -95,7 +96,8 @@ impl Store {
         }
         let (found, found_size) = hasher.finish();
         if (found, found_size) != (*digest, size) {
-            let (expected, expected_size) = (*digest, size);
+            let expected = *digest;
+            let expected_size = size;
             return Err(Error::Mismatch { what: what.into(), expected, expected_size, found, found_size });
         }
         self.adopt_blob(&mut temp, &file, digest, Flush::Now)?;

@@ -61,7 +61,8 @@ impl Store {
         let bytes = self.read_blob("manifest", digest)?;
         let manifest: Manifest = parse("manifest", digest, &bytes)?;
         let config: ImageConfig = self.document("image config", &manifest.config.digest)?;
-        let (layers, diff_ids) = (manifest.layers.len(), config.rootfs.diff_ids.len());
+        let layers = manifest.layers.len();
+        let diff_ids = config.rootfs.diff_ids.len();
         if layers != diff_ids {
             return Err(Error::LayerCount { image: *digest, layers, diff_ids });
         }

@@ -172,7 +172,8 @@ impl Store {
         }
         let temp = TempPath::at(path);
         let failed = |error| Error::io("read the partial blob", temp.path())(error);
-        let (mut hasher, mut received) = (Hasher::default(), file.metadata().map_err(failed)?.len());
+        let mut hasher = Hasher::default();
+        let mut received = file.metadata().map_err(failed)?.len();
         if received < size {
             received = io::copy(&mut file, &mut hasher).map_err(failed)?;
         } else {
@@ -188,7 +189,8 @@ impl Store {
     pub fn store_blob(&self, mut incoming: IncomingBlob, lease: &mut Lease) -> Result<(), Error> {
         incoming.lasts = false;
         let digest = incoming.blob.digest;
-        let (found, found_size) = (incoming.hasher.clone().finish().0, incoming.received);
+        let found = incoming.hasher.clone().finish().0;
+        let found_size = incoming.received;
         if (found, found_size) != (digest, incoming.size) {
             return Err(incoming.mismatch(found, found_size));
         }

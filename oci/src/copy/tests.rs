@@ -59,7 +59,8 @@ fn a_copied_tree_is_unchanged() {
 #[test]
 fn a_file_replaces_a_file_whole_or_not_at_all() {
     let temp = tempfile::tempdir().unwrap();
-    let (from, to) = (temp.path().join("from"), temp.path().join("to"));
+    let from = temp.path().join("from");
+    let to = temp.path().join("to");
     fs::write(&from, "new text").unwrap();
     fs::write(&to, "old").unwrap();
     let (bytes, _) = packed(&from);

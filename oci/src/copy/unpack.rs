@@ -133,7 +133,8 @@ impl Unpacking<'_> {
 
     fn one(&mut self, entry: &mut Entry<'_, impl Read>, path: &Path, name: &Path) -> Result<(), Error> {
         let header = entry.header();
-        let (mode, mtime) = (header.mode().unwrap_or(0o644), header.mtime().unwrap_or(0));
+        let mode = header.mode().unwrap_or(0o644);
+        let mtime = header.mtime().unwrap_or(0);
         match header.entry_type() {
             EntryType::Directory => {
                 match fs::symlink_metadata(path) {
@@ -265,6 +266,7 @@ fn aside(directory: &Path) -> PathBuf {
     use std::sync::atomic::{AtomicU32, Ordering};
     static NEXT: AtomicU32 = AtomicU32::new(0);
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_nanos();
-    let (process, next) = (std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
+    let process = std::process::id();
+    let next = NEXT.fetch_add(1, Ordering::Relaxed);
     directory.join(format!(".covey-cp-{process}-{now:x}-{next}"))
 }

@@ -173,7 +173,8 @@ impl<'l, R: Read> Archive<'l, R> {
     fn skip_content(&mut self) -> Result<(), Fault> {
         // A wrong size is harmless: the archive ends before, or the limit is reached.
         let left = self.content.checked_add(self.padding).ok_or(Fault::Malformed("the size is too large"))?;
-        (self.content, self.padding) = (0, 0);
+        self.content = 0;
+        self.padding = 0;
         let skipped = (self.skip)(&mut self.reader, left).map_err(|error| Fault::read(error, self.limits))?;
         if skipped < left { Err(Fault::Truncated) } else { Ok(()) }
     }

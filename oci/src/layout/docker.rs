@@ -46,7 +46,8 @@ fn image(files: &Files, entry: Entry, name: Option<&Reference>) -> Result<Found,
     let config: ImageConfig = files.parse(&entry.config, &config_bytes)?;
     // Before any is read: the list can name one large file a million times.
     if entry.layers.len() > MAX_LAYERS {
-        let (manifest, layers) = (Digest::of(&config_bytes), entry.layers.len());
+        let manifest = Digest::of(&config_bytes);
+        let layers = entry.layers.len();
         return Err(Error::ManyLayers { path: path(), manifest, layers, limit: MAX_LAYERS });
     }
     let layers = entry.layers.iter().map(|layer| describe(files, layer)).collect::<Result<Vec<_>, _>>()?;

@@ -127,7 +127,8 @@ impl Files {
     /// Read a small file.
     pub(super) fn read(&self, name: &str, needed_by: &str) -> Result<Vec<u8>, Error> {
         let (file, size) = self.open_file(name, needed_by)?;
-        let (path, name) = (self.path.clone(), name.to_owned());
+        let path = self.path.clone();
+        let name = name.to_owned();
         if size > MAX_DOCUMENT_BYTES {
             return Err(Error::LargeDocument { path, file: name, size, limit: MAX_DOCUMENT_BYTES });
         }
@@ -146,9 +147,11 @@ impl Files {
         blob: &Descriptor,
         needed_by: &str,
     ) -> Result<(T, Vec<u8>), Error> {
-        let (name, size) = (blob_name(&blob.digest), blob.size);
+        let name = blob_name(&blob.digest);
+        let size = blob.size;
         let bytes = self.read(&name, needed_by)?;
-        let (path, found_size) = (self.path.clone(), bytes.len() as u64);
+        let path = self.path.clone();
+        let found_size = bytes.len() as u64;
         if found_size != size {
             return Err(Error::Size { path, file: name, announced: size, found: found_size });
         }
@@ -201,7 +204,8 @@ fn members(path: &Path, file: &File) -> Result<BTreeMap<String, Member>, Error> 
         let name = normal(&String::from_utf8_lossy(&entry.path));
         let member = match &entry.kind {
             Kind::File => {
-                let (offset, size) = (len - archive.reader.limit(), archive.content);
+                let offset = len - archive.reader.limit();
+                let size = archive.content;
                 if size > len.saturating_sub(offset) {
                     return Err(Error::Truncated { path: path.to_owned(), file: name });
                 }

@@ -57,7 +57,10 @@ impl Found {
         config_bytes: Vec<u8>,
         layer_files: Vec<String>,
     ) -> Self {
-        let (digest, names, variants, others) = (Digest::of(&manifest_bytes), Vec::new(), None, Vec::new());
+        let digest = Digest::of(&manifest_bytes);
+        let names = Vec::new();
+        let variants = None;
+        let others = Vec::new();
         Found { names, digest, manifest_bytes, config_bytes, manifest, layer_files, variants, others }
     }
 
@@ -131,17 +134,18 @@ fn store_image(
         for (layer, name) in variant.manifest.layers.iter().zip(&variant.layer_files) {
             let (file, size) = files.open_file(name, &format!("the manifest {}", variant.digest))?;
             if size != layer.size {
-                let (path, file) = (files.path.clone(), name.clone());
+                let path = files.path.clone();
+                let file = name.clone();
                 return Err(Error::Size { path, file, announced: layer.size, found: size });
             }
-            store.insert_blob(lease, "layer", (&layer.digest, layer.size), &mut file.take(size), progress)?;
+            store.insert_blob(lease, "layer", &layer.digest, layer.size, &mut file.take(size), progress)?;
         }
         let documents = [
             ("image config", variant.manifest.config.digest, &variant.config_bytes),
             ("manifest", variant.digest, &variant.manifest_bytes),
         ];
         for (what, digest, bytes) in documents {
-            store.insert_blob(lease, what, (&digest, bytes.len() as u64), &mut bytes.as_slice(), progress)?;
+            store.insert_blob(lease, what, &digest, bytes.len() as u64, &mut bytes.as_slice(), progress)?;
         }
     }
     store.unpack(lease, &image.digest, ExistingLayer::Compare, progress)?;
@@ -169,7 +173,8 @@ fn check(
     if let Some(layer) = manifest.layers.iter().find(|layer| !is_layer(&layer.media_type)) {
         return Err(media_type("the layer", layer));
     }
-    let (layers, diff_ids) = (manifest.layers.len(), config.rootfs.diff_ids.len());
+    let layers = manifest.layers.len();
+    let diff_ids = config.rootfs.diff_ids.len();
     if layers > MAX_LAYERS {
         return Err(Error::ManyLayers { path: path(), manifest: *digest, layers, limit: MAX_LAYERS });
     }
@@ -185,6 +190,7 @@ fn check(
 }
 
 fn no_platform(files: &Files, image: String, available: &[Platform]) -> Error {
-    let (wanted, available) = (platform::this_machine(), platform::describe_all(available.iter()));
+    let wanted = platform::this_machine();
+    let available = platform::describe_all(available.iter());
     Error::NoPlatform { path: files.path.clone(), image, wanted, available }
 }

@@ -125,7 +125,8 @@ fn gather(
     depth: usize,
     gathered: &mut Gathered,
 ) -> Result<(), Error> {
-    let (path, digest) = (|| files.path.clone(), descriptor.digest);
+    let path = || files.path.clone();
+    let digest = descriptor.digest;
     if depth > MAX_NESTING {
         return Err(Error::Nesting { path: path(), digest });
     }

@@ -68,7 +68,8 @@ fn list(source: &Path, target: &str) -> io::Result<Vec<Entry>> {
         return Err(about(source)(io::Error::other("it is neither a file nor a directory")));
     }
     let mut all = vec![(source.to_owned(), PathBuf::from(target.trim_start_matches('/')), top)];
-    let (mut done, mut bytes) = (0, 0);
+    let mut done = 0;
+    let mut bytes = 0;
     while let Some((path, name, meta)) = all.get(done).cloned() {
         done += 1;
         if meta.mode() & 0o004 == 0 {

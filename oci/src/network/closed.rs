@@ -119,7 +119,8 @@ impl Schema for Layout {
     }
 
     fn rules(&self, _: &str) -> Vec<(&'static str, Rule)> {
-        let (v4, v6) = (|| ip_version(libc::NFPROTO_IPV4), || ip_version(libc::NFPROTO_IPV6));
+        let v4 = || ip_version(libc::NFPROTO_IPV4);
+        let v6 = || ip_version(libc::NFPROTO_IPV6);
         let to_port = TCP_AND_UDP
             .map(|number| joined([protocol(number), field_in(DESTINATION_PORT, "closed"), not_forwarded()]));
         let to_service = self.services.map(|range| joined([v4(), within(DESTINATION, &range)]));

@@ -60,7 +60,8 @@ fn a_closed_port_answers_only_the_cell_and_trusted_networks() {
     assert_eq!([8080, 22222].map(|port| ask(&outside.path, (here.address, port))), [Ok(()); 2]);
 
     // What an operator saves can be loaded again.
-    let (rules, saved) = (here.agent(|_| nft("list ruleset")), tempfile::NamedTempFile::new().unwrap());
+    let rules = here.agent(|_| nft("list ruleset"));
+    let saved = tempfile::NamedTempFile::new().unwrap();
     fs::write(saved.path(), &rules).unwrap();
     within(&Namespace::create().unwrap().path(), || {
         nft(&format!("-f {}", saved.path().display()));

@@ -70,7 +70,8 @@ pub(super) fn forget_untranslated(is_meant: impl Fn(SocketAddrV4) -> bool) -> io
     let untranslated = |record: &[u8]| {
         let asked = attribute(record, &[ASKED])?;
         let is_udp = attribute(asked, &[2, 1])?.first() == Some(&(libc::IPPROTO_UDP as u8));
-        let (client, server) = (end(asked, 1)?, end(asked, 2)?);
+        let client = end(asked, 1)?;
+        let server = end(asked, 2)?;
         let connection = Connection { client, server, is_open: false, is_established: false };
         (is_udp && end(attribute(record, &[ANSWERED])?, 1)? == connection.server)
             .then(|| (asked.to_vec(), connection))
@@ -123,7 +124,9 @@ fn message(kind: u8) -> Raw {
 /// Asks for the records of connections that this host answers. A kernel before 5.8 sends all.
 fn answered_by(host: Ipv4Addr) -> Raw {
     const SOURCE_ADDRESS: u32 = 1;
-    let (mut addresses, mut answered, mut flags) = (Vec::new(), Vec::new(), Vec::new());
+    let mut addresses = Vec::new();
+    let mut answered = Vec::new();
+    let mut flags = Vec::new();
     add_attribute(&mut addresses, 1, &host.octets());
     add_attribute(&mut answered, 1 | NESTED, &addresses);
     add_attribute(&mut flags, ANSWERED, &SOURCE_ADDRESS.to_ne_bytes());
@@ -145,7 +148,9 @@ fn parse(record: &[u8], endpoints: &BTreeSet<SocketAddrV4>) -> Option<Record> {
     if has_ended || !endpoints.contains(&endpoint) {
         return None;
     }
-    let (client, server, is_established) = (end(asked, 1)?, end(asked, 2)?, state == Some(&3));
+    let client = end(asked, 1)?;
+    let server = end(asked, 2)?;
+    let is_established = state == Some(&3);
     Some((asked.to_vec(), Connection { client, server, is_open, is_established }))
 }
 

@@ -26,7 +26,8 @@ use super::*;
 fn serve_until(path: &PathBuf, port: u16, stop: mpsc::Receiver<()>) -> thread::JoinHandle<usize> {
     let listener = within(path, || TcpListener::bind(("0.0.0.0", port)).unwrap());
     thread::spawn(move || {
-        let (mut served, mut last) = (0, None);
+        let mut served = 0;
+        let mut last = None;
         while last.is_none_or(|last| Instant::now() < last) {
             if stop.try_recv().is_ok() {
                 last = Some(Instant::now() + Duration::from_millis(100));
@@ -66,7 +67,8 @@ fn an_endpoint_stops_without_a_lost_connection() {
             let done = &done;
             scope.spawn(move || {
                 setns(File::open(&path).unwrap(), CloneFlags::CLONE_NEWNET).unwrap();
-                let (mut asked, mut lost) = (0, Vec::new());
+                let mut asked = 0;
+                let mut lost = Vec::new();
                 while !done.load(Ordering::Relaxed) {
                     asked += 1;
                     let answer = ask_within(Duration::from_secs(5), to);
@@ -77,7 +79,8 @@ fn an_endpoint_stops_without_a_lost_connection() {
         });
         let clients: Vec<_> = clients.collect();
         for round in 0..10 {
-            let (stopping, node) = (round % 2, [&one, &two][round % 2]);
+            let stopping = round % 2;
+            let node = [&one, &two][round % 2];
             let ready = node.agent(|_| ask_within(Duration::from_secs(5), (node.address, 20001)));
             assert_eq!(ready.as_deref(), Ok("served"));
             // Only the endpoint's own node hears of it.
@@ -313,7 +316,8 @@ fn servers_lose_the_connections_of_clients_on_a_lost_node() {
             stream.read(&mut [0]).map_err(|error| error.kind())
         })
     });
-    let (aborted, open) = (Err(ErrorKind::ConnectionAborted), Err(ErrorKind::WouldBlock));
+    let aborted = Err(ErrorKind::ConnectionAborted);
+    let open = Err(ErrorKind::WouldBlock);
     assert_eq!(ended.collect::<Vec<_>>(), [[aborted, open], [aborted, open], [aborted, open], [open, open]]);
     drop(process.stdin.take());
     process.wait().unwrap();

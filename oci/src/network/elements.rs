@@ -37,7 +37,8 @@ pub(super) fn key<const N: usize>(fields: [&[u8]; N]) -> Key {
 }
 
 pub(super) fn data(to: SocketAddrV4) -> Data {
-    let ([a, b, c, d], [high, low]) = (to.ip().octets(), to.port().to_be_bytes());
+    let [a, b, c, d] = to.ip().octets();
+    let [high, low] = to.port().to_be_bytes();
     [a, b, c, d, high, low, 0, 0]
 }
 
@@ -66,9 +67,11 @@ pub(super) struct Change {
 impl Elements {
     /// The elements of a set whose keys begin with these bytes.
     pub(super) fn of<'a>(&'a self, set: Set, prefix: &[u8]) -> impl Iterator<Item = (&'a Key, &'a Data)> {
-        let (mut first, mut last) = ([0; 16], [u8::MAX; 16]);
+        let mut first = [0; 16];
+        let mut last = [u8::MAX; 16];
         for (n, byte) in prefix.iter().enumerate().take(16) {
-            (first[n], last[n]) = (*byte, *byte);
+            first[n] = *byte;
+            last[n] = *byte;
         }
         self.0.range((set, first)..=(set, last)).map(|((_, key), data)| (key, data))
     }

@@ -248,7 +248,9 @@ pub(super) fn overwrite((base, offset, length): Field, address: std::net::Ipv4Ad
 /// `first` loads the first field of the key.
 fn choose_by(first: Expressions, map: &str, slots: u32) -> Rule {
     const SEED: u32 = 0x636f_7665;
-    let (source, length, result) = (Register::Reg3.into(), 8, Register::Reg32_02.into());
+    let source = Register::Reg3.into();
+    let length = 8;
+    let result = Register::Reg32_02.into();
     vec![
         first,
         load(DESTINATION_PORT, Register::Reg32_01),

@@ -127,7 +127,8 @@ fn only_coveys_packets_are_forwarded_as_long_as_nobody_else_wants_forwarding() {
 fn the_last_agent_of_a_machine_disables_forwarding() {
     let [node] = nodes();
     let _container = node.container("task", 20001);
-    let (second, mut namespace) = (Networks::new(2, None), Namespace::create().unwrap());
+    let second = Networks::new(2, None);
+    let mut namespace = Namespace::create().unwrap();
     node.agent(|_| second.attach("task", &mut namespace, Vec::new(), 0)).unwrap();
     node.agent(|first| first.detach("task")).unwrap();
     assert!(is_set(&node, "conf/eth0/forwarding"));

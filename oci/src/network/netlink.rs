@@ -49,7 +49,8 @@ impl Socket {
     /// errors are reported for it, too.
     pub(super) fn request<M: NetlinkSerializable>(&mut self, requests: Vec<(u16, M)>) -> Result<(), Refused> {
         let first = self.sequence.wrapping_add(1);
-        let (mut datagram, mut waiting) = (Vec::new(), Vec::new());
+        let mut datagram = Vec::new();
+        let mut waiting = Vec::new();
         for (at, (flags, message)) in requests.into_iter().enumerate() {
             waiting.push(flags != 0);
             let sequence = first.wrapping_add(u32::try_from(at).unwrap_or(u32::MAX));
@@ -140,7 +141,8 @@ fn acknowledged(content: &[u8]) -> io::Result<()> {
 
 fn serialized(message: impl NetlinkSerializable, flags: u16, sequence: u32) -> Vec<u8> {
     let mut header = NetlinkHeader::default();
-    (header.flags, header.sequence_number) = (flags, sequence);
+    header.flags = flags;
+    header.sequence_number = sequence;
     let mut message = NetlinkMessage::new(header, NetlinkPayload::InnerMessage(message));
     message.finalize();
     let mut bytes = vec![0; message.buffer_len().next_multiple_of(4)];
@@ -194,7 +196,8 @@ pub(super) fn messages(mut bytes: &[u8]) -> impl Iterator<Item = (NetlinkHeader,
 pub(super) fn attributes(mut bytes: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
     std::iter::from_fn(move || {
         let [a, b, c, d] = *bytes.first_chunk()?;
-        let (length, kind) = (u16::from_ne_bytes([a, b]) as usize, u16::from_ne_bytes([c, d]));
+        let length = u16::from_ne_bytes([a, b]) as usize;
+        let kind = u16::from_ne_bytes([c, d]);
         let value = bytes.get(4..length)?;
         bytes = bytes.get(length.next_multiple_of(4)..).unwrap_or_default();
         Some((kind & !(NLA_F_NESTED | NLA_F_NET_BYTEORDER), value))

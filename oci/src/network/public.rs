@@ -35,7 +35,9 @@ impl Networks {
         let node = services.node;
         let inside =
             inside(state.attached.values(), table, node, ports.iter().flat_map(|port| &port.endpoints))?;
-        let (mut everywhere, mut at_one, mut targets) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+        let mut everywhere = BTreeMap::new();
+        let mut at_one = BTreeMap::new();
+        let mut targets = BTreeMap::new();
         for PublicPort { port, udp, address, endpoints } in ports {
             let protocol = [if *udp { libc::IPPROTO_UDP } else { libc::IPPROTO_TCP } as u8];
             let port = port.to_be_bytes();

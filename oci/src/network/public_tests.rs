@@ -49,7 +49,8 @@ fn a_public_port_answers_on_every_node_but_only_at_its_address_and_for_its_proto
     assert_eq!(seen, Ok(format!("a {}", outside.address)), "on its own node a task sees the client");
 
     // What an operator saves can be loaded again.
-    let (rules, saved) = (here.agent(|_| nft("list ruleset")), tempfile::NamedTempFile::new().unwrap());
+    let rules = here.agent(|_| nft("list ruleset"));
+    let saved = tempfile::NamedTempFile::new().unwrap();
     fs::write(saved.path(), &rules).unwrap();
     within(&Namespace::create().unwrap().path(), || {
         nft(&format!("-f {}", saved.path().display()));

@@ -74,7 +74,8 @@ impl ServiceNetwork {
 
     /// Reads what [`ServiceNetwork::elements`] has written.
     pub(super) fn read(elements: &Elements) -> Option<ServiceNetwork> {
-        let (mut services, mut resolver) = (None, None);
+        let mut services = None;
+        let mut resolver = None;
         for (key, data) in elements.of(Set::Services, &[]) {
             let mask = u32::from_be_bytes(*key.get(4..)?.first_chunk()?);
             let subnet = Subnet::of(*target(key)?.ip(), mask.leading_ones() as u8);
@@ -98,7 +99,8 @@ pub(super) fn change(
     resolve: impl Fn(SocketAddrV4) -> SocketAddrV4,
 ) {
     let address = service.address.octets();
-    let (mut endpoints, mut waiting) = (BTreeMap::new(), BTreeMap::new());
+    let mut endpoints = BTreeMap::new();
+    let mut waiting = BTreeMap::new();
     for ServicePort { port, endpoints: ready, waiting: soon } in &service.ports {
         let port = port.to_be_bytes();
         let used = used_endpoints(node, ready).into_iter().map(&resolve);
@@ -152,7 +154,8 @@ pub(super) fn slots(
     }
     // Where the slots cannot be divided evenly, those that have the most keep one more.
     endpoints.sort_by_key(|to| Reverse(held.get(to).map(Vec::len)));
-    let (mut wanted, mut lacking) = (BTreeMap::new(), Vec::new());
+    let mut wanted = BTreeMap::new();
+    let mut lacking = Vec::new();
     for to in endpoints.iter().cycle().take(count as usize) {
         match held.get_mut(to).and_then(Vec::pop) {
             Some(key) => _ = wanted.insert(key, *to),
@@ -242,7 +245,8 @@ impl Networks {
         let resolve = |endpoint| inside.get(&endpoint).copied().unwrap_or(endpoint);
         state.siblings = state.redirects.values().copied().collect();
         for &(port, to) in changes {
-            let (left, to) = ([here(port), resolve(here(port))], to.filter(|to| *to != here(port)));
+            let left = [here(port), resolve(here(port))];
+            let to = to.filter(|to| *to != here(port));
             // The kernel translates a connection only once, so not from the first port to this one and then on.
             let following = state.redirects.iter().filter(|(_, old)| left.contains(old));
             for from in following.map(|(from, _)| *from).chain([port]).collect::<Vec<_>>() {

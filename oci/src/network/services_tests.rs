@@ -369,7 +369,8 @@ fn the_next_agent_keeps_the_table_unless_a_chain_differs() {
     within(&node.path, || {
         // The first line has the table's handle.
         let table = || nft("--handle list ruleset").lines().next().unwrap().to_string();
-        let (first, rules) = (table(), nft("list ruleset"));
+        let first = table();
+        let rules = nft("list ruleset");
         Networks::new(1, None).adopt([]).unwrap();
         assert_eq!(table(), first);
 

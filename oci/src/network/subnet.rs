@@ -73,7 +73,8 @@ impl Subnet {
 
     /// All addresses for containers, starting at number `first` (modulo their count).
     pub(super) fn addresses_from(&self, first: u32) -> impl Iterator<Item = Ipv4Addr> {
-        let (base, room) = (self.base, self.capacity());
+        let base = self.base;
+        let room = self.capacity();
         (0..room).map(move |n| {
             let at = (u64::from(first) + u64::from(n)) % u64::from(room);
             Ipv4Addr::from_bits(base + 2 + at as u32)

@@ -43,7 +43,8 @@ impl<L: Schema> Table<L> {
     pub(super) fn open(node: u64) -> Result<Self, Error> {
         let open = Error::feature("access the kernel's packet rules", Feature::NFTABLES);
         let socket = Socket::open(NETLINK_NETFILTER).map_err(open)?;
-        let (name, links) = (format!("{AGENTS}{node:016x}"), super::link_prefix(node));
+        let name = format!("{AGENTS}{node:016x}");
+        let links = super::link_prefix(node);
         Ok(Table { socket, name, links, handle: None, layout: L::default(), elements: Elements::default() })
     }
 
@@ -64,7 +65,8 @@ impl<L: Schema> Table<L> {
         for spec in L::SETS {
             self.read(&name, spec, &mut found)?;
         }
-        (self.handle, self.elements) = (self.find()?, found);
+        self.handle = self.find()?;
+        self.elements = found;
         Ok(&self.elements)
     }
 
@@ -146,7 +148,8 @@ impl<L: Schema> Table<L> {
         self.add_change(&mut batch, &Change { removed: Vec::new(), added: elements.all().collect() });
         let step = format!("write the table {} of packet rules", self.name);
         self.commit(batch).map_err(Error::feature(step, layout.feature()))?;
-        (self.layout, self.elements) = (layout, elements);
+        self.layout = layout;
+        self.elements = elements;
         self.handle = self.find().map_err(Error::step("list the tables of packet rules"))?;
         Ok(())
     }
@@ -301,7 +304,8 @@ fn chain(table: &str, (name, base): Chain) -> NfTablesMessage {
 type Element = ListAttribute<SetElementAttribute>;
 
 fn list(table: &str, spec: &SetType, elements: Vec<Element>) -> SetElementMessage {
-    let (table, set) = (SetElementList::Table(table.into()), SetElementList::Set(spec.name.into()));
+    let table = SetElementList::Table(table.into());
+    let set = SetElementList::Set(spec.name.into());
     SetElementMessage { attributes: vec![table, set, SetElementList::Elements(elements)] }
 }
 

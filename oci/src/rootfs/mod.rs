@@ -200,7 +200,8 @@ impl Overlay<'_> {
         let lowers = self.lowers.iter().map(fd_path).collect::<Vec<_>>().join(":");
         let mut data = format!("lowerdir={lowers}");
         if let Some((upper, work)) = &self.writable {
-            let (upper, work) = (fd_path(upper), fd_path(work));
+            let upper = fd_path(upper);
+            let work = fd_path(work);
             data.push_str(&format!(",upperdir={upper},workdir={work},volatile"));
         }
         let flags = nix::mount::MsFlags::MS_NODEV;
@@ -226,7 +227,8 @@ fn prepare(top: &Path, upper: &Path, work: &Path, target: &Path, idmap: Option<&
     }
     // The upper directory is the root directory that the container sees.
     let root = fs::metadata(top).map_err(Error::io("look at the layer", top))?;
-    let (uid, gid) = (on_host(root.uid(), idmap), on_host(root.gid(), idmap));
+    let uid = on_host(root.uid(), idmap);
+    let gid = on_host(root.gid(), idmap);
     chown(upper, Some(uid), Some(gid)).map_err(Error::io("set the owner of", upper))?;
     let mode = Permissions::from_mode(root.mode() & 0o7777);
     fs::set_permissions(upper, mode).map_err(Error::io("set the mode of", upper))

@@ -65,7 +65,9 @@ impl FsContext {
 
     fn configure(&self, command: u32, key: Option<&CStr>, value: Option<&CStr>) -> io::Result<()> {
         let pointer = |text: Option<&CStr>| text.map_or(std::ptr::null(), CStr::as_ptr);
-        let (fd, key, value) = (self.0.as_raw_fd(), pointer(key), pointer(value));
+        let fd = self.0.as_raw_fd();
+        let key = pointer(key);
+        let value = pointer(value);
         // SAFETY: the pointers are null or to NUL-terminated strings.
         done(unsafe { libc::syscall(libc::SYS_fsconfig, fd, command, key, value, 0) })
     }
@@ -117,7 +119,9 @@ pub(super) fn allow_execution(mount: BorrowedFd<'_>) -> io::Result<()> {
 
 fn set_attributes(mount: BorrowedFd<'_>, set: u64, clear: u64, userns_fd: u64, more: i32) -> io::Result<()> {
     let attr = libc::mount_attr { attr_set: set, attr_clr: clear, propagation: 0, userns_fd };
-    let (fd, size, flags) = (mount.as_raw_fd(), size_of_val(&attr), libc::AT_EMPTY_PATH | more);
+    let fd = mount.as_raw_fd();
+    let size = size_of_val(&attr);
+    let flags = libc::AT_EMPTY_PATH | more;
     // SAFETY: a NUL-terminated string, and a structure of the given size.
     done(unsafe { libc::syscall(libc::SYS_mount_setattr, fd, c"".as_ptr(), flags, &raw const attr, size) })
 }
@@ -129,8 +133,11 @@ pub(super) fn attach(mount: BorrowedFd<'_>, target: &Path) -> io::Result<()> {
 
 /// The same with a path from `dir`. An empty one is `dir` itself.
 pub(super) fn attach_at(mount: BorrowedFd<'_>, dir: BorrowedFd<'_>, target: &Path) -> io::Result<()> {
-    let (fd, dir, target) = (mount.as_raw_fd(), dir.as_raw_fd(), c_path(target)?);
-    let (empty, flags) = (c"".as_ptr(), libc::MOVE_MOUNT_F_EMPTY_PATH | libc::MOVE_MOUNT_T_EMPTY_PATH);
+    let fd = mount.as_raw_fd();
+    let dir = dir.as_raw_fd();
+    let target = c_path(target)?;
+    let empty = c"".as_ptr();
+    let flags = libc::MOVE_MOUNT_F_EMPTY_PATH | libc::MOVE_MOUNT_T_EMPTY_PATH;
     // SAFETY: NUL-terminated strings.
     done(unsafe { libc::syscall(libc::SYS_move_mount, fd, empty, dir, target.as_ptr(), flags) })
 }

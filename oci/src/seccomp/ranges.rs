@@ -67,7 +67,8 @@ impl Range {
 
 /// Runs the program until it returns or loads an argument, and gives that position. What follows depends on no earlier instruction.
 fn follow(program: &[Instruction], architecture: &mut Range, number: &mut Range) -> Option<usize> {
-    let (mut at, mut loaded) = (0, None);
+    let mut at = 0;
+    let mut loaded = None;
     loop {
         let Instruction { code, skip: [yes, no], k } = *program.get(at)?;
         match (code, k) {
@@ -92,7 +93,8 @@ fn follow(program: &[Instruction], architecture: &mut Range, number: &mut Range)
 
 /// The instructions that can run from `start` on, as a program of their own.
 fn reachable(program: &[Instruction], start: usize) -> Option<Program> {
-    let (mut kept, mut next) = (Vec::new(), BTreeSet::from([start]));
+    let mut kept = Vec::new();
+    let mut next = BTreeSet::from([start]);
     // All jumps lead forward, so `kept` is sorted.
     while let Some(at) = next.pop_first() {
         let it = *program.get(at)?;
@@ -115,7 +117,8 @@ fn reachable(program: &[Instruction], start: usize) -> Option<Program> {
 
 /// A program for all values of a field. `part` gives that for the first value of a range, and shortens the range to where it holds.
 fn by_ranges(field: u32, mut part: impl FnMut(&mut Range) -> Option<Program>) -> Option<Program> {
-    let (mut parts, mut next) = (Vec::new(), Some(0));
+    let mut parts = Vec::new();
+    let mut next = Some(0);
     while let Some(first) = next {
         let mut range = Range { first, last: u32::MAX };
         parts.push((first, part(&mut range)?));
@@ -131,7 +134,8 @@ fn search(parts: &[(u32, Program)]) -> Program {
         return only.clone();
     }
     let (lower, upper) = parts.split_at(parts.len() / 2);
-    let (lower, compare) = (search(lower), |skip| Instruction { code: IF_AT_LEAST, skip, k: upper[0].0 });
+    let lower = search(lower);
+    let compare = |skip| Instruction { code: IF_AT_LEAST, skip, k: upper[0].0 };
     let choice = match u8::try_from(lower.len()) {
         Ok(length) => vec![compare([length, 0])],
         Err(_) => vec![compare([0, 1]), Instruction { code: JUMP, skip: [0, 0], k: lower.len() as u32 }],
@@ -151,7 +155,8 @@ mod tests {
     /// What the kernel would decide.
     fn result(program: &[Instruction], architecture: u32, number: u32, argument: u64) -> u32 {
         let data = [number, architecture, 0, 0, argument as u32, (argument >> 32) as u32];
-        let (mut at, mut value) = (0, 0);
+        let mut at = 0;
+        let mut value = 0;
         loop {
             let Instruction { code, skip, k } = program[at];
             match code {
@@ -175,7 +180,8 @@ mod tests {
         for processor in [AMD64, ARM64] {
             for granted in [&[][..], &[Capability::NetAdmin], &[Capability::SysAdmin]] {
                 let code = filter::by_libseccomp(&profile_on(&processor, granted).unwrap()).unwrap();
-                let (long, short) = (parse(&code), parse(&shorten(&code).unwrap()));
+                let long = parse(&code);
+                let short = parse(&shorten(&code).unwrap());
                 assert!(3 * short.len() < 2 * long.len(), "{} of {}", short.len(), long.len());
                 let near = long.iter().flat_map(|it| [it.k.wrapping_sub(1), it.k, it.k.wrapping_add(1)]);
                 let numbers: BTreeSet<u32> = near.chain(0..1024).collect();

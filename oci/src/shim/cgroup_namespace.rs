@@ -39,7 +39,8 @@ impl CgroupNamespace {
             Some(set.iter().flatten().copied().chain([Capability::SysAdmin]).collect())
         };
         let granted = capabilities.effective().iter().flatten().any(|held| *held == Capability::SysAdmin);
-        let (permitted, effective) = (with(capabilities.permitted()), with(capabilities.effective()));
+        let permitted = with(capabilities.permitted());
+        let effective = with(capabilities.effective());
         capabilities.set_permitted(permitted).set_effective(effective);
         process.set_capabilities(Some(capabilities));
         Some(CgroupNamespace { granted })

@@ -90,7 +90,8 @@ fn start(request: &ExecRequest, fds: Vec<OwnedFd>, control: &OwnedFd) -> Result<
     let bundle = Bundle::at(&request.bundle);
     let shown = bundle.dir().display().to_string();
     let read = |e: crate::bundle::Error| failed(format!("read the bundle {shown}"), e, "");
-    let (config, spec) = (bundle.config().map_err(read)?, bundle.spec_with_secrets().map_err(read)?);
+    let config = bundle.config().map_err(read)?;
+    let spec = bundle.spec_with_secrets().map_err(read)?;
     let gone = || failed("enter the container", "it does not run", "");
     let live = LiveRun::find(&bundle).step("find the container")?;
     let init = live.and_then(|live| live.state).ok_or_else(gone)?.init;

@@ -93,7 +93,8 @@ fn bytes_that_cannot_be_stored_leave_a_gap() {
     let dir = tempfile::tempdir().unwrap();
     // A directory with the name of a segment prevents its creation.
     let mut log = Log::new(dir.path());
-    let (mut offset, mut lost) = (0, 0);
+    let mut offset = 0;
+    let mut lost = 0;
     for round in 0..40u64 {
         log.say(b"kept ");
         offset += 5;
@@ -122,7 +123,8 @@ fn the_waiters_exit_record_can_be_parsed() {
         record.json(&mut text);
         serde_json::from_slice::<crate::bundle::ExitRecord>(text.bytes()).unwrap()
     };
-    let (ended, killed) = (read(7 << 8), read(9));
+    let ended = read(7 << 8);
+    let killed = read(9);
     assert_eq!((ended.version, ended.code, ended.signal), (crate::bundle::VERSION, Some(7), None));
     assert_eq!((ended.finished_at_ms, ended.log_bytes_lost, ended.error), (1_700_000_000_500, 0, None));
     assert_eq!((killed.code, killed.signal), (None, Some(9)));

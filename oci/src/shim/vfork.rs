@@ -24,7 +24,8 @@ pub(super) struct Stack(NonNull<c_void>);
 
 impl Stack {
     pub(super) fn new() -> io::Result<Stack> {
-        let (access, flags) = (ProtFlags::PROT_READ | ProtFlags::PROT_WRITE, MapFlags::MAP_PRIVATE);
+        let access = ProtFlags::PROT_READ | ProtFlags::PROT_WRITE;
+        let flags = MapFlags::MAP_PRIVATE;
         let flags = flags | MapFlags::MAP_NORESERVE | MapFlags::MAP_STACK;
         // SAFETY: the kernel chooses an unused address.
         Ok(Stack(unsafe { mmap_anonymous(None, STACK, access, flags) }?))

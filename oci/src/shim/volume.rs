@@ -25,7 +25,8 @@ pub(super) fn fill(
     owner: Owner,
     seed: Option<&Path>,
 ) -> Result<(), Failure> {
-    let (volume, target) = (&bind.source, bind.target.display());
+    let volume = &bind.source;
+    let target = bind.target.display();
     let what = || format!("make the volume {target}");
     if volume.is_dir() {
         return Ok(());

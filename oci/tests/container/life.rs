@@ -240,7 +240,8 @@ fn the_shim_kills_the_container_at_the_end_of_its_renewed_lease() {
     // A start that takes longer than the first lease is repeated with a longer one.
     for first_ms in [500, 5_000, 25_000] {
         let mut run = world.run(&format!("leased-{first_ms}"), "sleep 1000 & sleep 1000");
-        let (bundle, first_end) = (run.bundle(), boot_ms() + first_ms);
+        let bundle = run.bundle();
+        let first_end = boot_ms() + first_ms;
         bundle.create_lease(first_end).unwrap();
         let running = run.spawn_in(bundle.clone());
         if bundle.renew_lease(first_end + 300).is_err() || boot_ms() >= first_end {

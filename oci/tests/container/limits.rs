@@ -121,7 +121,8 @@ fn stats_report_the_usage() {
     let placement = run.config.cgroup.clone();
     let running = run.start();
     running.wait_for("held 4");
-    let (counters, working_set) = (placement.counters(), placement.memory_working_set().unwrap());
+    let counters = placement.counters();
+    let working_set = placement.memory_working_set().unwrap();
     assert!((20 << 20..64 << 20).contains(&counters.memory_peak.unwrap()), "{counters:?}");
     assert!(working_set < 16 << 20, "{working_set}");
     assert!(placement.cpu_us() > Some(0) && placement.oom_kills() == 0);

@@ -39,7 +39,10 @@ fn a_follower_learns_of_every_missing_byte() {
     let mut run = world.run("loud", &format!("yes {} | head -c 40000000", LINE.trim()));
     run.config.log_cap_bytes = 4 << 20;
     let running = run.start();
-    let (dir, mut from, mut seen, mut dropped) = (running.bundle.log(), Position::Offset(0), 0u64, 0u64);
+    let dir = running.bundle.log();
+    let mut from = Position::Offset(0);
+    let mut seen = 0u64;
+    let mut dropped = 0u64;
     loop {
         let ended = running.live().is_none();
         let chunk = logs::read(&dir, Stream::Stdout, from, 1 << 20).unwrap();

@@ -43,7 +43,8 @@ fn a_granted_capability_opens_the_calls_it_is_for() {
 fn a_granted_device_belongs_to_the_user() {
     let world = World::new();
     let node = world.dir.path().join("kmsg");
-    let (kind, mode) = (nix::sys::stat::SFlag::S_IFCHR, nix::sys::stat::Mode::from_bits_truncate(0o600));
+    let kind = nix::sys::stat::SFlag::S_IFCHR;
+    let mode = nix::sys::stat::Mode::from_bits_truncate(0o600);
     nix::sys::stat::mknod(&node, kind, mode, libc::makedev(1, 11)).unwrap();
     let device = Device::from_path(&node).unwrap().unwrap();
     assert_eq!(device, Device { block: false, major: 1, minor: Some(11) });
@@ -76,7 +77,8 @@ fn a_granted_device_belongs_to_the_user() {
     run.config.binds = vec![Bind { source: node, target: "/dev/own/log".into(), kind: BindKind::Device }];
     assert!(!run.finish().1.contains("open"));
     let mut run = world.run("nothing", "true");
-    let (source, target) = ("/dev/no-such-device".into(), "/dev/x".into());
+    let source = "/dev/no-such-device".into();
+    let target = "/dev/x".into();
     run.config.binds = vec![Bind { source, target, kind: BindKind::Device }];
     let said = run.fail().to_string();
     assert_eq!(said, "create the device /dev/no-such-device: it does not exist on this node");

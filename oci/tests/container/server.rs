@@ -68,7 +68,8 @@ fn it_is_not_executed_again_once_it_was_stopped() {
 fn it_ends_with_the_agent_and_the_next_agent_finds_its_shims() {
     let mut world = World::new();
     let running = world.program("stays", &["sleep", "1000"]).start();
-    let (bundle, state) = (running.bundle.clone(), running.state().clone());
+    let bundle = running.bundle.clone();
+    let state = running.state().clone();
     drop(running);
     let server = server_of(&world);
     world.server = None;

@@ -186,7 +186,8 @@ fn mounts_within_mounts_are_made_in_order() {
 #[testing::needs(root, tools)]
 #[test]
 fn the_shim_follows_no_links_of_a_volume_that_covers_sys() {
-    let (world, dir) = (World::new(), tempfile::tempdir().unwrap());
+    let world = World::new();
+    let dir = tempfile::tempdir().unwrap();
     let [first, second] = ["first", "second"].map(|name| dir.path().join(name));
     std::fs::create_dir_all(first.join("chosen")).unwrap();
     std::fs::create_dir_all(second.join("fs")).unwrap();

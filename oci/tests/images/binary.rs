@@ -14,7 +14,8 @@ fn refusal(world: &World, path: &Path) -> String {
 #[testing::needs(root)]
 #[test]
 fn a_static_binary_is_an_image() {
-    let (world, temp) = (World::new(), tempfile::tempdir().unwrap());
+    let world = World::new();
+    let temp = tempfile::tempdir().unwrap();
     // Tests are linked statically, like the program.
     let exe = temp.path().join("My_Server");
     fs::copy(std::env::current_exe().unwrap(), &exe).unwrap();
@@ -38,7 +39,8 @@ fn a_static_binary_is_an_image() {
 #[testing::needs(root)]
 #[test]
 fn files_that_could_not_run_are_refused() {
-    let (world, temp) = (World::new(), tempfile::tempdir().unwrap());
+    let world = World::new();
+    let temp = tempfile::tempdir().unwrap();
     let empty = world.content();
     let file = |name: &str, bytes: &[u8]| {
         let path = temp.path().join(name);

@@ -60,7 +60,8 @@ fn mutations_of_the_corpus_do_no_harm() {
         usize::try_from(seed % below as u64).unwrap()
     };
     let corpus = corpus();
-    let (mut sound, mut refused) = (0, 0);
+    let mut sound = 0;
+    let mut refused = 0;
     for round in 0..4000 {
         let (name, bytes) = &corpus[random(corpus.len())];
         let mut bytes = bytes.clone();

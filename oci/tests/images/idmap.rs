@@ -111,8 +111,9 @@ fn capabilities_and_setuid_of_the_image_hold_in_the_namespace() {
 #[testing::needs(root)]
 #[test]
 fn layers_of_several_directories() {
-    let (one, two, dir) =
-        (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let one = tempfile::tempdir().unwrap();
+    let two = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let lowers = [layers(one.path(), 2), layers(two.path(), 1)].concat();
     let at = |name| dir.path().join(name);
     own_mounts();

@@ -32,7 +32,8 @@ fn copy(from: &Store, to: &Store, image: &Digest, piece: usize) {
 #[testing::needs(root)]
 #[test]
 fn an_image_goes_from_store_to_store() {
-    let (from, to) = (World::new(), World::new());
+    let from = World::new();
+    let to = World::new();
     let loaded = from.load(&image().files()).unwrap().remove(0);
     let manifest = ImageBlob { what: "manifest", digest: loaded.digest, size: None };
     assert_eq!(to.store.missing_blobs(&loaded.digest).unwrap(), [manifest]);
@@ -94,7 +95,8 @@ fn an_older_name_does_not_replace_a_newer_one() {
 fn an_interrupted_large_blob_is_continued() {
     let world = World::new();
     let wanted: Vec<u8> = (0..3_u32 << 20).map(|n| (n >> 3) as u8).collect();
-    let (half, size) = (2 << 20, wanted.len() as u64);
+    let half = 2 << 20;
+    let size = wanted.len() as u64;
     let part = ImageBlob { what: "layer", digest: Digest::of(&wanted), size: Some(size) };
     let mut lease = world.store.lease();
     let mut broken = world.store.receive_blob(&part, size).unwrap();

@@ -22,7 +22,8 @@ fn reference(text: &str) -> Reference {
 /// One plain layer, and one for each compression.
 fn sound(name: &str) -> Image {
     let archive = |name: &str| Tar::default().file(name, format!("{name}\n").repeat(100)).bytes();
-    let (g, z) = (archive("g"), archive("z"));
+    let g = archive("g");
+    let z = archive("z");
     let image = Image::new(name).layer(Tar::default().dir("etc").file("etc/hostname", "base"));
     image.layer_as(g.clone(), gzip(&g), GZIP).layer_as(z.clone(), zstd(&z), ZSTD)
 }
@@ -93,7 +94,8 @@ fn names_and_where_they_come_from() {
             Err(error) => world.shown(&error),
         }
     };
-    let (full, name) = ("io.containerd.image.name", "org.opencontainers.image.ref.name");
+    let full = "io.containerd.image.name";
+    let name = "org.opencontainers.image.ref.name";
     assert_eq!(named(json!({full: "docker.io/library/busybox:1.36", name: "1.36"}), None), "busybox:1.36");
     assert_eq!(named(json!({name: "registry.example.org/a/b"}), None), "registry.example.org/a/b:latest");
     assert_eq!(named(json!({name: "1.36"}), Some("given:2")), "given:2");
@@ -196,7 +198,8 @@ fn the_variant_for_other_nodes_is_kept_with_the_name() {
 #[testing::needs(root)]
 #[test]
 fn a_small_archive_cannot_multiply_the_work() {
-    let (world, mut files) = (World::new(), Files::default());
+    let world = World::new();
+    let mut files = Files::default();
     let mut top = sound("x:1").add_to(&mut files);
     // A million ways to one manifest.
     for _ in 0..4 {
@@ -221,7 +224,9 @@ fn archives_of_docker_save() {
     let config = image.config_json();
     let tar = |layers: &[&str], tags: serde_json::Value| {
         let manifest = json!([{"Config": "cfg.json", "RepoTags": tags, "Layers": layers}]).to_string();
-        let (a, b, c) = (&image.layers[0].0, &image.layers[1].0, &image.layers[2].0);
+        let a = &image.layers[0].0;
+        let b = &image.layers[1].0;
+        let c = &image.layers[2].0;
         Tar::default()
             .file("cfg.json", &config)
             .file("1/layer.tar", a)

@@ -123,7 +123,8 @@ pub fn unpack(
     limits: &Limits,
 ) -> Result<PathBuf, layers::Error> {
     let number = fs::read_dir(dir).unwrap().count();
-    let (blob, target) = (dir.join(format!("blob{number}")), dir.join(format!("layer{number}")));
+    let blob = dir.join(format!("blob{number}"));
+    let target = dir.join(format!("layer{number}"));
     fs::write(&blob, archive).unwrap();
     let digest = Digest::of(archive);
     let source = ExpectedLayer { blob: digest, size: archive.len() as u64, diff_id: digest };

@@ -116,7 +116,8 @@ fn same(found: *const c_char, text: &CStr) -> bool {
 }
 
 fn number(text: *const c_char) -> Option<i32> {
-    let (mut at, mut sum) = (text, 0i32);
+    let mut at = text;
+    let mut sum = 0i32;
     loop {
         // SAFETY: read up to the NUL.
         let byte = unsafe { *at.cast::<u8>() };

@@ -139,7 +139,8 @@ impl Pump {
                 return Moved::Refused;
             }
         }
-        let (pipe, size) = (self.pipe, self.segment_size());
+        let pipe = self.pipe;
+        let size = self.segment_size();
         let (Some(file), Some(segment)) = (&self.file, newest(&mut self.segments, self.count)) else {
             return Moved::Refused;
         };

@@ -48,7 +48,8 @@ impl Text {
     }
 
     fn number(&mut self, number: u64) {
-        let (mut digits, mut left) = ([b'0'; 20], number);
+        let mut digits = [b'0'; 20];
+        let mut left = number;
         let mut first = digits.len() - 1;
         for (place, digit) in digits.iter_mut().enumerate().rev() {
             *digit = b'0' + (left % 10) as u8;

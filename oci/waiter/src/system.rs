@@ -57,7 +57,9 @@ pub(crate) fn unlink(dir: i32, name: &CStr) {
 }
 
 pub(crate) fn rename(dir: &Fd, from: &CStr, to: &CStr) -> Result<()> {
-    let (dir, from, to) = (dir.0 as usize, from.as_ptr() as usize, to.as_ptr() as usize);
+    let dir = dir.0 as usize;
+    let from = from.as_ptr() as usize;
+    let to = to.as_ptr() as usize;
     call(libc::SYS_renameat2, [dir, from, dir, to, 0, 0]).map(drop)
 }
 
@@ -67,7 +69,8 @@ pub(crate) fn truncate(file: &Fd, length: usize) -> Result<()> {
 
 /// Returns the part of `buffer` that was read.
 pub(crate) fn read(fd: i32, buffer: &mut [MaybeUninit<u8>]) -> Result<&[u8]> {
-    let (start, length) = (buffer.as_mut_ptr(), buffer.len());
+    let start = buffer.as_mut_ptr();
+    let length = buffer.len();
     let n = call(libc::SYS_read, [fd as usize, start as usize, length, 0, 0, 0])?;
     // SAFETY: the kernel has written the first n bytes.
     Ok(unsafe { core::slice::from_raw_parts(start.cast(), n) })
@@ -113,7 +116,8 @@ pub(crate) fn readable(fd: i32) -> libc::pollfd {
 pub(crate) fn child_exit_signals() -> Option<Fd> {
     // In the kernel's signal set, bit n - 1 is signal n.
     let set = 1u64 << (libc::SIGCHLD - 1);
-    let (at, size) = (&raw const set as usize, size_of::<u64>());
+    let at = &raw const set as usize;
+    let size = size_of::<u64>();
     call(libc::SYS_rt_sigprocmask, [libc::SIG_BLOCK as usize, at, 0, size, 0, 0]).ok()?;
     let flags = (libc::SFD_NONBLOCK | libc::SFD_CLOEXEC) as usize;
     let fd = call(libc::SYS_signalfd4, [-1isize as usize, at, size, flags, 0, 0]).ok()?;
@@ -133,7 +137,8 @@ pub(crate) fn kill(pid: i32, signal: i32) {
 /// Reap one child that has ended, and return its pid and status; `None` if there is none.
 pub(crate) fn reap() -> Result<Option<(i32, i32)>> {
     let mut status = 0i32;
-    let (any, flags) = (-1isize as usize, (libc::__WALL | libc::WNOHANG) as usize);
+    let any = -1isize as usize;
+    let flags = (libc::__WALL | libc::WNOHANG) as usize;
     let pid = call(libc::SYS_wait4, [any, &raw mut status as usize, flags, 0, 0, 0])?;
     Ok((pid != 0).then_some((pid as i32, status)))
 }
@@ -150,7 +155,8 @@ pub(crate) fn boot_ms() -> u64 {
 
 /// A timerfd on the clock of [`boot_ms`].
 pub(crate) fn boot_timer() -> Result<Fd> {
-    let (clock, flags) = (libc::CLOCK_BOOTTIME as usize, libc::TFD_CLOEXEC as usize);
+    let clock = libc::CLOCK_BOOTTIME as usize;
+    let flags = libc::TFD_CLOEXEC as usize;
     call(libc::SYS_timerfd_create, [clock, flags, 0, 0, 0, 0]).map(|fd| Fd(fd as i32))
 }
 

@@ -121,8 +121,11 @@ pub(super) fn finish_orders(view: &mut View, intent: &Intent) {
         for copy in node.tasks.values_mut().filter(|copy| is_well(copy)) {
             let template = intent.by_uid(copy.key.uid).and_then(|wanted| wanted.template(copy.key.index));
             copy.healthy = copy.healthy.or(template.is_some_and(Template::is_checked).then_some(true));
-            (copy.state, copy.ready, copy.watched) = (State::Running, true, true);
-            (copy.settling_ms, copy.replaces) = (None, None);
+            copy.state = State::Running;
+            copy.ready = true;
+            copy.watched = true;
+            copy.settling_ms = None;
+            copy.replaces = None;
         }
     }
 }
@@ -131,7 +134,8 @@ pub(super) fn finish_orders(view: &mut View, intent: &Intent) {
 pub(super) fn set_ready(view: &mut View, id: NodeId, key: TaskKey, is_ready: bool) {
     if let Some(copy) = view.nodes.get_mut(&id).and_then(|node| node.tasks.get_mut(&key)) {
         copy.state = if is_ready { State::Running } else { State::Starting };
-        (copy.ready, copy.watched) = (is_ready, is_ready);
+        copy.ready = is_ready;
+        copy.watched = is_ready;
     }
 }
 
@@ -188,7 +192,9 @@ fn update(node: &mut NodeView, key: TaskKey, version: Version, spec: &TaskSpec) 
     }
     copy.reservation.sub(&unreserved);
     copy.reservation.add(&added);
-    (copy.version, copy.priority, copy.limit) = (version, spec.priority, spec.limit.clone());
+    copy.version = version;
+    copy.priority = spec.priority;
+    copy.limit = spec.limit.clone();
 }
 
 /// The report of a copy that is ready and has passed its watch.

@@ -18,7 +18,8 @@ pub(super) fn changes(
     key: &JobKey,
     record: &JobRecord,
     to: Version,
-    (job, images): (&Result<Job, String>, &BTreeMap<String, String>),
+    job: &Result<Job, String>,
+    images: &BTreeMap<String, String>,
 ) -> Changes {
     let Ok(new) = job else { return Changes::new() };
     let changed_since = |before: &VersionRecord| {

@@ -85,7 +85,8 @@ impl FromStr for Cron {
 
 /// Parses a list of `*`, `N` and `N-M`, each with an optional `/STEP`.
 fn field(text: &str, what: &str, range: RangeInclusive<usize>, names: &[&str]) -> Result<u64, String> {
-    let (min, max) = (*range.start(), *range.end());
+    let min = *range.start();
+    let max = *range.end();
     let value = |text: &str| {
         let named = names.iter().position(|name| name.eq_ignore_ascii_case(text)).map(|at| min + at);
         let value = named.or_else(|| text.parse().ok()).filter(|value| range.contains(value));
@@ -116,8 +117,8 @@ fn has(bits: u64, value: i8) -> bool {
 
 impl Fields {
     fn has_day(&self, date: Date) -> bool {
-        let (day, weekday) =
-            (has(self.days, date.day()), has(self.weekdays, date.weekday().to_sunday_zero_offset()));
+        let day = has(self.days, date.day());
+        let weekday = has(self.weekdays, date.weekday().to_sunday_zero_offset());
         if self.either_day { day || weekday } else { day && weekday }
     }
 
@@ -146,7 +147,8 @@ impl Fields {
     fn next(&self, zone: &TimeZone, after: Timestamp) -> Option<Timestamp> {
         let next_second = |time: Timestamp| Timestamp::from_second(time.as_second() + 1).ok();
         let names_hours = self.hours != ALL_HOURS;
-        let (mut start, mut from) = (after, next_second(after)?);
+        let mut start = after;
+        let mut from = next_second(after)?;
         loop {
             let offset = zone.to_offset(start);
             let local = self.next_local(offset.to_datetime(from))?;

@@ -234,7 +234,8 @@ pub fn set_count(document: &mut Value, count: u32) {
 
 /// Size of the text in a document, keys included, plus one byte for each value. Bounded by [`MAX_DOCUMENT_BYTES`].
 pub fn text_bytes(document: &Value) -> usize {
-    let (mut sum, mut rest) = (0usize, Vec::from([document]));
+    let mut sum = 0usize;
+    let mut rest = Vec::from([document]);
     while let Some(value) = rest.pop() {
         match value {
             Value::String(text) => sum += text.len(),
@@ -268,7 +269,8 @@ fn retries(f: &Field<'_>, kind: Kind) -> Result<u32, DocumentError> {
 }
 
 fn priority(f: &Field<'_>, band: Band) -> Result<u32, DocumentError> {
-    let (low, high) = (band.min_priority(), band.min_priority() + 99);
+    let low = band.min_priority();
+    let high = band.min_priority() + 99;
     f.integer_u32(low..=high).map_err(|error| DocumentError {
         hint: Some(format!("band {band} has the priorities {low} to {high}")),
         ..error
@@ -330,7 +332,8 @@ fn within(
     if range.contains(&amount) {
         return Ok(amount);
     }
-    let (low, high) = (format(*range.start()), format(*range.end()));
+    let low = format(*range.start());
+    let high = format(*range.end());
     Err(f.error(format_args!("must be from {low} to {high}, not {}", format(amount)), None))
 }
 

@@ -47,7 +47,9 @@ pub fn parse_bytes(text: &str) -> Result<u64, BadId> {
 /// Parses `10s`, `500ms` or `1m30s` into milliseconds.
 pub fn parse_duration(text: &str) -> Result<u64, BadId> {
     let bad = || BadId::new(text, "a time such as 10s, 500ms or 1m30s");
-    let (mut rest, mut sum, mut units) = (text, 0u64, TIMES.as_slice());
+    let mut rest = text;
+    let mut sum = 0u64;
+    let mut units = TIMES.as_slice();
     while !rest.is_empty() {
         let (number, tail) = rest.split_at(rest.find(|c: char| c.is_ascii_alphabetic()).ok_or_else(bad)?);
         let (unit, tail) = tail.split_at(tail.find(|c: char| !c.is_ascii_alphabetic()).unwrap_or(tail.len()));

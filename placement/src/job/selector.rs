@@ -103,7 +103,8 @@ fn name(text: &str) -> (&str, &str) {
 /// belongs to a regular expression.
 fn quoted(text: &str) -> Option<(String, &str)> {
     let quote = text.chars().next().filter(|c| matches!(c, '"' | '\''))?;
-    let (mut value, mut chars) = (String::new(), text[1..].chars());
+    let mut value = String::new();
+    let mut chars = text[1..].chars();
     loop {
         match chars.next()? {
             c if c == quote => return Some((value, chars.as_str())),

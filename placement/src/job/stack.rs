@@ -63,7 +63,8 @@ impl FromStr for Published {
         };
         let mut parts = text.rsplitn(3, ':');
         let mut number = || parts.next()?.parse::<u16>().ok().filter(|number| *number > 0);
-        let (target, port) = (number().ok_or(FORM)?, number().ok_or(FORM)?);
+        let target = number().ok_or(FORM)?;
+        let port = number().ok_or(FORM)?;
         let address = parts.next().map(str::parse::<Ipv4Addr>).transpose();
         let address = address.map_err(|_| "its address must be IPv4")?.filter(|at| !at.is_unspecified());
         if address.is_some_and(|at| at.is_loopback() && at != Ipv4Addr::LOCALHOST) {

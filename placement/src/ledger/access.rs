@@ -246,7 +246,9 @@ impl Ledger {
             return Err(Refusal::invalid("a login needs the SHA-256 of its public key, in 64 hex digits"));
         }
         let token = self.usable_token(at, token_hash, key, true)?;
-        let (role, by, name) = (token.role, token.by.clone(), token.name.clone().unwrap_or_default());
+        let role = token.role;
+        let by = token.by.clone();
+        let name = token.name.clone().unwrap_or_default();
         self.check_principal(&name, role)?;
         let principal = Principal(name);
         let is_new = !self.principals.contains_key(&principal);

@@ -250,7 +250,8 @@ impl Ledger {
     fn metrics_token(&mut self, at: &Context<'_>, hash: &str, ttl_ms: u64) -> Result<Answer, Refusal> {
         let answer = self.token(at, &NewToken { hash, role: Role::Node, name: None, uses: 1, ttl_ms })?;
         if let Some(token) = self.tokens.get_mut(hash) {
-            (token.uses, token.is_for_metrics) = (0, true);
+            token.uses = 0;
+            token.is_for_metrics = true;
         }
         Ok(answer)
     }

@@ -105,7 +105,8 @@ impl Ledger {
 
 /// The largest task of each service, and the largest batch task: batch tasks can run one after the other.
 fn needed(jobs: &[Job]) -> Resources {
-    let (mut sum, mut batch) = (Resources::default(), Resources::default());
+    let mut sum = Resources::default();
+    let mut batch = Resources::default();
     for job in jobs {
         let mut service = Resources::default();
         let largest = if job.kind == Kind::Batch { &mut batch } else { &mut service };

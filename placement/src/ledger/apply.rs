@@ -96,7 +96,10 @@ impl Ledger {
             Command::Address { node, addr, key_hash } => self.address(*node, addr, key_hash.as_deref()),
             Command::Worker(node, step) => self.step_worker(*node, step),
             Command::Token { hash, role, name, uses, ttl_ms } => {
-                let (role, name, uses, ttl_ms) = (*role, name.as_deref(), *uses, *ttl_ms);
+                let role = *role;
+                let name = name.as_deref();
+                let uses = *uses;
+                let ttl_ms = *ttl_ms;
                 self.token(at, &NewToken { hash, role, name, uses, ttl_ms })
             }
             Command::Join { node, name, token_hash, addr } => {
@@ -112,7 +115,7 @@ impl Ledger {
             Command::RaiseLevel { level } => self.finish_upgrade(*level),
             Command::Upgrade(step) => self.step_upgrade(at, step),
             Command::Rotation(step) => self.step_rotation(at, step),
-            Command::SetQuota { owner, band, quota } => self.set_quota(at, (owner, *band), quota),
+            Command::SetQuota { owner, band, quota } => self.set_quota(at, owner, *band, quota),
             Command::RemoveQuota { owner, band } => self.remove_quota(owner, *band),
             Command::SetBounds { owner, bounds } => self.set_bounds(owner, *bounds),
             Command::RemoveUser { principal, login } => self.remove_user(principal, login.as_deref()),
@@ -121,7 +124,7 @@ impl Ledger {
             Command::Submit { job, document, images, expect, again, force } => {
                 self.check_against_others(&command.documents(), *force)?;
                 let before = self.jobs.get(job).cloned();
-                let answer = self.submit(at, job, document, images, (expect, *again))?;
+                let answer = self.submit(at, job, document, images, expect, *again)?;
                 if matches!(answer, Answer::Done { changed: true, .. }) {
                     self.check_order([job]).inspect_err(|_| self.put_back(job, before))?;
                 }
@@ -133,7 +136,7 @@ impl Ledger {
             }
             Command::ControlUpdate { job, verb } => self.control_update(at, job, *verb),
             Command::StepUpdate { uid, update, seq, step } => {
-                Ok(self.step_update(at, *uid, (*update, *seq), step))
+                Ok(self.step_update(at, *uid, *update, *seq, step))
             }
             Command::StepTimed { .. } if self.freeze.is_some() => Ok(UNCHANGED),
             Command::StepTimed { steps } => Ok(self.step_timed(at, steps)),

@@ -80,7 +80,8 @@ impl Ledger {
     /// Refuses a share that has grown beyond its bounds.
     pub(super) fn check_bounds(&mut self, owner: &str, was: Share) -> Result<(), Refusal> {
         let index = self.update_index().owner(owner);
-        let (now, most) = (index.share(self.roster.len()), self.bounds_of(owner));
+        let now = index.share(self.roster.len());
+        let most = self.bounds_of(owner);
         let (message, hint, option) = if now.jobs > was.jobs.max(most.jobs) {
             let message = format!("`{owner}` has {} jobs, which is the maximum", most.jobs.max(was.jobs));
             (message, "`covey stop JOB` ends one", "--jobs N")
@@ -91,7 +92,8 @@ impl Ledger {
             );
             (message, "`covey scale` gives some back", "--tasks N")
         } else if now.ledger_bytes > was.ledger_bytes.max(most.ledger_bytes) {
-            let (now, most) = (now.ledger_bytes.div_ceil(1024), format_bytes(most.ledger_bytes));
+            let now = now.ledger_bytes.div_ceil(1024);
+            let most = format_bytes(most.ledger_bytes);
             let message =
                 format!("the jobs of `{owner}` would take {now}KiB of the ledger; the maximum is {most}");
             (message, "`covey stop JOB` and `covey rm JOB` give some back", "--ledger SIZE")

@@ -30,7 +30,8 @@ impl Ledger {
         key: &JobKey,
         document: &Value,
         images: &BTreeMap<String, String>,
-        (expect, again): (&Expect, bool),
+        expect: &Expect,
+        again: bool,
     ) -> Result<Answer, Refusal> {
         let images = check(key, document, images)?;
         check_expected(expect, key, self.jobs.get(key).map(|r| &**r))?;
@@ -250,7 +251,8 @@ fn check_expected(expect: &Expect, key: &JobKey, record: Option<&JobRecord>) -> 
             Err(Refusal::conflict(message, again))
         }
         (Expect::Version { version, .. }, Some(record)) if record.version != *version => {
-            let (read, now) = (shown(*version, record.version), shown(record.version, *version));
+            let read = shown(*version, record.version);
+            let now = shown(record.version, *version);
             let message = format_args!("job {key} was read at version {read}, but is at version {now}");
             Err(Refusal::conflict(message, again))
         }

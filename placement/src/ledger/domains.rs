@@ -176,7 +176,8 @@ impl Ledger {
             for route in routes_in(&record.document) {
                 if all.iter().all(|other| other.route.name != route.name || other.job.owner == key.owner) {
                     let port = job.as_ref().and_then(|job| record.port_of_route(job, &route));
-                    let (is_stopped, changed_ms) = (record.stopped, record.changed_ms);
+                    let is_stopped = record.stopped;
+                    let changed_ms = record.changed_ms;
                     all.push(JobRoute { route, job: key.clone(), is_stopped, port, changed_ms });
                 }
             }
@@ -191,7 +192,8 @@ impl Ledger {
         if new.peek().is_none() {
             return Ok(());
         }
-        let (index, mut taken) = (self.index(), Vec::new());
+        let index = self.index();
+        let mut taken = Vec::new();
         for key in index.with_domain.keys().filter(|key| jobs.iter().all(|&(own, _)| own != *key)) {
             let Some(record) = self.jobs.get(key) else { continue };
             taken.extend(routes_in(&record.document).map(|route| (key.clone(), route, record.stopped)));
@@ -236,7 +238,8 @@ impl Ledger {
             }
             DomainStep::Order { owner, server, .. } => {
                 let attempts = if order.server == *server { order.attempts.saturating_add(1) } else { 1 };
-                let (owner, server) = (owner.clone(), server.clone());
+                let owner = owner.clone();
+                let server = server.clone();
                 *order = Order { owner, server, began_ms: at.ms, attempts, failure: None };
             }
             DomainStep::Issued(certificate) if certificate.chain.len() > MAX_CHAIN_BYTES => {
@@ -245,7 +248,8 @@ impl Ledger {
                 )));
             }
             DomainStep::Issued(certificate) => {
-                (order.attempts, order.failure) = (0, None);
+                order.attempts = 0;
+                order.failure = None;
                 record.certificate = Some(certificate.clone());
             }
             DomainStep::Failed(OrderFailure { text, leads_elsewhere }) => {

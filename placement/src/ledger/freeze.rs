@@ -114,7 +114,9 @@ impl JobRecord {
         }
         let asked = self.asked.get_or_insert_default();
         let from = asked.from.into_iter().chain(more.from).min();
-        (asked.at, asked.from, asked.update) = (at.index, from, asked.update || more.update);
+        asked.at = at.index;
+        asked.from = from;
+        asked.update = asked.update || more.update;
         asked.indexes.extend(more.indexes);
         asked.indexes.retain(|index| from.is_none_or(|from| *index < from));
     }

@@ -132,7 +132,8 @@ pub(super) fn covered(rights: &BTreeSet<String>, needed: &str) -> bool {
 }
 
 fn below(path: &str, dir: &str) -> bool {
-    let (path, dir) = (path.trim_end_matches('/'), dir.trim_end_matches('/'));
+    let path = path.trim_end_matches('/');
+    let dir = dir.trim_end_matches('/');
     path.strip_prefix(dir).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
@@ -184,7 +185,8 @@ impl Ledger {
             needed.insert(format!("{BAND}{}", job.band));
         }
         // A band is a matter of the owner: who works for a team may do what it may. A task has of its owner only what it lists.
-        let (is_own, owner) = (principal.owner() == owner, Principal(owner.into()));
+        let is_own = principal.owner() == owner;
+        let owner = Principal(owner.into());
         let owner_may = |right: &String| !is_own && right.starts_with(BAND) && self.has_right(&owner, right);
         needed.into_iter().filter(|right| !self.has_right(principal, right) && !owner_may(right)).collect()
     }
@@ -195,7 +197,7 @@ impl Ledger {
     /// `denied`, with the missing rights and the command that grants them.
     pub(super) fn authorize_job(&self, principal: &Principal, owner: &str, job: &Job) -> Result<(), Refusal> {
         if let Some(listed) = &job.task.container.identity {
-            self.authorize_identity(principal, (owner, &job.name), listed)?;
+            self.authorize_identity(principal, owner, &job.name, listed)?;
         }
         let missing = self.missing_for_job(principal, owner, job);
         if missing.is_empty() {
@@ -204,7 +206,8 @@ impl Ledger {
         if principal.is_task() {
             return Err(self.task_lacks(principal, &format!("the job {}", job.name), &missing));
         }
-        let (who, rights) = (&principal.0, missing.join(" "));
+        let who = &principal.0;
+        let rights = missing.join(" ");
         let message = format_args!("`{who}` lacks rights that the job {} needs: {rights}", job.name);
         let mut hint = format!("an admin can grant it: covey grant {who} {rights}");
         if missing == [HOST_NETWORK] && job.publish.is_empty() {

@@ -188,11 +188,13 @@ impl Ledger {
         // A ledger that ends within the entries that may not have been committed has not seen all that they created.
         let base =
             fork.committed.as_ref().filter(|_| self.applied < fork.last_index).unwrap_or(&fork.digests);
-        let (now_ms, as_of) = (self.clock_ms, (self.cell_generation().number, self.applied));
+        let now_ms = self.clock_ms;
+        let as_of = (self.cell_generation().number, self.applied);
         let mut theirs: BTreeMap<String, Item> = recovered.items().map(|item| (item.name(), item)).collect();
         let mut changes = Vec::new();
         for item in self.items() {
-            let (other, content) = (theirs.remove(&item.name()), item.digest());
+            let other = theirs.remove(&item.name());
+            let content = item.digest();
             let change = match (&item, &other) {
                 _ if base.contains(&content) || fork.digests.contains(&content) => continue,
                 (_, Some(other)) if item.has_ended(now_ms) && other.has_ended(now_ms) => continue,

@@ -73,7 +73,8 @@ impl Ledger {
 
     /// The refusal for missing rights, with the advice that fits a task. `what` needs them.
     pub fn task_lacks(&self, principal: &Principal, what: &str, rights: &[String]) -> Refusal {
-        let (who, names) = (principal.name(), rights.join(" "));
+        let who = principal.name();
+        let names = rights.join(" ");
         let hint =
             format!("its job must list them in `identity`, and `{}` must have them", principal.owner());
         Refusal::denied(format_args!("the task {who} lacks rights that {what} needs: {names}"), &hint)
@@ -83,7 +84,8 @@ impl Ledger {
     pub(super) fn authorize_identity(
         &self,
         principal: &Principal,
-        (owner, name): (&str, &str),
+        owner: &str,
+        name: &str,
         listed: &BTreeSet<String>,
     ) -> Result<(), Refusal> {
         if let Some(bad) = listed.iter().find(|right| !is_right(right)) {
@@ -116,7 +118,7 @@ impl Ledger {
         let mut touched: Vec<(&JobKey, Option<&Value>)> = Vec::new();
         for (key, document) in command.documents() {
             if let Some(listed) = identity_in(document) {
-                self.authorize_identity(principal, (&key.owner, &key.name), &listed)?;
+                self.authorize_identity(principal, &key.owner, &key.name, &listed)?;
             }
             if principal.is_task() {
                 check_job_of_task(key, document)?;
@@ -190,7 +192,8 @@ impl Ledger {
         if self.has_all_of(principal, owner) {
             return Ok(());
         }
-        let (mut names, mut even_if_ended) = (BTreeSet::new(), BTreeSet::new());
+        let mut names = BTreeSet::new();
+        let mut even_if_ended = BTreeSet::new();
         for (key, new) in jobs {
             if principal.is_task() {
                 check_not_own(key)?;
@@ -264,7 +267,8 @@ impl Ledger {
         if principal.is_task() {
             return self.task_lacks(principal, what, rights);
         }
-        let (who, rights) = (&principal.0, rights.join(" "));
+        let who = &principal.0;
+        let rights = rights.join(" ");
         let hint = format!("an admin can grant it: covey grant {who} {rights}");
         Refusal::denied(format_args!("`{who}` lacks rights that {what} needs: {rights}"), &hint)
     }

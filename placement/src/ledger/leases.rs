@@ -116,7 +116,8 @@ impl Ledger {
         if changes.placer != self.activation {
             return UNCHANGED;
         }
-        let (leases, mut changed) = (Arc::make_mut(&mut self.leases.0), false);
+        let leases = Arc::make_mut(&mut self.leases.0);
+        let mut changed = false;
         for lease in &changes.ended {
             let index = lease.holder.index();
             changed |= leases.get(&index) == Some(lease) && leases.remove(&index).is_some();

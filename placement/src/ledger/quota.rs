@@ -253,10 +253,13 @@ impl Ledger {
     ) -> Result<(), Refusal> {
         let none = Resources::default();
         for (band, quota) in self.quotas.get(owner).into_iter().flatten() {
-            let (before, after) = (before.get(band).unwrap_or(&none), after.get(band).unwrap_or(&none));
-            let (expired, so_far) = (quota.has_expired(self.clock_ms), quota.so_far());
+            let before = before.get(band).unwrap_or(&none);
+            let after = after.get(band).unwrap_or(&none);
+            let expired = quota.has_expired(self.clock_ms);
+            let so_far = quota.so_far();
             for (name, limit) in &quota.limits.0 {
-                let (was, wants) = (before.get(name), after.get(name));
+                let was = before.get(name);
+                let wants = after.get(name);
                 let most = match back_to_ms {
                     Some(ms) if ms < so_far.since_ms => u64::MAX,
                     Some(_) => so_far.highest.get(name),
@@ -291,7 +294,8 @@ impl Ledger {
     pub(super) fn set_quota(
         &mut self,
         at: &Context<'_>,
-        (owner, band): (&str, Band),
+        owner: &str,
+        band: Band,
         new: &NewQuota,
     ) -> Result<Answer, Refusal> {
         check_owner(owner)?;

@@ -135,7 +135,8 @@ impl Ledger {
     pub fn recovered(
         &self,
         committed: &Ledger,
-        (number, by): (u64, NodeId),
+        number: u64,
+        by: NodeId,
         off: &BTreeSet<NodeId>,
         at_ms: u64,
     ) -> Ledger {
@@ -161,8 +162,8 @@ impl Ledger {
         if let Some(cell) = &mut new.cell {
             cell.generation = number;
         }
-        (new.applied, new.placer) =
-            (self.applied + SKIPPED_INDEXES * number.saturating_sub(from).max(1), None);
+        new.applied = self.applied + SKIPPED_INDEXES * number.saturating_sub(from).max(1);
+        new.placer = None;
         new
     }
 

@@ -183,17 +183,19 @@ impl Ledger {
     fn restore_job(&mut self, at: &Context<'_>, job: &RestoredJob) -> Result<(), Refusal> {
         let Submission { job: key, document, images, expect, origin } = &job.submission;
         check_owner(&key.owner)?;
-        self.submit(at, key, document, images, (expect, true))?;
+        self.submit(at, key, document, images, expect, true)?;
         let Some(record) = self.job_mut(key) else { return Ok(()) };
         record.set_origin(origin.as_ref());
         if *expect != Expect::Absent {
             return Ok(());
         }
-        let (uid, count) = (record.uid, record.count());
+        let uid = record.uid;
+        let count = record.count();
         record.queued &= !job.released;
         record.stopped_indexes.extend(job.stopped_indexes.iter().filter(|index| **index < count));
         if let Some(schedule) = &mut record.schedule {
-            (schedule.paused, schedule.runs) = (job.paused, schedule.runs.max(job.runs));
+            schedule.paused = job.paused;
+            schedule.runs = schedule.runs.max(job.runs);
         }
         for &index in &job.succeeded {
             let exit = Exit { code: Some(0), signal: None, cause: Cause::Exited };

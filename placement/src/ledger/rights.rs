@@ -118,7 +118,8 @@ impl Ledger {
     }
 
     fn check_may_change(&self, principal: &Principal, job: &JobKey) -> Result<(), Refusal> {
-        let (who, owner) = (principal.name(), &job.owner);
+        let who = principal.name();
+        let owner = &job.owner;
         if self.may_change(principal, owner) {
             return Ok(());
         }

@@ -86,7 +86,8 @@ impl Ledger {
         let mut member = old.cloned().unwrap_or(Member { admitted: at.index, ..Member::default() });
         member.name = name.into();
         member.addr = addr.map(Into::into).or(member.addr);
-        let (admitted, changed) = (member.admitted, old != Some(&member));
+        let admitted = member.admitted;
+        let changed = old != Some(&member);
         self.roster.insert(node, member);
         Ok((admitted, changed))
     }
@@ -128,7 +129,8 @@ impl Ledger {
     pub(super) fn drain(&mut self, node: NodeId, on: bool, leaves: bool) -> Result<Answer, Refusal> {
         let member = self.roster.get_mut(&node).ok_or_else(|| no_node(node))?;
         let before = (member.draining, member.leaving);
-        (member.draining, member.leaving) = (on, on && leaves);
+        member.draining = on;
+        member.leaving = on && leaves;
         member.drain_deadline_ms.take_if(|_| !on);
         Ok(Answer::done(before != (member.draining, member.leaving)))
     }
@@ -144,7 +146,8 @@ impl Ledger {
             return Err(Refusal::invalid("the deadline is more than a year away").with_hint("leave it out"));
         }
         let member = self.roster.get_mut(&node).ok_or_else(|| no_node(node))?;
-        (member.draining, member.drain_deadline_ms) = (true, Some(at.ms.saturating_add(within_ms)));
+        member.draining = true;
+        member.drain_deadline_ms = Some(at.ms.saturating_add(within_ms));
         Ok(CHANGED)
     }
 

@@ -133,13 +133,16 @@ impl Ledger {
             (_, Some(rotation)) => rotation.clone(),
             (_, None) => return Ok(UNCHANGED),
         };
-        let (offered, present) = (rotation.new_fingerprint().cloned(), rotation.stage);
+        let offered = rotation.new_fingerprint().cloned();
+        let present = rotation.stage;
         let is_at = |new: &CellId, stage| offered.as_ref() == Some(new) && present == stage;
         let members = || self.roster.keys().copied().collect::<BTreeSet<_>>();
         match step {
             RotationStep::Finish if rotation.is_running() => rotation.grace_ms = *GRACE_RANGE_MS.start(),
             RotationStep::Offer { id, new } if *id == rotation.id && present == RotationStage::Prepare => {
-                (rotation.new, rotation.waiting, rotation.behind) = (Some(new.clone()), members(), members());
+                rotation.new = Some(new.clone());
+                rotation.waiting = members();
+                rotation.behind = members();
             }
             RotationStep::Reached { new, stage, nodes } if is_at(new, *stage) => {
                 for set in [&mut rotation.waiting, &mut rotation.behind, &mut rotation.missed] {
@@ -150,8 +153,9 @@ impl Ledger {
                 // They have joined with a certificate of the old authority.
                 let joined = self.roster.iter().filter(|(_, member)| member.admitted > rotation.id);
                 rotation.behind.extend(joined.map(|(node, _)| *node).collect::<Vec<_>>());
-                (rotation.stage, rotation.stage_ms, rotation.waiting) =
-                    (RotationStage::Switch, at.ms, members());
+                rotation.stage = RotationStage::Switch;
+                rotation.stage_ms = at.ms;
+                rotation.waiting = members();
                 // Their secrets may have been sent to whoever has the old key.
                 self.tokens.retain(|_, token| token.is_for_metrics);
             }
@@ -163,7 +167,8 @@ impl Ledger {
             {
                 rotation.missed.append(&mut rotation.behind);
                 rotation.missed.retain(|node| self.roster.contains_key(node));
-                (rotation.stage, rotation.stage_ms) = (RotationStage::Done, at.ms);
+                rotation.stage = RotationStage::Done;
+                rotation.stage_ms = at.ms;
                 rotation.waiting.clear();
             }
             _ => {}

@@ -129,7 +129,8 @@ impl JobRecord {
     /// The tasks of a batch job may start, or start again after it has ended.
     pub(super) fn begin(&mut self, at: &Context<'_>) {
         if self.is_batch() {
-            (self.began_ms, self.failure) = (Some(at.ms), None);
+            self.began_ms = Some(at.ms);
+            self.failure = None;
         }
     }
 
@@ -142,11 +143,13 @@ impl JobRecord {
 
     fn fail(&mut self, at: &Context<'_>, reason: &str) {
         for index in 0..self.count() {
-            let (uid, restart_at) = (self.uid, self.restart_at(index));
+            let uid = self.uid;
+            let restart_at = self.restart_at(index);
             let exit = Exit { code: None, signal: None, cause: Cause::Stopped };
             self.finished.entry(index).or_insert(Completion { uid, index, exit, success: false, restart_at });
         }
-        (self.failure, self.changed_ms) = (Some(reason.into()), at.ms);
+        self.failure = Some(reason.into());
+        self.changed_ms = at.ms;
     }
 }
 

@@ -201,7 +201,8 @@ impl Ledger {
             return Err(Refusal::over_quota(message, "`covey secret rm NAME` deletes one"));
         }
         let version = self.secrets.get(key).map_or(0, |old| old.version) + 1;
-        let (by, sealed) = (at.by.cloned(), sealed.clone());
+        let by = at.by.cloned();
+        let sealed = sealed.clone();
         let earlier = if by_run { self.earlier_values_after_run(key) } else { Vec::new() };
         let record =
             SecretRecord { version, index: at.index, at_ms: at.ms, by, bytes, sealed, by_run, earlier };

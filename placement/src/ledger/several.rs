@@ -50,7 +50,8 @@ impl Ledger {
         if names.len() < jobs.len() {
             return Err(Refusal::invalid("two of the documents are for the same job"));
         }
-        let (before, address) = (self.jobs.clone(), self.last_service_address);
+        let before = self.jobs.clone();
+        let address = self.last_service_address;
         let mut changed = false;
         for (part, Submission { job, document, images, expect, origin }) in (0..).zip(jobs) {
             let at = &Context { part, ..*at };
@@ -61,10 +62,11 @@ impl Ledger {
             if done {
                 continue;
             }
-            match self.submit(at, job, document, images, (expect, again)) {
+            match self.submit(at, job, document, images, expect, again) {
                 Ok(Answer::Done { changed: news, .. }) => changed |= news,
                 Ok(Answer::Refused(refusal)) | Err(refusal) => {
-                    (self.jobs, self.last_service_address) = (before, address);
+                    self.jobs = before;
+                    self.last_service_address = address;
                     let message = format!("{}: {}", job.name, refusal.message);
                     return Err(Refusal { message, ..refusal });
                 }
@@ -103,7 +105,8 @@ impl Ledger {
         // The jobs get numbers first: the search may follow 100,000 edges for each of 1,000 jobs.
         let mut keys: Vec<JobKey> = jobs.into_iter().cloned().collect();
         let mut numbers: BTreeMap<JobKey, usize> = keys.iter().cloned().zip(0..).collect();
-        let (count, mut edges) = (keys.len(), Vec::<Vec<usize>>::new());
+        let count = keys.len();
+        let mut edges = Vec::<Vec<usize>>::new();
         while let Some(key) = keys.get(edges.len()) {
             let mut others = self.jobs.get(key).map(|record| after(key, record)).unwrap_or_default();
             others.extend(self.alloc_set_of(key));
@@ -116,10 +119,12 @@ impl Ledger {
             edges.push(others.into_iter().map(number).collect());
         }
         for (start, job) in keys.iter().enumerate().take(count) {
-            let (mut seen, mut next) = (alloc::vec![false; keys.len()], Vec::from([start]));
+            let mut seen = alloc::vec![false; keys.len()];
+            let mut next = Vec::from([start]);
             while let Some(from) = next.pop() {
                 for &to in &edges[from] {
-                    let (key, other) = (&keys[from], &keys[to]);
+                    let key = &keys[from];
+                    let other = &keys[to];
                     if to == start {
                         let message =
                             format_args!("job {job} would wait for itself: {key} is to start after it");

@@ -66,7 +66,8 @@ impl JobRecord {
     }
 
     fn shrink(&mut self) {
-        let (count, old) = (self.last_count(), &self.document);
+        let count = self.last_count();
+        let old = &self.document;
         let summary = Summary {
             hash: hash(old, &self.images),
             count,
@@ -81,7 +82,10 @@ impl JobRecord {
             }
         }
         self.finished = self.first_failure().map(|done| (done.index, done.clone())).into_iter().collect();
-        (self.document, self.summary, self.update, self.queued) = (document, Some(summary), None, false);
+        self.document = document;
+        self.summary = Some(summary);
+        self.update = None;
+        self.queued = false;
         (self.versions, self.images, self.restarts, self.stopped_indexes, self.nodes) = Default::default();
     }
 }

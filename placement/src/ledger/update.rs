@@ -160,7 +160,8 @@ impl Ledger {
         &mut self,
         at: &Context<'_>,
         uid: Uid,
-        (id, seq): (u64, u32),
+        id: u64,
+        seq: u32,
         step: &UpdateStep,
     ) -> Answer {
         let Some(key) = self.update_index().by_uid.get(&uid).cloned() else { return UNCHANGED };
@@ -206,7 +207,8 @@ impl Ledger {
                 update.progressed(at.ms);
             }
             UpdateStep::Finish => {
-                let (to, released) = (update.to, update.released.clone());
+                let to = update.to;
+                let released = update.released.clone();
                 update.end(UpdateState::Done, at.ms, None);
                 // Its tasks may have been stopped meanwhile. Then nothing has tried it.
                 if record.desired_indexes().any(|index| released.contains(&index)) {
@@ -305,7 +307,8 @@ impl JobRecord {
         let Some(update) = self.update.as_mut().filter(|update| update.state != UpdateState::Back) else {
             return;
         };
-        let (from, to) = (update.from, update.to);
+        let from = update.from;
+        let to = update.to;
         update.end(UpdateState::Back, now_ms, Some(reason.to_string()));
         self.set_version(from, to, reason);
     }
@@ -316,9 +319,11 @@ impl JobRecord {
             record.went_back = Some(truncate(reason.to_string(), MAX_REASON_BYTES));
         }
         let Some(record) = self.version_record(version) else { return };
-        let (document, images) =
-            (with_job_settings(&record.document.value(), &self.document), record.images.clone());
-        (self.version, self.document, self.images) = (version, document, images);
+        let document = with_job_settings(&record.document.value(), &self.document);
+        let images = record.images.clone();
+        self.version = version;
+        self.document = document;
+        self.images = images;
     }
 
     /// Changes an existing job. Its tasks get another version through an update, if there is one to go back to.
@@ -363,7 +368,8 @@ impl JobRecord {
             old.went_back.is_some() && old.version != self.version && same(&old.document.value(), &old.images)
         });
         if let (false, Some(failed)) = (again, failed) {
-            let (number, why) = (failed.version.number, failed.went_back.as_deref().unwrap_or_default());
+            let number = failed.version.number;
+            let why = failed.went_back.as_deref().unwrap_or_default();
             let message = format!("this is version {number} of job {key}, which was taken back: {why}");
             return Err(Refusal::conflict(message, "`covey run FILE --again` tries it again"));
         }

@@ -188,7 +188,8 @@ impl Ledger {
 
     pub(super) fn step_worker(&mut self, node: NodeId, step: &WorkerStep) -> Result<Answer, Refusal> {
         let old = self.roster.get(&node).ok_or_else(|| no_node(node))?.clone();
-        let (mut member, mut entrusted) = (old.clone(), self.entrusted_to(node));
+        let mut member = old.clone();
+        let mut entrusted = self.entrusted_to(node);
         match (step, &mut member.worker) {
             (WorkerStep::GiveUpVote, None) => {
                 self.check_other_full_node(node)?;
@@ -201,7 +202,8 @@ impl Ledger {
             (WorkerStep::Demote { worker, entrusted: kept }, None) => {
                 self.check_other_full_node(node)?;
                 member.set_worker(Some(worker.clone()));
-                (member.leaving, entrusted) = (false, Arc::new(kept.clone()));
+                member.leaving = false;
+                entrusted = Arc::new(kept.clone());
             }
             (WorkerStep::Promote, Some(_)) => member.set_worker(None),
             // A demotion was interrupted.

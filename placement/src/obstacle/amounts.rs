@@ -18,7 +18,8 @@ pub fn shortage_text(resource: &str, wanted: u64, free: u64) -> String {
         // There is enough, but it is reserved for production.
         return format!("{name}: the rest is reserved for production");
     }
-    let (wanted, free) = (unit(wanted, Round::Up), unit(free, Round::Down));
+    let wanted = unit(wanted, Round::Up);
+    let free = unit(free, Round::Down);
     format!("{name}: needs {}, {} free", join(&wanted), join(&free))
 }
 
@@ -65,7 +66,8 @@ fn join((number, unit): &(String, &str)) -> String {
 /// visible.
 pub(super) fn wanted_and_left(resource: &str, wanted: u64, free: u64, capacity: u64) -> (String, String) {
     let (_, unit) = units(resource);
-    let (free, capacity) = (unit(free, Round::Down), unit(capacity, Round::Down));
+    let free = unit(free, Round::Down);
+    let capacity = unit(capacity, Round::Down);
     let free = if free.1 == capacity.1 || free.0 == "0" { free.0 } else { join(&free) };
     (join(&unit(wanted, Round::Up)), format!("{free} of {}", join(&capacity)))
 }

@@ -182,7 +182,8 @@ fn fits(alloc: &Report, free: &Resources, limit: &Resources) -> Result<(), Obsta
 
 fn offer(now: &JobProgress<'_>, job: &Job, index: u32, rooms: &mut Rooms) -> Result<PlannedOffer, Obstacle> {
     let Copy { id, node, report: alloc } = ready_alloc(now, job, index)?;
-    let (key, version) = (now.wanted.task(index), now.wanted.version(index));
+    let key = now.wanted.task(index);
+    let version = now.wanted.version(index);
     let free = rooms.entry(alloc.generation).or_insert_with(|| free_in(node, alloc, None));
     fits(alloc, free, &job.template(index).limit)?;
     let mut spec = now.wanted.spec(index).map_err(|why| Obstacle::everywhere(Infeasible::Job(why)))?;
@@ -203,7 +204,8 @@ fn offer(now: &JobProgress<'_>, job: &Job, index: u32, rooms: &mut Rooms) -> Res
     }
     free.sub(&spec.limit);
     if let Some(link) = &mut spec.alloc {
-        (link.uid, link.generation) = (alloc.key.uid, alloc.generation);
+        link.uid = alloc.key.uid;
+        link.generation = alloc.generation;
     }
     Ok(PlannedOffer { remark, ..PlannedOffer::new(id, key, version, Arc::new(spec)) })
 }

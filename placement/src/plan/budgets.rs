@@ -60,7 +60,8 @@ impl<'j, 'a> Budgets<'j, 'a> {
     pub(super) fn blocker_in(&mut self, alloc: &Copy<'_>) -> Option<Obstacle> {
         alloc.node.tasks_in(alloc.report).find_map(|task| {
             let (wanted, down) = self.of(task.key)?;
-            let (name, index) = (&wanted.key.name, task.key.index);
+            let name = &wanted.key.name;
+            let index = task.key.index;
             let other = down.blocker(index, Purpose::Move, wanted.job.as_ref().ok()?.disruption_limit())?;
             let text = format!(
                 "{name}/{index} runs in it, and cannot move while {name}/{other} is down (`max_unavailable`)"

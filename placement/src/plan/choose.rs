@@ -81,7 +81,8 @@ fn place_first<'a>(
     nodes: &mut Nodes,
     plan: &mut Plan,
 ) -> Result<(), Arc<Vec<Obstacle>>> {
-    let (wanted, index) = (now.wanted, waiting.indexes.start);
+    let wanted = now.wanted;
+    let index = waiting.indexes.start;
     let key = wanted.task(index);
     let mut request = match kept.take() {
         Some(request) => request,

@@ -47,7 +47,7 @@ impl<'a> Occupancy<'a> {
     }
 
     /// The rows whose domain has at least `most` other indexes than this one.
-    pub(super) fn full(&self, table: &Table, (label, most): (&str, u32), index: u32) -> RowSet {
+    pub(super) fn full(&self, table: &Table, label: &str, most: u32, index: u32) -> RowSet {
         let Some(Counts { domains, present, tasks }) = self.0.get(label) else { return RowSet::empty(table) };
         let mut others = tasks.clone();
         present.range((index, 0)..=(index, u32::MAX)).for_each(|(_, own)| others[*own as usize] -= 1);

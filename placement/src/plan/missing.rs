@@ -28,8 +28,11 @@ pub(super) fn add(now: &mut JobProgress<'_>, indexes: &Range<u32>, plan: &mut Pl
 
 /// The indexes of which anything is known that is not true of all.
 fn exceptions(now: &JobProgress<'_>, indexes: &Range<u32>) -> BTreeSet<u32> {
-    let (wanted, view, directory) = (now.wanted, now.cell.view, now.cell.directory);
-    let (first, last) = (indexes.start, indexes.end - 1);
+    let wanted = now.wanted;
+    let view = now.cell.view;
+    let directory = now.cell.directory;
+    let first = indexes.start;
+    let last = indexes.end - 1;
     let keys = || wanted.task(first)..=wanted.task(last);
     let mut all: BTreeSet<u32> = wanted.exceptions(indexes).collect();
     all.extend(view.completing.range(keys()).map(|key| key.index));
@@ -54,7 +57,9 @@ fn exceptions(now: &JobProgress<'_>, indexes: &Range<u32>) -> BTreeSet<u32> {
 
 /// Why an index must not start now, wherever there is room.
 fn must_wait(now: &mut JobProgress<'_>, index: u32) -> Option<Pending> {
-    let (wanted, cell, key) = (now.wanted, now.cell, now.wanted.task(index));
+    let wanted = now.wanted;
+    let cell = now.cell;
+    let key = now.wanted.task(index);
     let everywhere = |reason| Some(Pending::because(Obstacle::everywhere(reason)));
     let unheard = |reason| {
         let silent = &cell.directory.not_reported;

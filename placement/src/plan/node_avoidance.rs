@@ -36,7 +36,9 @@ pub(super) fn failure_of<'a>(copy: &Copy<'a>) -> Option<&'a FailureRecord> {
 /// The reason that is sent with the stop.
 pub(super) fn stop_reason(copy: &Copy<'_>) -> String {
     let Some(failure) = failure_of(copy) else { return String::new() };
-    let (node, count, until) = (&copy.node.name, failure.count, failure.until_text());
+    let node = &copy.node.name;
+    let count = failure.count;
+    let until = failure.until_text();
     if failure.reclaimed {
         return format!("evicted on {node}: it restarts on another node");
     }

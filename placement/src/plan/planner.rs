@@ -77,8 +77,8 @@ impl Planner {
             self.open.entry(Arc::new(job.clone())).or_default();
         }
         self.open.retain(|name, open| {
-            let (wanted, locations) =
-                (intent.jobs.get(&**name).map(|w| &**w), cell.directory.locations(name));
+            let wanted = intent.jobs.get(&**name).map(|w| &**w);
+            let locations = cell.directory.locations(name);
             if open.has_changed {
                 self.system.job_changed(name, wanted, view);
             }
@@ -157,6 +157,7 @@ impl OpenJob {
         if self.has_changed || self.has_moved {
             self.missing = wanted.map(|wanted| wanted.indexes_without(present())).unwrap_or_default();
         }
-        (self.has_changed, self.has_moved) = (false, false);
+        self.has_changed = false;
+        self.has_moved = false;
     }
 }

@@ -24,7 +24,7 @@ pub(super) fn end_victims(budgets: &mut Budgets<'_, '_>, plan: &mut Plan) {
             if victim
                 .is_some_and(|copy| !copy.state.is_final() && !node.is_leaving(copy) && !node.is_named(copy))
                 && !plan.stops.iter().any(|stop| (stop.node, stop.key) == (id, key))
-                && spend(budgets, (node, key), Some(waited_ms), &mut wake_in_ms)
+                && spend(budgets, node, key, Some(waited_ms), &mut wake_in_ms)
             {
                 let reason = format!("preempted by {}/{}", report.job, report.key.index);
                 let if_down = victim.is_some_and(|copy| !copy.ready);
@@ -35,7 +35,7 @@ pub(super) fn end_victims(budgets: &mut Budgets<'_, '_>, plan: &mut Plan) {
     for offer in plan.offers.iter_mut().filter(|offer| !offer.victims.is_empty()) {
         let Some(node) = cell.view.nodes.get(&offer.node) else { continue };
         for victim in &mut offer.victims {
-            victim.deferred = !spend(budgets, (node, victim.key), None, &mut wake_in_ms);
+            victim.deferred = !spend(budgets, node, victim.key, None, &mut wake_in_ms);
         }
     }
     if let Some(in_ms) = wake_in_ms {
@@ -47,7 +47,8 @@ pub(super) fn end_victims(budgets: &mut Budgets<'_, '_>, plan: &mut Plan) {
 /// been waiting; None: it is being offered.
 fn spend(
     budgets: &mut Budgets<'_, '_>,
-    (node, key): (&NodeView, TaskKey),
+    node: &NodeView,
+    key: TaskKey,
     waited_ms: Option<u64>,
     wake_in_ms: &mut Option<u64>,
 ) -> bool {

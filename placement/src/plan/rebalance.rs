@@ -47,7 +47,8 @@ fn may_move(cell: Cell<'_>, copy: &Copy<'_>) -> bool {
 /// Moves as many tasks of the job at this position as may be down. Returns whether the job has to be looked at again.
 fn improve(budgets: &mut Budgets<'_, '_>, at: usize, nodes: &mut Nodes, plan: &mut Plan) -> bool {
     let now = &mut budgets.open[at];
-    let (cell, wanted) = (now.cell, now.wanted);
+    let cell = now.cell;
+    let wanted = now.wanted;
     let Some(job) = movable(wanted).filter(|job| job.count > 1 && job.alloc.is_none()) else { return false };
     if !now.down.is_empty() || !now.missing.is_empty() || wanted.record.open_update().is_some() {
         return true;
@@ -63,7 +64,7 @@ fn improve(budgets: &mut Budgets<'_, '_>, at: usize, nodes: &mut Nodes, plan: &m
         let is_blocked = budgets.blocker_in(&copy).is_some();
         let now = &mut budgets.open[at];
         now.spread.iter_mut().for_each(|(_, spread)| spread.add(from, -1));
-        let Some((mut request, place)) = better_place(now, (from, &copy), nodes) else {
+        let Some((mut request, place)) = better_place(now, from, &copy, nodes) else {
             now.spread.iter_mut().for_each(|(_, spread)| spread.add(from, 1));
             continue;
         };
@@ -73,7 +74,9 @@ fn improve(budgets: &mut Budgets<'_, '_>, at: usize, nodes: &mut Nodes, plan: &m
         moves += 1;
         request.take(&place, now, nodes);
         budgets.charge(copy.node, copy.report);
-        let (key, generation, to) = (copy.report.key, copy.report.generation, &nodes.table.rows[place.row]);
+        let key = copy.report.key;
+        let generation = copy.report.generation;
+        let to = &nodes.table.rows[place.row];
         let reason = format!("rebalanced to {} to restore the spread of {}", to.name, wanted.key.name);
         plan.destinations.push((key, to.id));
         plan.stops.push(PlannedStop { node: copy.id, key, generation, reason, if_down: false });
@@ -84,18 +87,21 @@ fn improve(budgets: &mut Budgets<'_, '_>, at: usize, nodes: &mut Nodes, plan: &m
 /// A less crowded row. The job's spread does not count the copy.
 fn better_place<'a>(
     now: &mut JobProgress<'a>,
-    (from, copy): (usize, &Copy<'_>),
+    from: usize,
+    copy: &Copy<'_>,
     nodes: &mut Nodes,
 ) -> Option<(Request<'a>, Place)> {
-    let (request, place) = other_place(now, (from, copy), nodes)?;
-    let ((_, spread), table) = (now.spread.as_ref()?, &nodes.table);
+    let (request, place) = other_place(now, from, copy, nodes)?;
+    let (_, spread) = now.spread.as_ref()?;
+    let table = &nodes.table;
     (spread.crowd(table, place.row) < spread.crowd(table, from)).then_some((request, place))
 }
 
 /// The best other row, if it has room, its node is not slow, and the job prefers it no less.
 pub(super) fn other_place<'a>(
     now: &mut JobProgress<'a>,
-    (from, copy): (usize, &Copy<'_>),
+    from: usize,
+    copy: &Copy<'_>,
     nodes: &mut Nodes,
 ) -> Option<(Request<'a>, Place)> {
     let mut request = Request::new(now, copy.report.key.index, Some(from), nodes).ok()?;
@@ -106,7 +112,8 @@ pub(super) fn other_place<'a>(
         request.search.only(&nodes.table).remove(nodes.table.place(row));
     }
     let place = request.best(now, nodes).filter(|place| place.victims.is_empty())?;
-    let ((job, _), table) = (now.spread.as_ref()?, &nodes.table);
+    let (job, _) = now.spread.as_ref()?;
+    let table = &nodes.table;
     let keeps_preferences = job.prefer.iter().all(|(wish, _)| {
         let [here, there] = [from, place.row].map(|row| satisfies(wish, table.rows[row].label(&wish.label)));
         there || !here

@@ -45,7 +45,8 @@ pub(super) fn replace(budgets: &mut Budgets<'_, '_>, nodes: &mut Nodes, plan: &m
         // PROTOCOL 11: a replacement is a new generation, too.
         let may_start = now.cell.knows_copies(now.wanted);
         let may_leave = |copy: &&Copy<'_>| may_start && copy.is_connected();
-        let (mut outdated, restart) = (core::mem::take(&mut now.outdated), core::mem::take(&mut now.restart));
+        let mut outdated = core::mem::take(&mut now.outdated);
+        let restart = core::mem::take(&mut now.restart);
         // Those that a deadline stops count against the limit of the others.
         outdated.sort_by_key(|copy| !copy.node.is_overdue(now.cell.view.wall_ms));
         for copy in outdated.iter().filter(may_leave) {
@@ -53,7 +54,9 @@ pub(super) fn replace(budgets: &mut Budgets<'_, '_>, nodes: &mut Nodes, plan: &m
         }
         // These copies are not healthy anyway, so the limit does not apply.
         for copy in core::mem::take(&mut now.failing).iter().filter(may_leave) {
-            let (key, generation, if_down) = (copy.report.key, copy.report.generation, true);
+            let key = copy.report.key;
+            let generation = copy.report.generation;
+            let if_down = true;
             match reserve_for_successor(now, copy, Target::Elsewhere, nodes) {
                 Ok(_) => {
                     let reason = node_avoidance::stop_reason(copy);
@@ -80,7 +83,8 @@ fn replace_allocs(budgets: &mut Budgets<'_, '_>, at: usize, nodes: &mut Nodes, p
     {
         return;
     }
-    let (mut outdated, wall_ms) = (core::mem::take(&mut now.outdated), now.cell.view.wall_ms);
+    let mut outdated = core::mem::take(&mut now.outdated);
+    let wall_ms = now.cell.view.wall_ms;
     outdated.sort_by_key(|copy| !copy.node.is_overdue(wall_ms));
     for alloc in outdated.iter().filter(|copy| copy.is_connected()) {
         if let Some(obstacle) = budgets.blocker_in(alloc).filter(|_| !alloc.node.is_overdue(wall_ms)) {
@@ -98,7 +102,9 @@ fn replace_allocs(budgets: &mut Budgets<'_, '_>, at: usize, nodes: &mut Nodes, p
 
 /// Replaces a copy that has an old version, or whose node is being drained.
 fn replace_copy(now: &mut JobProgress<'_>, copy: &Copy<'_>, nodes: &mut Nodes, plan: &mut Plan) {
-    let (key, generation, wanted) = (copy.report.key, copy.report.generation, now.wanted);
+    let key = copy.report.key;
+    let generation = copy.report.generation;
+    let wanted = now.wanted;
     if copy.node.is_overdue(now.cell.view.wall_ms) {
         now.down.add(key.index, DownCause::Ordered);
         let reason = format!("the deadline of the drain of {} has passed", copy.node.name);
@@ -150,7 +156,9 @@ fn replace_copy(now: &mut JobProgress<'_>, copy: &Copy<'_>, nodes: &mut Nodes, p
 }
 
 fn restart_copy(now: &mut JobProgress<'_>, copy: &Copy<'_>, nodes: &mut Nodes, plan: &mut Plan) {
-    let (key, generation, if_down) = (copy.report.key, copy.report.generation, !copy.report.ready);
+    let key = copy.report.key;
+    let generation = copy.report.generation;
+    let if_down = !copy.report.ready;
     let limit = now.wanted.job.as_ref().map_or(1, Job::disruption_limit);
     if now.down.blocker(key.index, Purpose::Move, limit).is_some()
         || start_first::may_restart(now.wanted) && start_beside(now, copy, nodes, plan)

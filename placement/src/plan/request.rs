@@ -43,11 +43,14 @@ impl<'a> Request<'a> {
         nodes: &mut Nodes,
     ) -> Result<Request<'a>, Arc<Vec<Obstacle>>> {
         now.occupancy.read(now.wanted, now.locations, nodes);
-        let (cell, wanted, table) = (now.cell, now.wanted, &nodes.table);
+        let cell = now.cell;
+        let wanted = now.wanted;
+        let table = &nodes.table;
         let unusable = |why| Arc::new(Vec::from([Obstacle::everywhere(Infeasible::Job(why))]));
         let spec = Arc::new(wanted.spec(index).map_err(unusable)?);
         let job = wanted.job_of(index).map_err(|why| unusable(why.clone()))?;
-        let (key, task) = (wanted.task(index), job.template(index));
+        let key = wanted.task(index);
+        let task = job.template(index);
         let search = nodes.search(job, task, spec.pinned());
         let (full, data_loss, scope, obstacles) = Default::default();
         let mut request = Request { job, index, full, spec, search, data_loss, scope, obstacles };
@@ -126,7 +129,7 @@ impl<'a> Request<'a> {
     fn exclude_full(&mut self, now: &JobProgress<'_>, table: &Table) {
         self.full.clear();
         for (label, most) in &self.job.max_per {
-            let full = now.occupancy.full(table, (label, *most), self.index);
+            let full = now.occupancy.full(table, label, *most, self.index);
             let only = self.search.only(table);
             *only = core::mem::take(only).and(|block| !full.0[block]);
             self.full.push(full);

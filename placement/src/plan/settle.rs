@@ -104,7 +104,8 @@ pub(super) fn settle<'a>(
 ) -> Option<JobProgress<'a>> {
     let mut now = wanted.map(|wanted| JobProgress::new(cell, wanted, locations));
     open.indexes.retain(|&index| {
-        let (of_name, commands) = (cell.copies(locations, index), plan.commands());
+        let of_name = cell.copies(locations, index);
+        let commands = plan.commands();
         of_name.iter().for_each(|(key, here)| end_unwanted(cell, wanted, *key, here, plan));
         let now = now.as_mut().filter(|now| now.wanted.verdict(index) == Verdict::Wanted);
         !of_name.is_empty()
@@ -157,13 +158,16 @@ fn end(key: TaskKey, here: &KeyCopies<'_>, why: &str, plan: &mut Plan) {
 fn stop(copy: &Copy<'_>, why: &str, plan: &mut Plan) {
     let newest = start_first::on_trial(copy).map_or(copy.report.generation, |next| next.generation);
     if copy.is_connected() && !copy.node.is_stopping(copy.report.key, newest) {
-        let (node, key, generation) = (copy.id, copy.report.key, newest);
+        let node = copy.id;
+        let key = copy.report.key;
+        let generation = newest;
         plan.stops.push(PlannedStop { node, key, generation, reason: why.to_string(), if_down: false });
     }
 }
 
 fn withdraw(key: TaskKey, offered: &Offered<'_>, why: &str, plan: &mut Plan) {
-    let (node, generation) = (offered.id, offered.offer.generation);
+    let node = offered.id;
+    let generation = offered.offer.generation;
     if offered.node.status == NodeStatus::Live && !offered.node.is_stopping(key, generation) {
         plan.stops.push(PlannedStop { node, key, generation, reason: why.to_string(), if_down: false });
     }
@@ -182,7 +186,8 @@ fn settle_name<'a>(
     of_name: &[(TaskKey, KeyCopies<'a>)],
     plan: &mut Plan,
 ) -> bool {
-    let (key, listed) = (now.wanted.task(index), now.listed());
+    let key = now.wanted.task(index);
+    let listed = now.listed();
     let pending = match of_name.iter().find(|(other, _)| *other == key) {
         Some((_, here)) => settle_index(now, key, here, plan),
         None => {
@@ -318,7 +323,7 @@ fn settle_copy<'a>(
             now.evacuating.push(*copy);
         }
     } else {
-        settle_staying(now, here, copy, (change, is_kept), plan);
+        settle_staying(now, here, copy, change, is_kept, plan);
     }
     None
 }
@@ -328,11 +333,13 @@ fn settle_staying<'a>(
     now: &mut JobProgress<'a>,
     here: &KeyCopies<'a>,
     copy: &Copy<'a>,
-    (change, is_kept): (Change, bool),
+    change: Change,
+    is_kept: bool,
     plan: &mut Plan,
 ) {
     let batch = now.wanted.job.as_ref().is_ok_and(|job| job.kind == Kind::Batch);
-    let (key, newest) = (copy.report.key, copy.report.generation);
+    let key = copy.report.key;
+    let newest = copy.report.generation;
     let wanted_version = now.wanted.version(key.index);
     let restart_at = now.wanted.restart_at(key.index);
     let refused = copy.node.needs_restart(key, wanted_version, restart_at);
@@ -409,7 +416,8 @@ fn complete(key: TaskKey, here: &KeyCopies<'_>, copy: &Copy<'_>, cell: Cell<'_>,
     if alone && cell.all_reported() && !cell.view.completing.contains(&key) {
         let exit =
             copy.report.exit.clone().unwrap_or(Exit { code: None, signal: None, cause: Cause::Exited });
-        let (success, restart_at) = (copy.report.state == State::Succeeded, copy.report.restart_at);
+        let success = copy.report.state == State::Succeeded;
+        let restart_at = copy.report.restart_at;
         plan.complete.push(Completion { uid: key.uid, index: key.index, exit, success, restart_at });
     }
 }

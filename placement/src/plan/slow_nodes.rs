@@ -40,10 +40,13 @@ pub(super) fn leave(jobs: &mut [JobProgress<'_>], nodes: &mut Nodes, plan: &mut 
 
 /// None: there is no place on a node that is not slow, and the copy stays.
 fn move_copy(now: &mut JobProgress<'_>, copy: &Copy<'_>, nodes: &mut Nodes, plan: &mut Plan) -> Option<()> {
-    let (from, finding) = (nodes.table.row_of(copy.id)?, copy.node.slowness()?);
-    let (mut request, place) = rebalance::other_place(now, (from, copy), nodes)?;
+    let from = nodes.table.row_of(copy.id)?;
+    let finding = copy.node.slowness()?;
+    let (mut request, place) = rebalance::other_place(now, from, copy, nodes)?;
     request.take(&place, now, nodes);
-    let (key, generation, to) = (copy.report.key, copy.report.generation, &nodes.table.rows[place.row]);
+    let key = copy.report.key;
+    let generation = copy.report.generation;
+    let to = &nodes.table.rows[place.row];
     now.down.add(key.index, DownCause::Ordered);
     plan.destinations.push((key, to.id));
     let reason = format!("it moves to {}, since {}", to.name, finding.text);

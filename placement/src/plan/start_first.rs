@@ -35,7 +35,8 @@ pub(super) fn may_restart(wanted: &DesiredJob) -> bool {
 
 /// Decides how to replace a copy, and allocates the resources of a successor that runs beside it.
 pub(super) fn start(wanted: &DesiredJob, copy: &Copy<'_>, table: &mut Table, now_ms: u64) -> Start {
-    let (key, report) = (copy.report.key, copy.report);
+    let key = copy.report.key;
+    let report = copy.report;
     let (Ok(settings), Ok(job), Ok(spec)) = (&wanted.job, wanted.job_of(key.index), wanted.spec(key.index))
     else {
         return Start::StopFirst;

@@ -153,7 +153,8 @@ pub fn open_changes(wanted: &DesiredJob, intent: &Intent, view: &View) -> BTreeM
 pub(super) fn with_nodes(intent: &Intent, view: &View, job: &JobKey) -> Option<Intent> {
     let wanted = intent.jobs.get(job)?;
     let changes = Some(open_changes(wanted, intent, view)).filter(|changes| !changes.is_empty())?;
-    let (mut next, mut wanted) = (intent.clone(), DesiredJob::clone(wanted));
+    let mut next = intent.clone();
+    let mut wanted = DesiredJob::clone(wanted);
     Arc::make_mut(&mut wanted.record).change_nodes(&changes, |id| view.nodes.contains_key(id));
     next.insert(Arc::new(wanted));
     Some(next)

@@ -24,9 +24,11 @@ pub(super) fn update_in_place(jobs: &mut [JobProgress<'_>], table: &mut Table, p
     queue.sort_unstable_by_key(|(priority, at, index, _)| (*priority, *at, *index));
 
     for (_, at, index, copy) in queue {
-        let (wanted, view) = (jobs[at].wanted, jobs[at].cell.view);
+        let wanted = jobs[at].wanted;
+        let view = jobs[at].cell.view;
         let Some(row) = table.row_of(copy.id) else { continue };
-        let (key, version) = (copy.report.key, wanted.version(index));
+        let key = copy.report.key;
+        let version = wanted.version(index);
         let spec = match wanted.spec(index) {
             Ok(spec) => spec,
             Err(why) => {

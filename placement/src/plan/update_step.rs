@@ -84,7 +84,7 @@ pub(super) fn update_steps(
     plan: &mut Plan,
 ) {
     for (wanted, nodes) in node_changes.values() {
-        propose(wanted, (0, wanted.record.nodes.seq + 1), UpdateStep::Nodes(nodes.clone()), cell, plan);
+        propose(wanted, 0, wanted.record.nodes.seq + 1, UpdateStep::Nodes(nodes.clone()), cell, plan);
     }
     // Until all nodes have reported, tasks seem to be missing.
     if !cell.all_reported() {
@@ -95,7 +95,7 @@ pub(super) fn update_steps(
         let (Ok(job), false) = (&wanted.job, node_changes.contains_key(&wanted.uid())) else { continue };
         if let Some(at) = freeze::served(cell, wanted, locations) {
             // No step of an update has these numbers.
-            propose(wanted, (at, u32::MAX), UpdateStep::Served { at }, cell, plan);
+            propose(wanted, at, u32::MAX, UpdateStep::Served { at }, cell, plan);
             continue;
         }
         let update = wanted.record.open_update();
@@ -103,12 +103,12 @@ pub(super) fn update_steps(
         if wanted.record.queued || queued.is_some() {
             if waits_for(cell, wanted).is_none() {
                 let (id, seq) = queued.map_or((0, 0), |update| (update.id, update.seq));
-                propose(wanted, (id, seq), UpdateStep::Begin, cell, plan);
+                propose(wanted, id, seq, UpdateStep::Begin, cell, plan);
             }
             continue;
         }
         if update.is_none() && has_earlier_limits(wanted) && is_replaced(view, wanted, locations) {
-            propose(wanted, (0, 0), UpdateStep::Replaced { version: wanted.record.version }, cell, plan);
+            propose(wanted, 0, 0, UpdateStep::Replaced { version: wanted.record.version }, cell, plan);
             continue;
         }
         if !job.kind.is_service() || update.is_none() && wanted.passed {
@@ -131,7 +131,7 @@ pub(super) fn update_steps(
             None => continue,
         };
         match next {
-            Next::Step(step) => propose(wanted, (id, seq), step, cell, plan),
+            Next::Step(step) => propose(wanted, id, seq, step, cell, plan),
             Next::At(ms) => plan.wake_at(ms),
             Next::Nothing => {}
         }
@@ -146,17 +146,12 @@ fn skip_full_nodes(wanted: &DesiredJob, seen: &mut Vec<Seen<'_>>, plan: &Plan) {
     }
 }
 
-fn propose(
-    wanted: &DesiredJob,
-    (update, seq): (u64, u32),
-    step: UpdateStep,
-    cell: Cell<'_>,
-    plan: &mut Plan,
-) {
+fn propose(wanted: &DesiredJob, update: u64, seq: u32, step: UpdateStep, cell: Cell<'_>, plan: &mut Plan) {
     if cell.intent.freeze.is_some() && wanted.record.step_waits_for_thaw(&step) {
         return;
     }
-    let (uid, view) = (wanted.uid(), cell.view);
+    let uid = wanted.uid();
+    let view = cell.view;
     let sent = view.sent_steps.get(&uid);
     if sent.is_none_or(|sent| (sent.update, sent.seq) != (update, seq) || sent.again_ms <= view.now_ms) {
         plan.steps.push(PlannedStep { uid, update, seq, step });
@@ -165,7 +160,8 @@ fn propose(
 
 /// What keeps a job with `after` from beginning: the first job there that has failed, or else the first that is not ready.
 pub(super) fn waits_for(cell: Cell<'_>, waiting: &DesiredJob) -> Option<Infeasible> {
-    let (job, mut first) = (waiting.job.as_ref().ok()?, None);
+    let job = waiting.job.as_ref().ok()?;
+    let mut first = None;
     for name in &job.after {
         match cell.intent.awaited(waiting, name) {
             Err(_) if job.timing.after_failure == AfterFailure::Start => {}
@@ -364,12 +360,14 @@ fn is_up(task: &Seen<'_>) -> bool {
 /// count.
 fn failed_tasks(&StepInput { wanted, job, update, seen, cell, .. }: &StepInput<'_>) -> BTreeMap<u32, String> {
     let failed = |task: &Seen<'_>| -> Option<String> {
-        let (key, name) = (wanted.task(task.index), &wanted.key.name);
+        let key = wanted.task(task.index);
+        let name = &wanted.key.name;
         let text = |times: u32, why: &str| match times {
             0 | 1 => format!("{name}/{} failed: {why}", key.index),
             _ => format!("{name}/{} failed {times} times: {why}", key.index),
         };
-        let (restart_at, retries) = (wanted.restart_at(task.index), job.update.retries);
+        let restart_at = wanted.restart_at(task.index);
+        let retries = job.update.retries;
         let is_new = |version, restarted| version == update.to && restarted >= restart_at;
         // The task may have moved since.
         let nodes = cell.directory.failures.get(key.uid).filter_map(|id| cell.view.nodes.get(&id));

@@ -193,7 +193,8 @@ impl Class {
         rows: u64,
         mode: Mode,
     ) -> Option<(Tier, u64)> {
-        let (demand, rows) = (&self.shape.demand, rows & self.usable(table, block));
+        let demand = &self.shape.demand;
+        let rows = rows & self.usable(table, block);
         let (cost, rows) = match mode {
             Mode::Room => (EvictionCost::default(), table.fitting(block, rows, demand)),
             Mode::Preempt => table.least_eviction(block, rows, self.shape.preemptor())?,

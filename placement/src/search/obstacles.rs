@@ -42,7 +42,9 @@ impl Nodes {
     /// Everything that keeps it from these nodes.
     pub(crate) fn obstacles_on(&mut self, search: &mut Search, rows: &RowSet) -> Obstacles {
         let class = self.class_of(search);
-        let (table, class, demand) = (&self.table, &mut self.classes[class], search.demand());
+        let table = &self.table;
+        let class = &mut self.classes[class];
+        let demand = search.demand();
         let mut all = Obstacles::default();
         if table.rows.is_empty() {
             all.add(Infeasible::NoNode, None);
@@ -83,8 +85,10 @@ impl Table {
 
 /// The obstacles of one constraint on these rows.
 fn unmet(table: &Table, labels: &mut Labels, wanted: &Constraint, rows: &RowSet) -> Vec<Obstacle> {
-    let (satisfying, domains) = (labels.satisfying(table, wanted), labels.domains(table, &wanted.label));
-    let (constraint, label) = (wanted.to_string(), wanted.label.clone());
+    let satisfying = labels.satisfying(table, wanted);
+    let domains = labels.domains(table, &wanted.label);
+    let constraint = wanted.to_string();
+    let label = wanted.label.clone();
     if satisfying.count() == 0 && table.blocks.iter().all(|block| block.expected == 0) {
         let values = domains.values.iter().flatten().take(MAX_SHOWN_VALUES).cloned().collect();
         return Vec::from([Obstacle::everywhere(Infeasible::NoMatchingNode { constraint, label, values })]);
@@ -104,14 +108,17 @@ fn unmet(table: &Table, labels: &mut Labels, wanted: &Constraint, rows: &RowSet)
 impl Class {
     /// The obstacle of one column on these rows.
     fn shortage(&mut self, table: &Table, at: usize, rows: &RowSet) -> Option<Obstacle> {
-        let (demand, known) = (&self.shape.demand, &mut self.obstacles.shortages);
+        let demand = &self.shape.demand;
+        let known = &mut self.obstacles.shortages;
         known.resize(table.columns.len(), Vec::new());
-        let (column, wanted) = (&table.columns[at], demand.amounts[at]);
+        let column = &table.columns[at];
+        let wanted = demand.amounts[at];
         // The obstacle speaks of the row with the most free, if possible of one whose capacity is enough.
         let nearness = |row: usize| {
             column.free[demand.side][row].max(0) - wanted * i64::from(column.capacity[row] < wanted)
         };
-        let (mut short, mut nearest) = (rows.clone(), (i64::MIN, 0));
+        let mut short = rows.clone();
+        let mut nearest = (i64::MIN, 0);
         for (block, rows) in short.0.iter_mut().enumerate() {
             *rows &= Cached::get(&mut known[at], table, block, || too_little(table, block, at, demand));
             if column.most_free[demand.side][block].0.max(0) > nearest.0 {
@@ -137,8 +144,11 @@ impl Class {
 
 /// The rows of a block that have too little in a column, unless another obstacle names that resource already.
 fn too_little(table: &Table, block: usize, at: usize, demand: &Demand) -> u64 {
-    let (column, wanted, side) = (&table.columns[at], demand.amounts[at], demand.side);
-    let (most, block) = (column.most_free[side][block].0, &table.blocks[block]);
+    let column = &table.columns[at];
+    let wanted = demand.amounts[at];
+    let side = demand.side;
+    let most = column.most_free[side][block].0;
+    let block = &table.blocks[block];
     let free = column.free[side][block.rows.clone()].iter();
     let rows = if most < wanted { block.all() } else { mask_of(free.map(|free| *free < wanted)) };
     let is_reserved = |offset: &usize| match &table.rows[block.rows.start + offset].unavailable[side] {

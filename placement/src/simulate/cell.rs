@@ -50,7 +50,8 @@ impl Cell {
     /// The id of a node is its position.
     pub fn new(nodes: &[Node]) -> Cell {
         let live = |(id, node): (NodeId, &Node)| {
-            let (name, info) = (node.name.clone(), Some(node.info(id)));
+            let name = node.name.clone();
+            let info = Some(node.info(id));
             (id, NodeView { name, info, status: NodeStatus::Live, ..NodeView::default() })
         };
         let nodes = (0..).map(NodeId).zip(nodes).map(live).collect();
@@ -116,7 +117,8 @@ impl Cell {
             .values()
             .filter(|copy| !copy.band.is_prod() && copy.alloc.is_none() && copy.limit.get(short) > 0);
         let victim = holders.min_by_key(|copy| (copy.priority, Reverse(copy.limit.get(short))))?;
-        let (key, generation) = (victim.key, victim.generation);
+        let key = victim.key;
+        let generation = victim.generation;
         let stop = PlannedStop { node: id, key, generation, reason: String::new(), if_down: false };
         Some(Plan { stops: Vec::from([stop]), ..Plan::default() })
     }

@@ -23,7 +23,8 @@ pub struct Compaction {
 pub fn compact(
     nodes: &[Node],
     tasks: &[Task],
-    (policy, seed): (Policy, u64),
+    policy: Policy,
+    seed: u64,
     progress: &mut dyn FnMut(),
 ) -> Option<Compaction> {
     let may_wait = tasks.len() * MAX_PENDING_PERMILLE / 1000;
@@ -37,7 +38,8 @@ pub fn compact(
     // The clones are removed before the cell itself.
     let kept = |count: usize| order.iter().cycle().take(count).copied();
 
-    let (volume, mut capacity) = (volume(tasks, may_wait), Resources::default());
+    let volume = volume(tasks, may_wait);
+    let mut capacity = Resources::default();
     let lower_bound = 1 + kept(MAX_NODES).position(|at| {
         capacity.add(&nodes[at].capacity);
         capacity.first_shortage(&volume).is_none()
@@ -48,7 +50,8 @@ pub fn compact(
         let cell: Vec<Node> = kept.into_iter().map(|at| nodes[at].clone()).collect();
         place(&cell, tasks, policy, progress).pending() <= may_wait
     };
-    let (mut too_few, mut enough) = (lower_bound - 1, lower_bound + lower_bound / 8);
+    let mut too_few = lower_bound - 1;
+    let mut enough = lower_bound + lower_bound / 8;
     while !fits(enough) {
         (too_few, enough) = (enough, Some(enough * 2).filter(|count| *count <= MAX_NODES)?);
     }

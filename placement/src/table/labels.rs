@@ -79,7 +79,8 @@ impl Domains {
     fn new(table: &Table, label: &str) -> Domains {
         let mut sorted: Vec<_> = table.rows.iter().map(|row| row.label(label)).zip(0..).collect();
         sorted.sort_by_key(|(value, _)| *value);
-        let (mut values, mut of) = (Vec::new(), vec![0; sorted.len()]);
+        let mut values = Vec::new();
+        let mut of = vec![0; sorted.len()];
         for domain in sorted.chunk_by(|a, b| a.0 == b.0) {
             domain.iter().for_each(|(_, row)| of[*row] = values.len() as u32);
             values.push(domain[0].0.map(String::from));

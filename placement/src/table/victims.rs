@@ -80,7 +80,8 @@ impl Table {
 
     /// Sorts the holders in the order in which they become victims, and sums them by level.
     fn sum_holders(&mut self, row: usize) {
-        let (holders, columns) = (&mut self.rows[row].holders, &mut self.columns);
+        let holders = &mut self.rows[row].holders;
+        let columns = &mut self.columns;
         let size = |holder: &Holder| -> f64 {
             holder.amounts.iter().zip(&*columns).map(|(amount, column)| *amount as f64 * column.weight).sum()
         };

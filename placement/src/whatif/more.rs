@@ -48,7 +48,8 @@ pub fn more(
     let before = cell.ledger.clone();
     let record = before.jobs.get(job).ok_or_else(|| Refusal::no_job(job))?;
     record.check_has_tasks(job)?;
-    let (uid, count) = (record.uid, record.count());
+    let uid = record.uid;
+    let count = record.count();
     let scale = |count: u32| Command::Scale { job: job.clone(), count, expect: Expect::Any };
     cell.ledger.quotas.clear();
     cell.ledger
@@ -57,7 +58,8 @@ pub fn more(
     cell.apply(scale(max_count.max(count)))?;
 
     let mut answer = More { count, ..More::default() };
-    let (mut full, mut evicted) = (BTreeSet::new(), BTreeSet::new());
+    let mut full = BTreeSet::new();
+    let mut evicted = BTreeSet::new();
     let observe = |plan: &Plan| {
         for offer in plan.offers.iter().filter(|offer| offer.key.uid == uid && offer.key.index >= count) {
             full.extend(offer.victims.first().map(|_| offer.node));

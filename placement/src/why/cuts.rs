@@ -48,7 +48,8 @@ impl Cut {
     }
 
     pub(super) fn text(&self) -> String {
-        let (new, old) = (exact_amount(&self.resource, self.amount), exact_amount(&self.resource, self.was));
+        let new = exact_amount(&self.resource, self.amount);
+        let old = exact_amount(&self.resource, self.was);
         format!("{new} of {} instead of {old}", resource_name(&self.resource))
     }
 }

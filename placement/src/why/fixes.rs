@@ -78,7 +78,8 @@ impl Question<'_> {
 
     /// Whether the asker has the right. One whom the ledger does not know cannot be judged.
     pub(super) fn is_allowed(&self, command: &Command) -> bool {
-        let (ledger, asker) = (&self.cell.ledger, Principal(self.asker.into()));
+        let ledger = &self.cell.ledger;
+        let asker = Principal(self.asker.into());
         ledger.role(&asker).is_none() || ledger.authorize(&asker, command).is_ok()
     }
 
@@ -99,7 +100,8 @@ impl Question<'_> {
                 _ => format!(" {key}={value}"),
             });
         }
-        let (job, images) = (self.wanted.key.clone(), self.wanted.record.images.clone());
+        let job = self.wanted.key.clone();
+        let images = self.wanted.record.images.clone();
         (Command::Submit { job, document, images, expect: Expect::Any, again: false, force: false }, line)
     }
 
@@ -129,7 +131,8 @@ impl Question<'_> {
         else {
             return Vec::new();
         };
-        let (from, to) = (update.from.number, update.to.number);
+        let from = update.from.number;
+        let to = update.to.number;
         let fix =
             |verb: &str, text: String, cost| Fix::new(format!("covey {verb} {}", self.name), text, cost);
         let next = match update.state {

@@ -7,7 +7,9 @@ use crate::obstacle::{FrozenStep, Infeasible, Obstacle};
 
 pub(super) fn fixes(question: &Question<'_>, obstacles: &[Obstacle]) -> Vec<Fix> {
     let waits = |step| obstacles.iter().any(|why| why.reason == Infeasible::Frozen(step));
-    let (wanted, name, mut all) = (question.wanted, question.name, Vec::new());
+    let wanted = question.wanted;
+    let name = question.name;
+    let mut all = Vec::new();
     if let Some(index) = question.index.filter(|_| waits(FrozenStep::Placement)) {
         let restart = question.try_restart(index, "places this task in spite of the freeze");
         all.extend(restart.filter(|_| question.rest.pending.contains_key(&wanted.task(index))));

@@ -125,7 +125,8 @@ impl<'a> Search<'a> {
                 waiting.remove(&key);
             }
         }
-        let (version, restart_at) = (wanted.version(index), wanted.restart_at(index));
+        let version = wanted.version(index);
+        let restart_at = wanted.restart_at(index);
         let pinned: Option<BTreeSet<_>> = waiting.iter().map(|key| wanted.node_of(key.index)).collect();
         let is_usable = |(id, node): &(&NodeId, &NodeView)| {
             node.status == NodeStatus::Live

@@ -78,7 +78,8 @@ pub(crate) fn job(name: String, random: &mut Random) -> (String, Job) {
 
 /// Jobs with so many tasks in all, of which none has more than `largest`.
 pub(crate) fn jobs(tasks: u32, largest: u32, random: &mut Random) -> Vec<(String, Job)> {
-    let (mut jobs, mut left) = (Vec::new(), tasks);
+    let mut jobs = Vec::new();
+    let mut left = tasks;
     while left > 0 {
         let (owner, mut job) = job(format!("job{}", jobs.len()), random);
         // A Pareto distribution.

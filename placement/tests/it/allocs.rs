@@ -33,7 +33,8 @@ impl Cell {
     }
 
     fn submit(&mut self, name: &str, keys: Value) -> Result<(), String> {
-        let (job, document) = (job("me", name), document(name, keys));
+        let job = job("me", name);
+        let document = document(name, keys);
         let images = [("hello:1".into(), DIGEST.into())].into();
         let submit =
             Command::Submit { job, document, images, expect: Expect::Any, again: false, force: false };

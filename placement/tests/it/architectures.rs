@@ -21,7 +21,8 @@ fn mixed() -> World {
 }
 
 fn submission(name: &str, image: &str, keys: Value) -> Command {
-    let (document, images) = (document(name, keys), [("hello:1".into(), image.into())].into());
+    let document = document(name, keys);
+    let images = [("hello:1".into(), image.into())].into();
     Command::Submit {
         job: job("me", name),
         document,

@@ -77,7 +77,8 @@ fn bands_and_priorities_are_respected_in_a_thousand_random_cells() {
         let nodes = 1 + random.below(4);
         let mut cell =
             cell((0..nodes).map(|_| amounts(4 + random.below(6), 4 + random.below(6), random.below(3))));
-        let (mut jobs, mut victims) = (Vec::new(), 0);
+        let mut jobs = Vec::new();
+        let mut victims = 0;
         for at in 0..10 {
             let priority = random.pick(&[0, 1, 49, 50, 99, 100, 101, 149, 150, 199, 210, 390]);
             let limit = amounts(1 + random.below(4), 1 + random.below(4), random.below(4) / 3);

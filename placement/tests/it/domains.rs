@@ -42,7 +42,9 @@ fn submit(ledger: &mut Ledger, jobs: &[(&str, Value)]) -> String {
         expect: Expect::Any,
         origin: None,
     };
-    let (jobs, again, force) = (jobs.iter().map(new).collect::<Vec<_>>(), false, false);
+    let jobs = jobs.iter().map(new).collect::<Vec<_>>();
+    let again = false;
+    let force = false;
     let command = match <[_; 1]>::try_from(jobs) {
         Ok([Submission { job, document, images, expect, .. }]) => {
             Command::Submit { job, document, images, expect, again, force }
@@ -54,7 +56,8 @@ fn submit(ledger: &mut Ledger, jobs: &[(&str, Value)]) -> String {
 
 #[test]
 fn a_name_belongs_to_the_first_owner_until_no_job_of_his_has_it() {
-    let (ledger, taken) = (&mut cell(), "the domain a.org belongs to `ann`");
+    let ledger = &mut cell();
+    let taken = "the domain a.org belongs to `ann`";
     assert_eq!(submit(ledger, &[("ann/web", json!("A.org"))]), "");
     assert_eq!(submit(ledger, &[("bob/web", json!("a.org/bob"))]), taken);
     assert_eq!(submit(ledger, &[("ann/api", json!("a.org/"))]), "a.org leads to the job ann/web");
@@ -98,13 +101,15 @@ fn no_job_publishes_a_port_of_the_proxy() {
     let publish = |ledger: &mut Ledger| {
         let document =
             json!({"name": "own", "publish": ["443:80"], "task": {"image": "hello:1", "ports": ["http"]}});
-        let (job, images) = (key("bob/own"), [("hello:1".into(), "sha256:1".into())].into());
+        let job = key("bob/own");
+        let images = [("hello:1".into(), "sha256:1".into())].into();
         apply(
             ledger,
             Command::Submit { job, document, images, expect: Expect::Any, again: false, force: false },
         )
     };
-    let (first, second) = (&mut cell(), &mut cell());
+    let first = &mut cell();
+    let second = &mut cell();
     let refused = "job bob/own publishes the port 443, which the proxy of domains needs";
     assert_eq!([publish(first), submit(first, &[("ann/web", json!("a.org"))])], ["", refused]);
     let third = &mut cell();
@@ -153,8 +158,8 @@ fn a_domain_is_checked_and_makes_no_new_version() {
 #[test]
 fn entries_about_domains() {
     let step = |step| Command::Domain("a.org".into(), step);
-    let (server, key) =
-        ("https://acme".to_string(), Sealed { authority: CellId("c".into()), text: "k".into() });
+    let server = "https://acme".to_string();
+    let key = Sealed { authority: CellId("c".into()), text: "k".into() };
     let order = |after_ms| step(DomainStep::Order { owner: "ann".into(), server: server.clone(), after_ms });
     let set = |acme: &str| {
         let domains =
@@ -183,16 +188,20 @@ fn entries_about_domains() {
 
 /// A cell in which `ann/web` is being updated from the ports 3000 and 4000 to 80, and from one value of a key to another.
 fn moving_ports(name: &str, old: Value, new: Value) -> Ledger {
-    let (mut ledger, job) = (cell(), key("ann/web"));
+    let mut ledger = cell();
+    let job = key("ann/web");
     for (value, ports) in [(old, json!(["a=3000", "b=4000"])), (new, json!(["c=80"]))] {
         let document = json!({"name": "web", name: value, "task": {"image": "hello:1", "ports": ports}});
         let images = [("hello:1".into(), "sha256:1".into())].into();
-        let (expect, again, force) = (Expect::Any, false, false);
+        let expect = Expect::Any;
+        let again = false;
+        let force = false;
         assert_eq!(
             apply(&mut ledger, Command::Submit { job: job.clone(), document, images, expect, again, force }),
             ""
         );
-        let (uid, version) = (ledger.jobs[&job].uid, ledger.jobs[&job].versions[0].version);
+        let uid = ledger.jobs[&job].uid;
+        let version = ledger.jobs[&job].versions[0].version;
         apply(
             &mut ledger,
             Command::StepUpdate { uid, update: 0, seq: 0, step: UpdateStep::Passed { version } },

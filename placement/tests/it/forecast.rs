@@ -31,7 +31,8 @@ fn an_open_offer_runs_where_it_was_made_and_does_not_hold_up_a_drain() {
     world.submit("me", "web", json!({"count": 2}));
     world.run(1, "me", "web", 0);
     world.offer(3, "me", "web", 1);
-    let (key, version) = (world.key("me", "web", 1), world.ledger.jobs[&job("me", "web")].version);
+    let key = world.key("me", "web", 1);
+    let version = world.ledger.jobs[&job("me", "web")].version;
     world.node(3).offers.get_mut(&key).unwrap().version = version;
     world.node(1).draining = true;
     let mut cell = world.forecast();
@@ -56,8 +57,10 @@ fn an_update_passes_all_its_stages() {
     world.submit("me", "web", json!({"count": 3})).settle();
     let mut cell = world.forecast();
     let keys = json!({"count": 3, "task.env": {"A": "b"}, "update": {"stages": [1, "10m", "approve"]}});
-    let (document, images) = (document("web", keys), [("hello:1".into(), DIGEST.into())].into());
-    let (job, expect) = (job("me", "web"), Expect::Any);
+    let document = document("web", keys);
+    let images = [("hello:1".into(), DIGEST.into())].into();
+    let job = job("me", "web");
+    let expect = Expect::Any;
     cell.apply(Command::Submit { job, document, images, expect, again: false, force: false }).unwrap();
     cell.settle(&|| true, |plan| assert!(plan.stops.len() <= 1)).unwrap();
     let copies = cell.view.nodes.values().flat_map(|node| node.tasks.values());

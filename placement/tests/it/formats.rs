@@ -323,8 +323,10 @@ fn settings_of_the_cell() {
 /// Tokens and logins in a snapshot, and the answers to them.
 #[test]
 fn access() {
-    let (hash, key_hash) = ("5a".repeat(32), "f0".repeat(32));
-    let (token_hash, node) = (hash.clone(), NodeId(0xA1));
+    let hash = "5a".repeat(32);
+    let key_hash = "f0".repeat(32);
+    let token_hash = hash.clone();
+    let node = NodeId(0xA1);
     let nodes = "5b".repeat(32);
     let commands = [
         Command::CreateCell { cell: CellId("c0ffee".into()), name: "lab".into(), generation: 1 },
@@ -383,8 +385,10 @@ fn entries_about_the_loss_of_nodes() {
 #[test]
 fn workers_and_their_entries() {
     use placement::ledger::{Entrusted, EntrustedTask, Worker, WorkerStep};
-    let (job, key) = (JobKey { owner: "ann".into(), name: "db".into() }, "1.7.0".parse().unwrap());
-    let (generation, limit) = ([1, 3, 5].into(), placement::resources::Resources::new(100, 1 << 20));
+    let job = JobKey { owner: "ann".into(), name: "db".into() };
+    let key = "1.7.0".parse().unwrap();
+    let generation = [1, 3, 5].into();
+    let limit = placement::resources::Resources::new(100, 1 << 20);
     let task = EntrustedTask {
         volumes: Some((job.clone(), 0)),
         job,
@@ -415,10 +419,12 @@ fn workers_and_their_entries() {
 #[test]
 fn leases_and_their_entries() {
     use placement::ledger::{Holder, Lease, LeaseChanges, Leases};
-    let (job, key) = (JobKey { owner: "ann".into(), name: "db".into() }, "1.7.0".parse().unwrap());
+    let job = JobKey { owner: "ann".into(), name: "db".into() };
+    let key = "1.7.0".parse().unwrap();
     let holder = Holder { job, key, generation: [1, 3, 5].into(), node: NodeId(2), lease_ms: 10_000 };
     let ended = vec![Lease { holder: holder.clone(), token: 1_000_000_000_009 }];
-    let (leases, placer) = (Leases::from(ended.clone()), placement::ids::Activation { cell: 1, index: 3 });
+    let leases = Leases::from(ended.clone());
+    let placer = placement::ids::Activation { cell: 1, index: 3 };
     let entry = Command::Leases(LeaseChanges { placer, ended, granted: vec![holder] });
     let written = frozen("leases", &json!({"leases": leases, "entry": entry}));
     assert_eq!(serde_json::from_value::<Leases>(written["leases"].clone()).unwrap(), leases);

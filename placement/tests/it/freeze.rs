@@ -31,7 +31,9 @@ fn apply(world: &mut World, command: Command) -> Answer {
 fn lose(world: &mut World, node: u64) {
     // As a new placer sees it: nothing is known of the node's tasks.
     let node = world.node(node);
-    (node.status, node.tasks, node.info) = (NodeStatus::Gone, Default::default(), None);
+    node.status = NodeStatus::Gone;
+    node.tasks = Default::default();
+    node.info = None;
 }
 
 fn fixes(world: &World, name: &str) -> Vec<String> {

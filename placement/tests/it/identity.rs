@@ -53,7 +53,9 @@ fn task(world: &mut World, owner: &str, identity: Value) -> Principal {
 }
 
 fn run(owner: &str, name: &str, keys: Value) -> Command {
-    let (job, document, images) = (job(owner, name), document(name, keys), Default::default());
+    let job = job(owner, name);
+    let document = document(name, keys);
+    let images = Default::default();
     Command::Submit { job, document, images, expect: Expect::Any, again: false, force: false }
 }
 
@@ -207,7 +209,8 @@ fn a_task_of_root_gets_neither_the_keys_of_the_proxy_nor_where_a_link_leads() {
 
     // The task could put a link at the path of a job that needs no more rights than it has.
     world.submit("root", "app", json!({"task.volumes": [{"host": "/srv/a", "path": "/a"}]}));
-    let (app, restart) = (job("root", "app"), Command::Restart { job: job("root", "app"), index: None });
+    let app = job("root", "app");
+    let restart = Command::Restart { job: job("root", "app"), index: None };
     assert!(may(&world, &task, &restart).contains("only without symbolic links"));
     let container = world.ledger.jobs[&app].job().unwrap().task.container;
     assert!(world.ledger.authorize_entry(&task, &app).is_err());

@@ -21,8 +21,8 @@ const CASES: u32 = if cfg!(debug_assertions) { 6 } else { 60 };
 
 /// Up to 100 small nodes: in several racks, or in more than one block of a single rack.
 fn cell(random: &mut Random) -> Cell {
-    let (mut nodes, racks) =
-        (generated::nodes(1 + random.below(100) as usize, random), random.pick(&[1, 3, 7]));
+    let mut nodes = generated::nodes(1 + random.below(100) as usize, random);
+    let racks = random.pick(&[1, 3, 7]);
     for node in &mut nodes {
         let rack = random.below(racks);
         node.labels
@@ -115,7 +115,8 @@ fn stranded(free: &FreeCapacity, band: Band, all: &Resources) -> f64 {
 /// Checks each offer of a new job against all nodes, up to the first that has victims.
 fn check_choices(cell: &mut Cell, job: &Job) {
     let offers = cell.plan().offers;
-    let (nodes, mut chosen) = (Vec::from_iter(cell.view.nodes.values()), Vec::<usize>::new());
+    let nodes = Vec::from_iter(cell.view.nodes.values());
+    let mut chosen = Vec::<usize>::new();
     let mut free: Vec<_> = nodes.iter().map(|node| node.free_capacity()).collect();
     let all: Resources = nodes.iter().filter_map(|node| Some(&node.info.as_ref()?.capacity)).sum();
     let mut labels = if job.spread.is_empty() {
@@ -126,7 +127,8 @@ fn check_choices(cell: &mut Cell, job: &Job) {
     labels.sort_by_key(|label| nodes.iter().map(|node| node.label(label)).collect::<BTreeSet<_>>().len());
     for index in 0..job.count {
         let rank = |at: usize| {
-            let (node, free) = (nodes[at], &free[at]);
+            let node = nodes[at];
+            let free = &free[at];
             let unmet: u32 = job
                 .prefer
                 .iter()
@@ -147,7 +149,8 @@ fn check_choices(cell: &mut Cell, job: &Job) {
             (order, stranded(&after, band, &all) - stranded(free, band, &all))
         };
         let fits = |at: &usize| {
-            let (node, free) = (nodes[*at], &free[*at]);
+            let node = nodes[*at];
+            let free = &free[*at];
             let beside =
                 |label| chosen.iter().filter(|at| nodes[**at].label(label) == node.label(label)).count();
             node.unavailable(job.band, free).is_none()

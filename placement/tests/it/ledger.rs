@@ -287,7 +287,9 @@ impl Run {
         for (hash, token) in &now.tokens {
             if before.tokens.get(hash) != Some(token) {
                 let name = token.name.as_ref().map(|name| format!(" {name}")).unwrap_or_default();
-                let (used, uses, until) = (token.used_by.len(), token.uses, token.expires_ms);
+                let used = token.used_by.len();
+                let uses = token.uses;
+                let until = token.expires_ms;
                 writeln!(
                     out,
                     "     token {} {}{name} used {used}/{uses} until {until}",
@@ -306,7 +308,8 @@ impl Run {
             }
         }
         if now.activation != before.activation {
-            let (activation, placer) = (now.activation, now.placer.unwrap());
+            let activation = now.activation;
+            let placer = now.placer.unwrap();
             writeln!(out, "     placer {placer} activation {}.{}", activation.cell, activation.index)
                 .unwrap();
         }

@@ -54,7 +54,8 @@ fn ledger(jobs: u64, cores: u64) -> Ledger {
 
 fn submit(name: &str, mut keys: Value) -> Command {
     (keys["band"], keys["task.cpu"]) = (json!("batch"), json!("1"));
-    let (job, document) = (job("ann", name), document(name, keys));
+    let job = job("ann", name);
+    let document = document(name, keys);
     let images = [("hello:1".to_string(), "sha256:00".to_string())].into();
     Command::Submit { job, document, images, expect: Expect::Any, again: false, force: false }
 }
@@ -75,7 +76,8 @@ fn accept(ledger: &mut Ledger, command: Command) {
 fn grow(ledger: &mut Ledger, intent: &mut Intent, numbers: std::ops::Range<u32>) -> u64 {
     let before = ALLOCATED.get().0;
     for number in numbers {
-        let (read, name) = (ledger.clone(), format!("j{number}"));
+        let read = ledger.clone();
+        let name = format!("j{number}");
         accept(ledger, submit(&name, json!({})));
         if number % 2 == 0 {
             accept(ledger, Command::Stop { job: job("ann", &name), index: None });
@@ -87,7 +89,8 @@ fn grow(ledger: &mut Ledger, intent: &mut Intent, numbers: std::ops::Range<u32>)
 
 #[test]
 fn a_submission_allocates_about_as_much_among_2500_jobs_as_among_100() {
-    let (mut ledger, mut intent) = (ledger(10_000, 10_000), Intent::default());
+    let mut ledger = ledger(10_000, 10_000);
+    let mut intent = Intent::default();
     let [_, small, _, large] =
         [0..100, 100..120, 120..2_500, 2_500..2_520].map(|numbers| grow(&mut ledger, &mut intent, numbers));
     assert!(large < 2 * small, "{small} allocations, then {large}");
@@ -99,7 +102,8 @@ fn a_submission_allocates_about_as_much_among_2500_jobs_as_among_100() {
 fn a_document_is_parsed_once_whatever_has_versions_and_clones_of_it() {
     let held = || ALLOCATED.get().1;
     let variables = |version: u32| json!({"task.env": Value::from_iter((0..200).map(|number| (format!("V{number}"), version.to_string())))});
-    let (mut ledger, start) = (ledger(10, 10), held());
+    let mut ledger = ledger(10, 10);
+    let start = held();
     let parsed = document("web", variables(0));
     let parsed_bytes = held() - start;
     drop(parsed);
@@ -138,7 +142,8 @@ proptest! {
 
     #[test]
     fn an_index_that_followed_all_changes_answers_like_a_new_one(commands in vec(command(), 1..40)) {
-        let (mut ledger, mut intent) = (ledger(4, 5), Intent::default());
+        let mut ledger = ledger(4, 5);
+        let mut intent = Intent::default();
         for command in commands {
             let before = ledger.clone();
             let mut without_index = Ledger { index: Default::default(), ..ledger.clone() };

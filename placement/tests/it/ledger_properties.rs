@@ -132,7 +132,8 @@ proptest! {
     fn the_same_entries_give_the_same_state(entries in sequence()) {
         let again: Vec<(u64, Entry)> = entries.iter().map(|(index, entry)| (*index, through_json(entry))).collect();
         prop_assert_eq!(run(&entries), run(&again));
-        let (first, second) = (run(&entries).0, run(&again).0);
+        let first = run(&entries).0;
+        let second = run(&again).0;
         prop_assert_eq!(serde_json::to_string(&first).unwrap(), serde_json::to_string(&second).unwrap());
     }
 

@@ -117,7 +117,8 @@ fn users_may_change_only_their_rules_and_the_entries_keep_their_format() {
     };
     let key =
         AlertKey { owner: "root".into(), rule: "slow".into(), subject: Subject::Job(job("ann", "web")) };
-    let (severity, told) = (AlertSeverity::Critical, ["ops@9".to_owned()].into());
+    let severity = AlertSeverity::Critical;
+    let told = ["ops@9".to_owned()].into();
     let episode = Some(Episode { since_ms: 1, ended_ms: Some(2), severity, text: "slow".into(), told });
     let alert = Alert { key: key.clone(), pending: Some(PendingAlert { since_ms: 3, due_ms: 4 }), episode };
     let failure = DeliveryFailure { since_ms: 2, text: "refused".into() };
@@ -137,13 +138,14 @@ fn users_may_change_only_their_rules_and_the_entries_keep_their_format() {
         },
     ];
     entries.iter().for_each(|entry| assert_eq!(apply(ledger, entry.clone()), "changed"));
-    let (metrics, settings) =
-        (ledger.jobs[&job("ann", "web")].job().unwrap().task.container.metrics, &ledger.settings);
+    let metrics = ledger.jobs[&job("ann", "web")].job().unwrap().task.container.metrics;
+    let settings = &ledger.settings;
     let stored =
         json!({"settings": settings, "alerts": ledger.alerts, "tokens": ledger.tokens, "metrics": metrics});
     frozen("monitoring", &json!({"entries": entries, "stored": stored}));
     assert_eq!([999, 1_000].map(|now| ledger.may_read_metrics(&"ab".repeat(32), now)), [true, false]);
-    let (ann, user) = (Principal("ann".into()), json!({"role": "user", "created_ms": 0}));
+    let ann = Principal("ann".into());
+    let user = json!({"role": "user", "created_ms": 0});
     ledger.principals.insert(ann.clone(), serde_json::from_value(user).unwrap());
     let allowed = entries.map(|entry| ledger.authorize(&ann, &Command::Monitoring(entry)).is_ok());
     assert_eq!(allowed, [true, false, false, false, false]);

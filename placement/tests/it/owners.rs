@@ -152,7 +152,8 @@ fn a_used_token_brings_no_login_back_and_an_ended_job_keeps_the_name() {
 
 #[test]
 fn the_nodes_of_a_token_are_known_after_it_has_expired() {
-    let (mut world, hash) = (cell(), "a".repeat(64));
+    let mut world = cell();
+    let hash = "a".repeat(64);
     apply(&mut world, 1, token("a", None)).unwrap();
     apply(
         &mut world,

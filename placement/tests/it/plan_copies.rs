@@ -73,7 +73,8 @@ fn a_stop_under_way_is_never_taken_back() {
     let mut world = three();
     world.submit("me", "web", json!({}));
     world.run(1, "me", "web", 0);
-    let (key, generation) = (world.key("me", "web", 0), world.generation(1));
+    let key = world.key("me", "web", 0);
+    let generation = world.generation(1);
     world.node(1).stops.insert(key, generation);
     let plan = world.plan();
     assert!(plan.is_empty());
@@ -213,7 +214,8 @@ fn etl(world: &mut World, node: u64, state: State, code: i32) -> placement::ids:
     world.run(node, "me", "etl", 0);
     let key = world.key("me", "etl", 0);
     let copy = world.node(node).tasks.get_mut(&key).unwrap();
-    (copy.state, copy.exit) = (state, ended(code));
+    copy.state = state;
+    copy.exit = ended(code);
     key
 }
 

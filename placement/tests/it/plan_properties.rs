@@ -101,7 +101,8 @@ fn build(sketch: &Sketch) -> World {
     }
     let mut names = Vec::new();
     for (at, sketch) in sketch.jobs.iter().enumerate() {
-        let (owner, name) = (["a", "b"][usize::from(sketch.owner)], format!("j{at}"));
+        let owner = ["a", "b"][usize::from(sketch.owner)];
+        let name = format!("j{at}");
         world.submit(owner, &name, keys(sketch, sketch.cpu));
         names.push((owner, name));
     }
@@ -216,7 +217,8 @@ fn enough(node: &NodeView, claims: &[Claim<'_>]) -> Result<(), TestCaseError> {
             let open = node.offers.values().filter(|o| o.band.is_prod() == prod).map(|o| &o.limit);
             bands.map(|(_, book)| &book.limit).chain(amended).chain(open).map(|of| of.get(resource)).sum()
         };
-        let (mut prod, limits) = (limit(true), limit(true) + limit(false));
+        let mut prod = limit(true);
+        let limits = limit(true) + limit(false);
         let open = limits - node.allocations.limits().get(resource);
         let mut all = node.allocations.predicted.as_ref().map_or(limits, |p| p.peak.get(resource) + open);
         for Claim { band, amounts, victims } in claims {

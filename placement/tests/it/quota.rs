@@ -35,8 +35,10 @@ fn set(world: &mut World, owner: &str, band: Band, quota: NewQuota) -> Result<bo
 fn submit(world: &mut World, at_ms: u64, name: &str, keys: Value) -> Result<bool, Refusal> {
     let mut all = json!({"band": "production", "task.cpu": "1"});
     all.as_object_mut().unwrap().extend(keys.as_object().unwrap().clone());
-    let (document, images) = (document(name, all), [("hello:1".to_string(), "sha256:00".to_string())].into());
-    let (job, expect) = (job("ann", name), Expect::Any);
+    let document = document(name, all);
+    let images = [("hello:1".to_string(), "sha256:00".to_string())].into();
+    let job = job("ann", name);
+    let expect = Expect::Any;
     apply(world, at_ms, Command::Submit { job, document, images, expect, again: false, force: false })
 }
 
@@ -157,7 +159,8 @@ fn production_is_promised_no_more_than_the_cell_has_unless_forced() {
 }
 
 fn user(world: &mut World, name: &str) -> Principal {
-    let (hash, key) = (format!("{:064x}", name.len()), format!("{:064x}", name.len() + 99));
+    let hash = format!("{:064x}", name.len());
+    let key = format!("{:064x}", name.len() + 99);
     let token = Command::Token {
         hash: hash.clone(),
         role: Role::User,
@@ -171,7 +174,8 @@ fn user(world: &mut World, name: &str) -> Principal {
 }
 
 fn submission(owner: &str, band: &str) -> Command {
-    let (document, job) = (document("web", json!({"band": band})), job(owner, "web"));
+    let document = document("web", json!({"band": band}));
+    let job = job(owner, "web");
     let images = [("hello:1".to_string(), "sha256:00".to_string())].into();
     Command::Submit { job, document, images, expect: Expect::Any, again: false, force: false }
 }
@@ -179,7 +183,8 @@ fn submission(owner: &str, band: &str) -> Command {
 #[test]
 fn production_needs_a_quota_or_a_right_and_a_team_has_jobs_in_common() {
     let mut world = cell();
-    let (ann, robot) = (user(&mut world, "ann"), user(&mut world, "robot"));
+    let ann = user(&mut world, "ann");
+    let robot = user(&mut world, "robot");
     let denied = world.ledger.authorize(&ann, &submission("ann", "production")).unwrap_err();
     let hint = denied.hint.as_deref().unwrap();
     assert!(hint.contains("covey quota set ") && hint.ends_with("covey grant ann band.production"), "{hint}");
@@ -252,11 +257,13 @@ fn a_login_ends_alone() {
     let ann = user(&mut world, "ann");
     let old = world.ledger.principals[&ann].logins[0].key.clone();
     let end = |world: &mut World, login: &str| {
-        let (principal, login) = (ann.clone(), Some(login.to_string()));
+        let principal = ann.clone();
+        let login = Some(login.to_string());
         apply(world, 2_000, Command::RemoveUser { principal, login })
     };
     assert_eq!(end(&mut world, &old).unwrap_err().message, "this is the only login of `ann`");
-    let (hash, key) = ("b".repeat(64), "c".repeat(64));
+    let hash = "b".repeat(64);
+    let key = "c".repeat(64);
     let name = Some("ann".to_string());
     apply(
         &mut world,

@@ -29,7 +29,7 @@ fn cell() -> Ledger {
 }
 
 fn recovered(copy: &Ledger, number: u64, by: u64) -> Ledger {
-    copy.recovered(copy, (number, NodeId(by)), &BTreeSet::new(), 0)
+    copy.recovered(copy, number, NodeId(by), &BTreeSet::new(), 0)
 }
 
 fn step(ledger: &mut Ledger, step: RecoveryStep) -> Answer {
@@ -168,7 +168,7 @@ fn the_loser_of_two_recoveries_reports_its_own_changes_and_what_it_held() {
 fn nodes_are_unheard_until_they_return_or_are_off() {
     assert!(matches!(step(&mut cell(), RecoveryStep::Off([NodeId(2)].into())), Answer::Refused(_)));
     let copy = after(&cell(), "admit 4 n4");
-    let mut new = copy.recovered(&copy, (2, NodeId(1)), &[NodeId(4)].into(), 0);
+    let mut new = copy.recovered(&copy, 2, NodeId(1), &[NodeId(4)].into(), 0);
     assert_eq!(intent(&new).unheard, [NodeId(2), NodeId(3)].into());
     step(&mut new, RecoveryStep::Returned(NodeId(2)));
     assert_eq!(intent(&new).unheard, [NodeId(3)].into());

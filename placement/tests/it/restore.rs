@@ -46,8 +46,8 @@ fn submission(name: &str, mut document: Value) -> Command {
 }
 
 fn succeed(ledger: &mut Ledger, name: &str) {
-    let (uid, exit) =
-        (ledger.jobs[&job("ann", name)].uid, Exit { code: Some(0), signal: None, cause: Cause::Exited });
+    let uid = ledger.jobs[&job("ann", name)].uid;
+    let exit = Exit { code: Some(0), signal: None, cause: Cause::Exited };
     apply(
         ledger,
         Command::Complete { done: vec![Completion { uid, index: 0, exit, success: true, restart_at: 0 }] },
@@ -55,7 +55,8 @@ fn succeed(ledger: &mut Ledger, name: &str) {
 }
 
 fn log_in(ledger: &mut Ledger, key: u8) {
-    let (hash, name) = (format!("{key:064x}"), Some("ann".into()));
+    let hash = format!("{key:064x}");
+    let name = Some("ann".into());
     apply(ledger, Command::Token { hash: hash.clone(), role: Role::User, name, uses: 1, ttl_ms: 9_999 });
     apply(ledger, Command::Login { key_hash: hash.clone(), token_hash: hash });
 }
@@ -78,7 +79,8 @@ fn names(jobs: &[JobKey]) -> String {
 
 #[test]
 fn a_restore_starts_changes_and_stops_jobs_and_repeats_no_success() {
-    let (mut saved, mut present) = (cell("old"), cell("new"));
+    let mut saved = cell("old");
+    let mut present = cell("new");
     for (name, document) in [
         ("same", json!({})),
         ("changed", json!({"count": 2})),
@@ -119,7 +121,8 @@ fn a_restore_starts_changes_and_stops_jobs_and_repeats_no_success() {
 
 #[test]
 fn many_jobs_come_in_parts_and_a_conflict_is_found_before_the_first() {
-    let (mut saved, mut present) = (cell("old"), cell("new"));
+    let mut saved = cell("old");
+    let mut present = cell("new");
     (0..600).for_each(|number| apply(&mut saved, submission(&format!("j{number}"), json!({}))));
     assert_eq!(
         plan(&saved, &present).parts.iter().map(|part| part.jobs.len()).collect::<Vec<_>>(),
@@ -137,7 +140,9 @@ fn many_jobs_come_in_parts_and_a_conflict_is_found_before_the_first() {
 
 #[test]
 fn a_user_gets_his_rights_back_but_no_login_and_a_removed_one_stays_removed() {
-    let (mut saved, mut present, ann) = (cell("old"), cell("new"), Principal("ann".into()));
+    let mut saved = cell("old");
+    let mut present = cell("new");
+    let ann = Principal("ann".into());
     log_in(&mut saved, 1);
     apply(
         &mut saved,
@@ -169,11 +174,13 @@ fn fencing_tokens_go_on_above_those_of_the_old_cell_and_of_earlier_restores() {
         );
         ledger.leases.iter().map(|(_, lease)| lease.token).max().unwrap()
     };
-    let (mut old, mut second, mut third) = (cell("a"), cell("b"), cell("c"));
+    let mut old = cell("a");
+    let mut second = cell("b");
+    let mut third = cell("c");
     let saved = old.clone();
     restore(&saved, &mut old, 1_000);
     assert_eq!(old.fencing_offset, 0);
-    let mut old = old.recovered(&old, (2, NodeId(1)), &BTreeSet::new(), 1_000);
+    let mut old = old.recovered(&old, 2, NodeId(1), &BTreeSet::new(), 1_000);
     restore(&saved, &mut second, 2_000);
     second.applied += 500;
     restore(&saved, &mut third, 3_000);

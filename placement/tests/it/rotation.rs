@@ -63,7 +63,7 @@ fn hold(item: Item) -> Command {
 /// A recovered ledger with a value in each place. Their texts begin with `old-`.
 fn full() -> Ledger {
     let base = three().ledger;
-    let mut ledger = base.recovered(&base, (2, NodeId(1)), &Default::default(), 0);
+    let mut ledger = base.recovered(&base, 2, NodeId(1), &Default::default(), 0);
     apply(&mut ledger, set("pw", sealed("old", "old-secret")));
     let key = sealed("old", "old-key");
     let certificate =
@@ -76,8 +76,8 @@ fn full() -> Ledger {
     let receiver =
         Receiver { kind: ReceiverKind::Alertmanager, url, origin: String::new(), owners: vec![], index: 4 };
     Arc::make_mut(&mut ledger.settings.alerts).receivers.insert("ops".into(), receiver);
-    let (mut settings, mut secret) =
-        (ledger.settings.clone(), ledger.secrets.get(&job("ann", "pw")).unwrap().clone());
+    let mut settings = ledger.settings.clone();
+    let mut secret = ledger.secrets.get(&job("ann", "pw")).unwrap().clone();
     settings.lost_after_ms += 1;
     Arc::make_mut(&mut secret).sealed = sealed("old", "old-held");
     for item in [Item::Settings(settings), Item::Secret(job("ann", "pw"), secret)] {

@@ -28,7 +28,8 @@ fn apply(world: &mut World, command: Command) -> Result<(), String> {
 
 fn submit(world: &mut World, name: &str, mut keys: Value) -> Result<(), String> {
     keys["kind"] = json!("batch");
-    let (document, images) = (document(name, keys), [("hello:1".into(), DIGEST.into())].into());
+    let document = document(name, keys);
+    let images = [("hello:1".into(), DIGEST.into())].into();
     apply(
         world,
         Command::Submit {
@@ -67,7 +68,8 @@ fn record<'a>(world: &'a World, name: &str) -> &'a JobRecord {
 }
 
 fn end(world: &mut World, name: &str, code: i32) {
-    let (uid, restart_at) = (record(world, name).uid, record(world, name).restart_at(0));
+    let uid = record(world, name).uid;
+    let restart_at = record(world, name).restart_at(0);
     let done = vec![Completion { uid, index: 0, exit: exit(code), success: code == 0, restart_at }];
     apply(world, Command::Complete { done }).unwrap();
 }
@@ -200,14 +202,16 @@ fn a_schedule_holds_the_quota_of_one_run() {
 
     world.view.wall_ms = 4 * HOUR;
     let step = Command::StepTimed { steps: timed::due(&world.intent(), &world.view).steps };
-    let (state, run) = (record(&world, "a").schedule.clone(), record(&world, "a.1").run.clone());
+    let state = record(&world, "a").schedule.clone();
+    let run = record(&world, "a.1").run.clone();
     frozen("schedule", &([step, trigger()].map(|command| Entry::new(None, 0, command)), state, run));
 }
 
 #[test]
 fn a_run_by_hand_needs_the_rights_of_the_job() {
     let mut world = cell(json!({"schedule": "@hourly", "band": "production"}));
-    let (hash, ann) = ("0".repeat(64), Principal("ann".into()));
+    let hash = "0".repeat(64);
+    let ann = Principal("ann".into());
     world.entry(Command::Token {
         hash: hash.clone(),
         role: Role::User,

@@ -92,7 +92,8 @@ fn a_secret_stays_while_a_job_needs_it() {
 
 #[test]
 fn the_secrets_of_an_owner_are_bounded() {
-    let (mut ledger, full) = (cell().ledger, "`ann` may have at most 1000 secrets, with 16 MiB together");
+    let mut ledger = cell().ledger;
+    let full = "`ann` may have at most 1000 secrets, with 16 MiB together";
     assert_eq!(apply(&mut ledger, set("../a", "a", 1)), "a secret cannot be named `ann/../a`");
     (0..1000).for_each(|n| assert_eq!(apply(&mut ledger, set(&format!("s{n}"), "a", 1)), "changed"));
     assert_eq!(apply(&mut ledger, set("more", "a", 1)), full);
@@ -104,7 +105,8 @@ fn the_secrets_of_an_owner_are_bounded() {
 fn a_value_that_a_recovery_lacks_is_held_and_can_be_adopted() {
     let mut copy = cell().ledger;
     apply(&mut copy, set("pw", "a", 1));
-    let (mut old, mut new) = (copy.clone(), copy.recovered(&copy, (2, NodeId(1)), &BTreeSet::new(), 0));
+    let mut old = copy.clone();
+    let mut new = copy.recovered(&copy, 2, NodeId(1), &BTreeSet::new(), 0);
     apply(&mut old, set("pw", "b", 1));
     for held in old.surplus(NodeId(2), &new).held {
         apply(&mut new, Command::Recovery(RecoveryStep::Hold(held)));
@@ -119,7 +121,8 @@ fn a_value_that_a_recovery_lacks_is_held_and_can_be_adopted() {
 fn a_held_value_of_a_lost_authority_does_not_replace_one_that_was_set_again() {
     let mut copy = cell().ledger;
     apply(&mut copy, set("pw", "a", 1));
-    let (mut old, mut new) = (copy.clone(), copy.recovered(&copy, (2, NodeId(1)), &BTreeSet::new(), 0));
+    let mut old = copy.clone();
+    let mut new = copy.recovered(&copy, 2, NodeId(1), &BTreeSet::new(), 0);
     apply(&mut old, set("pw", "b", 1));
     let sealed = Sealed { authority: CellId("new".into()), text: "c".into() };
     apply(&mut new, Command::SetSecret { secret: job("ann", "pw"), sealed, bytes: 1, by_run: false });

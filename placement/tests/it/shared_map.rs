@@ -15,9 +15,11 @@ proptest! {
     /// Each step writes or removes a run of keys, so that branches are split and emptied.
     #[test]
     fn it_is_a_map_whose_clones_know_their_changes(steps in vec((any::<bool>(), 0..2_000u32, 1..700u32), 1..12)) {
-        let (mut map, mut model) = (SharedMap::new(), BTreeMap::new());
+        let mut map = SharedMap::new();
+        let mut model = BTreeMap::new();
         for (step, (writes, first, count)) in steps.into_iter().enumerate() {
-            let (old, old_model) = (map.clone(), model.clone());
+            let old = map.clone();
+            let old_model = model.clone();
             for key in (0..count).map(|at| first + at * 7919 % count) {
                 match writes {
                     true => prop_assert_eq!(map.insert(key, step), model.insert(key, step)),

@@ -5,7 +5,8 @@ use placement::node::{NodeFinding, SLOW_NODE};
 use serde_json::json;
 
 fn slow_down(world: &mut World, node: u64) {
-    let (kind, text) = (SLOW_NODE.to_string(), format!("n{node} is slow"));
+    let kind = SLOW_NODE.to_string();
+    let text = format!("n{node} is slow");
     let finding = NodeFinding { kind, text, ..NodeFinding::default() };
     world.node(node).info.as_mut().unwrap().findings.push(finding);
 }

@@ -81,7 +81,8 @@ fn a_successor_is_cancelled_when_its_version_is_taken_back() {
     submit(&mut world, ports("2"), false).unwrap();
     let plan = world.plan();
     world.obey(&plan);
-    let (version, generation) = (record(&world).version, world.generation(99));
+    let version = record(&world).version;
+    let generation = world.generation(99);
     let next = Successor {
         generation,
         version,
@@ -94,7 +95,8 @@ fn a_successor_is_cancelled_when_its_version_is_taken_back() {
     };
     let copy = world.view.nodes.values_mut().find_map(|node| node.tasks.values_mut().next()).unwrap();
     copy.successor = Some(next.clone());
-    let (key, plan) = (world.key("me", "web", 0), world.plan());
+    let key = world.key("me", "web", 0);
+    let plan = world.plan();
     assert!(plan.is_empty(), "it is waited for: {plan:#?}");
     control(&mut world, UpdateVerb::Abort).unwrap();
     let node = *world.view.nodes.iter().find(|(_, node)| node.tasks.contains_key(&key)).unwrap().0;

@@ -126,7 +126,8 @@ fn it_leaves_nodes_only_once_the_new_version_has_passed() {
 
 #[test]
 fn diff_names_its_nodes_quota_counts_all_and_it_cannot_be_scaled() {
-    let (mut world, job) = (three(), job("me", "sys"));
+    let mut world = three();
+    let job = job("me", "sys");
     submit(&mut world, json!({"require": ["node!=n1"]}));
     let tasks =
         preview(&world.intent(), &world.view, &job).into_iter().map(|task| (task.change, task.to.unwrap()));
@@ -159,10 +160,12 @@ fn change(world: &mut World, random: &mut Random) {
 #[test]
 fn kept_state_gives_the_plan_from_scratch_and_each_node_ends_with_one_task() {
     for seed in 0..20 {
-        let (mut world, random) = (three(), &mut Random(seed));
+        let mut world = three();
+        let random = &mut Random(seed);
         submit(&mut world, json!({}));
-        let (mut planner, mut intent, mut nodes) =
-            (Planner::default(), Intent::default(), world.view.nodes.clone());
+        let mut planner = Planner::default();
+        let mut intent = Intent::default();
+        let mut nodes = world.view.nodes.clone();
         for _ in 0..100 {
             change(&mut world, random);
             let next = Intent::read(&world.ledger, &intent);
@@ -171,7 +174,8 @@ fn kept_state_gives_the_plan_from_scratch_and_each_node_ends_with_one_task() {
                 .map(NodeId)
                 .filter(|id| nodes[id] != world.view.nodes[id])
                 .for_each(|id| planner.node_changed(id));
-            (intent, nodes) = (next, world.view.nodes.clone());
+            intent = next;
+            nodes = world.view.nodes.clone();
             let plan = planner.plan(&intent, &world.view);
             assert_eq!(plan, world.plan(), "seed {seed}");
             if random.below(4) > 0 {

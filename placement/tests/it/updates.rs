@@ -100,7 +100,9 @@ fn a_version_that_fails_goes_back_and_does_not_begin_again_by_itself() {
     world.settle();
     let key = world.key("me", "web", 0);
     let copy = world.view.nodes.values_mut().find_map(|node| node.tasks.get_mut(&key)).unwrap();
-    (copy.state, copy.failures, copy.reason) = (State::Starting, 2, Some("exited with code 1".into()));
+    copy.state = State::Starting;
+    copy.failures = 2;
+    copy.reason = Some("exited with code 1".into());
     world.settle();
     assert_eq!(update(&world).0, UpdateState::Moving, "it has a try left");
     let copy = world.view.nodes.values_mut().find_map(|node| node.tasks.get_mut(&key)).unwrap();
@@ -308,7 +310,9 @@ fn an_update_keeps_what_other_jobs_need() {
 fn fail(world: &mut World, index: u32, failures: u32) {
     let key = world.key("me", "web", index);
     let copy = world.view.nodes.values_mut().find_map(|node| node.tasks.get_mut(&key)).unwrap();
-    (copy.state, copy.failures, copy.reason) = (State::Starting, failures, Some("exited with code 1".into()));
+    copy.state = State::Starting;
+    copy.failures = failures;
+    copy.reason = Some("exited with code 1".into());
 }
 
 #[test]

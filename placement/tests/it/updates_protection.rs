@@ -72,12 +72,15 @@ fn a_wrong_version_number_does_not_end_the_update() {
 
 /// The successor of the only task has failed beside it.
 fn failed_beside(world: &mut World, failures: u32) {
-    let (generation, version) = (world.generation(99), record(world).version);
+    let generation = world.generation(99);
+    let version = record(world).version;
     let key = world.key("me", "web", 0);
     let restart_at = world.intent().by_uid(key.uid).unwrap().restart_at(0);
     let copy = world.view.nodes.values_mut().find_map(|node| node.tasks.get_mut(&key)).unwrap();
     let reason = Some("exited with code 1".into());
-    let (state, exit, since_ms) = (State::Failed, None, 0);
+    let state = State::Failed;
+    let exit = None;
+    let since_ms = 0;
     copy.successor =
         Some(Successor { generation, version, restart_at, state, failures, reason, exit, since_ms });
 }
@@ -171,7 +174,10 @@ fn reboot(world: &mut World, version: u64) -> bool {
     world.view.nodes.values_mut().any(|node| {
         let copy = node.tasks.values_mut().find(|copy| copy.version.number == version && !copy.watched);
         let Some(copy) = copy else { return false };
-        (copy.state, copy.pid, copy.ready, copy.machine_lost) = (State::Starting, None, false, true);
+        copy.state = State::Starting;
+        copy.pid = None;
+        copy.ready = false;
+        copy.machine_lost = true;
         // Its agent has opened another session.
         node.sent_keeps.clear();
         true
@@ -228,7 +234,8 @@ fn a_version_with_less_memory_than_its_tasks_use_is_taken_back_and_ends_none() {
         world.obey(&plan);
     }
     for update in world.plan().updates {
-        let (version, why) = (update.version, "it uses 300 MiB".to_string());
+        let version = update.version;
+        let why = "it uses 300 MiB".to_string();
         let refused = NeedsRestart { version, restart_at: 0, why, failed: true };
         world.node(update.node.0).needs_restart.insert(update.key, refused);
     }

@@ -141,7 +141,8 @@ fn check_settled(world: &World) {
     let racks = |ids: &mut dyn Iterator<Item = &NodeId>| {
         ids.map(|id| world.nodes[id].rack.clone()).collect::<BTreeSet<_>>().len()
     };
-    let (there, used) = (racks(&mut alive.keys().copied()), racks(&mut voters.iter()));
+    let there = racks(&mut alive.keys().copied());
+    let used = racks(&mut voters.iter());
     assert_eq!(used, there.min(voters.len()), "{world:?}");
 }
 
@@ -165,7 +166,8 @@ proptest! {
     ) {
         for (node, caught_up, later) in events {
             world.now_ms += later;
-            let (now, leader) = (world.now_ms, world.roles.leader);
+            let now = world.now_ms;
+            let leader = world.roles.leader;
             if let Some(node) = world.nodes.get_mut(&NodeId(node)).filter(|_| NodeId(node) != leader) {
                 *node = Candidate { alive: !node.alive, since_ms: now, ..node.clone() };
             }
@@ -219,7 +221,8 @@ fn nodes_go_one_after_another_down_to_two() {
         world.now_ms += 60_000;
         let now = world.now_ms;
         let node = world.nodes.get_mut(&NodeId(dead)).unwrap();
-        (node.alive, node.since_ms) = (false, now);
+        node.alive = false;
+        node.since_ms = now;
         if dead > 2 {
             world.settle();
             check_settled(&world);
@@ -333,7 +336,8 @@ fn a_voter_that_is_away_for_a_moment_keeps_its_vote() {
     world.settle();
     let gone = world.now_ms;
     let node = world.nodes.get_mut(&NodeId(3)).unwrap();
-    (node.alive, node.since_ms) = (false, gone);
+    node.alive = false;
+    node.since_ms = gone;
     world.now_ms = gone + TIMEOUTS.dead_ms - 1;
     assert_eq!(world.step(), None);
     world.now_ms += 1;

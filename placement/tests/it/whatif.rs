@@ -19,7 +19,8 @@ fn cell() -> World {
     world.submit("me", "web", json!({"task.memory": "2GiB", "prefer": ["node=n2"]}));
     let mut cell = world.forecast();
     cell.settle(&|| true, |_| ());
-    (world.ledger, world.view) = (cell.ledger, cell.view);
+    world.ledger = cell.ledger;
+    world.view = cell.view;
     world
 }
 
@@ -58,7 +59,8 @@ fn an_abort_concerns_only_the_tasks_that_the_update_has_reached() {
         // With stages: until the first task has the new version.
         let plans = std::cell::Cell::new(0);
         cell.settle(&|| !stages || plans.get() == 0, |plan| plans.set(plan.offers.len()));
-        (world.ledger, world.view) = (cell.ledger, cell.view);
+        world.ledger = cell.ledger;
+        world.view = cell.view;
     };
     step("1", false);
     step("2", true);
@@ -78,7 +80,8 @@ fn a_task_that_is_being_stopped_still_has_its_memory_when_the_update_begins() {
     world.run(1, "me", "web", 1);
     let mut cell = world.forecast();
     cell.settle(&|| true, |_| ());
-    (world.ledger, world.view) = (cell.ledger, cell.view);
+    world.ledger = cell.ledger;
+    world.view = cell.view;
     world.submit("me", "web", version(1, "3GiB"));
     assert_eq!(shown(&world, &Scenario::AsItIs), ["me/web/1 Stop n1 -", "me/web/0 Restart n1 n1"]);
 }

@@ -274,7 +274,8 @@ fn failed_for_good() {
     world.submit("me", "etl", json!({"kind": "batch"})).settle();
     let key = world.key("me", "etl", 0);
     let copy = world.node(1).tasks.get_mut(&key).unwrap();
-    (copy.state, copy.exit) = (State::Failed, ended(3));
+    copy.state = State::Failed;
+    copy.exit = ended(3);
     world.settle();
     assert_eq!(
         shown(&world.why("me", "etl", None)),
@@ -292,7 +293,9 @@ fn it_has_a_place_but_does_not_run_well() {
     world.submit("me", "web", json!({})).settle();
     let key = world.key("me", "web", 0);
     let copy = world.node(1).tasks.get_mut(&key).unwrap();
-    (copy.state, copy.restarts, copy.exit) = (State::Starting, 4, ended(1));
+    copy.state = State::Starting;
+    copy.restarts = 4;
+    copy.exit = ended(1);
     copy.reason = Some("exited with code 1; again in 8s".into());
     assert_eq!(
         shown(&world.why("me", "web", None)),

@@ -87,7 +87,9 @@ fn web(world: &World) -> Job {
 
 /// Carries out command lines. Returns their cost if all tasks of me/web run afterwards.
 fn cost_if_it_works(before: &World, lines: &str) -> Option<u32> {
-    let (mut world, mut cost, mut runs) = (before.clone(), 0, false);
+    let mut world = before.clone();
+    let mut cost = 0;
+    let mut runs = false;
     let id = |name: &str| name[1..].parse::<u64>().unwrap();
     for line in lines.split(" && ") {
         let words: Vec<&str> = line.split(' ').map(|word| word.trim_matches('\'')).collect();
@@ -116,7 +118,8 @@ fn cost_if_it_works(before: &World, lines: &str) -> Option<u32> {
         }
         runs = settle(&mut world);
     }
-    let (old, new) = (web(before), web(&world));
+    let old = web(before);
+    let new = web(&world);
     for (was, now) in [CPU, MEMORY].map(|name| (old.task.limit.get(name), new.task.limit.get(name))) {
         cost += if now < was { 10 + 2 * (20 * (was - now)).div_ceil(was) as u32 } else { 0 };
     }
@@ -131,7 +134,8 @@ fn raise_cost(old: &Job, priority: u32) -> u32 {
 /// `drop=CONSTRAINT` is this test's way to remove one constraint.
 fn set<'a>(world: &mut World, values: impl Iterator<Item = (&'a str, &'a str)>) -> Option<()> {
     let record = &world.ledger.jobs[&job("me", "web")];
-    let (mut document, images) = (record.document.clone(), record.images.clone());
+    let mut document = record.document.clone();
+    let images = record.images.clone();
     for (key, value) in values {
         match key {
             "drop" => document["require"].as_array_mut()?.retain(|kept| kept != value),
@@ -217,9 +221,15 @@ fn brute_force(world: &World) -> Option<(u32, String)> {
 #[ignore = "slow: run by make long"]
 fn the_first_fix_is_as_cheap_as_the_best_of_all_single_and_paired_changes() {
     let number = |name: &str, usual: u64| std::env::var(name).map_or(usual, |text| text.parse().unwrap());
-    let (cells, mut dice) = (number("WHY_CELLS", 200), Dice(number("WHY_SEED", 1)));
-    let (mut equal, mut cheaper, mut worse, mut beyond_pairs, mut solved, mut fixes, mut work) =
-        (0, 0, 0, 0, 0, 0, 0);
+    let cells = number("WHY_CELLS", 200);
+    let mut dice = Dice(number("WHY_SEED", 1));
+    let mut equal = 0;
+    let mut cheaper = 0;
+    let mut worse = 0;
+    let mut beyond_pairs = 0;
+    let mut solved = 0;
+    let mut fixes = 0;
+    let mut work = 0;
     while equal + cheaper + worse < cells {
         let world = random_cell(&mut dice);
         let mut found = world.why("me", "web", None).fixes;

@@ -254,7 +254,8 @@ impl World {
         for amend in &plan.updates {
             let node = self.node(amend.node.0);
             let copy = node.tasks.get_mut(&amend.key).unwrap();
-            (copy.version, copy.limit) = (amend.version, amend.spec.limit.clone());
+            copy.version = amend.version;
+            copy.limit = amend.spec.limit.clone();
             count(node);
         }
         for offer in &plan.offers {
@@ -286,7 +287,9 @@ impl World {
         let copy = self.node(node).tasks.get_mut(&key).unwrap();
         copy.state = State::Starting;
         copy.reason = Some("exited with code 1; starting again in 2s".into());
-        let (generation, version, restart_at) = (copy.generation, copy.version, copy.restart_at);
+        let generation = copy.generation;
+        let version = copy.version;
+        let restart_at = copy.restart_at;
         let why = "exited with code 1".to_string();
         let bad = FailureRecord {
             key,
@@ -325,9 +328,11 @@ impl World {
 
     /// Lets the cell come to rest as in a forecast: new tasks pass their watch. Returns all plans.
     pub(crate) fn rest(&mut self) -> Vec<Plan> {
-        let (mut cell, mut plans) = (self.forecast(), Vec::new());
+        let mut cell = self.forecast();
+        let mut plans = Vec::new();
         cell.settle(&|| true, |plan| plans.push(plan.clone())).unwrap();
-        (self.ledger, self.view) = (cell.ledger, cell.view);
+        self.ledger = cell.ledger;
+        self.view = cell.view;
         plans
     }
 

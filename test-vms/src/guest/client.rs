@@ -66,7 +66,8 @@ pub fn exec(argv: Vec<OsString>) -> ExitCode {
 
 fn run_in_guest(argv: Vec<OsString>) -> io::Result<u8> {
     let terminal = terminal::size();
-    let (env, dir) = (std::env::vars_os().collect(), std::env::current_dir().unwrap_or_else(|_| "/".into()));
+    let env = std::env::vars_os().collect();
+    let dir = std::env::current_dir().unwrap_or_else(|_| "/".into());
     let mut stream = send_request(&Request::Run { argv, env, dir, terminal })?;
     let raw = terminal.map(|_| Raw::set()).transpose()?;
     let keys = stream.try_clone()?;

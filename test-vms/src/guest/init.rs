@@ -159,7 +159,8 @@ fn set_up_network(settings: &Settings) -> io::Result<TcpListener> {
         }
     }
     let missing = || io::Error::other("the machine does not have two network cards");
-    let (cable, card) = (cable.ok_or_else(missing)?, card.ok_or_else(missing)?);
+    let cable = cable.ok_or_else(missing)?;
+    let card = card.ok_or_else(missing)?;
 
     let (tell_thread, thread_is) = mpsc::channel();
     let (tell_moved, moved) = mpsc::channel::<()>();

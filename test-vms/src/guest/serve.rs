@@ -106,8 +106,9 @@ impl Running {
     fn start(mut command: Command, dir: &Path, terminal: Option<(u16, u16)>) -> io::Result<Self> {
         command.current_dir(dir);
         let Some(size) = terminal else {
-            let ((theirs_in, stdin), (stdout, theirs_out), (stderr, theirs_err)) =
-                (pipe()?, pipe()?, pipe()?);
+            let (theirs_in, stdin) = pipe()?;
+            let (stdout, theirs_out) = pipe()?;
+            let (stderr, theirs_err) = pipe()?;
             let child = command.stdin(theirs_in).stdout(theirs_out).stderr(theirs_err).spawn()?;
             let [stdin, stdout, stderr] =
                 [OwnedFd::from(stdin), stdout.into(), stderr.into()].map(File::from);
@@ -128,7 +129,8 @@ impl Running {
 
     /// Forwards input, output and errors until the command has ended.
     fn forward(mut self, keys: TcpStream, out: &Arc<Mutex<TcpStream>>) -> io::Result<Response> {
-        let (ended, group) = (Arc::new(AtomicBool::new(false)), Pid::from_raw(self.child.id().cast_signed()));
+        let ended = Arc::new(AtomicBool::new(false));
+        let group = Pid::from_raw(self.child.id().cast_signed());
         let has_ended = Arc::clone(&ended);
         thread::spawn(move || {
             // The connection has ended. If the command still runs, its client has gone, so the command is killed.

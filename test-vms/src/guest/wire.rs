@@ -102,7 +102,8 @@ pub(super) fn read_frame(from: &mut impl Read) -> io::Result<(FrameKind, Vec<u8>
     let mut header = [0; 5];
     from.read_exact(&mut header)?;
     let [kind, length @ ..] = header;
-    let (kind, length) = (FrameKind::of(kind)?, u32::from_be_bytes(length));
+    let kind = FrameKind::of(kind)?;
+    let length = u32::from_be_bytes(length);
     if length > MAX_FRAME_BYTES {
         return Err(io::Error::other(format!("frame too long: {length} bytes")));
     }

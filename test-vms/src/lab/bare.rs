@@ -40,7 +40,8 @@ impl Lab {
         let Some(root) = debian else {
             return self.create_host(host, false).and_then(|()| self.give_own_files(host));
         };
-        let (dir, disk) = (self.dir(host), self.dir(host).join("disk"));
+        let dir = self.dir(host);
+        let disk = self.dir(host).join("disk");
         let created = fs::create_dir(&dir)
             .and_then(|()| fs::write(dir.join("debian"), ""))
             .and_then(|()| File::create(&disk)?.set_len(limits.disk_bytes));

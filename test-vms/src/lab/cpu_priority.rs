@@ -37,7 +37,8 @@ impl Lab {
         let state = self.state()?;
         self.hosts()?.iter().try_for_each(|name| {
             let mut mount = self.running_host(&state, name)?.namespaces.command("mount", None)?;
-            let (own, shared) = (spare_cgroup(&cpu.join(name))?, all.join(name));
+            let own = spare_cgroup(&cpu.join(name))?;
+            let shared = all.join(name);
             mirror(&own, &shared)?;
             output_of(mount.arg("--bind").args([&shared, &own])).map(drop)
         })
@@ -80,7 +81,8 @@ mod tests {
     #[test]
     fn mirrored_cgroups_have_the_same_priorities() {
         let dir = tempfile::tempdir().unwrap();
-        let (host, to) = (dir.path().join("h1"), dir.path().join("spare/h1"));
+        let host = dir.path().join("h1");
+        let to = dir.path().join("spare/h1");
         let from = host.join("agent/covey-1/spare");
         for (band, idle, shares) in [("", "1\n", "3\n"), ("batch", "0\n", "1024\n"), ("free", "0\n", "10\n")]
         {

@@ -111,7 +111,8 @@ pub(super) fn prepare_initramfs(files: &Files, covey_lab: &Path, progress: fn(&s
             progress("downloading Debian's emulator and kernel (only once)");
         }
         let assets = VmAssets::get()?;
-        let (to, new) = (files.initramfs(), files.initramfs().with_extension("new"));
+        let to = files.initramfs();
+        let new = files.initramfs().with_extension("new");
         if !to.exists() {
             disk::initramfs(&assets, &MODULES, INIT, &new)?;
             fs::rename(&new, &to).map_err(Error::file("create", &to))?;
@@ -187,7 +188,8 @@ impl RunningHost {
     }
 
     fn start_emulator(&self, assets: &VmAssets, files: &Files, limits: Limits, socket: &Path) -> Result<()> {
-        let (cpus, memory) = (limits.cpu_milli.div_ceil(1000).max(1), limits.memory_bytes >> 20);
+        let cpus = limits.cpu_milli.div_ceil(1000).max(1);
+        let memory = limits.memory_bytes >> 20;
         let [.., a, b] = super::state::number(&self.name).unwrap_or_default().to_be_bytes();
         let card = |id: &str, tap: &str, mac: String| {
             // Without a boot ROM, because the machine never boots from the network.

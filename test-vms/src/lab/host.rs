@@ -118,7 +118,8 @@ impl RunningHost {
 
     /// Sets the binary that `covey` is on this host.
     pub(super) fn install_covey(&self, covey: &Path) -> Result<()> {
-        let (bin, new) = (self.dir.join("bin"), self.dir.join("bin/covey.new"));
+        let bin = self.dir.join("bin");
+        let new = self.dir.join("bin/covey.new");
         let link = || {
             fs::create_dir_all(&bin)?;
             let _ = fs::remove_file(&new);
@@ -173,7 +174,8 @@ fn checkout_in_srv() -> Option<OsString> {
 /// Creates a file system in a sparse file, unless it exists. A host that is not a virtual machine needs no journal,
 /// which would only cost time: this machine does not lose power, and the disk of a crashed host is unmounted properly.
 fn create_disk(dir: &Path, bytes: u64, is_vm: bool) -> Result<PathBuf> {
-    let (disk, new) = (dir.join("disk"), dir.join("disk.new"));
+    let disk = dir.join("disk");
+    let new = dir.join("disk.new");
     if !disk.exists() {
         let file = File::create(&new).map_err(Error::file("create", &new))?;
         file.set_len(bytes).map_err(Error::file("resize", &new))?;

@@ -80,7 +80,8 @@ impl Namespaces {
     /// A command in these namespaces; if `below` is given, in that child of the host's cgroup.
     pub(super) fn command(&self, program: impl AsRef<OsStr>, below: Option<&str>) -> Result<Command> {
         let holder = self.holder().ok_or_else(no_holder)?;
-        let (holder, flags) = (pidfd(holder)?, self.kind.flags());
+        let holder = pidfd(holder)?;
+        let flags = self.kind.flags();
         let procs_files = match below {
             Some(name) => self.cgroups.child(name)?.open_procs()?,
             None => Vec::new(),

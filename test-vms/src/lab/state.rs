@@ -154,7 +154,8 @@ impl Files {
     }
 
     pub(super) fn save(&self, state: &State) -> Result<()> {
-        let (path, new) = (self.dir.join("state.json"), self.dir.join("state.json.new"));
+        let path = self.dir.join("state.json");
+        let new = self.dir.join("state.json.new");
         let text = serde_json::to_vec_pretty(state).map_err(|why| Error::file("write", &new)(why.into()))?;
         fs::write(&new, text).map_err(Error::file("write", &new))?;
         fs::rename(&new, &path).map_err(Error::file("write", &path))?;

@@ -159,7 +159,8 @@ fn debian_root(root: &Path, tree: &Path) -> Result<()> {
     output_of(Command::new("cp").args(["-a", "-T"]).arg(root).arg(tree))?;
     let units = tree.join("etc/systemd/system");
     executable(&tree.join("run-script"), SERVICE)?;
-    let (unit, link) = (units.join("script.service"), units.join("multi-user.target.wants/script.service"));
+    let unit = units.join("script.service");
+    let link = units.join("multi-user.target.wants/script.service");
     let write = || {
         fs::write(&unit, "[Service]\nExecStart=/run-script\n")?;
         fs::create_dir_all(units.join("multi-user.target.wants"))?;

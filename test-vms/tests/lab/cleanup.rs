@@ -36,7 +36,8 @@ fn a_crash_ends_every_process_and_keeps_the_disk() {
     lab.run("h1", &format!("echo kept > {}/file", data.display()));
     start_stubborn_process(&lab, "h1");
     start_stubborn_process(&lab, "h2");
-    let (gone, kept) = (lab.processes("h1").unwrap(), lab.processes("h2").unwrap());
+    let gone = lab.processes("h1").unwrap();
+    let kept = lab.processes("h2").unwrap();
     assert!(gone.len() >= 2, "{gone:?}");
     lab.crash("h1").unwrap();
     assert!(lab.processes("h1").unwrap().is_empty());

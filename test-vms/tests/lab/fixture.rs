@@ -58,7 +58,8 @@ impl TestLab {
     /// Sends packets as fast as possible.
     pub(crate) fn send(&self, from: &str, to: &str, packets: u64, bytes: usize) {
         let here = self.socket(from, to);
-        let (packet, addr) = (vec![0; bytes], self.state().unwrap().hosts[to].addr);
+        let packet = vec![0; bytes];
+        let addr = self.state().unwrap().hosts[to].addr;
         for _ in 0..packets {
             // Errors because of a full queue are expected.
             let _ = here.send_to(&packet, (addr, 9));
@@ -77,7 +78,8 @@ impl TestLab {
     pub(crate) fn count_arrivals(&self, from: &str, to: &str, packets: usize, least: usize) -> usize {
         let there = run_in_network(self, to, || UdpSocket::bind("0.0.0.0:9").unwrap());
         there.set_nonblocking(true).unwrap();
-        let (here, addr) = (self.socket(from, to), self.state().unwrap().hosts[to].addr);
+        let here = self.socket(from, to);
+        let addr = self.state().unwrap().hosts[to].addr;
         let mut arrived = 0;
         for _ in 0..packets {
             here.send_to(b"packet", (addr, 9)).unwrap();

@@ -121,7 +121,8 @@ fn a_host_has_a_disk_limit() {
 #[testing::needs(root, tools)]
 #[test]
 fn labs_are_isolated_from_each_other() {
-    let (one, two) = (TestLab::up("one", 2), TestLab::up("two", 2));
+    let one = TestLab::up("one", 2);
+    let two = TestLab::up("two", 2);
     assert_eq!(one.run("h1", "hostname -I"), two.run("h1", "hostname -I"));
     one.assert_reaches("h1", "h2");
     one.crash("h2").unwrap();

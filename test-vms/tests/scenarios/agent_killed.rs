@@ -51,8 +51,8 @@ fn containers_and_their_connections_survive_all_agents() {
     let mut client = cell.exec(&before[&0].node, "/bin/bash").unwrap();
     client.args(["-c", script, &before[&0].port.to_string()]).stdin(Stdio::piped()).stdout(Stdio::piped());
     let mut client = client.spawn().unwrap();
-    let (mut requests, mut answers) =
-        (client.stdin.take().unwrap(), BufReader::new(client.stdout.take().unwrap()).lines());
+    let mut requests = client.stdin.take().unwrap();
+    let mut answers = BufReader::new(client.stdout.take().unwrap()).lines();
     assert_eq!(answers.next().unwrap().unwrap(), "open");
     let mut ask =
         || assert!(writeln!(requests).is_ok() && answers.next().unwrap().unwrap().contains("200 OK"));

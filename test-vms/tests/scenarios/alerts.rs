@@ -31,7 +31,8 @@ fn alerts_outlive_the_placer_and_are_resolved_by_the_next() {
     let set = PackageSet::get("alertmanager-1", &[(ALERTMANAGER, "--version")], &|| {
         with_dependencies(ALERTMANAGER)
     });
-    let (root, cell) = (set.unwrap().root, Cell::new("alerts", 3));
+    let root = set.unwrap().root;
+    let cell = Cell::new("alerts", 3);
     let placer = cell.placer("h1");
     let [safe, other] = &cell.others(&[&placer])[..] else { panic!("there are three hosts") };
     let hook = Webhook::start(&cell, safe).unwrap();
@@ -59,7 +60,8 @@ fn alerts_outlive_the_placer_and_are_resolved_by_the_next() {
     };
     let got =
         |rule: &str, status: &str| cell.wait(&format!("{rule} is {status}"), || hook.find(rule, status)).1;
-    let (at, ip) = (hook.at, hook.at.ip());
+    let at = hook.at;
+    let ip = hook.at.ip();
     let receivers = format!(
         "receiver = [{{ name = 'hook', webhook = 'http://{at}/' }}, {{ name = 'am', alertmanager = 'http://{ip}:9093' }}]"
     );

@@ -14,7 +14,8 @@ fn tasks_of_an_alloc_stay_together() {
     cell.covey("h1", &["run", &shipper, &slots, &web, "--wait"]).unwrap();
     let both = |on: &[String]| ["web", "shipper"].map(|job| cell.wait_running("h1", job, 1, on)[&0].clone());
     let [web, shipper] = both(&all);
-    let (home, group) = (&web.node, cpu_cgroup(&web).parent().unwrap().to_path_buf());
+    let home = &web.node;
+    let group = cpu_cgroup(&web).parent().unwrap().to_path_buf();
     assert_eq!(cpu_cgroup(&shipper).parent().unwrap(), group);
     assert_eq!([quota(group.clone()), quota(cpu_cgroup(&web))], [Some(30_000), None]);
     let volumes = cell.dir(home).join("data/anonymous");

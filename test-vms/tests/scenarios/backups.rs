@@ -16,13 +16,15 @@ command = ["/busybox", "sh", "-c", "trap 'echo end >> /data/log; exit' TERM; ech
 #[test]
 fn a_volume_moves_and_outlives_its_node() {
     let cell = Cell::new("backups", 4);
-    let (password, store) = (cell.file("password", "correct horse"), cell.file("store", ""));
+    let password = cell.file("password", "correct horse");
+    let store = cell.file("store", "");
     fs::remove_file(&store).and_then(|()| fs::create_dir(&store)).unwrap();
     // The node without a vote has to ask for the store's password.
     let nodes = cell.nodes("h1").unwrap();
     let far = nodes.iter().find(|node| node["voter"] == false).unwrap()["name"].as_str().unwrap();
     let rest = cell.others(&[far]);
-    let (first, via) = (&rest[0], &rest[1]);
+    let first = &rest[0];
+    let via = &rest[1];
     let covey = |words: &str| cell.covey(via, &words.split(' ').collect::<Vec<_>>()).unwrap();
     let wait_log = |node: &str, wanted: &str| {
         let task: Task = cell.wait_running(via, "db", 1, &names(&[node])).remove(&0).unwrap();

@@ -28,7 +28,8 @@ fn five_hosts_form_one_cell() {
     // No command shows the hashes of the keys. A node's id is the beginning of its hash.
     let ledger = cell.dir(&placer).join("data/ledger.redb");
     for node in cell.nodes(&placer).unwrap() {
-        let (id, file) = (node["id"].as_str().unwrap(), ledger.display());
+        let id = node["id"].as_str().unwrap();
+        let file = ledger.display();
         cell.wait(&format!("the ledger has the key of {id}"), || {
             let found = cell.run_script(&placer, &format!("grep -ao 'key_hash...{id}' {file} || true"));
             if found.is_empty() { Err(found) } else { Ok(()) }

@@ -42,7 +42,8 @@ fn inside(task: &Task, path: &str) -> PathBuf {
 }
 
 fn can_write(cell: &Cell, task: &Task, path: &str) -> bool {
-    let (pid, path) = (task.pid, inside(task, path));
+    let pid = task.pid;
+    let path = inside(task, path);
     let script =
         format!("nsenter -t {pid} -U sh -c 'printf written > {}' && echo yes || true", path.display());
     cell.run_script(&task.node, &script) == "yes\n"
@@ -53,7 +54,8 @@ fn can_write(cell: &Cell, task: &Task, path: &str) -> bool {
 #[test]
 fn compose_files_run_on_three_hosts() {
     let cell = Cell::new("compose", 3);
-    let (dir, hosts) = (lab::directory(cell.name()), cell.hosts().unwrap());
+    let dir = lab::directory(cell.name());
+    let hosts = cell.hosts().unwrap();
     let host_path = cell.dir("h2").join("data/of-the-host");
     let env = format!("HOST_PATH={}", host_path.display());
     let files = [("compose.yaml", SHOP), (".env", &env), ("html/index", "one"), ("data/seed", "first")];
@@ -134,7 +136,8 @@ fn compose_files_run_on_three_hosts() {
 #[ignore = "slow: run by make long"]
 #[test]
 fn prometheus_finds_each_task_by_the_name_of_its_service() {
-    let (cell, image) = (Cell::new("monitoring", 1), prometheus_image());
+    let cell = Cell::new("monitoring", 1);
+    let image = prometheus_image();
     cell.covey("h1", &["image", "load", &image.path().display().to_string(), "--name", &image.name]).unwrap();
     cell.run("h1", concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/monitoring/compose.yaml"));
     cell.wait("three targets are up", || {

@@ -59,8 +59,8 @@ fn a_domain_has_https_on_all_public_nodes() {
         [(NAME, "h2"), ("www.example.org", "h3"), ("new.example.org", "h2"), ("else.example.org", "h1")];
     let (_pebble, client) = Pebble::start(&cell, &leads).unwrap();
     enter_network(cell.agent_pid("h1").unwrap().unwrap()).unwrap();
-    let (at, echo) =
-        (|host: &str, port| address(&cell, host, port).unwrap(), address(&cell, "h1", 9000).unwrap());
+    let at = |host: &str, port| address(&cell, host, port).unwrap();
+    let echo = address(&cell, "h1", 9000).unwrap();
     serve_echo(TcpListener::bind(echo).unwrap());
 
     cell.submit("h1", SITE);
@@ -69,9 +69,9 @@ fn a_domain_has_https_on_all_public_nodes() {
     PUBLIC.iter().for_each(|host| drop(cell.covey("h1", &["label", host, "public=true"]).unwrap()));
     let forwarded = format!("{} https example.org/api/x", echo.ip());
     for host in PUBLIC {
-        wait_for(&cell, &client, (host, "www.example.org", "/"), "It runs on covey");
-        wait_for(&cell, &client, (host, NAME, "/"), "It runs on covey");
-        wait_for(&cell, &client, (host, NAME, "/api/x"), &forwarded);
+        wait_for(&cell, &client, host, "www.example.org", "/", "It runs on covey");
+        wait_for(&cell, &client, host, NAME, "/", "It runs on covey");
+        wait_for(&cell, &client, host, NAME, "/api/x", &forwarded);
     }
     assert_eq!(client.get(at("h2", 443), NAME, "/apiary").unwrap().status, 404);
     assert!(TcpStream::connect(at("h1", 443)).is_err());
@@ -81,10 +81,11 @@ fn a_domain_has_https_on_all_public_nodes() {
 
     // A WebSocket outlives the reloads for new names and certificates.
     let connect = || client.connect(at("h2", 443), NAME, Duration::from_secs(10)).unwrap();
-    let (mut socket, upgrade) = (connect(), "Connection: Upgrade\r\nUpgrade: websocket\r\n");
+    let mut socket = connect();
+    let upgrade = "Connection: Upgrade\r\nUpgrade: websocket\r\n";
     assert_eq!(request(&mut socket, "GET /api/socket", NAME, upgrade).unwrap().status, 101);
     cell.submit("h1", &cell.file("compose.yaml", COMPOSE));
-    wait_for(&cell, &client, ("h2", "new.example.org", "/env"), "COVEY_JOB");
+    wait_for(&cell, &client, "h2", "new.example.org", "/env", "COVEY_JOB");
     let elsewhere = finding(&cell, "domain", "else.example.org of root/shop-web does not lead to this cell");
     assert_eq!(elsewhere["means"], "HTTPS does not work for else.example.org");
     assert_echoes(&mut socket);
@@ -113,7 +114,7 @@ fn a_domain_has_https_on_all_public_nodes() {
     });
 }
 
-fn wait_for(cell: &Cell, client: &Client, (host, name, path): (&str, &str, &str), text: &str) {
+fn wait_for(cell: &Cell, client: &Client, host: &str, name: &str, path: &str, text: &str) {
     cell.wait(&format!("https://{name}{path} on {host} has `{text}`"), || {
         match client.get(address(cell, host, 443).unwrap(), name, path) {
             Ok(response) if response.status == 200 && response.body.contains(text) => Ok(()),

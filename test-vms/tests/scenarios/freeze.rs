@@ -9,8 +9,8 @@ fn a_freeze_outlasts_its_placer() {
     cell.run("h1", &cell.web_job("web", 3));
     let before = cell.wait_running("h1", "web", 3, &all);
     let placer = cell.placer("h1");
-    let (rest, lost) =
-        (cell.others(&[&placer]), before.values().find(|task| task.node == placer).unwrap().index);
+    let rest = cell.others(&[&placer]);
+    let lost = before.values().find(|task| task.node == placer).unwrap().index;
     let covey = |args: &[&str]| cell.covey(&rest[0], args).unwrap();
     covey(&["freeze"]);
 

@@ -31,7 +31,8 @@ fn image() -> ImageLayout {
 #[ignore = "slow: run by make long"]
 #[test]
 fn prometheus_finds_agents_and_tasks_and_answers_each_query_of_the_dashboard() {
-    let (image, cell) = (image(), Cell::with_config("metrics", 2, "[http]\nlisten = '0.0.0.0:7412'\n"));
+    let image = image();
+    let cell = Cell::with_config("metrics", 2, "[http]\nlisten = '0.0.0.0:7412'\n");
     let made = cell.json("h1", &["token", "--metrics"]).unwrap();
     let token = made["token"].as_str().unwrap();
     cell.run_script("h1", &format!("echo {token} | covey secret set metrics-token"));

@@ -37,7 +37,9 @@ fn requests_by_name_survive_every_change() {
     let servers =
         ["web", "own"].map(|job| SocketAddr::new(look_up(&cell, &client, job).parse().unwrap(), 80));
     let start = |inside, servers: &[SocketAddr], connections| {
-        let (inside, servers, per_second) = (Some(inside), servers.to_vec(), RATE);
+        let inside = Some(inside);
+        let servers = servers.to_vec();
+        let per_second = RATE;
         SteadyLoad::start(&Load { inside, servers, per_second, connections })
     };
     let loads =
@@ -147,7 +149,8 @@ fn connections_of_a_lost_node_end_with_its_machine_and_not_with_its_agent() {
     cell.run("h1", &private_job(&cell, "db", 1, "require = [\"rack=r1\"]"));
     let server = cell.wait_running("h1", "db", 1, &["h1".to_owned()])[&0].pid;
     cell.wait("the name works", || expect_200(get(&cell, client, "db")));
-    let (address, inside) = (look_up(&cell, client, "db"), cell.agent_pid("h3").unwrap().unwrap());
+    let address = look_up(&cell, client, "db");
+    let inside = cell.agent_pid("h3").unwrap().unwrap();
     let connect = move || enter_network(inside).map(|()| TcpStream::connect((address, 80)).unwrap()).unwrap();
     let stream = std::thread::spawn(connect).join().unwrap();
     let mut lines = BufReader::new(&stream).lines().map(Result::unwrap);

@@ -37,13 +37,15 @@ fn a_higher_priority_preempts_and_the_victims_run_again() {
     // Two tasks fill a host.
     let memory = cell.nodes("h1").unwrap()[0]["capacity"]["memory_bytes"].as_u64().unwrap() * 2 / 5;
     let start = |name: &str, rank| {
-        let (file, began) = (job(&cell, name, rank, memory), Instant::now());
+        let file = job(&cell, name, rank, memory);
+        let began = Instant::now();
         cell.submit("h1", &file);
         let tasks = cell.wait_running("h1", name, HOSTS, &all);
         println!("{name}: all tasks run {:.2?} after the submission; grace is {GRACE}", began.elapsed());
         tasks
     };
-    let (free, low) = (start("free", ("free", 50)), start("low", ("batch", 100)));
+    let free = start("free", ("free", 50));
+    let low = start("low", ("batch", 100));
     // This one needs its whole grace period. The others answer SIGTERM with exit code 0, which is no success.
     cell.run_script(&free[&0].node, &format!("kill -STOP {}", free[&0].pid));
 

@@ -186,7 +186,8 @@ fn a_node_that_never_voted_recovers_the_cell_with_a_new_authority() {
             _ => Err(format!("{nodes:?}")),
         }
     });
-    let (voters, id) = (cell.others(&[&last]), cell.json("h1", &["cell"]).unwrap()["id"].clone());
+    let voters = cell.others(&[&last]);
+    let id = cell.json("h1", &["cell"]).unwrap()["id"].clone();
     cell.run("h1", &cell.web_job("web", 2));
     // It may have had the key while the cell had one voter.
     let list = format!("ls {}/data", cell.dir(&last).display());

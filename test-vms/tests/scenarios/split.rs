@@ -17,8 +17,10 @@ fn the_majority_continues_during_a_partition() {
     let kept: Vec<_> = small.iter().map(|host| (host, cell.containers(host))).collect();
 
     let side = |hosts: &[String]| hosts.iter().map(String::as_str).collect::<Vec<_>>().join(",");
-    let (small_side, large_side) = (side(&small), side(&large));
-    let (a, b): (Vec<&str>, Vec<&str>) = (small_side.split(',').collect(), large_side.split(',').collect());
+    let small_side = side(&small);
+    let large_side = side(&large);
+    let a: Vec<&str> = small_side.split(',').collect();
+    let b: Vec<&str> = large_side.split(',').collect();
     cell.cut(&a, &b, false).unwrap();
 
     let next = cell.web_job("next", 3);

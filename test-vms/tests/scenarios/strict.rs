@@ -76,7 +76,8 @@ fn after_a_recovery_a_strict_singleton_waits_until_the_others_are_off() {
 fn old_voters_give_way_to_nodes_that_joined_after_the_recovery() {
     let cell = Cell::new("strict-strangers", 3);
     cell.start_on("h1", "db", "singleton = \"strict\"\nlease = \"1s\"");
-    let (old, new) = (names(&["h1", "h2"]), names(&["h4", "h5"]));
+    let old = names(&["h1", "h2"]);
+    let new = names(&["h4", "h5"]);
     old.iter().for_each(|host| cell.crash(host).unwrap());
     cell.wait("h3 recovers the cell", || {
         cell.covey("h3", &["recover", "--yes", "--off", "h1,h2"]).map_err(|why| why.to_string())

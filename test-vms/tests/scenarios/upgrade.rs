@@ -37,8 +37,10 @@ fn wait_status(cell: &Cell, host: &str, what: &str, is_right: impl Fn(&Value) ->
 #[testing::needs(root, tools)]
 #[test]
 fn the_cell_upgrades_its_agents_and_no_container_notices() {
-    let (cell, files) = (Cell::new("upgrade", 3), tempfile::tempdir().unwrap());
-    let (all, own) = (cell.hosts().unwrap(), env!("CARGO_PKG_VERSION"));
+    let cell = Cell::new("upgrade", 3);
+    let files = tempfile::tempdir().unwrap();
+    let all = cell.hosts().unwrap();
+    let own = env!("CARGO_PKG_VERSION");
     let make = |version: &str, defect| {
         let path = files.path().join(version);
         binary::variant(&path, version, defect).unwrap();
@@ -133,7 +135,8 @@ fn a_freeze_holds_it(cell: &Cell, placer: &str) {
 
 /// All nodes run 9.0.0 from their data directories. `package`: a binary of 9.1.0.
 fn after_the_upgrade(cell: &Cell, package: &str) {
-    let (all, own) = (cell.hosts().unwrap(), env!("CARGO_PKG_VERSION"));
+    let all = cell.hosts().unwrap();
+    let own = env!("CARGO_PKG_VERSION");
     // Shims, supervisors and `hello:1` are made of the binary in the data directory.
     let side = "\nuser = \"1000\"\n[[task.process]]\nname = \"side\"\nkind = \"side\"\ncommand = [\"/hello\", \"--listen\", \":0\"]";
     cell.run("h1", &cell.band_job("later", "batch", side));

@@ -16,8 +16,9 @@ fn both_controllers_run_twenty_workers_once_and_remove_them() {
         node.json(&["image", "load", &image.path().display().to_string(), "--name", &image.name]).unwrap();
     }
     for name in ["batch", "batch-python"] {
-        let (file, task, workers) =
-            (format!("{EXAMPLE}/{name}.toml"), format!("{name}/0"), format!("{name}-workers"));
+        let file = format!("{EXAMPLE}/{name}.toml");
+        let task = format!("{name}/0");
+        let workers = format!("{name}-workers");
         let run = node.covey(&["run", &file, "--wait", "--timeout", "3m"]).output().unwrap();
         let log = String::from_utf8(node.covey(&["logs", &task]).output().unwrap().stdout).unwrap();
         assert!(run.status.success() && log.ends_with("the batch is done\n"), "{run:?}\n{log}");

@@ -130,7 +130,8 @@ fn exchange(port: u16, request: &[u8], least: usize) -> std::io::Result<String> 
     let mut stream = TcpStream::connect(("127.0.0.1", port))?;
     stream.set_read_timeout(Some(Duration::from_secs(2)))?;
     stream.write_all(request)?;
-    let (mut answer, mut buffer) = (Vec::new(), [0; 4096]);
+    let mut answer = Vec::new();
+    let mut buffer = [0; 4096];
     while let Ok(n @ 1..) = stream.read(&mut buffer) {
         answer.extend(&buffer[..n]);
         if answer.len() >= least.max(1) && answer.ends_with(b"\n") {

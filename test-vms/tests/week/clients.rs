@@ -38,8 +38,11 @@ impl Load {
         send: impl Fn(&[SocketAddr]) -> io::Result<()> + Send + 'static,
     ) -> Self {
         let mut addresses: Vec<_> = hosts.iter().map(|host| team.address(host, port)).collect();
-        let (end, answered) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
-        let (pid, ends, count) = (team.lab.holder_pid(ACME_HOST).unwrap(), end.clone(), answered.clone());
+        let end = Arc::new(AtomicBool::new(false));
+        let answered = Arc::new(AtomicU64::new(0));
+        let pid = team.lab.holder_pid(ACME_HOST).unwrap();
+        let ends = end.clone();
+        let count = answered.clone();
         let failed = Arc::new(Mutex::new(Vec::new()));
         let failures = failed.clone();
         let thread = spawn(move || {
@@ -122,7 +125,8 @@ impl Orders {
 
     #[track_caller]
     pub(crate) fn assert_none_is_lost(&self, team: &Team, host: &str) {
-        let (at, mut stored) = (team.address(host, 5432), BTreeSet::new());
+        let at = team.address(host, 5432);
+        let mut stored = BTreeSet::new();
         team.wait("the database answers", || {
             team.outside(|| sql(&[at], "select id from orders")).map(|ids| stored.extend(ids)).is_ok()
         });
@@ -136,7 +140,8 @@ impl Orders {
 fn sql(addresses: &[SocketAddr], statement: &str) -> io::Result<Vec<String>> {
     let framed = |body: &[u8]| [&(body.len() as u32 + 4).to_be_bytes()[..], body].concat();
     let query = [&b"Q"[..], &framed(format!("{statement}\0").as_bytes())].concat();
-    let (mut stream, mut rows) = (connect(addresses)?, Vec::new());
+    let mut stream = connect(addresses)?;
+    let mut rows = Vec::new();
     for message in [framed(b"\0\x03\0\0user\0postgres\0\0"), query] {
         stream.write_all(&message)?;
         loop {

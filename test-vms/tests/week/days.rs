@@ -123,7 +123,9 @@ impl Week<'_> {
     /// its power: the one that was open. Writes may fail.
     #[track_caller]
     fn under_load(&mut self, crashes: usize, work: impl FnOnce(&mut Self)) {
-        let (team, browser, orders) = (self.team, self.browser.clone(), self.orders.clone());
+        let team = self.team;
+        let browser = self.browser.clone();
+        let orders = self.orders.clone();
         let requests = Load::start(team, &self.nodes, 443, move |at| clients::https(&browser, at));
         let writes = Load::start(team, &self.nodes, 5432, move |at| orders.insert(at));
         work(self);
@@ -152,7 +154,8 @@ impl Week<'_> {
     }
 
     fn wait_https(&self, host: &str) {
-        let (at, browser) = (self.team.address(host, 443), &self.browser);
+        let at = self.team.address(host, 443);
+        let browser = &self.browser;
         let answers = || self.team.outside(|| clients::https(browser, &[at])).is_ok();
         self.team.until(&format!("{host} answers https://{DOMAIN}"), answers);
     }
@@ -171,7 +174,8 @@ impl Week<'_> {
 
     fn log_in(&self, user: &str) -> String {
         let token = self.admin(&format!("covey token --role user --name {user}"));
-        let (node, prompt) = (self.team.address(self.nodes[0], 7411), format!("{user}@{}", self.nodes[0]));
+        let node = self.team.address(self.nodes[0], 7411);
+        let prompt = format!("{user}@{}", self.nodes[0]);
         self.team.run(&prompt, &format!("covey login --node {node} --token {}", token.trim()));
         prompt
     }

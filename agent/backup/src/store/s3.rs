@@ -88,7 +88,8 @@ impl S3 {
 }
 
 async fn answer(request: RequestBuilder) -> io::Result<(StatusCode, Vec<u8>)> {
-    let (mut response, mut body) = (request.send().await.map_err(broken)?, Vec::new());
+    let mut response = request.send().await.map_err(broken)?;
+    let mut body = Vec::new();
     while let Some(chunk) = response.chunk().await.map_err(broken)? {
         body.extend_from_slice(&chunk);
         if body.len() as u64 > MAX_READ_BYTES {
@@ -115,7 +116,8 @@ fn refused(status: StatusCode, body: &[u8]) -> io::Error {
 
 impl Files for S3 {
     fn list(&self, path: &str) -> io::Result<Vec<(String, u64)>> {
-        let (mut found, mut list) = (Vec::new(), self.bucket.list_objects_v2(Some(&self.credentials)));
+        let mut found = Vec::new();
+        let mut list = self.bucket.list_objects_v2(Some(&self.credentials));
         list.with_prefix(self.key(path));
         let mut next = list.clone();
         for _ in 0..MAX_PAGES {
@@ -144,7 +146,8 @@ impl Files for S3 {
     }
 
     fn write(&self, path: &str, content: &[Bytes]) -> io::Result<()> {
-        let (key, body) = (self.key(path), Bytes::from(content.concat()));
+        let key = self.key(path);
+        let body = Bytes::from(content.concat());
         let put = self.bucket.put_object(Some(&self.credentials), &key);
         self.send(body.len() as u64, || self.http.put(put.sign(SIGNATURE_LIFETIME)).body(body.clone()))
             .map(drop)

@@ -27,7 +27,8 @@ pub(super) fn subject(subject: &Subject) -> String {
 
 /// The alert as a webhook gets it. `cell`: its name.
 pub fn item(cell: &str, id: &str, alert: &Alert) -> AlertItem {
-    let (key, episode) = (&alert.key, alert.episode.as_ref());
+    let key = &alert.key;
+    let episode = alert.episode.as_ref();
     let (status, word, cause) = match episode {
         Some(episode) if episode.ended_ms.is_some() => {
             (AlertStatus::Resolved, "resolved", episode.text.clone())

@@ -90,7 +90,7 @@ pub fn observe(
             let is_broken = one.problem.severity.is(ProblemSeverity::Broken);
             let severity = if is_broken { AlertSeverity::Critical } else { AlertSeverity::Warning };
             let says =
-                |subject| observation(rule, subject, (Sign::Problem, severity), one.problem.cause.clone());
+                |subject| observation(rule, subject, Sign::Problem, severity, one.problem.cause.clone());
             seen.extend(subjects(rule, one).into_iter().map(says));
         }
     }
@@ -100,7 +100,8 @@ pub fn observe(
 fn observation(
     ActiveRule { owner, rule, .. }: &ActiveRule,
     subject: Subject,
-    (sign, severity): (Sign, AlertSeverity),
+    sign: Sign,
+    severity: AlertSeverity,
     text: String,
 ) -> Observation {
     let key = AlertKey { owner: owner.clone(), rule: rule.name.clone(), subject };
@@ -142,5 +143,5 @@ fn of_metric(ledger: &Ledger, rule: &ActiveRule, figures: &Figures) -> Option<Ob
         (None, None) if is_service => (missing, "no task has a figure: none with metrics runs".into()),
         (None, None) => return None,
     };
-    Some(observation(rule, Subject::Job(job), (sign, AlertSeverity::Warning), text))
+    Some(observation(rule, Subject::Job(job), sign, AlertSeverity::Warning, text))
 }

@@ -21,8 +21,10 @@ fn seen(job: JobKey, sign: Sign) -> Observation {
 }
 
 fn receivers(owners: &[&str]) -> BTreeMap<String, Receiver> {
-    let (url, owners) = (Sealed { authority: CellId("c".into()), text: String::new() }, owners.iter());
-    let (kind, owners) = (ReceiverKind::Webhook, owners.map(ToString::to_string).collect());
+    let url = Sealed { authority: CellId("c".into()), text: String::new() };
+    let owners = owners.iter();
+    let kind = ReceiverKind::Webhook;
+    let owners = owners.map(ToString::to_string).collect();
     [("ops".to_owned(), Receiver { kind, url, origin: String::new(), owners, index: 1 })].into()
 }
 
@@ -96,7 +98,8 @@ fn an_alert_fires_once_and_is_resolved_although_each_round_has_another_placer() 
 
 #[test]
 fn missing_figures_are_no_sign_of_health() {
-    let (mut world, silent) = (World::new(), Some(Sign::NoFigure { is_fault: false }));
+    let mut world = World::new();
+    let silent = Some(Sign::NoFigure { is_fault: false });
     assert_eq!([world.sees(0, silent), world.sees(500, silent)], ["", ""]);
     assert_eq!(world.sees(1_000, Some(Sign::Above { held_ms: 20_000 })), "");
     world.fail_over();
@@ -117,7 +120,8 @@ fn missing_figures_are_no_sign_of_health() {
 
 #[test]
 fn without_a_placer_alerts_fire_and_the_next_placer_resolves_them() {
-    let (mut alone, mut placer) = (World { is_complete: false, ..World::new() }, World::new());
+    let mut alone = World { is_complete: false, ..World::new() };
+    let mut placer = World::new();
     assert_eq!(alone.sees(100, Some(Sign::Above { held_ms: 60_000 })), "firing");
     assert_eq!([alone.sees(110, None), alone.sees(900, None)], ["", ""]);
     placer.tracker.adopt(alone.tracker.firing());
@@ -168,8 +172,8 @@ fn problems_that_covey_why_joins_have_an_alert_for_each_job_and_node() {
         problem(ProblemKind::NoMajority, &[], &["h1", "h2"]),
         problem(ProblemKind::Pending, &[job("ann", "web"), job("eve", "web")], &[]),
     ];
-    let (ledger, named) =
-        (World::new().ledger, |it: Observation| (it.key.rule, messages::subject(&it.key.subject)));
+    let ledger = World::new().ledger;
+    let named = |it: Observation| (it.key.rule, messages::subject(&it.key.subject));
     let mut rules = ledger.alert_rules();
     let subjects = |rules: &[_]| -> Vec<String> {
         let all = observe(&ledger, rules, &problems, &Figures::default()).into_iter().map(named);
@@ -193,7 +197,8 @@ fn rules_may_name_exactly_the_kinds_of_problems() {
 
 #[test]
 fn the_time_above_the_limit_outlasts_a_restart_of_the_agent_that_reads_it() {
-    let (mut world, above) = (World::new(), |held_ms| Some(Sign::Above { held_ms }));
+    let mut world = World::new();
+    let above = |held_ms| Some(Sign::Above { held_ms });
     let sent = [world.sees(140, above(40_000)), world.sees(150, above(0)), world.sees(160, above(10_000))];
     assert_eq!(sent, ["", "", "firing"]);
 }

@@ -172,11 +172,9 @@ fn job_row(kind: Kind) -> JobSummary {
 }
 
 fn record() -> JobRecord {
-    let (version, document, images) = (
-        json!({"cell": 1, "number": 3}),
-        json!({"name": "web", "count": 3}),
-        json!({"hello:1": "sha256:ab"}),
-    );
+    let version = json!({"cell": 1, "number": 3});
+    let document = json!({"name": "web", "count": 3});
+    let images = json!({"hello:1": "sha256:ab"});
     let exit = json!({"code": 0, "signal": null, "cause": "exited"});
     let record = json!({
         "uid": "1.7", "version": version, "document": document, "images": images, "stopped": false, "created_ms": 1000,
@@ -216,8 +214,10 @@ fn reasons() -> Why {
 /// added.
 #[test]
 fn documents_keep_their_form() {
-    let (tasks, nodes) = (task_rows(), node_rows());
-    let (id, mut ledger) = (nodes[0].id, Ledger::default());
+    let tasks = task_rows();
+    let nodes = node_rows();
+    let id = nodes[0].id;
+    let mut ledger = Ledger::default();
     ledger.roster.insert(id, Member { draining: true, ..Member::default() });
     let seen = Seen {
         ledger: Arc::new(ledger),

@@ -10,7 +10,8 @@ pub(crate) fn brake_text(BrakeState { lost_nodes, waiting_tasks, .. }: BrakeStat
 
 pub(super) fn brake(facts: &CellFacts, found: &mut Vec<Finding>) {
     let Some(brake) = facts.examined.values().find_map(|node| node.brake) else { return };
-    let (text, rate) = (brake_text(brake), brake.rate);
+    let text = brake_text(brake);
+    let rate = brake.rate;
     let means = format!(
         "lost tasks are replaced at {rate} a second, since they may still run behind a network failure"
     );

@@ -35,7 +35,9 @@ pub(super) fn domains(domains: &Domains, now_ms: u64) -> Vec<Finding> {
 }
 
 fn of_proxy(domains: &Domains) -> Option<Finding> {
-    let (job, ready, image) = (proxy::key(), domains.ready_proxies, domains.settings.proxy_image());
+    let job = proxy::key();
+    let ready = domains.ready_proxies;
+    let image = domains.settings.proxy_image();
     let (text, hint) = match &domains.proxy {
         None => {
             (format!("the proxy {job} is not created yet, with the image {image}"), IMAGE_HINT.to_owned())
@@ -64,7 +66,8 @@ fn of_proxy(domains: &Domains) -> Option<Finding> {
 }
 
 fn of_name(domains: &Domains, route: &JobRoute, now_ms: u64) -> Option<Finding> {
-    let (name, job) = (&route.route.name, &route.job);
+    let name = &route.route.name;
+    let job = &route.job;
     let left_ms = domains.certificate(name).and_then(|it| it.until_ms.checked_sub(now_ms));
     let means = match left_ms {
         Some(ms) => format!("its old certificate stays, and is valid for {}", approximate_duration(ms)),

@@ -90,7 +90,8 @@ pub(super) fn broken_connections(facts: &CellFacts, found: &mut Vec<Finding>) {
 }
 
 pub(super) fn no_connection(facts: &CellFacts, from: NodeId, to: NodeId, why: &str) -> Finding {
-    let (a, b) = (facts.name(from), facts.name(to));
+    let a = facts.name(from);
+    let b = facts.name(to);
     let text = format!("{a} does not reach {b}: {why}");
     let means = "if one of them is the placer, it cannot manage the other's tasks; images are not fetched between them";
     let hint = "let UDP through from the first to the second (port 7411 unless --listen or --advertise say otherwise)";

@@ -56,7 +56,8 @@ impl SelfCheck {
         let known_index = std::mem::replace(&mut self.seen_index, seen_index);
         self.was_behind = seen_index.saturating_sub(own.applied) > node::MAX_LEDGER_LAG;
         self.checks += 1;
-        let (this_node, examined) = (own.node, [(own.node, own.clone())].into());
+        let this_node = own.node;
+        let examined = [(own.node, own.clone())].into();
         let facts =
             CellFacts { this_node, now_ms, roster: alive, examined, known_index, ..CellFacts::default() };
         let unreached = own.peers.iter().filter_map(|peer| {
@@ -69,7 +70,8 @@ impl SelfCheck {
         all.sort_by_key(|(finding, _)| finding.severity);
         let report = |(Finding { severity, kind, text, hint, .. }, peer)| {
             let before = self.findings.iter().find(|old| old.kind == kind && old.peer == peer);
-            let (text, hint) = (truncate(text, MAX_TEXT_BYTES), truncate(hint, MAX_TEXT_BYTES));
+            let text = truncate(text, MAX_TEXT_BYTES);
+            let hint = truncate(hint, MAX_TEXT_BYTES);
             let since_ms = before.map_or(now_ms, |old| old.since_ms);
             NodeFinding { severity, kind: kind.to_owned(), text, hint, peer, since_ms }
         };

@@ -10,8 +10,9 @@ use super::{Finding, finding};
 /// Production within its quota can expect to run, as long as the cell has what the quotas promise.
 pub(crate) fn unmet_promise(promised: &Resources, capacity: &Resources) -> Option<Finding> {
     let (name, promised, has) = capacity.first_shortage(promised)?;
-    let (name, promised, has) =
-        (resource_name(name), format_amount(name, promised), format_amount(name, has));
+    let promised = format_amount(name, promised);
+    let has = format_amount(name, has);
+    let name = resource_name(name);
     let text =
         format!("{name}: the quotas of production promise {promised}, and the nodes that answer have {has}");
     let means = "jobs within their quota may have to wait";

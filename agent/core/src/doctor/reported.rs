@@ -20,14 +20,16 @@ pub(crate) fn notes_of_cell(view: &View, seen: &Seen) -> Vec<Finding> {
     }
     let nodes = || view.nodes.iter().filter_map(live);
     let diagnosis = |(node, info): (NodeId, &NodeInfo)| {
-        let (voter, is_placer) = (seen.voters.contains(&node), seen.placer == Some(node));
+        let voter = seen.voters.contains(&node);
+        let is_placer = seen.placer == Some(node);
         (
             node,
             NodeDiagnosis { node, ledger_level: info.ledger_level, voter, is_placer, ..Default::default() },
         )
     };
     let voting = || seen.voters.iter().filter_map(|id| view.nodes.get_key_value(id));
-    let (unheard, held) = (seen.ledger.unheard(), seen.ledger.recoveries.held.clone());
+    let unheard = seen.ledger.unheard();
+    let held = seen.ledger.recoveries.held.clone();
     let returning = unheard.iter().chain(held.values().map(|held| &held.node));
     let returning = returning.filter_map(|id| view.nodes.get_key_value(id));
     let named = voting().chain(returning).chain(view.nodes.iter().take(MAX_OTHER_NODES));

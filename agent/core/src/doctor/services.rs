@@ -14,7 +14,8 @@ pub fn name_findings(node: &NodeDiagnosis) -> Vec<Finding> {
     let Some(services) = &node.services else { return Vec::new() };
     let ServiceDiagnosis { problem, tracked_connections, max_connections, idle_timeout_s, firewalls } =
         services;
-    let (name, mut found) = (&node.name, Vec::new());
+    let name = &node.name;
+    let mut found = Vec::new();
     if let Some(problem) = problem {
         let text = format!("names of jobs do not work on {name}: {problem}");
         let means = "its tasks reach other jobs only by the addresses that `covey endpoints` lists";

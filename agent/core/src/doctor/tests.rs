@@ -59,8 +59,9 @@ impl CellFacts {
         self.unresponsive.insert(NodeId(id), "it does not answer".into());
         for node in self.examined.values_mut() {
             for reach in node.peers.iter_mut().filter(|reach| reach.node == NodeId(id)) {
-                (reach.rtt_us, reach.clock_offset_ms, reach.error) =
-                    (None, None, Some("it does not answer".into()));
+                reach.rtt_us = None;
+                reach.clock_offset_ms = None;
+                reach.error = Some("it does not answer".into());
             }
         }
     }
@@ -197,7 +198,8 @@ fn a_cut_is_named_by_its_ends() {
     let mut facts = well();
     let reach = &mut facts.node(2).peers[1];
     assert_eq!(reach.node, NodeId(3));
-    (reach.rtt_us, reach.error) = (None, Some("it does not answer".into()));
+    reach.rtt_us = None;
+    reach.error = Some("it does not answer".into());
     let found = diagnose(&facts);
     assert_eq!(found.len(), 1);
     assert_eq!(found[0].text, "n2 does not reach n3: it does not answer");
@@ -336,7 +338,8 @@ fn quotas_that_promise_more_than_the_cell_has_are_a_problem() {
 
 /// The findings of n1 if they have changed: their kinds, peers and times.
 fn judge(check: &mut SelfCheck, facts: &CellFacts, later_ms: u64) -> Option<Vec<(String, Option<u64>, u64)>> {
-    let (own, alive) = (facts.examined[&NodeId(1)].clone(), facts.roster.clone());
+    let own = facts.examined[&NodeId(1)].clone();
+    let alive = facts.roster.clone();
     let found = check.judge(own, alive, &BTreeMap::new(), NOW + later_ms)?;
     Some(
         found
@@ -348,7 +351,8 @@ fn judge(check: &mut SelfCheck, facts: &CellFacts, later_ms: u64) -> Option<Vec<
 
 #[test]
 fn a_node_reports_only_its_own_problems_and_keeps_their_times() {
-    let (mut facts, check) = (well(), &mut SelfCheck::default());
+    let mut facts = well();
+    let check = &mut SelfCheck::default();
     facts.node(1).peers[0].clock_offset_ms = Some(9_000);
     assert_eq!(judge(check, &facts, 0), None, "the clock of n2 is wrong");
     facts.node(1).peers[1].clock_offset_ms = Some(9_000);
@@ -362,7 +366,8 @@ fn a_node_reports_only_its_own_problems_and_keeps_their_times() {
 
 #[test]
 fn a_ledger_is_behind_if_it_lacks_what_others_had_at_the_check_before() {
-    let (mut facts, check) = (well(), &mut SelfCheck::default());
+    let mut facts = well();
+    let check = &mut SelfCheck::default();
     for index in [1_000, 2_000] {
         (facts.node(1).applied, facts.node(1).peers[0].applied) = (index - 500, Some(index));
         assert_eq!((judge(check, &facts, 0), check.pause_ms()), (None, 15_000), "it follows a busy cell");
@@ -374,9 +379,11 @@ fn a_ledger_is_behind_if_it_lacks_what_others_had_at_the_check_before() {
 
 #[test]
 fn a_node_pings_all_its_neighbours_in_turn_and_a_note_causes_no_more_checks() {
-    let (mut facts, check) = (well(), &mut SelfCheck::default());
+    let mut facts = well();
+    let check = &mut SelfCheck::default();
     facts.node(1).warnings.push(NodeWarning { text: "it is dark".into(), at_ms: NOW });
-    let (neighbours, mut pinged): (Vec<_>, BTreeSet<_>) = ((2..9).map(NodeId).collect(), BTreeSet::new());
+    let neighbours: Vec<_> = (2..9).map(NodeId).collect();
+    let mut pinged: BTreeSet<_> = BTreeSet::new();
     for round in 0..4 {
         assert_eq!(check.peers(&neighbours).len(), 2);
         pinged.extend(check.peers(&neighbours));

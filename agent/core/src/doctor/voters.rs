@@ -19,7 +19,8 @@ pub(super) fn quorum(facts: &CellFacts, found: &mut Vec<Finding>) {
     let full_nodes = facts.examined_full_nodes().len();
     let majority = here.len() * 2 > voters.len();
     let has_placer = facts.examined.values().any(|node| node.is_placer);
-    let (missing, target) = (list(&facts.names(away.iter().copied())), voters::target_size(full_nodes));
+    let missing = list(&facts.names(away.iter().copied()));
+    let target = voters::target_size(full_nodes);
     if !majority {
         let text = match voters.len() {
             // A node that never voted does not know the voters.

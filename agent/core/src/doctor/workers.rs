@@ -12,7 +12,8 @@ authority. Start a new cell, run `covey snapshot restore FILE` there, and join t
 pub fn on_worker(name: &str, has_full_node: bool, hint: &str) -> Finding {
     let nodes = vec![name.to_owned()];
     if has_full_node {
-        let (text, means) = (format!("{name} is a worker"), "only this node was examined");
+        let text = format!("{name} is a worker");
+        let means = "only this node was examined";
         let found =
             finding("worker", nodes, text, means, "for the whole cell, run `covey doctor` on a full node");
         return Finding { severity: Severity::Hint, ..found };

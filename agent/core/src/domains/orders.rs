@@ -33,7 +33,8 @@ pub fn next(domains: &Domains, now_ms: u64) -> Option<(String, DomainStep)> {
     // Renewals first, then the names that have failed least.
     let (name, route) =
         due.min_by_key(|(name, _)| (domains.certificate(name).is_none(), order(name).map(|it| it.attempts)))?;
-    let (owner, server) = (route.job.owner.clone(), domains.settings.acme().to_owned());
+    let owner = route.job.owner.clone();
+    let server = domains.settings.acme().to_owned();
     let after_ms = order(name).map_or(0, |it| it.began_ms);
     Some((name.into(), DomainStep::Order { owner, server, after_ms }))
 }
@@ -51,7 +52,8 @@ fn to_forget(domains: &Domains, now_ms: u64) -> Option<&String> {
 
 /// When the next order for the name of this route is due.
 pub fn due_ms(domains: &Domains, route: &JobRoute, now_ms: u64) -> u64 {
-    let (name, server) = (&route.route.name, domains.settings.acme());
+    let name = &route.route.name;
+    let server = domains.settings.acme();
     let Some(DomainRecord { order, .. }) = domains.records.get(name) else {
         let is_recent =
             |order: &&Order| order.owner == route.job.owner && order.began_ms.abs_diff(now_ms) < HOUR_MS;

@@ -83,7 +83,8 @@ fn job(image: &str) -> Value {
 /// Those of `key`.
 pub fn configuration<E>(
     domains: &Domains,
-    (zone, thumbprint): (&str, &str),
+    zone: &str,
+    thumbprint: &str,
     key: impl Fn(&placement::ledger::Sealed) -> Result<String, E>,
 ) -> Result<Value, E> {
     let is_named = |name: &&String| domains.routes.iter().any(|it| it.route.name == **name);

@@ -52,7 +52,7 @@ fn issued(domains: &Domains, now: u64) -> DomainStep {
 }
 
 /// Acts each minute of this time, with a server that issues or refuses. Returns the minutes of the orders.
-fn run(domains: &mut Domains, (from, length): (u64, u64), issues: bool) -> Vec<u64> {
+fn run(domains: &mut Domains, from: u64, length: u64, issues: bool) -> Vec<u64> {
     let mut minutes = Vec::new();
     for now in (from..from + length).step_by(MINUTE as usize) {
         while let Some((name, step)) = orders::next(domains, now) {
@@ -71,14 +71,15 @@ fn run(domains: &mut Domains, (from, length): (u64, u64), issues: bool) -> Vec<u
 
 fn configuration(domains: &Domains) -> Value {
     let zone = format!("{}.covey.internal", "c".repeat(63));
-    proxy::configuration(domains, (&zone, "thumb"), |key| Ok::<_, Infallible>(key.text.clone())).unwrap()
+    proxy::configuration(domains, &zone, "thumb", |key| Ok::<_, Infallible>(key.text.clone())).unwrap()
 }
 
 #[test]
 fn a_server_that_refuses_for_a_day_is_asked_eleven_times_and_the_old_certificate_stays() {
     let mut domains = with(vec![route("web", "a.org"), route("api", "a.org/api")]);
     assert_eq!(run(&mut domains, (START, MINUTE), true), [0]);
-    let (before, due) = (configuration(&domains), START + 60 * DAY);
+    let before = configuration(&domains);
+    let due = START + 60 * DAY;
     assert_eq!(orders::next(&domains, due - 1), None);
     assert_eq!(run(&mut domains, (due, DAY), false), [0, 2, 6, 14, 30, 62, 126, 254, 510, 870, 1230]);
     assert_eq!(configuration(&domains), before);
@@ -125,11 +126,12 @@ fn orders_wait_for_the_proxies() {
 #[test]
 fn a_key_that_is_lost_is_replaced_and_an_unused_one_forgotten() {
     let mut domains = with(vec![route("web", "a.org")]);
-    run(&mut domains, (START, MINUTE), true);
+    run(&mut domains, START, MINUTE, true);
     assert!(orders::next(&Domains { authority: None, ..domains.clone() }, START + DAY).is_some());
     // Until a rotation has sealed it again, the key is one of the old authority.
     let rotation = serde_json::json!({"id": 1, "started_ms": 0, "stage": "switch", "stage_ms": 0, "grace_ms": 0, "old": "c"});
-    let (authority, rotation) = (Some(CellId("new".into())), serde_json::from_value(rotation).unwrap());
+    let authority = Some(CellId("new".into()));
+    let rotation = serde_json::from_value(rotation).unwrap();
     assert_eq!(orders::next(&Domains { authority, rotation, ..domains.clone() }, START + DAY), None);
     domains.routes[0].is_stopped = true;
     assert_eq!(orders::next(&domains, START + 80 * DAY), None);
@@ -140,10 +142,11 @@ fn a_key_that_is_lost_is_replaced_and_an_unused_one_forgotten() {
 
 #[test]
 fn an_owner_who_changes_his_names_all_the_time_gets_fifty_orders_an_hour() {
-    let (mut domains, mut orders) = (with(vec![route("web", "a.org")]), 0);
+    let mut domains = with(vec![route("web", "a.org")]);
+    let mut orders = 0;
     for minute in 0..60 {
         domains.routes = (0..5).map(|n| route("web", &format!("n{minute}-{n}.org"))).collect();
-        orders += run(&mut domains, (START + minute * MINUTE, MINUTE), false).len();
+        orders += run(&mut domains, START + minute * MINUTE, MINUTE, false).len();
     }
     assert_eq!(orders, 50);
     assert_eq!(run(&mut domains, (START + 60 * MINUTE, MINUTE), false).len(), 5);
@@ -153,11 +156,11 @@ fn an_owner_who_changes_his_names_all_the_time_gets_fifty_orders_an_hour() {
 #[test]
 fn an_owner_who_restarts_his_jobs_all_the_time_gains_thirty_orders_an_hour() {
     let mut domains = with((0..50).map(|n| route("web", &format!("n{n}.org"))).collect());
-    run(&mut domains, (START, DAY), false);
+    run(&mut domains, START, DAY, false);
     let mut orders = 0;
     for now in (0..600).map(|minute| START + DAY + minute * MINUTE) {
         domains.routes.iter_mut().for_each(|route| route.changed_ms = now);
-        orders += run(&mut domains, (now, MINUTE), false).len();
+        orders += run(&mut domains, now, MINUTE, false).len();
     }
     assert_eq!(orders, 300);
 }
@@ -177,7 +180,7 @@ fn unused_certificates_are_bounded() {
 #[test]
 fn a_name_without_a_certificate_does_not_reach_the_proxy() {
     let mut domains = with(vec![route("web", "a.org")]);
-    run(&mut domains, (START, MINUTE), true);
+    run(&mut domains, START, MINUTE, true);
     let before = configuration(&domains);
     domains.routes.push(route("bad", "xn--0.org"));
     assert_eq!(run(&mut domains, (START, MINUTE), false), [0]);
@@ -189,7 +192,7 @@ fn longer_paths_come_first_and_stopped_jobs_have_no_route() {
     let stopped = JobRoute { is_stopped: true, ..route("old", "a.org/old") };
     let mut domains =
         with(vec![route("web", "a.org"), route("api", "a.org/api"), stopped, route("v2", "a.org/api/v2")]);
-    run(&mut domains, (START, MINUTE), true);
+    run(&mut domains, START, MINUTE, true);
     let routes = configuration(&domains)["apps"]["http"]["servers"]["https"]["routes"].take();
     let job = |route: &Value| {
         Some(route["handle"][0]["upstreams"][0]["dial"].as_str()?.split(['/', '.']).nth(1)?.to_owned())
@@ -200,7 +203,8 @@ fn longer_paths_come_first_and_stopped_jobs_have_no_route() {
 #[test]
 fn the_largest_configuration_fits_into_a_secret() {
     let longest = |n: usize| {
-        let (name, path) = (format!("{n:03}{}.abcd", ".abcdef".repeat(35)), "/a".repeat(MAX_PATH_BYTES / 2));
+        let name = format!("{n:03}{}.abcd", ".abcdef".repeat(35));
+        let path = "/a".repeat(MAX_PATH_BYTES / 2);
         assert_eq!(name.len(), MAX_NAME_BYTES);
         let job = JobKey { owner: format!("{n:063}"), name: "j".repeat(63) };
         JobRoute { job, ..route("", &(name + &path)) }

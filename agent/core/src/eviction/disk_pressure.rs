@@ -62,14 +62,16 @@ impl DiskPressure {
         let shrinks = was_free.saturating_sub(disk.free).saturating_mul(1000);
         let per_second = shrinks / at_ms.saturating_sub(was_ms).max(1);
         let full_ms = disk.free.saturating_mul(1000).checked_div(per_second).unwrap_or(u64::MAX);
-        let (kept, enough) = (disk.min_free(), disk.min_free() / 4 * 5);
+        let kept = disk.min_free();
+        let enough = disk.min_free() / 4 * 5;
         // The pressure ends at a higher threshold than it begins, so that it does not flap.
         let has_enough = !disk.is_short() && disk.free >= enough;
         self.enough_since = has_enough.then(|| self.enough_since.unwrap_or(at_ms));
         let calm = self.enough_since.is_some_and(|since| at_ms >= since + RECOVERY_MS);
         self.short = disk.is_short() || self.short && !calm;
         let shortage = (disk.is_short() || full_ms < FULL_SOON_MS).then(|| {
-            let (free, kept_text) = (format_amount(DISK, disk.free), format_amount(DISK, kept));
+            let free = format_amount(DISK, disk.free);
+            let kept_text = format_amount(DISK, kept);
             Shortage {
                 resource: DISK,
                 needed_bytes: enough.saturating_sub(disk.free).max(1),

@@ -138,7 +138,8 @@ impl MemoryPressurePolicy {
                 urgent: waits || stalls || exhausted_ms < URGENT_MS || memory.available < headroom / 3,
                 reason: match low || stalls {
                     true => {
-                        let (free, kept) = (format_amount(MEMORY, memory.available), format_amount(MEMORY, headroom));
+                        let free = format_amount(MEMORY, memory.available);
+                        let kept = format_amount(MEMORY, headroom);
                         format!("{free} of memory free, {kept} are kept for production")
                     }
                     false => {

@@ -65,7 +65,8 @@ impl VictimSelector {
         for (run, going) in &mut self.going {
             let late = going.hard && at_ms >= going.since_ms + MEMORY_RELEASE_TIMEOUT_MS;
             if urgent && !going.hard {
-                (going.hard, going.since_ms) = (true, at_ms);
+                going.hard = true;
+                going.since_ms = at_ms;
                 let reason = format!("{}: no time left for its grace period", shortage.reason);
                 out.push(Eviction { run: *run, immediate: true, resource, used_bytes: going.bytes, reason });
             }
@@ -84,7 +85,8 @@ impl VictimSelector {
             order.sort_by_key(|t| std::cmp::Reverse((t.excess(), t.since_ms, t.run)));
             for candidate in fewest(need, order) {
                 need = need.saturating_sub(candidate.used);
-                let (run, bytes) = (candidate.run, candidate.used);
+                let run = candidate.run;
+                let bytes = candidate.used;
                 self.going.insert(run, PendingEviction { bytes, since_ms: at_ms, hard: urgent });
                 let used = format_amount(resource, candidate.used);
                 let over = match candidate.excess() {

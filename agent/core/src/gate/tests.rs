@@ -3,7 +3,9 @@ use super::*;
 use proptest::prelude::*;
 
 fn gate(metric: &str, of: Option<&str>, for_ms: u64) -> Gate {
-    let (http, port, percent) = ("/metrics".into(), "http".into(), of.is_some());
+    let http = "/metrics".into();
+    let port = "http".into();
+    let percent = of.is_some();
     Gate { http, port, metric: metric.into(), of: of.map(Into::into), above: 5_000, percent, for_ms }
 }
 

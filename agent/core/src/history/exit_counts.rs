@@ -141,7 +141,8 @@ mod tests {
             let counts = endings.counts(START + minute * MINUTE);
             counts.iter().map(|e| (e.band, e.cause, e.hour, e.day)).collect()
         };
-        let (free, batch) = ((Band::Free, Cause::Reclaimed), (Band::Batch, Cause::OomLimit));
+        let free = (Band::Free, Cause::Reclaimed);
+        let batch = (Band::Batch, Cause::OomLimit);
         assert_eq!(at(31), [(free.0, free.1, 2, 2), (batch.0, batch.1, 1, 1)]);
         assert_eq!(at(65), [(free.0, free.1, 1, 2), (batch.0, batch.1, 1, 1)]);
         assert_eq!(at(24 * 60 + 10), [(free.0, free.1, 0, 1), (batch.0, batch.1, 0, 1)]);

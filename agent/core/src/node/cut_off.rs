@@ -79,7 +79,8 @@ impl NodeCore {
         }
         task.goal = Goal::Run;
         task.record.reason = task.record.stopping.take().map(|stopping| stopping.reason);
-        (task.record.outcome, task.record.preemption) = (Some(State::Failed), None);
+        task.record.outcome = Some(State::Failed);
+        task.record.preemption = None;
         self.dirty.insert(copy.key);
         self.write(copy, Writing::Save);
     }
@@ -87,7 +88,8 @@ impl NodeCore {
     /// Stops the tasks whose `stop_after` has passed, and asks a silent placer for the others.
     pub(crate) fn watch_contact(&mut self) {
         let now = self.now.mono_ms;
-        let (mut ended, mut pings) = (Vec::new(), false);
+        let mut ended = Vec::new();
+        let mut pings = false;
         for (copy, task) in self.tasks.iter().rev() {
             let Some(after_ms) = task.stop_after_ms() else { continue };
             ended.extend((self.contact.stop_at(after_ms) <= now).then_some((*copy, after_ms)));

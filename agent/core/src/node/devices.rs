@@ -43,7 +43,8 @@ impl NodeCore {
     /// Puts the devices into the node's capacity and labels. Labels of the operator stay.
     pub(super) fn publish_devices(&mut self, before: &[Device]) {
         self.device_resources.extend(self.config.devices.iter().map(|device| device.resource.clone()));
-        let (counts, node) = (self.device_counts(), &mut self.config.node);
+        let counts = self.device_counts();
+        let node = &mut self.config.node;
         node.capacity.0.extend(counts);
         model_labels(before)
             .for_each(|(label, model)| node.labels.retain(|key, value| (key, &*value) != (&label, &model)));
@@ -96,7 +97,8 @@ impl NodeCore {
         }
         if let Some(task) = self.tasks.get_mut(&copy).filter(|_| !paths.is_empty()) {
             let text = format!("has {}", paths.join(", "));
-            (task.record.devices, task.unsaved) = (paths, true);
+            task.record.devices = paths;
+            task.unsaved = true;
             self.record_event(copy, "devices", text);
         }
         Ok(())

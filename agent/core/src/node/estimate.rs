@@ -130,7 +130,8 @@ impl TaskNeed {
 
     fn sample(&mut self) -> Option<Amounts> {
         let looks = std::mem::take(&mut self.looks);
-        let (cpu, memory) = (std::mem::take(&mut self.cpu), std::mem::take(&mut self.memory));
+        let cpu = std::mem::take(&mut self.cpu);
+        let memory = std::mem::take(&mut self.memory);
         (looks > 0).then(|| [cpu / f64::from(looks), memory])
     }
 
@@ -138,7 +139,8 @@ impl TaskNeed {
     fn change(&mut self, estimate: Amounts, limit: [u64; 2], now_ms: u64) -> bool {
         let wanted = [0, 1].map(|at| (estimate[at].ceil() as u64).max(self.now[at]).min(limit[at]));
         let Some(before) = self.amounts else {
-            (self.amounts, self.changed_ms) = (Some(wanted), now_ms);
+            self.amounts = Some(wanted);
+            self.changed_ms = now_ms;
             return wanted != limit;
         };
         let more = self.is_exceeded(limit)
@@ -149,7 +151,8 @@ impl TaskNeed {
             (false, true) => wanted,
             (false, false) => return false,
         };
-        (self.amounts, self.changed_ms) = (Some(next), now_ms);
+        self.amounts = Some(next);
+        self.changed_ms = now_ms;
         next != before
     }
 }
@@ -232,7 +235,8 @@ impl NodeCore {
     /// Passes the current list of tasks to the estimator.
     fn list_tasks(&mut self) {
         let Some(own) = self.estimation.active.as_mut() else { return };
-        let (mut present, mut listed) = (Vec::new(), 0);
+        let mut present = Vec::new();
+        let mut listed = 0;
         for task in self.tasks.values_mut() {
             if !task.is_allocated() {
                 task.need.listed = None;
@@ -257,8 +261,10 @@ impl NodeCore {
         let now_ms = self.now.mono_ms;
         let Some(own) = self.estimation.active.as_mut() else { return };
         let forecast = own.estimator.forecast();
-        let (mut peak, mut measured) = (forecast.map(|need| need.total()), forecast.map(|need| need.seen));
-        let (mut used, mut present_cpu) = (0, 0.0);
+        let mut peak = forecast.map(|need| need.total());
+        let mut measured = forecast.map(|need| need.seen);
+        let mut used = 0;
+        let mut present_cpu = 0.0;
         for (copy, task) in self.tasks.iter_mut().filter(|(_, task)| task.is_allocated()) {
             let limit = amounts(&task.held());
             let known = if task.is_estimated() { own.estimator.reservation(&task.id) } else { None };
@@ -305,7 +311,8 @@ impl NodeCore {
             told => told.as_ref() != Some(&predicted),
         };
         if worth {
-            (own.predicted, own.predicted_ms) = (Some(predicted), now_ms);
+            own.predicted = Some(predicted);
+            own.predicted_ms = now_ms;
             self.estimation.forecast_changed = true;
         }
     }
@@ -319,7 +326,9 @@ impl NodeCore {
 /// Whether the change must be reported.
 fn is_news(told: &PredictedUsage, now: &PredictedUsage, capacity: &Resources, late: bool) -> bool {
     let moved = |name| {
-        let (told, now, capacity) = (told.peak.get(name), now.peak.get(name), capacity.get(name));
+        let told = told.peak.get(name);
+        let now = now.peak.get(name);
+        let capacity = capacity.get(name);
         let least = if late { capacity / 1000 } else { capacity / LARGE_CHANGE_DIVISOR };
         now > told + capacity / MIN_CHANGE_DIVISOR || (late && now > told + least) || told > now + least
     };

@@ -120,7 +120,9 @@ impl NodeCore {
 
     /// Whether an evicted task must wait until the node has as much available as it used.
     pub(crate) fn waits_for_capacity(&mut self, copy: CopyId) -> bool {
-        let (free, short, now) = (self.free_memory, self.min_free_disk.is_some(), self.now.mono_ms);
+        let free = self.free_memory;
+        let short = self.min_free_disk.is_some();
+        let now = self.now.mono_ms;
         let Some(task) = self.tasks.get_mut(&copy) else { return false };
         let needed = match task.evicted_for {
             Some(EvictedFor::Memory(bytes)) => bytes,
@@ -162,7 +164,8 @@ impl NodeCore {
                 Stage::Starting => None,
                 Stage::Ended { .. } => continue,
             };
-            let (id, spec) = (task.record.copy_id().run(run.number), &task.record.spec);
+            let id = task.record.copy_id().run(run.number);
+            let spec = &task.record.spec;
             let reserved = task.reservation().get(MEMORY);
             if spec.band.is_prod() {
                 let limit = spec.limit.0.get(MEMORY).copied();

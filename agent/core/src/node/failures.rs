@@ -46,13 +46,15 @@ impl NodeCore {
     ///
     /// A start that cannot succeed is reported at once, since nobody should wait for more.
     pub(crate) fn remember_failure(&mut self, copy: CopyId, fault: Fault, why: &str) {
-        let (key, everywhere) = (copy.key, fault == Fault::Job);
+        let key = copy.key;
+        let everywhere = fault == Fault::Job;
         let counts =
             |t: &&Task| !t.is_batch() && !t.is_on_trial() && (everywhere || t.failures >= MIN_FAILURES);
         let Some(task) = self.tasks.get(&copy).filter(counts) else { return };
         let failure = task.failure_record(why, self.now.wall_ms + FAILURE_EXPIRY_MS);
         let bad = FailureRecord { external: fault == Fault::External, everywhere, ..failure };
-        let (times, until) = (bad.count, bad.until_text());
+        let times = bad.count;
+        let until = bad.until_text();
         let before = self.config.node.failures.iter().any(|b| b.key == key && b.generation == bad.generation);
         self.add_failure(bad, FAILURE_EXPIRY_MS);
         self.failures_changed();
@@ -64,7 +66,8 @@ impl NodeCore {
 
     /// Lists the record for this time. If the list is full, it replaces the oldest one of the job that has the most.
     pub(crate) fn add_failure(&mut self, record: FailureRecord, for_ms: u64) {
-        let (key, all) = (record.key, &mut self.config.node.failures);
+        let key = record.key;
+        let all = &mut self.config.node.failures;
         all.retain(|other| other.key != key);
         all.push(FailureRecord { reason: truncate(record.reason, MAX_REASON_BYTES), ..record });
         self.failures_expire.insert(key, self.now.mono_ms + for_ms);

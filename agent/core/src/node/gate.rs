@@ -60,7 +60,8 @@ impl Task {
     pub(crate) fn gate_source(&self) -> Option<GateSource> {
         let gate = self.gate().filter(|_| self.ready())?.clone();
         let (run, _) = self.running_container()?;
-        let (port, from_start) = (self.record.port_inside(&gate.port), self.run.as_ref()?.gate.from_start);
+        let port = self.record.port_inside(&gate.port);
+        let from_start = self.run.as_ref()?.gate.from_start;
         Some(GateSource { run, gate, port, from_start })
     }
 
@@ -80,7 +81,8 @@ impl Task {
 
 impl NodeCore {
     pub(crate) fn on_gate_read(&mut self, id: RunId, figure: Result<i64, String>) {
-        let (copy, now) = (id.copy(), self.now.mono_ms);
+        let copy = id.copy();
+        let now = self.now.mono_ms;
         let Some(task) = self.tasks.get_mut(&copy) else { return };
         let Some(gate) = task.gate().cloned() else { return };
         let Some(run) = task.run.as_mut().filter(|run| run.number == id.run) else { return };
@@ -110,7 +112,8 @@ impl NodeCore {
             return;
         }
         let text = figure.map_or_else(|why| why, |figure| gate.describe(figure));
-        (run.gate.report.verdict, run.gate.report.text) = (verdict, text.clone());
+        run.gate.report.verdict = verdict;
+        run.gate.report.text = text.clone();
         self.dirty.insert(copy.key);
         if verdict == GateVerdict::Failed {
             self.record_event(copy, "gate_failed", text);

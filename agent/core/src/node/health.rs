@@ -106,7 +106,8 @@ impl NodeCore {
             }
             run.checks.on = true;
             let known_healthy = run.checks.state_mut(check).good == Some(true);
-            let (run, port) = (copy.run(run.number), port.flatten());
+            let run = copy.run(run.number);
+            let port = port.flatten();
             self.out.push(Action::StartProbe { run, check, health, port, known_healthy });
         }
     }

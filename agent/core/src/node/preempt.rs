@@ -155,7 +155,8 @@ impl NodeCore {
         if spec.ports.is_empty() {
             return Ok(PortNumbers::new());
         }
-        let (mut released, mut next) = (BTreeSet::new(), candidates.iter());
+        let mut released = BTreeSet::new();
+        let mut next = candidates.iter();
         loop {
             match self.ports.allot(&spec.ports, &self.ports_used(&released), self.now.mono_ms) {
                 Ok(ports) => return Ok(ports),
@@ -179,7 +180,9 @@ impl NodeCore {
         let mut needed = Vec::new();
         for victim in candidates.iter().rev() {
             let Some(task) = self.present(victim) else { continue };
-            let (band, held, reservation) = (task.record.spec.band, task.held(), task.reservation());
+            let band = task.record.spec.band;
+            let held = task.held();
+            let reservation = task.reservation();
             let has_its_port = task.record.ports.values().any(|port| ports.values().any(|own| own == port));
             leaving.remove(band, &held, &reservation);
             if has_its_port || !fits(&leaving) {
@@ -205,7 +208,8 @@ impl NodeCore {
     fn advance_preemption(&mut self, copy: CopyId) {
         self.update_task_list();
         let Some(task) = self.tasks.get(&copy).filter(|task| !task.victims().is_empty()) else { return };
-        let (spec, mut victims) = (task.record.spec.clone(), self.remaining_victims(task));
+        let spec = task.record.spec.clone();
+        let mut victims = self.remaining_victims(task);
         // Until its record is on disk, victims may be spared, but none ends.
         if matches!(task.writing, Some((_, Writing::Accept))) {
             if task.victims() != victims {
@@ -240,7 +244,8 @@ impl NodeCore {
         if !present.iter().any(|victim| self.stays(victim)) {
             return present;
         }
-        let (spec, ports) = (&task.record.spec, &task.record.ports);
+        let spec = &task.record.spec;
+        let ports = &task.record.ports;
         let mut free = self.allocations().free_capacity(&self.config.node.capacity);
         free.release(spec.band, &spec.limit, &spec.limit);
         let candidates = self.candidates(spec, &present);
@@ -259,7 +264,9 @@ impl NodeCore {
             return self.set_reason(copy, &reason);
         }
         // Written before the start, or the next agent would wait for spared victims again.
-        (task.record.preemption, task.record.reason, task.unsaved) = (None, None, true);
+        task.record.preemption = None;
+        task.record.reason = None;
+        task.unsaved = true;
         task.need.list_again();
         self.reconcile(copy);
     }
@@ -285,7 +292,8 @@ impl NodeCore {
     fn preempt(&mut self, copy: CopyId, by: CopyId) {
         let (Some(victim), Some(by)) = (self.tasks.get(&copy), self.tasks.get(&by)) else { return };
         let Some(Preemption { shortage, alternatives, .. }) = by.record.preemption.as_deref() else { return };
-        let (high, low) = (by.record.spec.priority, victim.record.spec.priority);
+        let high = by.record.spec.priority;
+        let low = victim.record.spec.priority;
         let reason = format!("preempted by {} (priority {high} over {low})", by.name());
         let alternatives = alternatives.as_ref().map(|text| format!("; {text}")).unwrap_or_default();
         let text = format!("{reason}, which is short of {shortage}{alternatives}");
@@ -305,7 +313,8 @@ impl NodeCore {
         let latest = Some(self.now.mono_ms + MAX_VICTIM_GRACE_MS);
         let termination = task.run.as_mut().and_then(|run| run.termination.as_mut());
         if let Some(termination) = termination.filter(|termination| termination.kill_at > latest) {
-            (termination.kill_at, termination.notice) = (latest, Notice::Short);
+            termination.kill_at = latest;
+            termination.notice = Notice::Short;
         }
     }
 

@@ -75,7 +75,8 @@ impl NodeCore {
         else {
             return;
         };
-        (own.next_export_ms, own.tasks_changed) = (now.mono_ms + DECREASE_DELAY_MS, false);
+        own.next_export_ms = now.mono_ms + DECREASE_DELAY_MS;
+        own.tasks_changed = false;
         let mut seen = BTreeSet::new();
         for spec in self.tasks.values().map(|task| &task.record.spec).filter(|spec| seen.insert(&spec.job)) {
             let Some(measured) = self.history.jobs().get(&spec.job.base()) else { continue };

@@ -248,7 +248,8 @@ impl NodeCore {
             run.settled = true;
             self.dirty.insert(copy.key);
         }
-        let (ready, serves) = (task.ready(), !task.record.ports.is_empty() && !task.is_on_trial());
+        let ready = task.ready();
+        let serves = !task.record.ports.is_empty() && !task.is_on_trial();
         if let Some(run) = task.run.as_mut() {
             run.ready_since = run.ready_since.or(Some(now)).filter(|_| ready);
             if ready && serves && run.withdrawal == Withdrawal::NotNeeded {
@@ -288,7 +289,8 @@ impl NodeCore {
         }
         task.goal = Goal::Remove;
         let told_ms = task.run.as_ref().and_then(|r| r.termination).map(|t| t.wall_ms);
-        let (is_preempted, reason) = (stopping.preempted_by.is_some(), stopping.reason.clone());
+        let is_preempted = stopping.preempted_by.is_some();
+        let reason = stopping.reason.clone();
         task.record.stopping = Some(Stopping { sigterm_ms: told_ms, ..stopping });
         if task.record.outcome.is_none() {
             // The reason of a preemption is still shown when the task is pending again.

@@ -99,7 +99,8 @@ impl NodeCore {
                 }
             }
             FoundRun::Initializing { .. } => {
-                let (text, goes_on) = (task.init_processes(), task.goal == Goal::Run);
+                let text = task.init_processes();
+                let goes_on = task.goal == Goal::Run;
                 if goes_on {
                     self.set_reason(copy, &text);
                 }

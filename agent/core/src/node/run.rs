@@ -165,14 +165,18 @@ impl NodeCore {
         let number = run.number;
         let over = run.limit_exceeded.take();
         let spec = &task.record.spec;
-        let (band, job, limit) = (spec.band, spec.job.clone(), spec.limit.clone());
+        let band = spec.band;
+        let job = spec.job.clone();
+        let limit = spec.limit.clone();
         run.stage = Stage::Ended { removing: false };
         task.usage = Default::default();
         task.need.ended();
         task.pressure = None;
         task.record.exit = Some(exit.clone());
         task.record.shutdown_ms = None;
-        let (batch, goal, run) = (task.is_batch(), task.goal, copy.run(number));
+        let batch = task.is_batch();
+        let goal = task.goal;
+        let run = copy.run(number);
         self.stop_probes(run);
         let how = match (ended.reason, over) {
             (Some(why), _) if matches!(cause, Cause::Exited | Cause::ShimLost) => {
@@ -228,7 +232,8 @@ impl NodeCore {
         if task.goal == Goal::Remove {
             return;
         }
-        let (ran, counts) = (task.run.is_some(), fault != Fault::External);
+        let ran = task.run.is_some();
+        let counts = fault != Fault::External;
         // The check that ended it says more than its exit code.
         let unhealthy = task.record.exit.as_ref().is_some_and(|exit| exit.cause == Cause::Unhealthy);
         let check = task.record.reason.clone().filter(|_| ran && unhealthy);

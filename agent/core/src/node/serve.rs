@@ -54,7 +54,8 @@ impl NodeCore {
         let serving = self.tasks.values().filter(|task| !task.record.ports.is_empty());
         let own = serving.clone().filter(|task| task.ready() && !task.is_on_trial()).map(|task| {
             let TaskRecord { generation, version, ports, since_ms, .. } = &task.record;
-            let (node, ports) = (self.config.node.id, ports.clone());
+            let node = self.config.node.id;
+            let ports = ports.clone();
             let endpoint =
                 Endpoint { node, generation: *generation, version: *version, ports, since_ms: *since_ms };
             ((task.record.spec.job.clone(), task.record.key.index), endpoint)
@@ -125,7 +126,8 @@ impl NodeCore {
         debug_assert!(task.goal != Goal::Run);
         let Some(run) = task.run.as_mut() else { return };
         run.withdrawal = Withdrawal::Until(self.now.mono_ms + WITHDRAWAL_TIMEOUT_MS);
-        let (run, ports) = (copy.run(run.number), ports_inside(&task.record));
+        let run = copy.run(run.number);
+        let ports = ports_inside(&task.record);
         self.stop_probes(run);
         self.out.push(Action::Withdraw { run, ports });
     }

@@ -93,8 +93,8 @@ impl NodeCore {
         if let Some(run) = &task.run {
             return self.out.push(Action::SetLease { run: copy.run(run.number), kill_at_ms });
         }
-        let (text, detail) =
-            (format!("got its lease, with fencing token {token}"), vec![("token", token.into())]);
+        let text = format!("got its lease, with fencing token {token}");
+        let detail = vec![("token", token.into())];
         self.record(copy, of_cell("leased", text).with_detail(detail));
         self.reconcile(copy);
     }
@@ -109,7 +109,8 @@ impl NodeCore {
                 && task.lease.ask_at <= asked_ms
             {
                 task.lease.ask_at = asked_ms + lease_ms / RENEWALS_PER_LEASE;
-                let (CopyId { key, generation }, is_renewal) = (*copy, task.run.is_some());
+                let CopyId { key, generation } = *copy;
+                let is_renewal = task.run.is_some();
                 requests.push(LeaseRequest { key, generation, lease_ms, asked_ms, is_renewal });
             }
         }
@@ -172,8 +173,10 @@ impl NodeCore {
         if (earlier.version, earlier.restart_at) == (record.version, record.restart_at)
             && self.now.mono_ms < earlier.left_ms + FAILURES_EXPIRY_MS
         {
-            (record.failures, record.exit) = (earlier.own_failures, earlier.exit);
-            (task.failures, task.evictions) = (earlier.failures, earlier.evictions);
+            record.failures = earlier.own_failures;
+            record.exit = earlier.exit;
+            task.failures = earlier.failures;
+            task.evictions = earlier.evictions;
         }
     }
 }

@@ -159,7 +159,8 @@ impl NodeCore {
         self.dirty.insert(copy.key);
         self.update_phase(copy);
         let Some(older) = self.other(copy).map(|older| &older.record) else { return };
-        let (id, from) = (older.copy_id(), older.version.number);
+        let id = older.copy_id();
+        let from = older.version.number;
         let why = match older.version == version {
             true => "replaced by its successor: a restart was requested".to_string(),
             false => format!("replaced by version {}", version.number),
@@ -186,9 +187,11 @@ impl NodeCore {
         let Some(next) = self.tasks.get(&copy).filter(|task| task.is_on_trial()) else { return false };
         let Some(older) = self.other(copy) else { return false };
         let failures = older.record.failures_of(&next.record) + u32::from(counts);
-        let (reason, since_ms) = (Some(why.to_string()), self.now.wall_ms);
+        let reason = Some(why.to_string());
+        let since_ms = self.now.wall_ms;
         let failed = Successor { state: State::Failed, reason, since_ms, ..next.as_successor(failures) };
-        let (older, version) = (older.record.copy_id(), older.record.version.number);
+        let version = older.record.version.number;
+        let older = older.record.copy_id();
         if let Some(next) = self.tasks.get_mut(&copy) {
             next.goal = Goal::Remove;
             next.record.reason.clone_from(&failed.reason);

@@ -421,7 +421,8 @@ impl Task {
 
     /// Lets it start again at this monotonic time. With a bundle, the run did start: the next one needs a new number.
     pub(crate) fn schedule_restart(&mut self, at_ms: u64) {
-        (self.goal, self.not_before) = (Goal::Run, at_ms);
+        self.goal = Goal::Run;
+        self.not_before = at_ms;
         if self.run.is_some() {
             self.record.run += 1;
             self.record.restarts += 1;

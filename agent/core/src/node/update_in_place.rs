@@ -109,7 +109,8 @@ impl NodeCore {
         // The start may wait for a secret or a label that only the old version needs.
         let is_starting = task.goal == Goal::Run && run.stage == Stage::Starting;
         if is_starting && next.spec.container.files != task.record.spec.container.files {
-            let (version, why) = (next.version, "it has not started with its old files".into());
+            let version = next.version;
+            let why = "it has not started with its old files".into();
             task.record.pending_update = None;
             self.save(copy.key);
             return self.refuse_update(copy, version, UpdateRefusal::NeedsRestart { why });
@@ -118,7 +119,9 @@ impl NodeCore {
             return;
         }
         run.updating_to = Some(next.version);
-        let (version, from, to) = (next.version, task.record.spec.clone(), next.spec.clone());
+        let version = next.version;
+        let from = task.record.spec.clone();
+        let to = next.spec.clone();
         let run = copy.run(run.number);
         self.out.push(Action::Update(Box::new(UpdateRun { run, version, from, to })));
     }
@@ -146,22 +149,27 @@ impl NodeCore {
         spec.restart_at = task.record.spec.restart_at;
         spec.alloc.clone_from(&task.record.spec.alloc);
         if task.is_alloc() {
-            let (run, from, to) = (copy.run(0), task.record.spec.clone(), spec.clone());
+            let run = copy.run(0);
+            let from = task.record.spec.clone();
+            let to = spec.clone();
             self.out.push(Action::Update(Box::new(UpdateRun { run, version, from, to })));
         }
         let words = describe(&task.record.spec, &spec);
         // An evicted task did not fail: it waits for capacity, which no update provides.
         let other_limits =
             task.evicted_for.is_none() && required_change(&task.record.spec, &spec) == Asked::InPlace;
-        let (memory, raised) = (task.record.spec.limit.get(MEMORY), spec.limit.get(MEMORY));
+        let memory = task.record.spec.limit.get(MEMORY);
+        let raised = spec.limit.get(MEMORY);
         if let Some(run) = task.run.as_mut().filter(|_| raised > memory) {
             run.raised_from = Some((memory, self.now.mono_ms + OOM_REPORT_DELAY_MS));
         }
-        (task.record.version, task.record.spec) = (version, spec);
+        task.record.version = version;
+        task.record.spec = spec;
         task.reset_failures();
         if other_limits {
             // What failed had other limits: this version starts at once, and without a record of failures.
-            (task.failures, task.not_before) = (0, 0);
+            task.failures = 0;
+            task.not_before = 0;
         }
         self.save(copy.key);
         if other_limits {

@@ -57,7 +57,8 @@ impl NodeCore {
                 if task.pressure.replace(strain).is_none_or(|before| pressure_changed(&before, &strain)) {
                     self.dirty.insert(id.key);
                 }
-                let (spec, cpu_milli) = (&task.record.spec, task.usage.get(CPU));
+                let spec = &task.record.spec;
+                let cpu_milli = task.usage.get(CPU);
                 // A task with a limit for IO waits for that.
                 if spec.container.is_latency_sensitive(spec.band)
                     && spec.container.io.is_unlimited()
@@ -77,10 +78,13 @@ impl NodeCore {
             let spec = &task.record.spec;
             let reservation = task.need.reservation(&spec.limit);
             let [cpu, memory] = [CPU, MEMORY].map(|name| {
-                let (usage, limit) = (task.usage.get(name), spec.limit.get(name));
+                let usage = task.usage.get(name);
+                let limit = spec.limit.get(name);
                 Figures { usage, peak: usage, reservation: reservation.get(name), limit }
             });
-            let (owner, job, index) = (spec.job.owner.clone(), spec.job.name.clone(), task.record.key.index);
+            let owner = spec.job.owner.clone();
+            let job = spec.job.name.clone();
+            let index = task.record.key.index;
             let subject = Subject { owner, job, index, band: spec.band, in_alloc: spec.alloc.is_some() };
             (subject, Measured { slots: 1, cpu, memory })
         };
@@ -103,12 +107,14 @@ impl NodeCore {
     /// Ends a task that is above its disk limit. Needed where the file system cannot enforce the limit.
     fn enforce_disk_limit(&mut self, copy: CopyId) {
         let Some(task) = self.tasks.get_mut(&copy) else { return };
-        let (used, allowed) = (task.usage.get(DISK), task.record.spec.limit.get(DISK));
+        let used = task.usage.get(DISK);
+        let allowed = task.record.spec.limit.get(DISK);
         if allowed == 0 || used <= allowed || task.goal != Goal::Run {
             return;
         }
         let Some(run) = task.run.as_mut() else { return };
-        let (used, allowed) = (format_amount(DISK, used), format_amount(DISK, allowed));
+        let used = format_amount(DISK, used);
+        let allowed = format_amount(DISK, allowed);
         let why = format!("it used {used} of disk, its limit is {allowed}");
         run.limit_exceeded = Some(why.clone());
         self.record_event(copy, "over_disk", why.clone());

@@ -47,7 +47,8 @@ impl Active {
                 && (is_in_use || now.mono_ms < *at_ms + LOSS_WINDOW_MS)
         });
         let settings = self.ledger.settings.node_loss;
-        let (nodes, rate) = (self.losses.at_ms.len() as u32, settings.brake_rate());
+        let nodes = self.losses.at_ms.len() as u32;
+        let rate = settings.brake_rate();
         let brake = Brake { nodes, rate, left: rate, applied: self.losses.applied };
         self.view.brake = (nodes >= settings.brake_nodes()).then_some(brake);
         self.losses.refill_ms = now.mono_ms + REFILL_INTERVAL_MS;

@@ -97,7 +97,8 @@ impl Active {
         copies
             .sort_unstable_by_key(|copy| (copy.report.key.index, std::cmp::Reverse(copy.report.generation)));
         copies.dedup_by_key(|copy| copy.report.key.index);
-        let (record, failures) = (&wanted.record, self.failures(wanted));
+        let record = &wanted.record;
+        let failures = self.failures(wanted);
         let listed = if record.stopped || record.schedule.is_some() { 0 } else { record.count() };
         let mut tasks = Vec::with_capacity(copies.len());
         let mut copies = copies.into_iter().peekable();
@@ -106,7 +107,8 @@ impl Active {
         while index < listed {
             while ranges.next_if(|(indexes, _)| indexes.end <= index).is_some() {}
             let range = ranges.peek().filter(|(indexes, _)| indexes.start <= index);
-            let (pending, failure) = (range.map(|(_, pending)| *pending), failures.get(&index).copied());
+            let pending = range.map(|(_, pending)| *pending);
+            let failure = failures.get(&index).copied();
             let copy = copies.next_if(|copy| copy.report.key.index == index);
             let is_absent = !copy.is_some_and(Located::holds_resources);
             if record.nodes.is_inactive(index) && is_absent {

@@ -25,7 +25,8 @@ impl PlacerCore {
                 obstacles.len() == 1 || obstacle.reason != placement::obstacle::Infeasible::Draining
             };
             let texts: Vec<String> = obstacles.iter().filter(is_news).map(Obstacle::text).collect();
-            let (job, owner) = (copy.job.name.clone(), copy.job.owner.clone());
+            let job = copy.job.name.clone();
+            let owner = copy.job.owner.clone();
             BlockedTask { job, owner, index: copy.key.index, text: texts.join("; ") }
         });
         Some(Drain { deadline: node.drain_deadline_ms.map(rfc3339), blocked: blocked.collect() })

@@ -35,7 +35,8 @@ impl LastReports {
 
     /// Notes a report that is in the view of `node`, unless a newer generation is known. Returns whether the task is new here.
     pub(super) fn note(&mut self, node: NodeId, report: &Report) -> bool {
-        let (before, generation) = (self.0.len(), report.generation);
+        let before = self.0.len();
+        let generation = report.generation;
         let last = self.0.entry(report.key).or_insert(Last { node, generation, report: None });
         if last.generation <= generation {
             *last = Last { node, generation, report: None };

@@ -117,7 +117,8 @@ mod tests {
         let ledger = ledger();
         let parts = vec![part(&ledger, 1, &[(0, 3)]), part(&ledger, 2, &[(1, 3)])];
         let core = PlacerCore::from_node_reports(ledger, parts, NOW);
-        let (running, unknown) = (State::Running, State::Unknown);
+        let running = State::Running;
+        let unknown = State::Unknown;
         assert_eq!(
             rows(&core),
             [(0, running, Some(1)), (1, running, Some(2)), (2, unknown, None), (3, unknown, None)]
@@ -128,7 +129,8 @@ mod tests {
         assert_eq!((job.running, job.pending), (2, 2));
         let nodes: Vec<_> = core.nodes().into_iter().map(|n| (n.name, n.status, n.tasks)).collect();
         let row = |name: &str, standing, tasks| (name.to_string(), standing, tasks);
-        let (live, unheard) = (NodeStatus::Live, NodeStatus::NotReported);
+        let live = NodeStatus::Live;
+        let unheard = NodeStatus::NotReported;
         assert_eq!(nodes, [row("n1", live, 1), row("n2", live, 1), row("n3", unheard, 0)]);
     }
 

@@ -68,7 +68,9 @@ impl NodeLiveness {
     ) -> BTreeMap<NodeId, Candidate> {
         let candidate = |(id, known): (&NodeId, &Verdict)| {
             let Verdict { alive, since_ms, .. } = *known;
-            let (rack, drained, leaving) = (rack(*id), drained(*id), leaving(*id));
+            let rack = rack(*id);
+            let drained = drained(*id);
+            let leaving = leaving(*id);
             let seen = Candidate { rack, alive, drained, leaving, lost_ledger: false, since_ms };
             (*id, seen.with_unresponsive(silent(*id)))
         };
@@ -94,7 +96,8 @@ mod tests {
     #[test]
     fn an_event_is_returned_once_with_its_time_kept() {
         let mut liveness = NodeLiveness::default();
-        let (both, one) = (BTreeSet::from([ONE, TWO]), BTreeSet::from([ONE]));
+        let both = BTreeSet::from([ONE, TWO]);
+        let one = BTreeSet::from([ONE]);
         let alive = [PlacerEvent::MemberAlive(ONE), PlacerEvent::MemberAlive(TWO)];
         assert_eq!(liveness.update([ONE, TWO], &both, 10), alive);
         assert_eq!(liveness.update([ONE, TWO], &both, 20), []);

@@ -156,7 +156,8 @@ impl Active {
 /// The first of these tasks whose successors fail. Without an update nothing takes their version back.
 fn failed_successor(wanted: &DesiredJob, job: &Job, open: &[&TaskRow]) -> Option<String> {
     open.iter().find_map(|row| {
-        let (index, next) = (row.key.index, row.report.as_ref()?.successor.as_ref()?);
+        let index = row.key.index;
+        let next = row.report.as_ref()?.successor.as_ref()?;
         let is_wanted = next.version == wanted.version(index) && next.restart_at >= wanted.restart_at(index);
         let why = next.reason.as_deref().unwrap_or("it ended");
         (is_wanted && next.failures > job.update.retries)

@@ -160,7 +160,8 @@ impl Active {
             let listed = if record.stopped || record.schedule.is_some() { 0 } else { record.count() };
             let ended = wanted.record.finished.keys().copied().filter(|i| *i >= listed);
             // Ranges of indexes, and how many tasks after each are left out.
-            let (mut parts, mut start) = (Vec::new(), 0);
+            let mut parts = Vec::new();
+            let mut start = 0;
             for (indexes, _) in self.plan.pending.ranges_of(wanted.uid()) {
                 let end = indexes.end.min(indexes.start + rows_left.max(1));
                 rows_left = rows_left.saturating_sub(end - indexes.start);
@@ -197,8 +198,8 @@ impl Active {
             {
                 rows.entry((wanted.key.clone(), index)).and_modify(|row| {
                     let why = row.reason.take().map(|why| format!(": {why}")).unwrap_or_default();
-                    (row.unlisted, row.reason) =
-                        (unlisted, Some(format!("and {unlisted} more, not listed{why}")));
+                    row.unlisted = unlisted;
+                    row.reason = Some(format!("and {unlisted} more, not listed{why}"));
                 });
             }
         }
@@ -269,7 +270,8 @@ impl Active {
     pub(super) fn row_of_index(&self, wanted: &DesiredJob, index: u32, copy: Option<Located<'_>>) -> TaskRow {
         let key = wanted.task(index);
         if let Some(done) = wanted.record.finished.get(&index) {
-            let (mut row, exit) = (self.row_without(wanted, index), Some(done.exit.clone()));
+            let mut row = self.row_without(wanted, index);
+            let exit = Some(done.exit.clone());
             row.state = if done.success { State::Succeeded } else { State::Failed };
             if done.success {
                 row.reason = None;
@@ -296,7 +298,8 @@ impl Active {
         let mut row = self.row_without(wanted, index);
         let preempted = row.reason.clone().filter(|_| row.preempted_by().is_some());
         row.exit = row.exit.filter(|_| preempted.is_some());
-        (row.node, row.node_name) = (None, None);
+        row.node = None;
+        row.node_name = None;
         row.report.iter_mut().for_each(|last| last.ports.clear());
         row.version = wanted.version(index);
         match pending {
@@ -311,7 +314,8 @@ impl Active {
                 row.reason = match wanted.verdict(index) {
                     Verdict::Unmanaged(why) => Some(why.to_string()),
                     Verdict::Unwanted(_) => {
-                        let (job, name) = (&wanted.key, &wanted.key.name);
+                        let job = &wanted.key;
+                        let name = &wanted.key.name;
                         Some(format!("{job}/{index} was stopped; `covey restart {name}/{index}` starts it"))
                     }
                     Verdict::Wanted | Verdict::Finished => None,

@@ -40,14 +40,16 @@ impl Active {
         }
         let next =
             wake_ms.map(|ms| now.mono_ms + ms.saturating_sub(now.wall_ms).min(CLOCK_CHECK_INTERVAL_MS));
-        let (thaw, timers) = (self.end_freeze(now), &mut self.timers);
+        let thaw = self.end_freeze(now);
+        let timers = &mut self.timers;
         timers.wake_ms = next.into_iter().chain(thaw).chain(steps.first().map(|_| timers.again_ms)).min();
         timers.sent = steps;
     }
 
     /// The state of a job with a schedule, and its reason.
     pub(super) fn schedule_state(&self, wanted: &DesiredJob) -> Option<(JobState, String)> {
-        let (schedule, state) = (wanted.schedule()?, wanted.record.schedule.as_ref()?);
+        let schedule = wanted.schedule()?;
+        let state = wanted.record.schedule.as_ref()?;
         let Some(calendar) = schedule.calendar() else {
             let why = format!("the placer does not know the time zone {}", schedule.timezone);
             return Some((JobState::Blocked, why));
@@ -73,10 +75,12 @@ impl PlacerCore {
     pub fn schedule(&self, job: &JobKey) -> Option<JobSchedule> {
         let active = self.active.as_ref()?;
         let wanted = active.intent.jobs.get(job)?;
-        let (schedule, state) = (wanted.schedule()?, wanted.record.schedule.as_ref()?);
+        let schedule = wanted.schedule()?;
+        let state = wanted.record.schedule.as_ref()?;
         let calendar = schedule.calendar()?;
         let item = |job: &DesiredJob| {
-            let (record, run) = (&job.record, job.record.run.as_ref()?);
+            let record = &job.record;
+            let run = job.record.run.as_ref()?;
             let tasks = if record.is_ended() { Vec::new() } else { active.task_rows(Some(&job.key)) };
             let row = active.job_row(job, &tasks);
             Some(ScheduledRun {

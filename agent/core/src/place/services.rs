@@ -56,7 +56,8 @@ impl Sharing {
                 self.next_growth_ms = now_ms + GROWTH_INTERVAL_MS;
                 return;
             }
-            (*service, self.has_growth) = (before, true);
+            *service = before;
+            self.has_growth = true;
         }
     }
 }
@@ -143,7 +144,7 @@ impl Active {
                 if service.stack.is_some() || awaited.contains(&report.job) {
                     let wanted = self.intent.jobs.get(&report.job).filter(|job| job.uid() == report.key.uid);
                     let counts = node.status == NodeStatus::Live && awaited.contains(&report.job);
-                    wanted.inspect(|wanted| note_task(service, wanted, (*id, report), counts));
+                    wanted.inspect(|wanted| note_task(service, wanted, *id, report, counts));
                 }
             }
         }
@@ -187,7 +188,7 @@ fn dependencies(wanted: &DesiredJob) -> impl Iterator<Item = JobKey> {
 }
 
 /// Adds what a task shows of its job, beside an endpoint. `counts`: for those that depend on the job (PROTOCOL 182).
-fn note_task(service: &mut Service, wanted: &DesiredJob, (node, report): (NodeId, &Report), counts: bool) {
+fn note_task(service: &mut Service, wanted: &DesiredJob, node: NodeId, report: &Report, counts: bool) {
     let Some(condition) = reached(report.state, report.ready) else { return };
     let uses_node = wanted.template(report.key.index).is_some_and(|task| task.container.network.is_host());
     if let Some(member) = service.stack.as_mut().filter(|_| uses_node && report.ports.is_empty()) {
@@ -206,7 +207,8 @@ fn without_endpoints(wanted: &DesiredJob, is_awaited: bool) -> Option<Service> {
     let record = &wanted.record;
     let job = wanted.job.as_ref().ok().filter(|_| !record.is_ended());
     let stack = job.and_then(|job| {
-        let (stack, aliases) = (job.task.container.stack.clone()?, job.aliases.clone());
+        let stack = job.task.container.stack.clone()?;
+        let aliases = job.aliases.clone();
         Some(Box::new(StackMember { stack, aliases, node: None }))
     });
     let has_succeeded = is_awaited && record.is_finished() && record.all_succeeded();

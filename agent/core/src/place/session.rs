@@ -31,8 +31,11 @@ impl Active {
             self.turn_ms = now.mono_ms;
         }
         let before = link.session.replace(session);
-        (link.next, link.heard_ms, link.traffic_ms) = (0, now.mono_ms, now.mono_ms);
-        (link.service_digests, link.has_services) = (None, false);
+        link.next = 0;
+        link.heard_ms = now.mono_ms;
+        link.traffic_ms = now.mono_ms;
+        link.service_digests = None;
+        link.has_services = false;
         if let Some(before) = before.filter(|before| *before != session) {
             self.out.push(PlacerAction::CloseSession { node: id, session: before });
         }
@@ -88,7 +91,9 @@ impl Active {
         if !in_order {
             return self.close_session(id, now);
         }
-        (link.next, link.heard_ms, link.traffic_ms) = (link.next + 1, now.mono_ms, now.mono_ms);
+        link.next = link.next + 1;
+        link.heard_ms = now.mono_ms;
+        link.traffic_ms = now.mono_ms;
 
         self.believe(id, &mut from, now);
         let has_node_info = matches!(from.report, AgentReport::Full { .. })
@@ -116,7 +121,8 @@ impl Active {
             AgentReport::Full { node: info, allocations, usage, tasks, services } => {
                 link.service_digests = Some(services).filter(|digests| !digests.is_empty());
                 node.info = Some(info.believed(now.wall_ms));
-                (node.allocations, node.usage) = (allocations, usage);
+                node.allocations = allocations;
+                node.usage = usage;
                 apply_full_report(node, tasks, now);
                 let first = self.sent_stops.range((id, TaskKey { uid: Uid::default(), index: 0 })..);
                 let told: Vec<_> = first.take_while(|(told, _)| *told == id).copied().collect();
@@ -148,7 +154,7 @@ impl Active {
                 Effect::Replan
             }
             AgentReport::AskLease(request) => {
-                self.singletons.ask((id, node), session, request);
+                self.singletons.ask(id, node, session, request);
                 Effect::Nothing
             }
             AgentReport::Ping => {
@@ -158,7 +164,7 @@ impl Active {
             }
             AgentReport::UpdateRefused { key, generation, version, why, delta: change } => {
                 apply_delta(node, change, now);
-                on_update_refused(node, key, (generation, version), why, now);
+                on_update_refused(node, key, generation, version, why, now);
                 Effect::Replan
             }
         };
@@ -288,7 +294,7 @@ fn apply_task_report(node: &mut NodeView, report: Report, now: Now) {
     match report.state {
         State::Failed if report.kind == Kind::Service && before != Some(State::Failed) => {
             let why = report.reason.clone().unwrap_or_else(|| "the task failed there".to_string());
-            remember_refusal(node, key, why, (report.version, report.restart_at), false, now);
+            remember_refusal(node, key, why, report.version, report.restart_at, false, now);
         }
         State::Running => {
             // The next successor follows after a pause that gets longer.
@@ -298,7 +304,7 @@ fn apply_task_report(node: &mut NodeView, report: Report, now: Now) {
                 Some(next) if node.tasks.get(&key).and_then(failed).as_ref() != Some(&next) => {
                     let why = next.reason.unwrap_or_else(|| "it ended".to_string());
                     let text = format!("its successor failed: {why}");
-                    remember_refusal(node, key, text, (next.version, next.restart_at), false, now);
+                    remember_refusal(node, key, text, next.version, next.restart_at, false, now);
                 }
                 Some(_) => {}
                 None => _ = node.refusals.remove(&key),
@@ -348,13 +354,14 @@ fn on_refused(node: &mut NodeView, key: TaskKey, generation: Generation, refused
         OfferRefusal::Short { .. } | OfferRefusal::NoPort { .. } | OfferRefusal::Busy { .. }
     );
     let text = format!("it refused the task: {}", offer_refusal(refused));
-    remember_refusal(node, key, text, (offer.version, offer.restart_at), for_capacity, now);
+    remember_refusal(node, key, text, offer.version, offer.restart_at, for_capacity, now);
 }
 
 fn on_update_refused(
     node: &mut NodeView,
     key: TaskKey,
-    (generation, version): (Generation, Version),
+    generation: Generation,
+    version: Version,
     why: UpdateRefusal,
     now: Now,
 ) {
@@ -370,14 +377,15 @@ fn on_update_refused(
     }
     let for_capacity = matches!(why, UpdateRefusal::Short { .. });
     let text = format!("it refused the update: {}", update_refusal(&why));
-    remember_refusal(node, key, text, (version, restart_at), for_capacity, now);
+    remember_refusal(node, key, text, version, restart_at, for_capacity, now);
 }
 
 fn remember_refusal(
     node: &mut NodeView,
     key: TaskKey,
     why: String,
-    (version, restart_at): (Version, u64),
+    version: Version,
+    restart_at: u64,
     for_capacity: bool,
     now: Now,
 ) {

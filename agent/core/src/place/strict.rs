@@ -43,7 +43,7 @@ struct Held {
 
 impl Singletons {
     /// Notes a request, if it is about a copy that the node has reported.
-    pub(super) fn ask(&mut self, (id, node): (NodeId, &NodeView), session: SessionId, request: LeaseRequest) {
+    pub(super) fn ask(&mut self, id: NodeId, node: &NodeView, session: SessionId, request: LeaseRequest) {
         if node.tasks.contains_key(&request.key) {
             self.requests.insert((id, request.key), (session, request));
         }
@@ -86,7 +86,8 @@ impl Active {
         if singletons.known == self.ledger.leases {
             return;
         }
-        (singletons.known, singletons.again_ms) = (self.ledger.leases.clone(), None);
+        singletons.known = self.ledger.leases.clone();
+        singletons.again_ms = None;
         let mut before = std::mem::take(&mut singletons.held);
         self.view.leases.clear();
         for (index, lease) in singletons.known.iter() {
@@ -124,7 +125,8 @@ impl Active {
             let is_free = held.is_none();
             if let Some(held) = held.filter(|held| held.lease.holder == holder) {
                 held.ends_ms = Some(now.mono_ms.saturating_add(wait_ms(holder.lease_ms)));
-                let (LeaseRequest { generation, asked_ms, .. }, token) = (request, held.lease.token);
+                let LeaseRequest { generation, asked_ms, .. } = request;
+                let token = held.lease.token;
                 self.send(id, PlacerCommand::Lease { key, generation, token, asked_ms });
             } else if !request.is_renewal {
                 self.singletons.requests.insert((id, key), (session, request));

@@ -27,7 +27,8 @@ impl Active {
                 self.out.push(PlacerAction::CloseSession { node: *id, session });
                 if node.status == NodeStatus::Live {
                     node.status = NodeStatus::Disconnected;
-                    (link.heard_ms, link.offered_ms) = (now.mono_ms, None);
+                    link.heard_ms = now.mono_ms;
+                    link.offered_ms = None;
                     continue;
                 }
             }

@@ -63,10 +63,13 @@ impl Active {
         update: &Update,
         rows: &[TaskRow],
     ) -> String {
-        let (name, from, to) = (&wanted.key.name, update.from.number, update.to.number);
+        let name = &wanted.key.name;
+        let from = update.from.number;
+        let to = update.to.number;
         let why = update.reason.as_deref().unwrap_or("it failed");
         let new = rows.iter().filter(|row| row.state == State::Running && row.version == update.to).count();
-        let (stage, stages) = (update.stage as usize, job.update.stages.len());
+        let stage = update.stage as usize;
+        let stages = job.update.stages.len();
         let progress = format!("{new} of {} tasks have version {to}", job.count);
         match (update.state, job.update.stages.get(stage)) {
             (UpdateState::Done, _) => format!("all tasks have version {to}"),

@@ -75,8 +75,8 @@ impl Active {
             }
         }
         for (node, mut waiting) in std::mem::take(waiting) {
-            let (session, entrusted) =
-                (self.links.get(&node).and_then(|link| link.session), self.ledger.entrusted_to(node));
+            let session = self.links.get(&node).and_then(|link| link.session);
+            let entrusted = self.ledger.entrusted_to(node);
             waiting.messages.retain(|message| Some(message.session) == session);
             let is_free =
                 |message: &ToAgent| !self.ledger.is_worker(node) || lacking(message, &entrusted).is_none();
@@ -95,7 +95,8 @@ impl Active {
             waiting.proposed.clear();
             waiting.again_ms = now.mono_ms + RETRY_INTERVAL_MS;
         }
-        let (mut seen, mut new) = (BTreeSet::new(), Vec::new());
+        let mut seen = BTreeSet::new();
+        let mut new = Vec::new();
         for message in &waiting.messages {
             let (PlacerCommand::Offer(offer) | PlacerCommand::UpdateInPlace(offer)) = &message.command else {
                 continue;
@@ -139,8 +140,9 @@ impl Active {
         from.profiles.clear();
         let mut end_strays = |tasks: &[Report]| {
             for stray in tasks.iter().filter(|report| !belief.has(report)).take(MAX_STRAYS) {
-                let (key, generation, reason) =
-                    (stray.key, stray.generation, "it is not entrusted to this worker".into());
+                let key = stray.key;
+                let generation = stray.generation;
+                let reason = "it is not entrusted to this worker".into();
                 let command = match stray.state.is_final() {
                     true => PlacerCommand::Forget { key },
                     false => PlacerCommand::Stop { key, generation, reason, if_down: false },

@@ -111,8 +111,8 @@ impl<'a> Job<'a> {
     fn problem(&self, kind: ProblemKind, cause: String) -> Found {
         let wanted = self.census.wanted;
         let mut found = Found::new(Waiting, kind, self.key.name.clone(), cause);
-        (found.problem.job, found.problem.owner) =
-            (Some(self.key.name.clone()), Some(self.key.owner.clone()));
+        found.problem.job = Some(self.key.name.clone());
+        found.problem.owner = Some(self.key.owner.clone());
         found.band = Some(wanted.job.as_ref().map_or(Band::Batch, |job| job.band));
         found.jobs.insert(wanted.uid());
         found.jobs.extend(self.census.parent());
@@ -136,7 +136,8 @@ impl<'a> Job<'a> {
             (all, _) => format!("all {all} tasks {several}"),
         };
         let mut found = self.problem(kind, cause);
-        (found.problem.index, found.problem.tasks) = (Some(first.index), count);
+        found.problem.index = Some(first.index);
+        found.problem.tasks = count;
         found.nodes = tasks().filter_map(|task| Some(task.copy?.id)).collect();
         found.since_ms = self.census.last_report(first).map(|(_, report)| report.since_ms);
         let serves = |task: &Counted<'_>| {
@@ -290,7 +291,8 @@ impl<'a> Job<'a> {
 
     /// Of a scheduled run it changes the later runs.
     fn set_limit(&self, resource: &str, amount: u64) -> String {
-        let (name, amount) = (resource_name(resource), exact_amount(resource, amount));
+        let name = resource_name(resource);
+        let amount = exact_amount(resource, amount);
         format!("covey set {} task.{name}={amount}", self.key.base())
     }
 
@@ -342,7 +344,8 @@ impl<'a> Job<'a> {
                 && main_obstacle(task).is_some()
                 && unavailable_volume(task).is_none()
         })?;
-        let (main, all) = (main_obstacle(task)?, &task.pending?.obstacles);
+        let main = main_obstacle(task)?;
+        let all = &task.pending?.obstacles;
         let others = all.iter().filter(|other| *other != main && other.reason != Infeasible::Gone).count();
         found.problem.cause += &format!(": {main}");
         if others > 0 {

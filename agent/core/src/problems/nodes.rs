@@ -133,14 +133,16 @@ impl Cell<'_> {
             }
         }
         let heard_ms = nodes.iter().filter_map(|id| self.core.last_heard_ms(*id)).min();
-        (found.since_ms, found.nodes) = (heard_ms.map(|ms| self.seen.now.wall_at(ms)), nodes);
+        found.since_ms = heard_ms.map(|ms| self.seen.now.wall_at(ms));
+        found.nodes = nodes;
         first
     }
 
     /// Without a placer, all nodes that do not answer are part of one problem.
     fn no_placer(&self) -> Found {
         let silent = self.select(|_, node| node.status != NodeStatus::Live);
-        let (all, answer) = (self.seen.voters.len(), self.seen.voters.difference(&silent).count());
+        let all = self.seen.voters.len();
+        let answer = self.seen.voters.difference(&silent).count();
         let (kind, subject, mut cause) = match answer {
             0 => (ProblemKind::NoMajority, "voters", "no voter answers".to_owned()),
             1 if all > 1 => (ProblemKind::NoMajority, "voters", format!("only 1 of {all} voters answers")),
@@ -160,7 +162,8 @@ impl Cell<'_> {
         }
         // Only a placer can tell a task that waits from one that runs on a silent node.
         if let Some((job, _)) = self.add_silent(&mut found, silent) {
-            let (key, tasks) = (&job.wanted.key, counted(found.problem.tasks as usize, "task"));
+            let key = &job.wanted.key;
+            let tasks = counted(found.problem.tasks as usize, "task");
             let jobs = match found.jobs.len() {
                 ..=1 => key.to_string(),
                 all => format!("{key} and {}", counted(all - 1, "more job")),
@@ -181,7 +184,8 @@ impl Cell<'_> {
         let mut found = Found::new(Broken, ProblemKind::NodesGone, subject, cause);
         match self.add_silent(&mut found, nodes) {
             Some((job, task)) => {
-                let (key, tasks) = (&job.wanted.key, found.problem.tasks);
+                let key = &job.wanted.key;
+                let tasks = found.problem.tasks;
                 let has = if tasks == 1 { "has" } else { "have" };
                 let why = main_obstacle(task).map(|why| format!(" ({key}/{}: {why})", task.index));
                 found.problem.cause += &format!("; {tasks} of {its} tasks {has} no other node");
@@ -238,7 +242,8 @@ impl Cell<'_> {
         let cause =
             format!("the drain waits for {tasks} that cannot move ({}/{}: {why})", copy.job, copy.key.index);
         let mut found = Found::new(Waiting, ProblemKind::DrainBlocked, subject(self.view, &nodes), cause);
-        (found.nodes, found.problem.tasks) = (nodes, stuck.len() as u32);
+        found.nodes = nodes;
+        found.problem.tasks = stuck.len() as u32;
         found.jobs = stuck.iter().map(|(_, _, copy, _)| copy.key.uid).collect();
         let mut obstacles = blocked.get(&copy.key)?.iter();
         if obstacles.any(|obstacle| matches!(obstacle.reason, Infeasible::Volume { .. })) {
@@ -272,7 +277,8 @@ impl Cell<'_> {
         let more = if more > 0 { format!(" and {more} more") } else { String::new() };
         let cause = format!("waiting for its end: {}, of {}{more}", counts.join(", "), jobs.join(", "));
         let mut found = finding("freeze", cause, "covey thaw", "ends the freeze");
-        (found.problem.tasks, found.jobs) = (waiting.tasks as u32, waiting.jobs);
+        found.problem.tasks = waiting.tasks as u32;
+        found.jobs = waiting.jobs;
         found.since_ms = intent.freeze.as_ref().map(|freeze| freeze.since_ms);
         found.fix(format!("covey why {}", jobs.first()?), "shows what waits, and how to let only that go on");
         Some(found)

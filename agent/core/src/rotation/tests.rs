@@ -23,7 +23,8 @@ fn old() -> CellId {
 
 impl Cell {
     fn new() -> Cell {
-        let (all, voters) = ((1..=5).map(NodeId), (1..=3).map(NodeId).collect::<BTreeSet<_>>());
+        let all = (1..=5).map(NodeId);
+        let voters = (1..=3).map(NodeId).collect::<BTreeSet<_>>();
         let has = |node| Authorities {
             present: old(),
             other: None,
@@ -41,7 +42,8 @@ impl Cell {
         cell.apply(Command::CreateCell { cell: old(), name: "lab".into(), generation: 1 });
         all.for_each(|node| cell.apply(Command::Admit { node, name: format!("n{}", node.0) }));
         for name in ["a", "b"] {
-            let (secret, text) = (JobKey { owner: "ann".into(), name: name.into() }, name.into());
+            let secret = JobKey { owner: "ann".into(), name: name.into() };
+            let text = name.into();
             cell.apply(Command::SetSecret {
                 secret,
                 sealed: Sealed { authority: old(), text },
@@ -59,7 +61,8 @@ impl Cell {
 
     /// One second, in which the placer takes one step, and each node makes one move.
     fn round(&mut self) {
-        let (rotation, me) = (self.ledger.rotation.clone().unwrap(), self.seen.me);
+        let rotation = self.ledger.rotation.clone().unwrap();
+        let me = self.seen.me;
         let keys = self.nodes[&me].keys.clone();
         let works = |node: &NodeId| self.seen.alive.contains(node) && !self.stuck.contains(node);
         for (node, has) in self.nodes.iter_mut().filter(|(node, _)| works(node)) {
@@ -121,7 +124,8 @@ fn the_next_placer_finishes_after_each_step_and_no_two_nodes_refuse_each_other()
         for round in 0..60 {
             if round == rounds {
                 cell.seen.alive.remove(&NodeId(1));
-                (cell.seen.me, cell.seen.stage_age_ms) = (NodeId(2), 0);
+                cell.seen.me = NodeId(2);
+                cell.seen.stage_age_ms = 0;
             }
             cell.round();
             assert!(cell.is_connected(), "{rounds}, {round}: {:?}", cell.nodes);

@@ -10,7 +10,8 @@ fn at(seconds: u64) -> Now {
 
 /// Reads an answer each 10 s, and returns for each: `above` with its seconds, `within`, or `none`.
 fn judged(rule: serde_json::Value, answers: &[Result<&str, &str>]) -> Vec<String> {
-    let (rules, mut scraped) = (rules_in(&json!({"name": "web", "alert": [rule]})), Scraped::new(Vec::new()));
+    let rules = rules_in(&json!({"name": "web", "alert": [rule]}));
+    let mut scraped = Scraped::new(Vec::new());
     let judge = |(answer, number): (&Result<&str, &str>, u64)| {
         scraped.read(answer.map_err(String::from), &rules, at(10 * number));
         match scraped.figures(&JobKey { owner: "ann".into(), name: "web".into() }, 0).remove(0) {

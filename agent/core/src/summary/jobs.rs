@@ -87,7 +87,8 @@ impl Tally {
     }
 
     pub(super) fn line_of(&self, census: &Census<'_>) -> JobLine {
-        let (copies, mut sums) = (census.tasks.iter().filter_map(|task| task.copy), Sums::default());
+        let copies = census.tasks.iter().filter_map(|task| task.copy);
+        let mut sums = Sums::default();
         copies.filter(|copy| copy.holds_resources()).for_each(|copy| add_copy(&mut sums, copy.report));
         self.line(sums)
     }

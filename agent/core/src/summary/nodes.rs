@@ -54,7 +54,9 @@ pub(super) fn summary(core: &PlacerCore, view: &View, seen: &Seen) -> CellSummar
     let mut entries: Vec<Entry<'_>> = view.nodes.iter().map(|(id, node)| entry(*id, node, seen)).collect();
     // Shorter names first, so that `r2` comes before `r10`.
     entries.sort_unstable_by_key(|node| (node.zone, node.rack.len(), node.rack, node.name.len(), node.name));
-    let (map, mut capacity, mut sums) = (map(&entries), Amounts::default(), Sums::default());
+    let map = map(&entries);
+    let mut capacity = Amounts::default();
+    let mut sums = Sums::default();
     entries.iter().for_each(|node| capacity += node.capacity);
     for node in view.nodes.values().filter(|node| node.status != NodeStatus::Gone) {
         sums.usage += (&node.usage).into();
@@ -92,8 +94,8 @@ fn entry<'a>(id: NodeId, node: &'a NodeView, seen: &Seen) -> Entry<'a> {
         NodeState::Alive => MapState::Alive,
     };
     let info = node.info.as_ref().filter(|_| state != MapState::Gone);
-    let (capacity, usage) =
-        (info.map(|info| Amounts::from(&info.capacity)).unwrap_or_default(), Amounts::from(&node.usage));
+    let capacity = info.map(|info| Amounts::from(&info.capacity)).unwrap_or_default();
+    let usage = Amounts::from(&node.usage);
     let percent = |used: u64, all| used.saturating_mul(100).checked_div(all).unwrap_or(0).min(100) as u8;
     Entry {
         id,

@@ -32,12 +32,15 @@ pub(super) fn needs_decision(census: &Census<'_>) -> bool {
 
 /// Removes what only those see who may read the job.
 pub(super) fn redact(update: &mut UpdateProgress) {
-    (update.by, update.gate, update.gate_series) = (None, None, None);
+    update.by = None;
+    update.gate = None;
+    update.gate_series = None;
 }
 
 pub(super) fn progress(census: &Census<'_>, status: &JobUpdate, ledger: &Ledger) -> Option<UpdateProgress> {
     let wanted = census.wanted;
-    let (update, job) = (wanted.record.update.as_ref()?, wanted.job.as_ref().ok()?);
+    let update = wanted.record.update.as_ref()?;
+    let job = wanted.job.as_ref().ok()?;
     let version = ledger.jobs.get(&wanted.key)?.versions.iter().find(|known| known.version == update.to);
     let verbs: &[&str] = match update.state {
         UpdateState::Done | UpdateState::Back => &[],

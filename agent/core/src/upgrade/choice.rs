@@ -75,7 +75,8 @@ impl Choice {
     /// The binary on trial has got well.
     pub fn keep(&mut self) {
         if let Some(trial) = self.trial.take() {
-            (self.current, self.failed) = (Some(trial.binary), None);
+            self.current = Some(trial.binary);
+            self.failed = None;
         }
     }
 }

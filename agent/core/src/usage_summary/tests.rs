@@ -69,7 +69,9 @@ pub fn part(id: u64, tasks: Vec<Report>, ended: Vec<EndedRuns>) -> NodeSnapshot 
         findings: Vec::new(),
         shutting_down: false,
     };
-    let (books, usage, promise) = (Allocations::default(), Resources::default(), Activation::default());
+    let books = Allocations::default();
+    let usage = Resources::default();
+    let promise = Activation::default();
     NodeSnapshot {
         node,
         allocations: books,
@@ -105,7 +107,8 @@ fn amounts_are_summed_and_the_highest_pressure_counts() {
 
 fn cell() -> Vec<NodeSnapshot> {
     let free = |cause, hour, day| EndedRuns { band: Band::Free, cause, hour, day, told: day, notified: hour };
-    let (running, ended) = (State::Running, State::Succeeded);
+    let running = State::Running;
+    let ended = State::Succeeded;
     vec![
         part(
             1,

@@ -27,7 +27,8 @@ struct Node {
 
 impl Node {
     fn new() -> Node {
-        let (core, session) = (NodeCore::new(config()), SessionId { placer: 1, agent: 1 });
+        let core = NodeCore::new(config());
+        let session = SessionId { placer: 1, agent: 1 };
         let mut node = Node { core, session, seq: 0, refused: Vec::new(), failures: Vec::new() };
         let activation = Activation { cell: 1, index: 3 };
         let hello = Hello { protocol: PROTOCOL.into(), placer: NodeId(1), activation, nonce: 1 };
@@ -59,13 +60,14 @@ impl Node {
         }
     }
 
-    fn offer(&mut self, (job, index): (u64, u32), kind: Kind, band: Band) {
+    fn offer(&mut self, job: u64, index: u32, kind: Kind, band: Band) {
         let mut spec = spec(&format!("j{job}"), kind);
-        (spec.band, spec.limit) = (band, Resources::new(0, 1));
-        self.offer_spec((job, index), spec);
+        spec.band = band;
+        spec.limit = Resources::new(0, 1);
+        self.offer_spec(job, index, spec);
     }
 
-    fn offer_spec(&mut self, (job, index): (u64, u32), spec: TaskSpec) {
+    fn offer_spec(&mut self, job: u64, index: u32, spec: TaskSpec) {
         self.seq += 1;
         let key = TaskKey { uid: Uid { cell: 1, index: job, part: 0 }, index };
         let generation = Generation { cell: 1, activation: 3, seq: self.seq };
@@ -78,16 +80,16 @@ impl Node {
 #[ignore = "slow: run by make long"]
 fn a_node_with_a_thousand_allocs_accepts_only_prod() {
     let mut node = Node::new();
-    (0..=1_000).for_each(|index| node.offer((1, index), Kind::Alloc, Band::Batch));
-    node.offer((2, 0), Kind::Alloc, Band::Production);
+    (0..=1_000).for_each(|index| node.offer(1, index, Kind::Alloc, Band::Batch));
+    node.offer(2, 0, Kind::Alloc, Band::Production);
     assert_eq!(node.refused, [OfferRefusal::Short { resource: "tasks".into(), wanted: 1, free: 0 }]);
 }
 
 #[test]
 fn many_failures_of_one_job_do_not_displace_that_of_another() {
     let mut node = Node::new();
-    node.offer((1, 0), Kind::Service, Band::Batch);
-    (0..220).for_each(|index| node.offer((2, index), Kind::Service, Band::Batch));
+    node.offer(1, 0, Kind::Service, Band::Batch);
+    (0..220).for_each(|index| node.offer(2, index, Kind::Service, Band::Batch));
     assert_eq!((node.failures.len(), node.failures[0].key.uid.index), (200, 1));
     assert!(node.failures.iter().all(|record| record.reason.len() < 600));
 }
@@ -101,6 +103,6 @@ fn a_published_port_is_not_allotted() {
     let mut message = ToAgent::new(node.session, PlacerCommand::Heartbeat);
     message.services.changed.push(serde_json::from_value(service).unwrap());
     node.tell(Event::Command(message));
-    node.offer_spec((1, 0), TaskSpec { ports: vec!["http".into()], ..spec("web", Kind::Service) });
+    node.offer_spec(1, 0, TaskSpec { ports: vec!["http".into()], ..spec("web", Kind::Service) });
     assert_eq!(node.core.reports()[0].ports["http"], 20001);
 }

@@ -100,7 +100,8 @@ impl Node {
     fn offer(&mut self, job: &str, index: u32, band: Band, estimate: bool) {
         self.seq += 1;
         let mut spec = spec(job, Kind::Service);
-        (spec.band, spec.estimate) = (band, estimate);
+        spec.band = band;
+        spec.estimate = estimate;
         spec.limit = Resources::new(LIMIT[0], LIMIT[1]);
         let uid = Uid { cell: 1, index: 10 + u64::from(job.as_bytes()[0]), part: 0 };
         let offer = Offer::new(
@@ -263,7 +264,8 @@ fn the_next_agent_goes_on_where_this_one_stopped_though_the_machine_was_started_
     let mut next = Node::new(Some(SavedState::read(&text).unwrap()), 3_000);
     next.offer("web", 0, Band::Production, true);
     for _ in 0..2 {
-        let (before, after) = (node.reservation(0), next.reservation(0));
+        let before = node.reservation(0);
+        let after = next.reservation(0);
         assert!((0..2).all(|at| after[at].abs_diff(before[at]) <= LIMIT[at] / 50), "{before:?} {after:?}");
         next.run(10 * MINUTE, steady);
     }

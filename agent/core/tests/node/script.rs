@@ -150,7 +150,8 @@ impl Stage {
             "agent" => self.start_agent(&words[1..]),
             "endings" => {
                 for e in self.core.exit_counts() {
-                    let (band, cause) = (e.band, e.cause);
+                    let band = e.band;
+                    let cause = e.cause;
                     let text =
                         format!("{band:?} {cause:?}: {}, told {}, notified {}", e.day, e.told, e.notified);
                     writeln!(out, "    {text}").unwrap();
@@ -319,7 +320,8 @@ impl Stage {
             }
             // `evict RUN hard|soft WHY`; `crowd`: the same for disk
             "evict" | "crowd" => {
-                let (run, immediate) = (words[1].parse().unwrap(), words[2] == "hard");
+                let run = words[1].parse().unwrap();
+                let immediate = words[2] == "hard";
                 let resource = if words[0] == "crowd" { DISK } else { MEMORY };
                 Event::Evict(Eviction { run, immediate, resource, used_bytes: 0, reason: rest(3) })
             }

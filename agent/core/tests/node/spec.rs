@@ -73,13 +73,18 @@ pub(crate) fn offered(words: &[&str]) -> TaskSpec {
             Some(("retries", n)) => spec.retries = n.parse().unwrap(),
             Some(("settle", ms)) => spec.settle_ms = ms.parse().unwrap(),
             Some(("gate", ms)) => {
-                let (http, port, metric) = ("/metrics".into(), "http".into(), "errors".into());
-                let (above, for_ms) = (5_000, ms.parse().unwrap());
+                let http = "/metrics".into();
+                let port = "http".into();
+                let metric = "errors".into();
+                let above = 5_000;
+                let for_ms = ms.parse().unwrap();
                 spec.gate = Some(Gate { http, port, metric, of: None, above, percent: false, for_ms });
             }
             Some(("watch", ms)) => spec.watch_ms = ms.parse().unwrap(),
             Some(("init", name)) => {
-                let (name, kind, command) = (name.into(), ProcessKind::Init, vec!["/prepare".into()]);
+                let name = name.into();
+                let kind = ProcessKind::Init;
+                let command = vec!["/prepare".into()];
                 spec.container.processes.push(Process { name, kind, command });
             }
             Some(("lease", ms)) => spec.lease_ms = ms.parse().ok(),

@@ -48,7 +48,8 @@ fn the_first_nodes_of_a_large_cell_keep_the_endpoints_on_those_that_have_not_rep
         again: false,
         force: false,
     };
-    let (generation, version) = (Generation::default(), Version { cell: 1, number: 1 });
+    let generation = Generation::default();
+    let version = Version { cell: 1, number: 1 };
     let endpoint = Endpoint {
         node: NodeId(2),
         generation,
@@ -69,7 +70,8 @@ fn the_first_nodes_of_a_large_cell_keep_the_endpoints_on_those_that_have_not_rep
         closed: false,
         reached: Vec::new(),
     };
-    let (node, session) = (NodeId(1), SessionId { placer: 1, agent: 1 });
+    let node = NodeId(1);
+    let session = SessionId { placer: 1, agent: 1 };
     let report = NodeModel::new(node, "n1", 1, 1).full();
     let message = Box::new(FromAgent { session, number: 0, report, profiles: Vec::new() });
     let events = [
@@ -78,7 +80,8 @@ fn the_first_nodes_of_a_large_cell_keep_the_endpoints_on_those_that_have_not_rep
         PlacerEvent::SessionOpened { node, session },
         PlacerEvent::Report { node, message },
     ];
-    let (mut core, mut list) = (PlacerCore::new(PlacerConfig::default()), ServiceList::default());
+    let mut core = PlacerCore::new(PlacerConfig::default());
+    let mut list = ServiceList::default();
     for action in events.into_iter().flat_map(|event| core.handle(Now { mono_ms: 1, wall_ms: 1 }, event)) {
         if let PlacerAction::Send { message, .. } = action {
             list.apply(message.services);

@@ -72,7 +72,8 @@ impl Cell {
             cell.nodes.insert(id, (model, 0));
         }
         cell.entry(Command::Activate { node: NodeId(1) });
-        let (activation, ledger) = (cell.ledger.activation, Arc::new(cell.ledger.clone()));
+        let activation = cell.ledger.activation;
+        let ledger = Arc::new(cell.ledger.clone());
         cell.event(PlacerEvent::Activated { activation, ledger });
         for node in (1..=NODES).map(NodeId) {
             cell.event(PlacerEvent::MemberAlive(node));
@@ -97,8 +98,8 @@ impl Cell {
 
     fn submit_document(&mut self, document: serde_json::Value) {
         let images = [("hello:1".to_string(), format!("sha256:{}", "0".repeat(64)))].into();
-        let (job, expect) =
-            (JobKey { name: document["name"].as_str().unwrap().into(), ..web() }, Expect::Any);
+        let job = JobKey { name: document["name"].as_str().unwrap().into(), ..web() };
+        let expect = Expect::Any;
         self.entry(Command::Submit { job, document, images, expect, again: false, force: false });
         self.event(PlacerEvent::Ledger(Arc::new(self.ledger.clone())));
     }
@@ -181,7 +182,9 @@ impl Cell {
         match (change, model.tasks.get_mut(&key)) {
             (Change::Gone, _) => drop(model.tasks.remove(&key)),
             (Change::Runs, Some(task)) => {
-                (task.state, task.ready, task.settling_ms) = (State::Running, true, Some(SETTLE_MS));
+                task.state = State::Running;
+                task.ready = true;
+                task.settling_ms = Some(SETTLE_MS);
             }
             (Change::Settled, Some(task)) => task.settling_ms = None,
             (Change::Watched, Some(task)) => task.watched = true,
@@ -207,8 +210,12 @@ fn an_update_of_a_thousand_tasks_never_waits_without_a_reason() {
         assert!(cell.now < 60_000, "the first version does not pass");
     }
     cell.submit("2");
-    let (begun, clock, events, orders) = (cell.now, Instant::now(), cell.events, cell.orders);
-    let (mut idle_since, mut longest) = (cell.now, (0, String::new()));
+    let begun = cell.now;
+    let clock = Instant::now();
+    let events = cell.events;
+    let orders = cell.orders;
+    let mut idle_since = cell.now;
+    let mut longest = (0, String::new());
     loop {
         let acts = cell.step();
         let status = cell.core.update_status(&web()).unwrap();

@@ -139,7 +139,9 @@ impl NodeModel {
         let why = match how {
             "changed" => {
                 let task = self.tasks.get_mut(&key)?;
-                (task.version, task.limit, task.priority) = (version, spec.limit, spec.priority);
+                task.version = version;
+                task.limit = spec.limit;
+                task.priority = spec.priority;
                 return Some(AgentReport::Delta(self.delta(&[key])));
             }
             "rigid" => UpdateRefusal::NeedsRestart { why: "it uses more".into() },
@@ -159,7 +161,8 @@ impl NodeModel {
         };
         let task = self.tasks.get_mut(&key).expect("there is such a copy");
         task.state = state;
-        (task.healthy, task.settling_ms) = (None, None);
+        task.healthy = None;
+        task.settling_ms = None;
         let exit = |code| Some(Exit { code: Some(code), signal: None, cause: Cause::Exited });
         if state == State::Succeeded {
             task.exit = exit(0);

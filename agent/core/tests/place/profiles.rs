@@ -106,7 +106,8 @@ impl Cell {
     }
 
     fn node(&mut self, id: NodeId, event: Event) {
-        let (mut events, mut news) = (VecDeque::from([event]), Vec::new());
+        let mut events = VecDeque::from([event]);
+        let mut news = Vec::new();
         let now = self.time();
         let node = self.nodes.get_mut(&id).unwrap();
         while let Some(event) = events.pop_front() {

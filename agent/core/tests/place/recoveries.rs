@@ -70,8 +70,9 @@ impl Cell {
 
     fn recover(&mut self, me: NodeId) {
         let standing = |(id, node): (&NodeId, &Node)| {
-            let (generation, applied, is_placer) =
-                (node.ledger.cell_generation(), node.ledger.applied, self.leads(*id));
+            let generation = node.ledger.cell_generation();
+            let applied = node.ledger.applied;
+            let is_placer = self.leads(*id);
             // What it has granted, it still knows.
             let granted = self.numbers.iter().rev().find(|number| (**number - 2) % NODES + 1 == id.0);
             let highest_number = generation.number.max(granted.copied().unwrap_or(0));
@@ -83,7 +84,7 @@ impl Cell {
         if check_needed(me, &survey, &copy).is_ok() {
             let (number, _) = next_number(&survey, &copy).unwrap();
             assert!(self.numbers.insert(number), "generation {number} exists twice");
-            self.enter(me, copy.recovered(&copy, (number, me), &BTreeSet::new(), 0));
+            self.enter(me, copy.recovered(&copy, number, me, &BTreeSet::new(), 0));
         }
     }
 
@@ -95,7 +96,8 @@ impl Cell {
 
     /// `id` copies from `other`, or gives way to it, and reports if that one leads.
     fn meet(&mut self, id: NodeId, other: NodeId) {
-        let (own, theirs) = (&self.nodes[&id].ledger, self.nodes[&other].ledger.clone());
+        let own = &self.nodes[&id].ledger;
+        let theirs = self.nodes[&other].ledger.clone();
         let is_behind = own.cell_generation() == theirs.cell_generation() && own.applied < theirs.applied;
         if is_behind || gives_way(own.cell_generation(), theirs.cell_generation(), false) {
             self.enter(id, theirs);
@@ -112,10 +114,12 @@ impl Cell {
 
 /// Returns how many jobs are held at the end.
 fn run(seed: u64) -> usize {
-    let (mut cell, mut dice) = (Cell::new(), Dice::new(seed));
+    let mut cell = Cell::new();
+    let mut dice = Dice::new(seed);
     let ids: Vec<NodeId> = cell.nodes.keys().copied().collect();
     for _ in 0..80 {
-        let (id, other) = (dice.pick(&ids).unwrap(), dice.pick(&ids).unwrap());
+        let id = dice.pick(&ids).unwrap();
+        let other = dice.pick(&ids).unwrap();
         match dice.below(6) {
             0 => cell.node(id).side = dice.below(3),
             1 => cell.recover(id),

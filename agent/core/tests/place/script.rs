@@ -131,7 +131,8 @@ impl Script {
                 self.entry(Command::Scale { job: job(words[1]), count, expect: Expect::Any });
             }
             "drain" | "undrain" => {
-                let (node, on) = (self.id(&name), words[0] == "drain");
+                let node = self.id(&name);
+                let on = words[0] == "drain";
                 self.entry(Command::Drain { node, on, leaves: false });
             }
             "deadline" => {

@@ -12,7 +12,8 @@ use wire::{FromAgent, SessionId, standby::FirstReport};
 use crate::place::models::NodeModel;
 
 fn task(index: u32) -> Report {
-    let (key, amounts) = (TaskKey { uid: Default::default(), index }, Resources::new(5, 6));
+    let key = TaskKey { uid: Default::default(), index };
+    let amounts = Resources::new(5, 6);
     let report = json!({"key": key, "job": JobKey { owner: "ann".into(), name: "web".into() },
         "kind": "service", "band": "production", "priority": 1, "generation": Generation::default(),
         "version": Version { cell: 1, number: 1 }, "state": "running", "image": "hello:1", "digest": "",
@@ -37,9 +38,11 @@ fn full(node: &NodeModel) -> Box<FromAgent> {
 
 #[test]
 fn only_tasks_that_have_changed_in_more_than_their_figures_are_sent_whole() {
-    let (base, mut now) = (base(&node(&[1, 2, 3, 4, 5])), node(&[0, 1, 2, 3, 5]));
+    let base = base(&node(&[1, 2, 3, 4, 5]));
+    let mut now = node(&[0, 1, 2, 3, 5]);
     let measured = now.tasks.get_mut(&task(1).key).unwrap();
-    (measured.usage, measured.reservation) = (Resources::new(1, 2), Resources::new(3, 4));
+    measured.usage = Resources::new(1, 2);
+    measured.reservation = Resources::new(3, 4);
     measured.pressure = Some(ResourcePressure { throttled_permille: Some(9), ..Default::default() });
     now.tasks.get_mut(&task(2).key).unwrap().state = State::Stopping;
     now.tasks.get_mut(&task(3).key).unwrap().usage.set("disk_bytes", 0);
@@ -53,7 +56,8 @@ fn only_tasks_that_have_changed_in_more_than_their_figures_are_sent_whole() {
 
 #[test]
 fn a_standby_report_that_the_node_does_not_have_costs_a_full_report() {
-    let (kept, now) = (base(&node(&[1])), node(&[2]));
+    let kept = base(&node(&[1]));
+    let now = node(&[2]);
     for own in [None, Some(base(&now))] {
         let first = shorten(own.as_ref(), kept.digest(), full(&now));
         assert_eq!(first, FirstReport::Whole(full(&now)));
@@ -63,7 +67,8 @@ fn a_standby_report_that_the_node_does_not_have_costs_a_full_report() {
 
 #[test]
 fn a_difference_that_does_not_fit_is_refused() {
-    let (base, now) = (base(&node(&[1, 2])), node(&[1, 2]));
+    let base = base(&node(&[1, 2]));
+    let now = node(&[1, 2]);
     let FirstReport::Difference(mut few_tasks) = shorten(Some(&base), base.digest(), full(&now)) else {
         panic!("the digest is the same")
     };

@@ -48,7 +48,8 @@ fn a_service_whose_port_stays_closed_is_a_note_then_waits_and_then_is_broken() {
     cell.submit("db", 1, "1", json!({"task": {"ports": ["pg"]}}));
     cell.change("db", 0, |node, task| {
         let task = node.tasks.get_mut(&task).unwrap();
-        (task.ready, task.ports) = (false, [("pg".into(), 20_000)].into());
+        task.ready = false;
+        task.ports = [("pg".into(), 20_000)].into();
     });
     assert_eq!(cell.problems(), [""; 0]);
     assert_eq!(cell.survey().problems(ALL).notes[0].cause, "ann/db/0 is not ready yet");
@@ -165,7 +166,8 @@ fn problems_of_jobs_are_sorted_and_have_the_command_that_helps() {
     cell.change("once", 0, |node, task| node.becomes(task, &["failed", "3"]));
     cell.change("leak", 0, |node, task| {
         let task = node.tasks.get_mut(&task).unwrap();
-        (task.failures, task.exit) = (2, Some(Exit { code: None, signal: Some(9), cause: Cause::OomLimit }));
+        task.failures = 2;
+        task.exit = Some(Exit { code: None, signal: Some(9), cause: Cause::OomLimit });
     });
     let expected = [
         "broken ssd, 1 tasks: its task waits: no node has disk=ssd => covey label n0 disk=ssd",
@@ -232,7 +234,8 @@ fn an_update_that_waits_for_approval_is_a_problem_and_shows_its_stages() {
         stages.collect::<Vec<_>>(),
         ["1 task done 1/1", "approve waiting 0/0", "50% todo 0/2", "the rest todo 0/3"]
     );
-    let (own, other) = (cell.job("web", None, ALL), cell.job("web", None, &|_| false));
+    let own = cell.job("web", None, ALL);
+    let other = cell.job("web", None, &|_| false);
     assert!(!json!(own).to_string().contains("s3cret"));
     assert_eq!((own.env, own.versions.len(), own.update), (vec!["KEY".into()], 2, Some(update)));
     assert!(other.env.is_empty() && other.versions.is_empty());
@@ -295,7 +298,8 @@ fn notes_are_listed_apart_and_a_wrong_clock_belongs_to_the_silent_node() {
     cell.submit("web", 3, "2", json!({}));
     for (index, text) in [(0, "cold"), (1, "cold"), (2, "dark")] {
         cell.change("web", index, |node, _| {
-            let (severity, text) = (Severity::Note, format!("{} warns: {text}", node.info.name));
+            let severity = Severity::Note;
+            let text = format!("{} warns: {text}", node.info.name);
             let clock = NodeFinding { kind: "clock".into(), peer: Some(NodeId(2)), ..NodeFinding::default() };
             node.info.findings = vec![NodeFinding { severity, text, ..NodeFinding::default() }, clock];
             node.info.version = format!("0.{}", index / 2);

@@ -70,7 +70,8 @@ impl Cell {
     }
 
     fn connect(&mut self) {
-        (self.number, self.is_closed) = (0, false);
+        self.number = 0;
+        self.is_closed = false;
         self.handle(PlacerEvent::SessionOpened { node: WORKER, session: SESSION });
         self.report(self.worker.full());
     }

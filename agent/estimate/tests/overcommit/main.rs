@@ -76,8 +76,12 @@ fn write(path: &Path, rows: &[traces::Row]) {
     let mut file = std::io::BufWriter::new(File::create(path).unwrap());
     writeln!(file, "time_s,node,task,band,cpu_limit_milli,cpu_milli,memory_limit_mib,memory_mib").unwrap();
     for r in rows {
-        let (cpu, memory) = ((r.cpu_limit, r.cpu), (r.memory_limit, r.memory));
-        let (time_s, node, task, band) = (r.time_s, r.node, &r.task, r.band);
+        let cpu = (r.cpu_limit, r.cpu);
+        let memory = (r.memory_limit, r.memory);
+        let time_s = r.time_s;
+        let node = r.node;
+        let task = &r.task;
+        let band = r.band;
         writeln!(file, "{time_s},n{node:03},{task},{band},{},{},{},{}", cpu.0, cpu.1, memory.0, memory.1)
             .unwrap();
     }
@@ -95,7 +99,8 @@ fn generated_traces() {
         let mean = |of: &dyn Fn(&Figures) -> f64| {
             figures.iter().map(|figures| of(&figures[resource])).sum::<f64>() / figures.len() as f64
         };
-        let (saved, too_low) = (mean(&|f| f.covey.savings_ratio), mean(&|f| f.covey.violation_rate));
+        let saved = mean(&|f| f.covey.savings_ratio);
+        let too_low = mean(&|f| f.covey.violation_rate);
         let [covey, max] = [0, 1].map(|policy| mean(&|f| f.at_equal_harm[policy]));
         println!(
             "together   {:6} covey {saved:.3} ({:5.2} % too low); at equal harm {covey:.3}, max {max:.3}",
@@ -120,7 +125,8 @@ fn on_the_planetlab_trace_forecasts_are_rarely_too_low_and_save_most_cpu() {
         let numbers: Vec<f64> = numbers.iter().map(|number| number.parse().unwrap()).collect();
         let [cpu_limit, cpu, memory_limit, memory] = numbers[..] else { panic!("{line}") };
         let time_ms = time.parse::<u64>().unwrap() * 1000;
-        let (limit, usage) = ([cpu_limit, memory_limit * MIB], [cpu, memory * MIB]);
+        let limit = [cpu_limit, memory_limit * MIB];
+        let usage = [cpu, memory * MIB];
         trace.push(&TraceRow { time_ms, node, task, limit, usage }).unwrap();
     }
     let [cpu, memory] = replayed("planetlab", &trace);

@@ -157,7 +157,8 @@ fn sums_count_an_alloc_and_not_its_tasks() {
     let temp = tempfile::tempdir().unwrap();
     let [mut node, mut keeper] = [1, 2].map(|node| open(temp.path(), node));
     let [mut alloc, mut inside] = [task(0, 100), task(0, 100)];
-    (alloc.0.job, inside.0.in_alloc) = ("slots".into(), true);
+    alloc.0.job = "slots".into();
+    inside.0.in_alloc = true;
     node.record(&[], &slots(0, 10, |_| vec![alloc.clone(), inside.clone()]));
     copy(&mut node, 1, &mut keeper);
     let nodes = &mut [&mut keeper];

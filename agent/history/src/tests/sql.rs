@@ -52,12 +52,14 @@ fn a_copy_continues_a_scan_and_rights_and_conditions_select_rows() {
     copy(&mut node, 1, &mut keeper);
     let all = request("events", &["text"], node.files.keys().next().copied());
     let mut read = |mut request: PageRequest| {
-        let (mut seqs, mut pages) = (Vec::<u64>::new(), 0);
+        let mut seqs = Vec::<u64>::new();
+        let mut pages = 0;
         loop {
             let holder = if pages % 2 == 0 { &mut node } else { &mut keeper };
             let Page { texts, next, .. } = holder.page(&request).unwrap();
             seqs.extend(texts.iter().map(|text| text.parse::<u64>().unwrap()));
-            (request.from, pages) = (next, pages + 1);
+            request.from = next;
+            pages = pages + 1;
             if next.is_none() {
                 return (seqs, pages);
             }

@@ -45,7 +45,8 @@ fn a_damaged_file_is_replaced_and_its_copy_answers() {
 #[test]
 fn the_history_gives_way_on_a_full_disk_and_goes_on_in_memory() {
     const KEPT_FREE: i64 = 2 << 20;
-    let (temp, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let temp = tempfile::tempdir().unwrap();
+    let other = tempfile::tempdir().unwrap();
     let disk = temp.path().to_owned();
     mount(Some("tmpfs"), &disk, Some("tmpfs"), MsFlags::empty(), Some("size=12m")).unwrap();
     let spare = move || (statvfs(&disk).unwrap().blocks_available() * 4096).cast_signed() - KEPT_FREE;

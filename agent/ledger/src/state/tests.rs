@@ -23,7 +23,8 @@ async fn store(machine: &mut StateMachine<LedgerFile>, index: u64) {
 #[tokio::test]
 async fn the_log_is_purged_only_as_far_as_the_stored_snapshot_goes() {
     let (_dir, mut machine) = machine();
-    let (mut log, disk) = (machine.log(), machine.disk.clone());
+    let mut log = machine.log();
+    let disk = machine.disk.clone();
     let (purged, ()) = tokio::join!(RaftLogStorage::<Config>::purge(&mut log, at(5)), store(&mut machine, 5));
     purged.unwrap();
     let mark = disk.meta(MetaKey::Purged).unwrap();

@@ -174,7 +174,9 @@ async fn after_a_kill_a_file_that_is_flipped_or_cut_short_loses_nothing_in_silen
     let ledger = LedgerHandle::open(&path, NODE).await.unwrap();
     ledger.propose(&submit("the-last-job", 0)).await.unwrap();
     let count = CommitCount::path(&path);
-    let (state, whole, commits) = (ledger.state(), fs::read(&path).unwrap(), fs::read(&count).unwrap());
+    let state = ledger.state();
+    let whole = fs::read(&path).unwrap();
+    let commits = fs::read(&count).unwrap();
     ledger.shutdown().await;
     let open = async |bytes: &[u8]| {
         fs::write(&path, bytes).unwrap();

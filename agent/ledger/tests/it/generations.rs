@@ -20,14 +20,16 @@ async fn founded(nodes: &Nodes, dir: &tempfile::TempDir, id: u64) -> LedgerHandl
 
 async fn recover(ledger: &LedgerHandle, number: u64, by: u64) {
     let halted = ledger.halt().await.unwrap();
-    let next = halted.newest.recovered(&halted.committed, (number, NodeId(by)), &Default::default(), 0);
+    let next = halted.newest.recovered(&halted.committed, number, NodeId(by), &Default::default(), 0);
     halted.lead(Arc::new(next)).await.unwrap();
 }
 
 #[tokio::test]
 async fn a_recovered_ledger_leads_survives_a_restart_and_takes_a_voter_that_gave_way() {
-    let (nodes, dir) = (Nodes::default(), tempfile::tempdir().unwrap());
-    let (one, two) = (founded(&nodes, &dir, 1).await, founded(&nodes, &dir, 2).await);
+    let nodes = Nodes::default();
+    let dir = tempfile::tempdir().unwrap();
+    let one = founded(&nodes, &dir, 1).await;
+    let two = founded(&nodes, &dir, 2).await;
     two.propose(&admit(7)).await.unwrap();
     drop(two.halt().await.unwrap());
     two.propose(&admit(8)).await.expect("it continues if the log is not replaced");
@@ -55,14 +57,16 @@ async fn a_recovered_ledger_leads_survives_a_restart_and_takes_a_voter_that_gave
 
 #[tokio::test]
 async fn calls_of_another_generation_are_refused() {
-    let (nodes, dir) = (Nodes::default(), tempfile::tempdir().unwrap());
+    let nodes = Nodes::default();
+    let dir = tempfile::tempdir().unwrap();
     let ledger = founded(&nodes, &dir, 1).await;
     let is_refused = async |mark: &str| {
         let call =
             format!(r#"{mark}{{"vote":{{"vote":{{"term":0,"node":"{}","committed":false}}}}}}"#, NodeId(2));
         matches!(ledger.handle_rpc(call.as_bytes()).await, Err(RaftCallError::OtherGeneration))
     };
-    let (own, other) = ("#2 0000000000000001\n", "#2 0000000000000002\n");
+    let own = "#2 0000000000000001\n";
+    let other = "#2 0000000000000002\n";
     assert_eq!([is_refused("").await, is_refused(own).await], [false, true]);
     recover(&ledger, 2, 1).await;
     assert_eq!([is_refused("").await, is_refused(own).await, is_refused(other).await], [true, false, true]);
@@ -70,7 +74,8 @@ async fn calls_of_another_generation_are_refused() {
 
 #[tokio::test]
 async fn a_sole_voter_takes_no_entries_once_a_copy_has_one_that_it_lost() {
-    let (nodes, dir) = (Nodes::default(), tempfile::tempdir().unwrap());
+    let nodes = Nodes::default();
+    let dir = tempfile::tempdir().unwrap();
     // The copy is ahead; or the voter has used the index of the lost entry again.
     for (id, later) in [(1, 0), (2, 1), (3, 2)] {
         let ledger = nodes.start(&dir, id).await;

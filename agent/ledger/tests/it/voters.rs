@@ -100,7 +100,8 @@ async fn insist(ledgers: &BTreeMap<u64, LedgerHandle>, entry: &Entry) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_ledger_grows_to_three_voters_and_shrinks_to_one() {
-    let (dir, nodes) = (tempfile::tempdir().unwrap(), Nodes::default());
+    let dir = tempfile::tempdir().unwrap();
+    let nodes = Nodes::default();
     let mut ledgers = start_three(&nodes, &dir).await;
     let leader = follow(&ledgers, &[1, 2, 3], 3).await;
     assert_eq!(ledgers[&leader].voters(), set(1..=3));
@@ -135,7 +136,8 @@ async fn a_ledger_grows_to_three_voters_and_shrinks_to_one() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn steps_that_do_not_fit_are_refused() {
-    let (dir, nodes) = (tempfile::tempdir().unwrap(), Nodes::default());
+    let dir = tempfile::tempdir().unwrap();
+    let nodes = Nodes::default();
     let ledger = nodes.start(&dir, 1).await;
     let nobody = ledger.change_voters(VoterStep::AddLearner(NodeId(2))).await;
     assert!(matches!(nobody, Err(VoterChangeError::NotLeader { leader: None })), "{nobody:?}");
@@ -186,7 +188,8 @@ async fn an_empty_ledger_gives_no_vote_until_a_leader_admits_it() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_voters_say_has_named_fields_and_garbage_is_refused() {
-    let (dir, nodes) = (tempfile::tempdir().unwrap(), Nodes::default());
+    let dir = tempfile::tempdir().unwrap();
+    let nodes = Nodes::default();
     let ledger = nodes.start(&dir, 1).await;
     let call =
         json!({"vote": {"vote": {"term": 3, "node": "0000000000000002", "committed": false}, "last": null}});
@@ -224,7 +227,8 @@ async fn what_voters_say_has_named_fields_and_garbage_is_refused() {
 /// A link on which a large message takes longer than openraft waits for it.
 #[tokio::test(flavor = "multi_thread")]
 async fn many_large_entries_reach_a_voter_over_a_slow_link() {
-    let (dir, nodes) = (tempfile::tempdir().unwrap(), Nodes::default());
+    let dir = tempfile::tempdir().unwrap();
+    let nodes = Nodes::default();
     let fast = nodes.ask();
     let slow: SendRpc =
         Arc::new(
@@ -255,10 +259,12 @@ async fn many_large_entries_reach_a_voter_over_a_slow_link() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_entry_that_takes_longer_than_openraft_waits_is_committed() {
-    let (dir, nodes) = (tempfile::tempdir().unwrap(), Nodes::default());
+    let dir = tempfile::tempdir().unwrap();
+    let nodes = Nodes::default();
     let fast = nodes.ask();
     let slow: SendRpc = Arc::new(move |node, call| {
-        let (delay, sent) = (if call.len() > 200_000 { 1_200 } else { 0 }, fast(node, call));
+        let delay = if call.len() > 200_000 { 1_200 } else { 0 };
+        let sent = fast(node, call);
         Box::pin(async move {
             tokio::time::sleep(Duration::from_millis(delay)).await;
             sent.await
@@ -281,7 +287,8 @@ async fn one_entry_that_takes_longer_than_openraft_waits_is_committed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_learner_of_a_sole_voter_starts_again() {
-    let (dir, nodes) = (tempfile::tempdir().unwrap(), Nodes::default());
+    let dir = tempfile::tempdir().unwrap();
+    let nodes = Nodes::default();
     let ledgers = start_three(&nodes, &dir).await;
     ledgers[&1].change_voters(VoterStep::AddLearner(NodeId(2))).await.unwrap();
     ledgers[&2].applied_index().wait_for(|index| *index >= 2).await.unwrap();
@@ -291,7 +298,8 @@ async fn the_learner_of_a_sole_voter_starts_again() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_learner_that_has_missed_its_promotion_is_called_again() {
-    let (dir, nodes) = (tempfile::tempdir().unwrap(), Nodes::default());
+    let dir = tempfile::tempdir().unwrap();
+    let nodes = Nodes::default();
     let ledgers = start_three(&nodes, &dir).await;
     let leader = &ledgers[&1];
     leader.change_voters(VoterStep::AddLearner(NodeId(2))).await.unwrap();
@@ -315,7 +323,8 @@ async fn a_learner_that_has_missed_its_promotion_is_called_again() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_voter_that_campaigns_is_elected_without_a_timeout() {
-    let (dir, nodes) = (tempfile::tempdir().unwrap(), Nodes::default());
+    let dir = tempfile::tempdir().unwrap();
+    let nodes = Nodes::default();
     let mut ledgers = start_three(&nodes, &dir).await;
     let leader = follow(&ledgers, &[1, 2, 3], 3).await;
     // Only `campaign` calls elections from now on.

@@ -52,7 +52,8 @@ fn glibc_finds_all_names() {
 #[test]
 fn musl_finds_all_names() {
     let world = World::new(&zone(&[("ann", "db"), ("bob", "db")]));
-    let (source, program) = (world.dir.path().join("look_up.c"), world.dir.path().join("look_up"));
+    let source = world.dir.path().join("look_up.c");
+    let program = world.dir.path().join("look_up");
     fs::write(&source, LOOK_UP).unwrap();
     run(&format!("musl-gcc -static -o {} {}", shown(&program), shown(&source)));
     for (name, expected) in CASES {

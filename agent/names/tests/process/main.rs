@@ -147,7 +147,8 @@ fn a_damaged_zone_file_changes_nothing() {
 #[test]
 fn it_is_found_again_and_started_again() {
     let world = World::new(&zone(&[("ann", "db")]));
-    let (pid, port) = (world.responder.pid(), world.responder.port());
+    let pid = world.responder.pid();
+    let port = world.responder.port();
     let start = || Responder::start(&exe(), world.dir.path(), &[]).unwrap();
     assert_eq!((start().pid(), start().port()), (pid, port), "an agent that starts again finds it");
     let watch = thread::spawn({
@@ -173,14 +174,16 @@ fn another_version_replaces_it_without_losing_a_question() {
     let done = AtomicBool::new(false);
     thread::scope(|scope| {
         let asking = scope.spawn(|| {
-            let (mut count, mut slowest) = (0, Duration::ZERO);
+            let mut count = 0;
+            let mut slowest = Duration::ZERO;
             while !done.load(Ordering::Relaxed) {
                 let begun = Instant::now();
                 assert_eq!(
                     ask(ANN, if count % 2 == 0 { "db" } else { "www.example.com" }),
                     if count % 2 == 0 { "240.9.0.1" } else { "192.0.2.1" }
                 );
-                (count, slowest) = (count + 1, slowest.max(begun.elapsed()));
+                count = count + 1;
+                slowest = slowest.max(begun.elapsed());
             }
             println!("{count} questions, the slowest took {slowest:?}");
         });

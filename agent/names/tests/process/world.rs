@@ -69,7 +69,8 @@ impl World {
                 .map(|kind| format!("ip daddr {address} {kind} dport 53 dnat to :{port}\n"))
                 .concat()
         };
-        let (own, theirs) = (lead("127.77.0.0/16"), lead(&GATEWAY.to_string()));
+        let own = lead("127.77.0.0/16");
+        let theirs = lead(&GATEWAY.to_string());
         let rules = format!(
             "table ip names {{\n chain own {{ type nat hook output priority -110\n {own} }}\n\
              chain theirs {{ type nat hook prerouting priority -110\n {theirs} }}\n }}"

@@ -5,7 +5,8 @@ use super::*;
 /// Three voters. One misses the last entries, another one loses its ledger, and the third one is off: the first two must
 /// not elect a leader without the entries.
 async fn scenario() -> usize {
-    let (none_stopped, mut scenario) = (BTreeSet::new(), Scenario::begin().await);
+    let none_stopped = BTreeSet::new();
+    let mut scenario = Scenario::begin().await;
     for id in [2, 3] {
         scenario.join(NodeId(id)).await;
     }

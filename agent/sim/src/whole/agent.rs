@@ -68,7 +68,8 @@ impl World {
             machine.info.ledger_level = NEWER;
         }
         machine.epoch += 1;
-        let (epoch, now) = (machine.epoch, machine.now());
+        let epoch = machine.epoch;
+        let now = machine.now();
         let after_boot = std::mem::replace(&mut machine.after_boot, false);
         let config = NodeConfig {
             node: NodeInfo { failures: machine.store.bad.clone(), ..machine.info.clone() },

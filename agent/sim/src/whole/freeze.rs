@@ -121,7 +121,8 @@ async fn scenario() -> Result<u64, String> {
 
 #[test]
 fn a_frozen_cell_does_only_what_is_asked_and_converges_after_the_thaw() {
-    let (seeds, orders) = (seeds(20), Mutex::new(0));
+    let seeds = seeds(20);
+    let orders = Mutex::new(0);
     let count = seeds.clone().count();
     let failed = run_seeds(seeds, |seed| {
         let frozen_orders = run(seed, scenario()).0?;

@@ -30,8 +30,10 @@ impl History {
         let (job, record) = jobs.iter().nth(random_in(0..jobs.len().max(1) as u64) as usize)?;
         // Without settings for updates its deadline would be longer than a run.
         let newest = record.versions.last().filter(|newest| newest.document.value()["update"].is_object())?;
-        let (document, images) = (newest.document.value(), newest.images.clone());
-        let (job, expect) = (job.clone(), Expect::Any);
+        let document = newest.document.value();
+        let images = newest.images.clone();
+        let job = job.clone();
+        let expect = Expect::Any;
         Some(Command::Submit { job, document, images, expect, again: false, force: false })
     }
 
@@ -92,7 +94,8 @@ impl World {
 }
 
 fn apply(before: &Ledger, entry: &Entry, without: Option<Rule>) -> Ledger {
-    let (mut after, mut entry) = (before.clone(), entry.clone());
+    let mut after = before.clone();
+    let mut entry = entry.clone();
     match (without, &mut entry.command) {
         (Some(Rule::TakenBack), Command::Submit { again, .. } | Command::SubmitAll { again, .. }) => {
             *again = true;

@@ -108,9 +108,11 @@ impl World {
             return;
         }
         let (Some(a), Some(b)) = (self.agents.get(&one), self.agents.get(&other)) else { return };
-        let (a, b) = (&a.swim.membership, &b.swim.membership);
+        let a = &a.swim.membership;
+        let b = &b.swim.membership;
         if a.digest() != b.digest() {
-            let (mine, theirs) = (a.state(), b.state());
+            let mine = a.state();
+            let theirs = b.state();
             self.handle_swim_input(one, Input::State(theirs));
             self.handle_swim_input(other, Input::State(mine));
         }

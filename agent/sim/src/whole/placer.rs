@@ -189,7 +189,9 @@ impl World {
 
     fn activate(&mut self, id: NodeId) {
         let agent = &self.agents[&id];
-        let (raft, epoch, world) = (agent.placer.raft.clone(), agent.epoch, self.weak());
+        let raft = agent.placer.raft.clone();
+        let epoch = agent.epoch;
+        let world = self.weak();
         let at_ms = self.machines[&id].now().wall_ms;
         let entry = Entry::new(None, at_ms, Command::Activate { node: id });
         let skips =
@@ -231,7 +233,8 @@ impl World {
         self.read_entries(id);
         let placer = &self.agents[&id].placer;
         self.checks.begins(id, activation, &placer.view.ledger());
-        let (ledger, verdicts) = (self.ledger(id), placer.liveness.member_events());
+        let ledger = self.ledger(id);
+        let verdicts = placer.liveness.member_events();
         self.forget_volumes(id, &ledger);
         self.handle_placer_event(id, PlacerEvent::Activated { activation, ledger });
         let known = self.agents[&id].core.local_services().list;
@@ -285,7 +288,8 @@ impl World {
                 PlacerAction::Send { node, message } if self.is_left_out(node, &message.command) => {}
                 PlacerAction::Send { node, message } => {
                     let placer = &self.agents[&id].placer;
-                    let (acts, ledger) = (placer.lease.activation(), placer.known.clone());
+                    let acts = placer.lease.activation();
+                    let ledger = placer.known.clone();
                     self.checks.sends(id, acts, &message.command, &ledger);
                     self.check_disruption(id, node, &message.command);
                     let link = self.agents[&id].placer.sessions.get(&node);
@@ -327,7 +331,8 @@ impl World {
     pub(super) fn propose(&mut self, id: NodeId, command: Command) {
         let raft = self.agents[&id].placer.raft.clone();
         let mut entry = Entry::new(None, self.machines[&id].now().wall_ms, command);
-        let (after, world) = (self.act_before_entry(id, &entry), self.weak());
+        let after = self.act_before_entry(id, &entry);
+        let world = self.weak();
         spawn_in(self.agents[&id].group, async move {
             if !after.is_zero() {
                 sleep(after).await;

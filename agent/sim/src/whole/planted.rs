@@ -73,7 +73,8 @@ impl World {
         };
         let Some(next) = placer.sessions.get(&node).map(|link| link.reports) else { return };
         for (number, (key, offer)) in (next..).zip(seen.offers) {
-            let (generation, refused) = (offer.generation, OfferRefusal::Store { why: "no answer".into() });
+            let generation = offer.generation;
+            let refused = OfferRefusal::Store { why: "no answer".into() };
             let delta = Delta { allocations: seen.allocations.clone(), ..Delta::default() };
             let report = AgentReport::Refused { key, generation, refused, delta };
             let message = Box::new(FromAgent { session, number, report, profiles: Vec::new() });

@@ -49,8 +49,10 @@ impl World {
             let text = format!("n{} starts {} whose record is not on disk (rule 19)", id.0, start.run);
             return self.checks.fail("flushed", text);
         };
-        let (run, batch) = (start.run, record.spec.kind == Kind::Batch);
-        let (restart_at, epoch) = (record.restart_at, machine.epoch);
+        let run = start.run;
+        let batch = record.spec.kind == Kind::Batch;
+        let restart_at = record.restart_at;
+        let epoch = machine.epoch;
         let container = Container {
             lease: ShimLease::of(&start),
             job: record.spec.job.clone(),
@@ -83,7 +85,8 @@ impl World {
     }
 
     fn started(&mut self, id: NodeId, run: RunId) {
-        let (calm, wall_ms) = (self.faults_stopped, self.machines[&id].now().wall_ms);
+        let calm = self.faults_stopped;
+        let wall_ms = self.machines[&id].now().wall_ms;
         let Some(power) = self.power(id) else { return };
         let Some(this) = self.run(id, run).filter(|r| r.stage == Stage::Starting) else { return };
         if !calm && chance(30) {
@@ -95,7 +98,9 @@ impl World {
             );
         }
         this.stage = Stage::Running { since_ms: wall_ms };
-        let (batch, job, volumes) = (this.batch, this.job.clone(), this.volumes.clone());
+        let batch = this.batch;
+        let job = this.job.clone();
+        let volumes = this.volumes.clone();
         let defect = this.defect;
         if !volumes.is_empty() {
             if self.checks.mounts(id, &job, run, &self.machines) {
@@ -148,7 +153,8 @@ impl World {
                 if !kills && this.limit.get(MEMORY) < MEMORY_USE {
                     this.defect = None;
                 }
-                (this.limit, this.version) = (to.limit, version);
+                this.limit = to.limit;
+                this.version = version;
             }
             let is_killed = kills && result.is_ok();
             w.check_machine(id);
@@ -190,7 +196,8 @@ impl World {
         if chance(300) {
             self.handle_node_event(id, Event::FreeMemory { bytes: 1 << 20 });
         }
-        let (immediate, reason) = (chance(500), "memory is short".into());
+        let immediate = chance(500);
+        let reason = "memory is short".into();
         self.handle_node_event(
             id,
             Event::Evict(Eviction { run, immediate, resource: MEMORY, used_bytes: 2 << 20, reason }),

@@ -121,7 +121,8 @@ impl World {
             let session = SessionId { placer: 0, agent: 0 };
             // One that was removed and is in the roster again has no machine yet.
             let Some(machine) = self.machines.get(&node) else { continue };
-            let (info, allocations) = (machine.info.clone(), Allocations::default());
+            let info = machine.info.clone();
+            let allocations = Allocations::default();
             let report = AgentReport::Full {
                 node: info,
                 allocations,

@@ -235,7 +235,8 @@ impl Simulation {
 
     /// Whether all nodes vote, see each other, and have reported to a placer.
     pub(super) fn is_whole(&self) -> bool {
-        let (ids, world) = (self.ids(), self.world.lock().unwrap());
+        let ids = self.ids();
+        let world = self.world.lock().unwrap();
         let placer = self.cell.leader().and_then(|id| world.agents.get(&id)?.placer.core.view());
         placer.is_some_and(|(_, view)| view.nodes.values().all(|node| node.status == NodeStatus::Live))
             && world.agents.values().all(|agent| agent.swim.alive().len() == ids.len())
@@ -282,7 +283,8 @@ impl Simulation {
     /// every set of voters in force. There must be no one-way cuts to others: such a node would call elections
     /// again and again, or stay leader without answers.
     pub(super) fn majority_side(&self) -> Option<BTreeSet<NodeId>> {
-        let (live, net) = (self.cell.live(), &self.cell.net);
+        let live = self.cell.live();
+        let net = &self.cell.net;
         let sides = live.iter().map(|one| -> BTreeSet<NodeId> {
             live.iter().filter(|other| !net.is_cut(*one, **other)).copied().collect()
         });

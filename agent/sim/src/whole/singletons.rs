@@ -84,7 +84,8 @@ impl World {
     /// The shim gets a new deadline.
     pub(super) fn set_lease(&mut self, id: NodeId, run: RunId, kill_at_ms: u64) {
         let machine = self.machines.get_mut(&id).unwrap();
-        let (power, after) = (machine.power, Duration::from_millis(machine.delay_until(kill_at_ms)));
+        let power = machine.power;
+        let after = Duration::from_millis(machine.delay_until(kill_at_ms));
         let lease = machine.runs.get_mut(&run).and_then(|container| container.lease.as_mut());
         let (Some(power), Some(lease)) = (power, lease) else { return };
         lease.kill_at_ms = kill_at_ms;
@@ -110,7 +111,8 @@ impl World {
         let container = &self.machines[&id].runs[&run];
         let Some(lease) = container.lease else { return };
         let index = (container.job.clone(), run.key.index);
-        let (all, name) = (self.running_singletons(&index), format!("{}/{}", index.0, index.1));
+        let all = self.running_singletons(&index);
+        let name = format!("{}/{}", index.0, index.1);
         if all.len() > 1 {
             self.checks.fail("singletons", format!("{name} runs twice: {all:?}"));
         }
@@ -173,7 +175,8 @@ impl Trial {
         let document = json!({
             "name": "db", "singleton": "strict", "lease": format!("{lease_ms}ms"), "task": {"image": "hello:1"},
         });
-        let (images, expect) = ([("hello:1".into(), "sha256:00".into())].into(), Expect::Any);
+        let images = [("hello:1".into(), "sha256:00".into())].into();
+        let expect = Expect::Any;
         let submit =
             Command::Submit { job: job.clone(), document, images, expect, again: false, force: false };
         cell.propose_until_acknowledged(submit).await;
@@ -217,7 +220,8 @@ impl Trial {
     /// Returns the longest time without a copy.
     async fn fault(&mut self, fault: Fault) -> Result<u64, String> {
         let before = self.copy().ok_or("no copy runs")?;
-        let (node, placer) = (before.0, self.cell.cell.leader().ok_or("no leader")?);
+        let node = before.0;
+        let placer = self.cell.cell.leader().ok_or("no leader")?;
         self.longest_ms = 0;
         match fault {
             Fault::PowerLoss => self.cell.crash(node, true),
@@ -248,7 +252,8 @@ impl Trial {
 /// Returns the faults, each with how much longer than the lease no copy ran, in milliseconds.
 async fn faults(mode: TraceMode, bug: Option<Bug>) -> Result<Vec<(Fault, i64)>, String> {
     use Fault::*;
-    let (mut trial, mut times) = (Trial::begin(mode, bug).await?, Vec::new());
+    let mut trial = Trial::begin(mode, bug).await?;
+    let mut times = Vec::new();
     for _ in 0..FAULTS_PER_SEED {
         let all =
             [PowerLoss, AgentKilled, Cut, NotHeard, CutFromPlacer, CutWithPlacer, AgentRestarts, PlacerLost];
@@ -265,7 +270,8 @@ async fn faults(mode: TraceMode, bug: Option<Bug>) -> Result<Vec<(Fault, i64)>, 
 
 #[test]
 fn a_strict_singleton_never_runs_twice_and_soon_again() {
-    let (seeds, worst) = (seeds(5), Mutex::new(BTreeMap::<Fault, i64>::new()));
+    let seeds = seeds(5);
+    let worst = Mutex::new(BTreeMap::<Fault, i64>::new());
     let count = seeds.clone().count();
     let mode = if count == 1 { TraceMode::Print } else { TraceMode::Off };
     let failed = run_seeds(seeds, |seed| {

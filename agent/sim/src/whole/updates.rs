@@ -26,7 +26,8 @@ impl World {
     pub(super) fn check_disruption(&mut self, id: NodeId, node: NodeId, command: &PlacerCommand) {
         // The node refuses others if the task is ready (PROTOCOL 72).
         let PlacerCommand::Stop { key, generation, if_down: false, .. } = command else { return };
-        let (key, generation) = (*key, *generation);
+        let key = *key;
+        let generation = *generation;
         // Stops are irrevocable, and repeated until they arrive (PROTOCOL 16).
         if !self.sent_stops.insert((node, key, generation)) {
             return;
@@ -94,8 +95,8 @@ impl World {
             .filter(|key| intent.verdict(*key) == Verdict::Wanted && has_place(*key))
             .filter(|key| !serves_until_replaced(*key))
             .collect();
-        let (limit, by) =
-            ((job.disruption_limit(), job.update.deadline_ms), (placer.lease.activation(), now_ms()));
+        let limit = (job.disruption_limit(), job.update.deadline_ms);
+        let by = (placer.lease.activation(), now_ms());
         self.checks.ends_ready(key, generation, limit, by, |key| counted.contains(&key));
     }
 }
@@ -142,7 +143,9 @@ pub(super) fn believe(report: &mut AgentReport, rule: Option<Rule>) {
         Some(Rule::Watch) => |task| task.watched |= task.state == State::Running,
         Some(Rule::OnTrial) => |task| {
             if let Some(next) = task.successor.take_if(|next| !next.state.is_final()) {
-                (task.generation, task.version, task.state) = (next.generation, next.version, next.state);
+                task.generation = next.generation;
+                task.version = next.version;
+                task.state = next.state;
                 task.watched = false;
             }
         },

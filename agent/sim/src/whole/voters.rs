@@ -30,7 +30,9 @@ impl World {
         let change = next_voter_change(&ledger, &current, candidates, &levels, now_ms());
         let Some(change) = change else { return };
         placer.changing_voters = true;
-        let (raft, epoch, world) = (placer.raft.clone(), agent.epoch, self.weak());
+        let raft = placer.raft.clone();
+        let epoch = agent.epoch;
+        let world = self.weak();
         self.log(|_| format!("n{} {change:?}", id.0));
         spawn_in(self.agents[&id].group, async move {
             // A step that failed is chosen again, or another.

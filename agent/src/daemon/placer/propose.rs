@@ -23,7 +23,8 @@ impl PlacerLoop {
             _ => self.failed_update(&command),
         };
         let entry = Entry::new(None, clock::now().wall_ms, command);
-        let (ledger, journal) = (self.cell.ledger.clone(), self.journal.clone());
+        let ledger = self.cell.ledger.clone();
+        let journal = self.journal.clone();
         tokio::spawn(async move {
             match (ledger.propose(&entry).await, event) {
                 (Ok(Answer::Done { changed: true, .. }), Some(event)) => journal.add(event),

@@ -31,14 +31,17 @@ impl PlacerLoop {
         activation: Activation,
         attempt: u64,
     ) -> impl Future<Output = ()> + use<> {
-        let (cell, own, tell) = (self.cell.clone(), self.own.clone(), self.tell.clone());
+        let cell = self.cell.clone();
+        let own = self.own.clone();
+        let tell = self.tell.clone();
         let me = cell.me();
         let hello = Hello { protocol: PROTOCOL.to_string(), placer: me, activation, nonce: session::fresh() };
         let opening = self.opening.clone();
         async move {
             let reported = Arc::new(Notify::new());
             if cell.peers.is_alive(node) {
-                let (permit, reported) = (opening.acquire_owned().await, reported.clone());
+                let permit = opening.acquire_owned().await;
+                let reported = reported.clone();
                 tokio::spawn(
                     async move { drop((timeout(MAX_OPENING_TIME, reported.notified()).await, permit)) },
                 );

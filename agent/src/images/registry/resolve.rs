@@ -46,7 +46,8 @@ impl Registries {
         wanted: &[&str],
     ) -> Result<Resolved, RegistryError> {
         let document = self.manifest(reference).await?;
-        let (mut manifests, mut missing) = (BTreeMap::new(), Vec::new());
+        let mut manifests = BTreeMap::new();
+        let mut missing = Vec::new();
         for architecture in ARCHITECTURES {
             match self.manifest_for(reference, &document, architecture).await? {
                 Ok(digest) => drop(manifests.insert(architecture.to_owned(), digest)),

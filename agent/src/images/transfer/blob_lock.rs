@@ -50,7 +50,8 @@ mod tests {
     async fn a_cancelled_transfer_holds_the_lock_until_its_write_ends() {
         let mutex = Arc::new(Mutex::new(()));
         let lock = BlobLock(Arc::new(mutex.clone().lock_owned().await));
-        let ((begin, begun), (end, ended)) = (oneshot::channel(), oneshot::channel::<()>());
+        let (begin, begun) = oneshot::channel();
+        let (end, ended) = oneshot::channel::<()>();
         let write = move || (begin.send(()), ended.blocking_recv());
         let transfer = tokio::spawn(async move { lock.blocking(write).await });
         assert!(begun.await.is_ok());

@@ -139,7 +139,8 @@ impl Transfer<'_> {
 
     /// The size of the whole blob, and the stream with the bytes that are missing.
     async fn request_blob(&self, node: NodeId) -> Result<(u64, Stream), TransferEnd> {
-        let (digest, from) = (self.blob.digest.to_string(), self.received());
+        let digest = self.blob.digest.to_string();
+        let from = self.received();
         let request = PeerRequest::Image(ImageRequest::Blob { digest, from });
         let failed = |error: AskError| match error {
             AskError::Refused { refusal, .. } if refusal.code == BUSY => TransferEnd::Busy,

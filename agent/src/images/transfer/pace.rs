@@ -50,7 +50,9 @@ impl Pace {
 
     /// The sample to take now: after the first interval, whenever the rate has halved, and ever more rarely otherwise.
     pub(super) fn due_sample(&mut self, now: Instant, received: u64, size: u64) -> Option<Sample> {
-        let (elapsed, gained, left) = (now - self.start.0, received - self.start.1, size - received);
+        let elapsed = now - self.start.0;
+        let gained = received - self.start.1;
+        let left = size - received;
         if elapsed < self.interval {
             return None;
         }
@@ -102,7 +104,8 @@ mod tests {
     /// The samples of a download that gains these bytes in its intervals, with the numbers of the intervals.
     fn samples(size: u64, gains: &[u64]) -> Vec<(u32, Sample)> {
         let start = Instant::now();
-        let (mut pace, mut received) = (Pace::new(INTERVAL, start, 0), 0);
+        let mut pace = Pace::new(INTERVAL, start, 0);
+        let mut received = 0;
         let due = (1..).zip(gains).filter_map(|(number, gained): (u32, &u64)| {
             let end = start + INTERVAL * number;
             assert_eq!(pace.due_sample(end - INTERVAL / 2, received, size), None);

@@ -110,7 +110,8 @@ impl Root {
     /// An empty directory for the run.
     pub(super) fn create(&self, run: RunId) -> io::Result<Directory> {
         self.remove(run)?;
-        let (root, directory) = (self.path()?, self.of(run)?);
+        let root = self.path()?;
+        let directory = self.of(run)?;
         let _changing = locked(&self.changing);
         private_files::create_directory(root)?;
         if !self.is_ours() {

@@ -101,7 +101,8 @@ impl Followed {
 
     async fn follow(self: Arc<Self>, containers: Arc<Containers>) {
         let mut changed = containers.files.changed.subscribe();
-        let (mut failure, mut pause) = (None, RETRY_INTERVALS[0]);
+        let mut failure = None;
+        let mut pause = RETRY_INTERVALS[0];
         loop {
             let mut held = self.state.lock().await;
             let now = self.refresh(&containers, &mut held, Age::AsInOwnLedger).await.err();
@@ -112,7 +113,8 @@ impl Followed {
             }
             drop(held);
             if now.is_none() {
-                (failure, pause) = (None, RETRY_INTERVALS[0]);
+                failure = None;
+                pause = RETRY_INTERVALS[0];
             }
             tokio::select! {
                 _ = changed.changed() => {}
@@ -176,7 +178,9 @@ impl Followed {
                 Ok(Some(format!("sent {name} for the changed files")))
             }
             OnChange::Command(words) => {
-                let (exe, bundle, command) = (containers.exe.clone(), self.bundle.clone(), words.clone());
+                let exe = containers.exe.clone();
+                let bundle = self.bundle.clone();
+                let command = words.clone();
                 let ran = in_own_thread(move || execute(&exe, &bundle, &command)).await;
                 let shown = words.join(" ");
                 match ran.unwrap_or_else(|error| Err(format!("was not run: {error}"))) {

@@ -47,7 +47,8 @@ pub(super) fn render(
     entries.dedup_by_key(|file| file.path.clone());
     let mut rendered = Rendered { files: Vec::new(), variables: Vec::new() };
     for file in &entries {
-        let (path, mut bytes) = (&file.path, Vec::new());
+        let path = &file.path;
+        let mut bytes = Vec::new();
         match &file.content {
             Content::Directory => {
                 let inside = entries.iter().filter(|other| file.contains(&other.path));

@@ -81,7 +81,8 @@ mod tests {
     fn a_credential_is_replaced_at_half_of_its_life_and_ends_on_time_also_for_the_next_agent() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("credential");
-        let (read, open) = (|| fs::read_to_string(&file).unwrap(), || Credential::open(file.clone(), 600));
+        let read = || fs::read_to_string(&file).unwrap();
+        let open = || Credential::open(file.clone(), 600);
         let credential = open();
         assert!(credential.check("", 0).is_err());
         assert_eq!(credential.renew(1_000).unwrap(), 300);

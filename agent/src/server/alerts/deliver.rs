@@ -65,10 +65,11 @@ impl Deliveries {
 
     /// Starts an attempt for each receiver that has something to get.
     pub(super) fn start(&mut self, tracker: &Tracker, ledger: &Ledger, identity: &IdentityHandle) {
-        let (now, mut before) = (Instant::now(), std::mem::take(&mut self.timers));
+        let now = Instant::now();
+        let mut before = std::mem::take(&mut self.timers);
         for (name, receiver) in &ledger.settings.alerts.receivers {
-            let (key, new) =
-                (receiver.key(name), Timers { next_attempt: Some(now), next_repeat: now, failures: 0 });
+            let key = receiver.key(name);
+            let new = Timers { next_attempt: Some(now), next_repeat: now, failures: 0 };
             let timers = self.timers.entry(key.clone()).or_insert(before.remove(&key).unwrap_or(new));
             if timers.next_attempt.is_none_or(|next| now < next) {
                 continue;
@@ -83,11 +84,12 @@ impl Deliveries {
             if repeat {
                 timers.next_repeat = now + REPEAT_INTERVAL;
             }
-            let (receiver, identity, cell) =
-                (receiver.clone(), identity.clone(), messages::cell_name(ledger).to_owned());
+            let receiver = receiver.clone();
+            let identity = identity.clone();
+            let cell = messages::cell_name(ledger).to_owned();
             self.running.spawn(async move {
                 let mut accepted = Vec::new();
-                let failure = send((receiver, identity), &cell, &due, &mut accepted).await.err();
+                let failure = send(receiver, identity, &cell, &due, &mut accepted).await.err();
                 (key, accepted, failure)
             });
         }
@@ -96,7 +98,8 @@ impl Deliveries {
 
 /// An alert that the receiver refuses does not hold up the others.
 async fn send(
-    (receiver, identity): (Receiver, IdentityHandle),
+    receiver: Receiver,
+    identity: IdentityHandle,
     cell: &str,
     alerts: &[(String, Alert)],
     accepted: &mut Vec<(String, Alert)>,

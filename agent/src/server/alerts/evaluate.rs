@@ -101,7 +101,8 @@ pub(crate) async fn run(services: Arc<Services>) {
 
 impl Evaluator<'_> {
     async fn round(&mut self) {
-        let (services, cell) = (self.services, &self.services.cell);
+        let services = self.services;
+        let cell = &self.services.cell;
         let activation = match cell.has_quorum() {
             true => services.placer.read(|core| core.activation()).await.flatten(),
             false => None,
@@ -123,7 +124,8 @@ impl Evaluator<'_> {
         } else if !self.stands_in().await {
             return;
         }
-        let (ledger, tracker) = (cell.state(), self.tracker.get_or_insert_with(from_ledger));
+        let ledger = cell.state();
+        let tracker = self.tracker.get_or_insert_with(from_ledger);
         if Instant::now() >= self.next_look
             && let Some((seen, is_complete)) = evaluate(services, &ledger, activation.is_some()).await
         {
@@ -143,8 +145,10 @@ impl Evaluator<'_> {
 
     /// Whether this node has to evaluate the rules although it is not the placer. If there is one, it gets this node's alerts.
     async fn stands_in(&mut self) -> bool {
-        let (cell, identity) = (&self.services.cell, &self.services.identity);
-        let (me, voters) = (cell.me(), cell.ledger.voters());
+        let cell = &self.services.cell;
+        let identity = &self.services.identity;
+        let me = cell.me();
+        let voters = cell.ledger.voters();
         let first = voters.iter().copied().find(|voter| cell.peers.is_alive(*voter));
         // Only the holders of the authority can open the URLs. Beside a single voter, a second node has it, and may know no voter.
         let has_key = voters.contains(&me) || identity.authority_key().is_ok_and(|key| key.is_some());
@@ -156,7 +160,9 @@ impl Evaluator<'_> {
             has_placer = cell.peers.ask_within(placer, &request, TIMEOUT).await.is_ok();
         }
         if has_placer {
-            (self.tracker, self.activation, self.placer_seen) = (None, None, Instant::now());
+            self.tracker = None;
+            self.activation = None;
+            self.placer_seen = Instant::now();
         }
         self.placer_seen.elapsed() >= STAND_IN_AFTER
             && has_key
@@ -201,12 +207,14 @@ async fn without_placer(services: &Services, ledger: &Arc<Ledger>, jobs: BTreeSe
     let parts = gather::parts(services, TIMEOUT).await.ok()?;
     let seen = gather::view_of(services, ledger.clone(), true);
     let core = PlacerCore::from_node_reports(ledger.clone(), parts, seen.now);
-    let (problems, nodes) = (Survey::new(&core, seen)?.affected(), nodes_with(core.view()?.1, &jobs));
+    let problems = Survey::new(&core, seen)?.affected();
+    let nodes = nodes_with(core.view()?.1, &jobs);
     Some(Look { problems, nodes, is_complete: false })
 }
 
 async fn figures(services: &Services, mut nodes: BTreeMap<NodeId, BTreeSet<JobKey>>) -> Figures {
-    let (cell, mut all) = (&services.cell, Figures::default());
+    let cell = &services.cell;
+    let mut all = Figures::default();
     let others = nodes.keys().copied().filter(|node| *node != cell.me());
     let mut asked =
         cell.peers.ask_each(others, &PeerRequest::Monitoring(MonitoringRequest::Figures), TIMEOUT);

@@ -27,7 +27,8 @@ const MAX_RESULT_BYTES: u64 = 64 << 10;
 
 /// Copies files out of a task.
 pub(super) async fn out(here: &Here<'_>, path: &str, read: Incoming<'_>, out: &mut Out) -> Answered {
-    let (from, over) = (absolute(path)?, here.over);
+    let from = absolute(path)?;
+    let over = here.over;
     here.note("cp", format!("copies {path} out of {}", if over { "what it has left" } else { "it" }));
     let running = here.spawn("copy files", move |exe, bundle| copy::copy_out(exe, bundle, &from, over));
     carry(here, running.await?, As::Bytes, read, out).await
@@ -63,7 +64,8 @@ async fn carry(
     out: &mut Out,
 ) -> Answered {
     let RunningCommand { io: ends, handle: end, .. } = running;
-    let (node, generation) = (here.node.clone(), here.run.generation);
+    let node = here.node.clone();
+    let generation = here.run.generation;
     out.item(json!(CopyStarted { node, generation, over: here.over })).await?;
     let pipes = match ends {
         CommandIo::Pipes { stdin, stdout, stderr } => connect([stdin, stdout, stderr]),

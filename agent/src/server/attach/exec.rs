@@ -28,7 +28,8 @@ pub(super) async fn exec(here: &Here<'_>, exec: Exec, read: Incoming<'_>, out: &
     let whom = exec.user.as_ref().map(|user| format!(" as {user}")).unwrap_or_default();
     here.note("exec", format!("executes{whom}: {}", shown(&exec.args)));
     let running = here.spawn("execute a command", move |exe, bundle| exec::spawn(exe, bundle, &exec)).await?;
-    let (node, generation) = (here.node.clone(), here.run.generation);
+    let node = here.node.clone();
+    let generation = here.run.generation;
     out.item(json!(ExecStarted { node, pid: running.pid, generation })).await?;
     attend(running, read, out).await;
     Ok(())
@@ -49,7 +50,8 @@ async fn attend(running: RunningCommand, read: Incoming<'_>, out: &mut Out) {
     let (say, said) = carry::saying();
     let (inlet, input) = carry::input();
     // Dropping these sets cancels their tasks when this function returns.
-    let (mut feeding, mut draining) = (JoinSet::new(), JoinSet::new());
+    let mut feeding = JoinSet::new();
+    let mut draining = JoinSet::new();
     let connected = match ends {
         CommandIo::Pipes { stdin, stdout, stderr } => {
             connect([stdin, stdout, stderr]).map(|(stdin, stdout, stderr)| {

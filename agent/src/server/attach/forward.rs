@@ -76,7 +76,9 @@ fn has_own_network(here: &Here<'_>) -> bool {
 /// The port number in the task's network. `port` is a port name or a number.
 async fn number(here: &Here<'_>, port: &str) -> Result<u16, Refusal> {
     let About { job, index } = &here.about;
-    let (services, who, copy) = (here.cx.services, &here.cx.stamp.principal, here.run.copy());
+    let services = here.cx.services;
+    let who = &here.cx.stamp.principal;
+    let copy = here.run.copy();
     let known = services.node.read(move |core| core.container_ports(copy)).await.unwrap_or_default();
     if let Ok(number @ 1..) = port.parse::<u16>() {
         // In the node's network, other ports belong to the node's own services, or to other tasks.

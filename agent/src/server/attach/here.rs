@@ -30,7 +30,8 @@ impl<'a> Here<'a> {
     /// # Errors
     /// The container does not run on this node. The refusal contains the known state of the task.
     pub(super) async fn find(cx: &'a Context<'a>, about: About, task: TaskKey) -> Result<Self, Refusal> {
-        let (node, About { job, index }) = (cx.services.name(), &about);
+        let node = cx.services.name();
+        let About { job, index } = &about;
         let seen = cx.services.node.read(move |core| (core.running_container(task), core.report(task))).await;
         match seen {
             Some((Some((run, _)), _)) => {
@@ -80,7 +81,8 @@ impl<'a> Here<'a> {
         what: &str,
         start: impl FnOnce(&Path, &Bundle) -> Result<exec::RunningCommand, exec::Error> + Send + 'static,
     ) -> Result<exec::RunningCommand, Refusal> {
-        let (exe, bundle) = (self.cx.services.containers.exe.clone(), self.bundle.clone());
+        let exe = self.cx.services.containers.exe.clone();
+        let bundle = self.bundle.clone();
         let About { job, index } = &self.about;
         let (code, message, hint) = match in_own_thread(move || start(&exe, &bundle)).await {
             Ok(Ok(running)) => return Ok(running),

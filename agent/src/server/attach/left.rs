@@ -47,11 +47,9 @@ pub(in crate::server) async fn newest(
     task: TaskKey,
     earlier: Option<JobKey>,
 ) -> Option<RunId> {
-    let (left, bundles, logs) = (
-        services.storage.retained.clone(),
-        services.containers.bundles.clone(),
-        services.storage.logs.dir().to_path_buf(),
-    );
+    let left = services.storage.retained.clone();
+    let bundles = services.containers.bundles.clone();
+    let logs = services.storage.logs.dir().to_path_buf();
     let look = move || {
         left.newest(task).or_else(|| {
             let runs = logs::runs_of_earlier_jobs(&bundles, &logs, task, &earlier?).ok()?;

@@ -88,7 +88,8 @@ pub(super) async fn run(
     let status = child.wait().await;
     process.end_pause();
     let _ = blocking(move || process.cgroup.remove().map_err(io::Error::other)).await;
-    let (node, url) = (services.name(), &request.store.url);
+    let node = services.name();
+    let url = &request.store.url;
     let (fault, text) = match outcome? {
         Ok(Ok(Some(Ok(outcome)))) => return Ok(outcome),
         Ok(Ok(Some(Err(error)))) => (error.fault, error.text),
@@ -173,9 +174,11 @@ impl Process {
             return Ok(None);
         };
         send(&mut input, request).await?;
-        let (mut output, mut patience) = (BufReader::new(output), COPY_TIMEOUT);
+        let mut output = BufReader::new(output);
+        let mut patience = COPY_TIMEOUT;
         loop {
-            let (mut line, mut limited) = (String::new(), (&mut output).take(MAX_MESSAGE_BYTES));
+            let mut line = String::new();
+            let mut limited = (&mut output).take(MAX_MESSAGE_BYTES);
             let read = timeout(patience, limited.read_line(&mut line)).await;
             read.map_err(|_| failed("the last pass takes longer than the job's `backup.max_pause`"))?
                 .map_err(failed)?;
@@ -185,7 +188,8 @@ impl Process {
                 _ => return Ok(None),
             };
             self.end_pause();
-            let (bundles, source) = (self.containers.bundles.clone(), save.source.clone());
+            let bundles = self.containers.bundles.clone();
+            let source = save.source.clone();
             let writers = blocking(move || writers(&bundles, &source)).await?;
             let cgroups: Option<Vec<PathBuf>> = writers.iter().map(|(_, cgroup)| unified(cgroup)).collect();
             let cgroups = cgroups
@@ -193,7 +197,8 @@ impl Process {
             patience = COPY_TIMEOUT;
             if moment == Moment::BeforePause && !writers.is_empty() {
                 self.containers.pauses.begin(writers.iter().map(|(run, _)| *run));
-                (self.frozen, patience) = (writers, Duration::from_millis(save.max_pause_ms) + PAUSE_MARGIN);
+                self.frozen = writers;
+                patience = Duration::from_millis(save.max_pause_ms) + PAUSE_MARGIN;
                 set_weight(&self.cgroup, true);
             }
             send(&mut input, &cgroups).await?;

@@ -94,9 +94,11 @@ impl Statuses {
 
     /// Makes these the schedules. Returns those to start now, and the next time of any other.
     fn advance(&self, wanted: &BTreeMap<Target, Calendar>, now_ms: u64) -> (Vec<Target>, u64) {
-        let (mut all, mut running) = (locked(&self.all), locked(&self.running));
+        let mut all = locked(&self.all);
+        let mut running = locked(&self.running);
         all.retain(|target, _| wanted.contains_key(target));
-        let (mut due, mut next_ms) = (Vec::new(), u64::MAX);
+        let mut due = Vec::new();
+        let mut next_ms = u64::MAX;
         for (target, calendar) in wanted {
             let status =
                 all.entry(target.clone()).or_insert_with(|| Status { since_ms: now_ms, ..Status::default() });
@@ -110,8 +112,9 @@ impl Statuses {
 
 /// Runs as long as the agent. Without a store it only looks at changes of the ledger.
 pub(crate) async fn run(services: Arc<Services>) {
-    let (state, volumes, tree) =
-        (&services.backups, &services.storage.volumes, services.containers.tree.clone());
+    let state = &services.backups;
+    let volumes = &services.storage.volumes;
+    let tree = services.containers.tree.clone();
     let here = volumes.clone();
     let stored = spawn_blocking(move || {
         process::end_leftovers(&tree);
@@ -126,7 +129,8 @@ pub(crate) async fn run(services: Arc<Services>) {
     let mut applied = services.cell.ledger.applied_index();
     loop {
         applied.mark_unchanged();
-        let (ledger, here) = (services.cell.state(), volumes.clone());
+        let ledger = services.cell.state();
+        let here = volumes.clone();
         if ledger.settings.backups.store.is_none() {
             // A node's copy of the ledger is empty at first.
             locked(&state.statuses.all).retain(|_, _| ledger.cell.is_none());
@@ -142,7 +146,8 @@ pub(crate) async fn run(services: Arc<Services>) {
         due.into_iter().for_each(|target| drop(tokio::spawn(attempt(services.clone(), target))));
         let now: Vec<_> = locked(&state.statuses.all).clone().into_iter().collect();
         if now != stored {
-            let (here, new) = (volumes.clone(), now.clone());
+            let here = volumes.clone();
+            let new = now.clone();
             stored = now;
             let written = blocking(move || here.write_backup_state(&new)).await;
             written.unwrap_or_else(|why| tracing::warn!("cannot write the state of backups: {why}"));
@@ -174,7 +179,8 @@ async fn attempt(services: Arc<Services>, target: Target) {
         Some(index) => back_up(&services, index).await,
         None => snapshots::save(&services, None).await.map(|_| true),
     };
-    let (statuses, now_ms) = (&services.backups.statuses, clock::now().wall_ms);
+    let statuses = &services.backups.statuses;
+    let now_ms = clock::now().wall_ms;
     match made {
         Ok(true) => {}
         Ok(false) => {
@@ -215,8 +221,8 @@ mod tests {
     #[test]
     fn a_backup_is_started_once_retried_after_a_failure_and_reported_when_it_is_late() {
         const HOUR: u64 = 3_600_000;
-        let (statuses, wanted) =
-            (Statuses::default(), [(None, BackupSchedule("@daily".into()).calendar().unwrap())].into());
+        let statuses = Statuses::default();
+        let wanted = [(None, BackupSchedule("@daily".into()).calendar().unwrap())].into();
         assert_eq!(statuses.advance(&wanted, HOUR), (vec![], 24 * HOUR));
         assert_eq!((statuses.advance(&wanted, 24 * HOUR).0, statuses.missed()), (vec![None], vec![]));
         // The store is slow.

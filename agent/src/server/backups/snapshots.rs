@@ -32,7 +32,8 @@ const FILE: &str = "cell/snapshot.json";
 /// Answers `BackupRequest::Secrets` of the node `from`.
 pub(super) async fn seal(
     services: &Services,
-    (from, by): (NodeId, Principal),
+    from: NodeId,
+    by: Principal,
     recipient: String,
     after: Option<SecretKey>,
 ) -> Result<BackupResponse, Refusal> {
@@ -44,7 +45,8 @@ pub(super) async fn seal(
         );
         services.journal.by(&by, of_cell("secrets_saved", text));
     }
-    let (ledger, who) = (services.cell.state(), services.identity.clone());
+    let ledger = services.cell.state();
+    let who = services.identity.clone();
     blocking(move || {
         let rest = ledger.secrets.iter().filter(|(key, _)| after.as_ref().is_none_or(|after| key > after));
         let wanted = rest.filter(|(key, record)| !is_own_secret(key) && !is_value_lost(&who, &record.sealed));
@@ -62,8 +64,9 @@ pub(super) async fn secrets(
     key: Option<String>,
 ) -> Result<SavedSecrets, Refusal> {
     saved::parse_recipient(&recipient)?;
-    let (mut all, mut after, mut bytes) =
-        (SavedSecrets { count: 0, key, parts: Vec::new(), receivers: None }, None, 0);
+    let mut all = SavedSecrets { count: 0, key, parts: Vec::new(), receivers: None };
+    let mut after = None;
+    let mut bytes = 0;
     while bytes <= MAX_SNAPSHOT_BYTES {
         let request = BackupRequest::Secrets { recipient: recipient.clone(), after, by: by.clone() };
         let BackupResponse::Secrets { sealed, count, last, receivers } =
@@ -75,7 +78,9 @@ pub(super) async fn secrets(
         if last.is_none() {
             return Ok(all);
         }
-        (all.count, after, bytes) = (all.count.saturating_add(count), last, bytes + 1 + sealed.len() as u64);
+        all.count = all.count.saturating_add(count);
+        after = last;
+        bytes = bytes + 1 + sealed.len() as u64;
         all.parts.push(sealed);
     }
     Err(unexpected())
@@ -109,8 +114,10 @@ async fn write(
     work: &Path,
     cancel: &Cancel,
 ) -> Result<Outcome, Refusal> {
-    let (store, ledger) = (store::open(services).await?, services.cell.state());
-    let (password, user) = (store.password.clone(), by.cloned().unwrap_or_else(|| Principal(ROOT.into())));
+    let store = store::open(services).await?;
+    let ledger = services.cell.state();
+    let password = store.password.clone();
+    let user = by.cloned().unwrap_or_else(|| Principal(ROOT.into()));
     let extra = match ledger.secrets.is_empty() && ledger.settings.alerts.receivers.is_empty() {
         true => snapshot::Extra::Nothing,
         false => {
@@ -119,7 +126,8 @@ async fn write(
         }
     };
     let (text, turn) = snapshot::take(services, &user, extra).await?;
-    let (source, stage) = (work.join("source"), work.join("stage"));
+    let source = work.join("source");
+    let stage = work.join("stage");
     empty_dir(&source.join(DIRECTORY)).await?;
     empty_dir(&stage).await?;
     let file = source.join(FILE);
@@ -137,7 +145,8 @@ async fn write(
 /// The file of a snapshot in the store.
 pub(super) async fn fetch(services: &Services, backup: Option<String>) -> Result<String, Refusal> {
     detached(services, |services, cancel| async move {
-        let (_claim, store) = (services.backups.claim("fetched")?, store::open(&services).await?);
+        let _claim = services.backups.claim("fetched")?;
+        let store = store::open(&services).await?;
         let into = services.storage.volumes.work_dir("fetched");
         empty_dir(&into).await?;
         let work = Work::Restore(Restore { backup, into: into.clone() });

@@ -83,17 +83,20 @@ async fn check_room(services: &Services, bytes: u64) -> Result<(), Refusal> {
     else {
         return Ok(());
     };
-    let (name, [bytes, room]) = (services.name(), [bytes, room].map(|it| format_amount(DISK, it)));
+    let name = services.name();
+    let [bytes, room] = [bytes, room].map(|it| format_amount(DISK, it));
     let message = format_args!("the volumes have {bytes}, and the disk of {name} has room for {room}");
     Err(Refusal::conflict(message, "free some space there, or name another node"))
 }
 
 /// Whether a task here uses the volumes, from its acceptance until its container is removed.
 pub(super) async fn is_in_use(services: &Services, (job, index): &Index) -> Result<bool, Refusal> {
-    let (of, index) = (job.clone(), *index);
+    let of = job.clone();
+    let index = *index;
     let user = services.node.read(move |core| core.uses_volume(&of, index, None)).await;
-    let (volumes, bundles, job) =
-        (services.storage.volumes.clone(), services.containers.bundles.clone(), job.clone());
+    let volumes = services.storage.volumes.clone();
+    let bundles = services.containers.bundles.clone();
+    let job = job.clone();
     let is_mounted = move || Ok(volumes.are_mounted(&job, index, None, &bundles));
     Ok(user.ok_or_else(|| failed("the agent is ending"))?.is_some() || blocking(is_mounted).await?)
 }
@@ -162,8 +165,9 @@ impl Here {
     }
 
     async fn origin(&self) -> Result<Option<String>, Refusal> {
-        let (volumes, (job, index), me) =
-            (self.services.storage.volumes.clone(), self.index.clone(), self.services.cell.me());
+        let volumes = self.services.storage.volumes.clone();
+        let (job, index) = self.index.clone();
+        let me = self.services.cell.me();
         blocking(move || Ok(volumes.origin(&job, index, me))).await
     }
 
@@ -175,10 +179,12 @@ impl Here {
     }
 
     async fn save(&self, work: &Path) -> Result<Outcome, Refusal> {
-        let (services, (job, index)) = (&*self.services, &self.index);
+        let services = &*self.services;
+        let (job, index) = &self.index;
         let host = services.name();
         let nothing = || Refusal::new("not_found", format!("{job}/{index} has no volumes on {host}"), None);
-        let (origin, store) = (self.origin().await?.ok_or_else(nothing)?, store::open(services).await?);
+        let origin = self.origin().await?.ok_or_else(nothing)?;
+        let store = store::open(services).await?;
         let record = services.cell.state().jobs.get(job).cloned();
         let policy = record.as_ref().and_then(|record| record.job().ok()).map(|job| job.backup);
         // Of a job that was deleted it is not known how many are wanted.
@@ -223,8 +229,9 @@ impl Here {
     }
 
     async fn replace(&self, new: &Path, generation: Generation, replace: bool) -> Result<(), Refusal> {
-        let (volumes, (job, index), new) =
-            (self.services.storage.volumes.clone(), self.index.clone(), new.to_owned());
+        let volumes = self.services.storage.volumes.clone();
+        let (job, index) = self.index.clone();
+        let new = new.to_owned();
         let _quiet = volumes.block_starts().await;
         self.check_replaceable(replace).await?;
         blocking(move || volumes.replace(&job, index, &new, generation).map(|()| volumes.request_report()))

@@ -57,7 +57,8 @@ fn for_process(NewStore { url, password, region, key_id, secret_key }: NewStore)
 /// Tries a new store from this node, and creates its first repository. From then on it accepts only that password.
 pub(in crate::server) async fn try_new(cx: &Context<'_>, new: &NewStore, out: &mut Out) -> Answered {
     // For other changes only the placer checks the rights.
-    let (ledger, command) = (cx.ledger(), Command::Backup(BackupStep::Store(None)));
+    let ledger = cx.ledger();
+    let command = Command::Backup(BackupStep::Store(None));
     ledger.authorize(&cx.stamp.principal, &command)?;
     ledger.supports(&Entry::new(None, 0, command))?;
     if new.password.0.len() < MIN_PASSWORD_BYTES {
@@ -65,7 +66,8 @@ pub(in crate::server) async fn try_new(cx: &Context<'_>, new: &NewStore, out: &m
             invalid(format!("the password must have at least {MIN_PASSWORD_BYTES} characters")).into()
         );
     }
-    let (store, repository) = (for_process(new.clone()), backup::FIRST_REPOSITORY.into());
+    let store = for_process(new.clone());
+    let repository = backup::FIRST_REPOSITORY.into();
     let request = backup::Request { store, repository, work: backup::Work::Prepare };
     let prepared = detached(cx.services, |services, cancel| async move {
         process::run(&services, &services.backups.lists, request, &cancel).await

@@ -205,7 +205,9 @@ pub(super) async fn save(cx: &Context<'_>, of: &Index) -> Result<VolumesCopied, 
 pub(super) async fn restore(
     cx: &Context<'_>,
     of: &Index,
-    (backup, on, replace): (Option<String>, Option<String>, bool),
+    backup: Option<String>,
+    on: Option<String>,
+    replace: bool,
 ) -> Result<VolumesCopied, Refusal> {
     let on = on.map(|name| find(&cx.ledger(), &name)).transpose()?;
     let holders = holders(cx.services, of).await?.into_iter().map(|holder| holder.node);

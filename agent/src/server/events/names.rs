@@ -33,7 +33,8 @@ const KINDS: &str = "\
 /// # Errors
 /// `not_found`: the node, the kind or the job is unknown.
 pub(super) async fn check(cx: &Context<'_>, filter: &EventFilter) -> Result<(), Refusal> {
-    let (call, any) = (&filter.call, EventsCall { last: Some(1), ..EventsCall::default() });
+    let call = &filter.call;
+    let any = EventsCall { last: Some(1), ..EventsCall::default() };
     let mut unknown = Vec::new();
     if let Some(Err(refusal)) = call.about.as_ref().map(|node| find(&cx.ledger(), node)) {
         unknown.push((refusal, EventsCall { about: call.about.clone(), ..any.clone() }));

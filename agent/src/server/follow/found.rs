@@ -65,7 +65,8 @@ pub(super) async fn find(
     earlier: Option<&JobKey>,
 ) -> Result<Found, Refusal> {
     let mut found = Found::default();
-    let (cell, question) = (&services.cell, PeerRequest::Runs { task, job: earlier.cloned() });
+    let cell = &services.cell;
+    let question = PeerRequest::Runs { task, job: earlier.cloned() };
     if let (Some(node), None) = (likely, earlier) {
         let runs = match node == cell.me() {
             true => Some(log::names(services, task, None).await?),

@@ -221,7 +221,8 @@ async fn nodes_that_name_each_other_are_asked_with_pauses() {
     a.now(Does::Names(Some(b.id)));
     b.now(Does::Names(Some(a.id)));
     scene.acts(a.id);
-    let (begun, insisting) = (Instant::now(), scene.insist());
+    let begun = Instant::now();
+    let insisting = scene.insist();
     for _ in 0..4 {
         a.asked().await;
     }

@@ -47,13 +47,15 @@ pub(crate) async fn run(services: Arc<Services>, path: PathBuf) {
 
 async fn follow(services: &Services, path: &Path) {
     let cell = &services.cell;
-    let (mut acting, mut newer) = (cell.acting(), services.recovery.newer.subscribe());
+    let mut acting = cell.acting();
+    let mut newer = services.recovery.newer.subscribe();
     acting.mark_changed();
     newer.mark_changed();
     let mut must_report = path.exists() || cell.state().unheard().contains(&cell.me());
     // The node whose generation has to be compared, and whether it is the placer that this node obeys.
     let mut other: Option<(NodeId, bool)> = None;
-    let (mut ask_at, mut asked) = (next_tick(ASK_INTERVAL), cell.me());
+    let mut ask_at = next_tick(ASK_INTERVAL);
+    let mut asked = cell.me();
     loop {
         tokio::select! {
             Ok(()) = acting.changed() => {
@@ -110,7 +112,8 @@ async fn give_way(
     is_promised: bool,
     path: &Path,
 ) -> Result<bool, Refusal> {
-    let (cell, me) = (&services.cell, services.cell.me());
+    let cell = &services.cell;
+    let me = services.cell.me();
     let standing = cell.standing(node, survey::patience(cell, node)).await;
     let standing = standing.ok_or_else(|| no_quorum(format!("{} does not answer", cell.name(node))))?;
     if !gives_way(cell.ledger.generation(), standing.generation, is_promised) {
@@ -126,7 +129,9 @@ async fn give_way(
     {
         return Ok(false);
     }
-    let (own, theirs, path) = (halted.newest.clone(), ledger.clone(), path.to_owned());
+    let own = halted.newest.clone();
+    let theirs = ledger.clone();
+    let path = path.to_owned();
     let noted = spawn_blocking(move || {
         let new = match newer_copy {
             // A worker has nothing that the cell would take from it.
@@ -163,7 +168,8 @@ fn read(path: &Path) -> Result<Surplus, Refusal> {
 async fn report(services: &Services, path: &Path) -> Result<(), Refusal> {
     let cell = &services.cell;
     let placer = cell.placer().ok_or_else(|| no_quorum("no placer is known".into()))?;
-    let (file, generation) = (path.to_owned(), cell.ledger.generation());
+    let file = path.to_owned();
+    let generation = cell.ledger.generation();
     let Surplus { mut held, succeeded } = spawn_blocking(move || read(&file)).await.map_err(failed)??;
     held.retain(|held| cell.state().is_news(held));
     let send = |part| survey::ask(services, placer, RecoveryRequest::Report { generation, part });

@@ -24,7 +24,8 @@ const ASK_INTERVAL: Duration = Duration::from_secs(5);
 /// which does not answer delays nothing.
 pub(super) async fn watch(services: &Services) -> Infallible {
     let cell = &services.cell;
-    let (mut members, mut caller) = (cell.peers.watch(), services.recovery.stranger.subscribe());
+    let mut members = cell.peers.watch();
+    let mut caller = services.recovery.stranger.subscribe();
     let mut last = cell.me();
     loop {
         let ledger = cell.state();

@@ -116,8 +116,10 @@ pub(super) async fn standing(services: &Services) -> Standing {
     let is_placer =
         cell.has_quorum() && services.placer.read(|core| core.activation()).await.flatten().is_some();
     let promise = services.node.read(|core| core.promise()).await.unwrap_or_default();
-    let (ledger, claim) = (cell.state(), *locked(&services.recovery.claim));
-    let (generation, (quorums, quorums_index)) = (ledger.cell_generation(), cell.ledger.quorums());
+    let ledger = cell.state();
+    let claim = *locked(&services.recovery.claim);
+    let generation = ledger.cell_generation();
+    let (quorums, quorums_index) = cell.ledger.quorums();
     let standing = Standing {
         generation,
         applied: ledger.applied,

@@ -47,7 +47,8 @@ async fn a_request_of_seven_megabytes_is_refused_with_its_length_and_the_bound()
     let job = JobName { owner: None, name: "a".repeat(7_000_000) };
     let bytes = frame::encode(&request(Call::Change(ChangeCall::Stop { job, index: None }))).unwrap();
     let (mut client, mut server) = duplex(4096);
-    let (intake, ann) = (Intake::default(), who("ann"));
+    let intake = Intake::default();
+    let ann = who("ann");
     let (sent, read) = tokio::join!(client.write_all(&bytes), intake.read(&mut server, &ann));
     sent.unwrap();
     let Err(Stopped::Refused(refusal)) = read else { panic!("it was read") };
@@ -124,14 +125,17 @@ async fn who_claims_a_length_and_sends_nothing_is_not_waited_for() {
 
 #[tokio::test]
 async fn one_user_takes_neither_all_streams_nor_all_computations() {
-    let (intake, mut held) = (impatient(), Vec::new());
+    let intake = impatient();
+    let mut held = Vec::new();
     while let Ok(one) = read(&intake, "eve", Call::Top).await {
         held.push(one);
     }
     assert_eq!(held.len(), MAX_OPEN_REQUESTS);
     assert!(read(&intake, "ann", Call::Top).await.is_ok());
 
-    let (turns, eve, ann) = (crate::server::compute::Turns::default(), who("eve"), who("ann"));
+    let turns = crate::server::compute::Turns::default();
+    let eve = who("eve");
+    let ann = who("ann");
     let _first = turns.take(&eve).await.unwrap();
     tokio::select! {
         biased;
@@ -142,7 +146,8 @@ async fn one_user_takes_neither_all_streams_nor_all_computations() {
 
 #[tokio::test]
 async fn a_user_gets_only_a_few_lists_at_a_time() {
-    let (intake, mut open) = (impatient(), Vec::new());
+    let intake = impatient();
+    let mut open = Vec::new();
     let list = || Call::Read(ReadCall::Job { job: JobName { owner: None, name: "web".into() } });
     for _ in 0..MAX_OPEN_LISTS {
         open.push(read(&intake, "ann", list()).await.unwrap());
@@ -155,7 +160,8 @@ async fn a_user_gets_only_a_few_lists_at_a_time() {
 
 #[tokio::test]
 async fn all_tasks_of_an_owner_have_one_share_and_leave_him_his() {
-    let (intake, mut held) = (impatient(), Vec::new());
+    let intake = impatient();
+    let mut held = Vec::new();
     while let Ok(one) = read(&intake, &format!("ann/ctl/{}#1.1#0", held.len()), Call::Top).await {
         held.push(one);
     }

@@ -49,7 +49,9 @@ impl<'a> Statement<'a> {
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
         let mut child = command.spawn().map_err(|error| failed(format_args!("cannot start: {error}")))?;
         let (to, from) = child.stdin.take().zip(child.stdout.take()).ok_or_else(|| failed("has no pipes"))?;
-        let (from, memory_bytes, scans) = (BufReader::new(from), start.memory_bytes, BTreeMap::new());
+        let from = BufReader::new(from);
+        let memory_bytes = start.memory_bytes;
+        let scans = BTreeMap::new();
         let mut statement = Statement { columns: Vec::new(), child, to, from, memory_bytes, sources, scans };
         statement.send(&start).await?;
         let FromChild::Columns(columns) = statement.serve().await? else {

@@ -62,7 +62,8 @@ pub(super) struct Sources<'a> {
 
 impl<'a> Sources<'a> {
     pub(super) fn new(services: &'a Services, owners: Option<BTreeSet<String>>) -> Sources<'a> {
-        let (peers, history) = (services.cell.peers.clone(), services.journal.history().clone());
+        let peers = services.cell.peers.clone();
+        let history = services.journal.history().clone();
         let fetcher =
             Arc::new(Fetcher { peers, history, missing: Mutex::default(), silent: Mutex::default() });
         Sources { services, owners, fetcher, known: None }
@@ -118,8 +119,8 @@ pub(super) struct OpenScan {
 
 impl OpenScan {
     fn fetch(&mut self, mut source: Source, from: Option<i64>) {
-        let (fetcher, request) =
-            (self.fetcher.clone(), PageRequest { file: source.file, from, ..self.request.clone() });
+        let fetcher = self.fetcher.clone();
+        let request = PageRequest { file: source.file, from, ..self.request.clone() };
         self.fetching.spawn(async move {
             let page = fetcher.fetch(&mut source.holders, request).await;
             (source, page)

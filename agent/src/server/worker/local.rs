@@ -83,7 +83,8 @@ pub(in crate::server) fn admits(services: &Services, client: &Caller, call: &Cal
 
 /// Answers `covey nodes` or `covey tasks` with this node alone. The answer is stale while no placer is alive.
 pub(in crate::server) async fn read(services: &Services, read: &Read) -> Result<Value, Refusal> {
-    let (cell, part) = (&services.cell, services.cell.state());
+    let cell = &services.cell;
+    let part = services.cell.state();
     let roster = part.roster.get(&cell.me()).map(|me| (cell.me(), me.clone())).into_iter().collect();
     let ledger = Arc::new(Ledger { cell: part.cell.clone(), roster, ..Ledger::default() });
     let stale = cell.placer().is_none_or(|node| !cell.peers.is_alive(node));
@@ -98,7 +99,8 @@ pub(in crate::server) async fn ask_placer(services: &Services, change: &ChangeCa
         ChangeCall::NodeRemove { .. } => WorkerRequest::Remove,
         _ => WorkerRequest::Drain,
     };
-    let (request, until) = (PeerRequest::Worker(request), Instant::now() + PLACER_TIMEOUT);
+    let request = PeerRequest::Worker(request);
+    let until = Instant::now() + PLACER_TIMEOUT;
     loop {
         let why = match services.cell.placer() {
             None => "no placer is known".to_owned(),

@@ -28,7 +28,8 @@ pub(super) fn routes() -> Vec<Route> {
         route!(GET "/v1/users", "Lists users and their rights", () -> List<User>, |_| ReadCall::Principals),
         route!(POST "/v1/users/{user}/grants", "Grants and revokes rights",
             (give: Option<BTreeSet<String>>, take: Option<BTreeSet<String>>) -> User, |c| {
-            let (give, take) = (give.unwrap_or_default(), take.unwrap_or_default());
+            let give = give.unwrap_or_default();
+            let take = take.unwrap_or_default();
             ChangeCall::Grant { principal: c.path("user")?, give, take }
         }),
         route!(DELETE "/v1/users/{user}", "Ends the access of a user", (

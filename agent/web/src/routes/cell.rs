@@ -83,7 +83,8 @@ pub(super) fn reads() -> Vec<Route> {
             /// Only so many of the newest past events.
             last: Option<u32>,
         ) -> List<EventRecord>, |c| {
-            let (job, follow) = (job.map(Into::into), c.follow);
+            let job = job.map(Into::into);
+            let follow = c.follow;
             Call::Events(EventsCall { job, index, node, about, kind, since_ms, until_ms, last, follow })
         })
         .follows::<EventRecord>(),

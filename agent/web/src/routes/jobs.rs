@@ -81,7 +81,8 @@ pub(super) fn reads() -> Vec<Route> {
             previous: bool = false,
             since_ms: Option<u64>,
         ) -> Log, |c| {
-            let (job, index) = (c.job()?, c.path("index")?);
+            let job = c.job()?;
+            let index = c.path("index")?;
             Call::Logs { job, index, follow: c.follow, previous, tail, from: None, since_ms }
         }).follows::<LogPart>(),
         route!(GET "/v1/endpoints", "Lists where ready tasks listen", (job: Option<JobText>) -> List<Endpoint>,

@@ -43,7 +43,8 @@ pub(super) fn routes() -> Vec<Route> {
             /// Also if another job needs what this one does not provide any more.
             force: bool = false,
         ) -> Submitted, |c| {
-            let (document, keep_images) = (document.into(), false);
+            let document = document.into();
+            let keep_images = false;
             if c.dry_run {
                 return Ok(ReadCall::Diff { documents: vec![document], owner, keep_images }.into());
             }
@@ -54,7 +55,8 @@ pub(super) fn routes() -> Vec<Route> {
         route!(POST "/v1/jobs/apply", "Creates or updates several jobs, or none of them", (
             documents: Vec<JobFile>, owner: Option<String>, again: bool = false, force: bool = false,
         ) -> SubmittedAll, |c| {
-            let (documents, mut jobs) = (documents.into_iter().map(Value::from).collect(), Vec::new());
+            let documents = documents.into_iter().map(Value::from).collect();
+            let mut jobs = Vec::new();
             if c.dry_run {
                 return Ok(ReadCall::Diff { documents, owner, keep_images: false }.into());
             }
@@ -117,7 +119,8 @@ async fn set(
     let job = context.job()?;
     let there = details(context, job.clone()).await?;
     there.check_settable(&job.name, context.client.account.caller.user.owner(), again)?;
-    let (old, names_image) = (Job::from_document(&there.document).ok(), patch["task"]["image"].is_string());
+    let old = Job::from_document(&there.document).ok();
+    let names_image = patch["task"]["image"].is_string();
     let mut document = there.document;
     merge(&mut document, patch);
     let new = Job::from_submission(&document)?;
@@ -127,7 +130,8 @@ async fn set(
     }
     // A tag may stand for another image by now.
     let keep_images = !names_image && old.is_some_and(|old| new.images().is_subset(&old.images()));
-    let (owner, read) = (job.owner, read.or(there.read));
+    let owner = job.owner;
+    let read = read.or(there.read);
     if context.dry_run {
         return Ok(ReadCall::Diff { documents: vec![document], owner, keep_images }.into());
     }

@@ -48,8 +48,8 @@ async fn every_call_has_a_route() {
             for parameter in
                 operation["parameters"].as_array().unwrap().iter().filter(|it| it["required"] == true)
             {
-                let (name, value) =
-                    (parameter["name"].as_str().unwrap(), example(&parameter["schema"]).to_string());
+                let name = parameter["name"].as_str().unwrap();
+                let value = example(&parameter["schema"]).to_string();
                 let value = value.trim_matches(['"', '[', ']']);
                 head = match parameter["in"] == "path" {
                     true => head.replace(&format!("{{{name}}}"), value),

@@ -6,7 +6,8 @@ const LOG: &str = "/v1/jobs/-/a/tasks/0/logs?follow";
 
 #[tokio::test]
 async fn two_hundred_pages_share_one_read_and_leave_room_for_requests() {
-    let (site, mut pages) = (Site::start(FULL).await, Vec::new());
+    let site = Site::start(FULL).await;
+    let mut pages = Vec::new();
     for number in 0..200 {
         let mut page = site.send("GET /v1/stream?of=/v1/events?follow&of=/v1/jobs", "").await;
         if number >= 40 {
@@ -53,7 +54,8 @@ async fn a_stream_ends_with_its_key() {
 
 #[tokio::test]
 async fn connections_without_a_key_keep_nobody_out_and_end_no_stream() {
-    let (site, mut idle) = (Site::start(FULL).await, Vec::new());
+    let site = Site::start(FULL).await;
+    let mut idle = Vec::new();
     let mut stream = site.send(&format!("GET {LOG}"), "").await;
     for _ in 0..800 {
         idle.push(tokio::net::TcpStream::connect(site.address).await.unwrap());

@@ -72,7 +72,8 @@ pub(crate) fn ann() -> Caller {
 impl Site {
     pub(crate) async fn start(options: NewKey) -> Site {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (script, keys) = (Arc::<Script>::default(), Arc::<Keys>::default());
+        let script = Arc::<Script>::default();
+        let keys = Arc::<Keys>::default();
         let address = listener.local_addr().unwrap();
         tokio::spawn(Server::listen(listener, None, script.clone(), keys.clone()));
         Site { key: keys.create(ann(), options).unwrap(), script, keys, address }

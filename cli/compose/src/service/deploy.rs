@@ -79,7 +79,8 @@ impl Service<'_> {
     }
 
     pub(super) fn default_limits(&mut self) {
-        let (at, task) = (&self.node.at, &self.job.document["task"]);
+        let at = &self.node.at;
+        let task = &self.job.document["task"];
         // Java needs about as much again as its heap.
         let values =
             task["env"].as_object().into_iter().flat_map(|env| env.values()).filter_map(Value::as_str);

@@ -82,7 +82,8 @@ impl Service<'_> {
 
     /// An item of `secrets` or `configs`.
     pub(super) fn file(&mut self, kind: &str, item: &Node, project: &mut Project<'_>) -> Result {
-        let (at, name) = (&item.at, item.as_text().map_or_else(|| item.need("source")?.text(), Ok)?);
+        let at = &item.at;
+        let name = item.as_text().map_or_else(|| item.need("source")?.text(), Ok)?;
         let definition = project.definition(kind, name, at)?;
         project.name_others(kind, definition, &["file", "environment", "content", "external", "name"])?;
         let directory = Path::new(if kind == "secrets" { "/run/secrets" } else { "/" });

@@ -41,7 +41,8 @@ impl<'a> Mount<'a> {
     fn read(item: &'a Node) -> Result<Mount<'a>> {
         let at = &item.at;
         let Some(text) = item.as_text() else {
-            let (source, target) = (item.text_of("source")?, item.need("target")?.text()?);
+            let source = item.text_of("source")?;
+            let target = item.need("target")?.text()?;
             let is_path = item.text_of("type")? == Some("bind");
             return Ok(Mount {
                 source,
@@ -135,7 +136,8 @@ impl Service<'_> {
     /// Compose keeps what is in the `VOLUME` of an image when it replaces a container. The agent would add these
     /// volumes too, but they must be known here to decide which service holds the shared volumes of a group.
     pub(super) fn volumes_of_image(&mut self, project: &Project<'_>) {
-        let (document, at) = (&self.job.document, self.job.place_of_image().clone());
+        let document = &self.job.document;
+        let at = self.job.place_of_image().clone();
         if document["count"].as_u64() > Some(1) || document["kind"] == "batch" {
             return;
         }
@@ -275,8 +277,9 @@ impl Service<'_> {
 
     /// A relative path.
     fn beside(&mut self, mount: &Mount<'_>, path: &Path, project: &mut Project<'_>) -> Result {
-        let (source, at, is_directory) =
-            (mount.source.unwrap_or_default(), mount.at, project.disk.is_directory(path));
+        let source = mount.source.unwrap_or_default();
+        let at = mount.at;
+        let is_directory = project.disk.is_directory(path);
         let ending = path.extension().and_then(|ending| ending.to_str());
         if is_directory.is_none() && FILE_ENDINGS.split(' ').any(|known| ending == Some(known)) {
             return Err(at.says(format!("the file {} does not exist", path.display())));

@@ -43,7 +43,8 @@ impl Service<'_> {
             Some(text) => {
                 let (text, protocol) = units::split(text, '/');
                 let mut parts = text.rsplitn(3, ':');
-                let (inside, outside) = (parts.next().unwrap_or(text), parts.next());
+                let inside = parts.next().unwrap_or(text);
+                let outside = parts.next();
                 (parts.next(), outside, inside, protocol)
             }
             None => {
@@ -150,7 +151,8 @@ impl Service<'_> {
     }
 
     pub(super) fn finish_ports(&mut self, project: &mut Project<'_>) -> Result {
-        let (service, name) = (self.node, self.name);
+        let service = self.node;
+        let name = self.name;
         let at = &service.get("ports").or(service.get("expose")).unwrap_or(service).at;
         let exposed = project.facts.images.get(&self.job.image).map(|image| &image.ports);
         if self.job.document["task"]["network"] != "private" {

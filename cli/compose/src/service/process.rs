@@ -47,7 +47,8 @@ fn words(node: &Node) -> Result<Vec<String>> {
 
 impl Service<'_> {
     pub(super) fn command(&mut self) -> Result {
-        let (service, mut key) = (self.node, "args");
+        let service = self.node;
+        let mut key = "args";
         if let Some(node) = service.get("entrypoint") {
             match words(node)? {
                 // Without the image's entry point, `command` begins with the program.
@@ -66,7 +67,8 @@ impl Service<'_> {
     }
 
     pub(super) fn environment(&mut self, project: &mut Project<'_>) -> Result {
-        let (service, mut values) = (self.node, BTreeMap::new());
+        let service = self.node;
+        let mut values = BTreeMap::new();
         for item in service.items_of("env_file")? {
             let path = item.at.resolve(item.get("path").unwrap_or(item).text()?);
             if item.flag_of("required")? == Some(false) && project.disk.is_directory(&path).is_none() {
@@ -131,7 +133,8 @@ impl Service<'_> {
     /// A service that is meant to end becomes a batch job. All others are restarted whenever they end.
     pub(super) fn restart(&mut self, project: &mut Project<'_>) -> Result {
         let service = self.node;
-        let (text, at) = (service.text_of("restart")?, &service.get("restart").unwrap_or(service).at);
+        let text = service.text_of("restart")?;
+        let at = &service.get("restart").unwrap_or(service).at;
         let (policy, tries) = units::split(text.unwrap_or_default(), ':');
         let retries = match (policy, tries.map(str::parse::<u32>)) {
             ("" | "no" | "false" | "always" | "unless-stopped", None) => 0,

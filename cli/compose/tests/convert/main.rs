@@ -290,7 +290,8 @@ services:
 
     let named = with(&files, &Facts::default(), |input| {
         input.files.push("other.yaml".into());
-        (input.profiles, input.stack) = (vec!["debug".into()], Some("s".into()));
+        input.profiles = vec!["debug".into()];
+        input.stack = Some("s".into());
     });
     let named = named.unwrap();
     assert_eq!((&job(&named, "s-web")["task"]["init"], named.jobs.len()), (&json!(true), 2));
@@ -441,7 +442,8 @@ fn on_node_loss_is_a_key_of_a_stored_volume() {
 
 #[test]
 fn what_does_not_fit_into_the_job_becomes_an_image() {
-    let (text, large) = (one("volumes: ['./a:/a:ro', './b:/b:ro', './c:/c']"), "x".repeat(150_000));
+    let text = one("volumes: ['./a:/a:ro', './b:/b:ro', './c:/c']");
+    let large = "x".repeat(150_000);
     let stack = stack(&[("c.yaml", &text), ("a/1", &large), ("b/1", &large), ("c/1", &large)]);
     let task = &job(&stack, "shop-a")["task"];
     let wanted = json!([

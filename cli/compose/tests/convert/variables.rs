@@ -14,7 +14,8 @@ fn variables_come_from_the_environment_and_from_files() {
 
 #[test]
 fn a_file_of_variables_uses_its_own_values_and_then_those_of_earlier_files() {
-    let (first, second) = (("1.env", "HOST=a\nDB=d\n"), ("2.env", "HOST=b\nURL=$HOST/$DB\n"));
+    let first = ("1.env", "HOST=a\nDB=d\n");
+    let second = ("2.env", "HOST=b\nURL=$HOST/$DB\n");
     let of_service = stack(&[("c.yaml", &one("env_file: [1.env, 2.env]")), first, second]);
     let text = one("environment: [URL]");
     let named = |input: &mut Input| input.env_files = vec!["1.env".into(), "2.env".into()];
@@ -37,7 +38,8 @@ fn an_env_file_overrides_the_file_of_the_project_but_not_the_environment() {
 
 #[test]
 fn an_env_file_does_not_override_the_name_of_the_stack() {
-    let (text, lines) = (one("env_file: .env"), "COMPOSE_PROJECT_NAME=prod\nDB=$COMPOSE_PROJECT_NAME\n");
+    let text = one("env_file: .env");
+    let lines = "COMPOSE_PROJECT_NAME=prod\nDB=$COMPOSE_PROJECT_NAME\n";
     let files = [("c.yaml", text.as_str()), (".env", lines)];
     let stack = with(&files, &Facts::default(), |input| input.stack = Some("test".into())).unwrap();
     assert_eq!(job(&stack, "test-a")["task"]["env"]["DB"], "test");

@@ -136,8 +136,8 @@ pub(super) fn config(
     let parsed = |text: Option<String>, parse: fn(&str) -> Result<SocketAddr, String>| {
         text.map(|text| parse(&text)).transpose().map_err(value)
     };
-    let (listen, advertise) =
-        (parsed(file.listen, address::parse_listen)?, parsed(file.advertise, address::parse_advertise)?);
+    let listen = parsed(file.listen, address::parse_listen)?;
+    let advertise = parsed(file.advertise, address::parse_advertise)?;
     let join = match file.join {
         _ if !args.join.is_empty() => args.join,
         Some(JoinAddresses::Text(text)) => parse_hosts(text.split(',')).map_err(value)?,
@@ -266,7 +266,8 @@ impl EstimateTable {
             if (least..=most).contains(&time) {
                 return Ok(time);
             }
-            let (least, most) = (least.as_secs(), most.as_secs());
+            let least = least.as_secs();
+            let most = most.as_secs();
             Err(format!("estimate.{key} = \"{text}\" must be from {least}s to {most}s"))
         };
         let horizon = time("horizon", self.horizon, Duration::from_secs(86_400), HORIZON_RANGE)?;

@@ -169,7 +169,8 @@ async fn upload(
     let sender = PartSender::new(to);
     let (done, packed) = oneshot::channel();
     let bar = output::bar(PROGRESS);
-    let (shown, outlet) = (bar.clone(), sender.clone());
+    let shown = bar.clone();
+    let outlet = sender.clone();
     thread::spawn(move || drop(done.send(pack(from.as_deref(), &outlet, &shown))));
     let ended = upload_result(answers, packed, &sender).await;
     bar.finish_and_clear();

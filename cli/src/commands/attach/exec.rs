@@ -69,7 +69,8 @@ async fn run_until_exit(
     let listen = |kind| signal(kind).map_err(Failure::system("handle signals"));
     let mut resized = listen(SignalKind::window_change())?;
     let mut interrupts = listen(SignalKind::interrupt())?;
-    let (mut terminate, mut hangup) = (listen(SignalKind::terminate())?, listen(SignalKind::hangup())?);
+    let mut terminate = listen(SignalKind::terminate())?;
+    let mut hangup = listen(SignalKind::hangup())?;
     let mut interrupted = false;
     loop {
         tokio::select! {

@@ -149,7 +149,8 @@ mod tests {
         let (listener, _) = listen(0).await?;
         // SAFETY: the descriptor is open. From now on it is always ready, and each `accept` fails.
         assert_eq!(unsafe { libc::shutdown(listener.as_raw_fd(), libc::SHUT_RDWR) }, 0);
-        let (mut accepted, mut polls) = (pin!(accept(&listener)), 0);
+        let mut accepted = pin!(accept(&listener));
+        let mut polls = 0;
         let counted = poll_fn(|cx| {
             polls += 1;
             accepted.as_mut().poll(cx)

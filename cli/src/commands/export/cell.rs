@@ -96,8 +96,8 @@ async fn tasks(
     );
     let task = |row: &Vec<Value>| {
         let [name, cpu, memory, band, detail] = row.as_slice() else { return None };
-        let (detail, lowest) =
-            (parse(detail), u64::from(band.as_str()?.parse::<Band>().ok()?.min_priority()));
+        let detail = parse(detail);
+        let lowest = u64::from(band.as_str()?.parse::<Band>().ok()?.min_priority());
         let mut fields =
             amounts(name.as_str()?, cpu.as_u64()?, memory.as_u64()?.div_ceil(1 << 20), &detail["limit"]);
         // Without the event, the simulation takes the default of the band.

@@ -36,7 +36,8 @@ impl<'a> Download<'a> {
         sql: String,
         mut take: impl FnMut(ExportPart) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
-        let (session, mut rows) = (self.session, 0);
+        let session = self.session;
+        let mut rows = 0;
         let read = |part| {
             let part: ExportPart = serde_json::from_value(part).map_err(document::invalid)?;
             // After a broken connection the statement begins again, and its rows may have another order.
@@ -95,7 +96,8 @@ impl Destination {
             None => Encoder::new(self.format, &part.columns, self.table)?,
         };
         bytes.extend(encoder.rows(&part.rows)?);
-        (self.encoder, self.rows) = (Some(encoder), self.rows + part.rows.len() as u64);
+        self.encoder = Some(encoder);
+        self.rows = self.rows + part.rows.len() as u64;
         match &self.file {
             Some(new) => new.file().write_all(&bytes).map_err(Failure::file("write", &new.path))?,
             None => io::stdout().write_all(&bytes)?,

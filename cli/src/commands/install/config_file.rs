@@ -52,7 +52,8 @@ pub(super) fn changed(old: Option<&str>, machine: &Machine) -> Result<Option<Str
 /// Replaces the file. The old one stays beside it, since its comments are not in `text`.
 pub(super) fn write(text: &str) -> Result<(), Failure> {
     let path = Path::new(CONFIG);
-    let (new, old) = (path.with_extension("toml.new"), path.with_extension("toml.old"));
+    let new = path.with_extension("toml.new");
+    let old = path.with_extension("toml.old");
     let write = || {
         path.parent().map_or(Ok(()), fs::create_dir_all)?;
         let mut mode = fs::Permissions::from_mode(0o644);

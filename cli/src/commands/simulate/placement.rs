@@ -36,7 +36,7 @@ pub(in crate::commands) fn placement(args: &Placement, out: &Output) -> Result<(
     }
     let compaction = args.compact.then(|| {
         let progress = output::bar("{spinner} {msg}: {human_pos} tasks submitted").with_message("compacts");
-        let found = compact(&nodes, &tasks, (args.policy, args.seed), &mut || progress.inc(1));
+        let found = compact(&nodes, &tasks, args.policy, args.seed, &mut || progress.inc(1));
         progress.finish_and_clear();
         let why = "cannot compact: more than 0.2 % of the tasks fit on no node, even in a cloned cell";
         let path = args.tasks.clone().or(args.snapshot.clone()).unwrap_or_default();

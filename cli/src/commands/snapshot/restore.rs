@@ -45,7 +45,7 @@ pub(super) async fn restore(args: Restore, session: &Session) -> Result<(), Fail
         "secrets": secrets.len(), "omitted_secrets": omitted, "receivers": named,
         "removed_keys": removed_keys(&plan), "new_defaults": new_defaults(&plan),
     });
-    let planned = output::restore_plan(&snapshot, &plan, (secrets.len(), omitted), &named);
+    let planned = output::restore_plan(&snapshot, &plan, secrets.len(), omitted, &named);
     if args.dry_run {
         document["parts"] = json!(plan.parts);
         return session.out.print_either(&document, &planned);
@@ -157,7 +157,7 @@ mod tests {
                 json!({"key": "task.volumes[].read_only", "old": "false", "new": "true", "jobs": ["root/db", "root/web"]})
             ]
         );
-        let text = output::restore_plan(&snapshot, &plan, (0, 0), &[]);
+        let text = output::restore_plan(&snapshot, &plan, 0, 0, &[]);
         let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
         assert!(text.contains("removed key: `task.pids` is dropped from web"), "{text}");
         assert!(

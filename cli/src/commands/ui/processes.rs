@@ -48,7 +48,9 @@ pub(super) fn register(port: u16) -> io::Result<impl Future<Output = ()>> {
 
 /// Ends the processes, and returns their number.
 pub(super) async fn end_all() -> io::Result<usize> {
-    let (sockets, prefix, mut ended) = (fs::read("/proc/net/unix")?, prefix(), 0);
+    let sockets = fs::read("/proc/net/unix")?;
+    let prefix = prefix();
+    let mut ended = 0;
     let sockets = String::from_utf8_lossy(&sockets);
     let names: BTreeSet<&str> = sockets.lines().filter_map(|line| Some(line.split_once(" @")?.1)).collect();
     for name in names.into_iter().filter(|name| name.starts_with(&prefix)) {

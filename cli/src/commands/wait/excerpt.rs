@@ -54,7 +54,9 @@ impl Runs {
 /// The last lines of the newest run, or else of the one before; indented. None: neither is among `runs` and has written something.
 pub(super) async fn last_lines(job: &JobName, index: u32, runs: &Runs, session: &Session) -> Option<String> {
     for previous in [false, true] {
-        let (job, tail, mut log) = (job.clone(), Some(MAX_LINES as u64), String::new());
+        let job = job.clone();
+        let tail = Some(MAX_LINES as u64);
+        let mut log = String::new();
         let call = Call::Logs { job, index, follow: false, previous, tail, from: None, since_ms: None };
         let read = session.follow(call, |part, _| {
             if let Reply::Log { run, text, time_ms, version, .. } = part

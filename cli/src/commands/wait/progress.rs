@@ -100,7 +100,8 @@ pub(super) struct Progress {
 impl Progress {
     /// The verdict follows from the job's `settled`; the tasks only give the counts and reasons.
     pub(super) fn of(details: &JobDetails, target: &Target) -> Self {
-        let (job, settled) = (&details.job, &details.settled);
+        let job = &details.job;
+        let settled = &details.settled;
         let count = job.count;
         let (reached_by, other): (Vec<&Task>, Vec<&Task>) =
             details.tasks.iter().partition(|task| target.is_reached_by(task));
@@ -141,7 +142,8 @@ impl Progress {
         let mut counts = format!("{there} of {count} {reached}");
         let mut others: BTreeMap<String, u32> = BTreeMap::new();
         for task in &other {
-            let (runs, service) = (task.state.is(State::Running), target.kind == Kind::Service);
+            let runs = task.state.is(State::Running);
+            let service = target.kind == Kind::Service;
             let how = match runs {
                 true if service && !target.is_current(task.version) => "in an older version".to_owned(),
                 true if task.settling_ms.is_some() => "just started".to_owned(),

@@ -72,8 +72,10 @@ async fn rotate_as_admin(old: &Authority, at: SocketAddr) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_old_key_alone_is_worth_nothing_afterwards() {
     let temp = tempfile::tempdir().unwrap();
-    let (dir, (nodes, addresses)) = (temp.path(), cell(temp.path(), &["n1"]));
-    let (node, at) = (&nodes[0], addresses[0].parse::<SocketAddr>().unwrap());
+    let dir = temp.path();
+    let (nodes, addresses) = cell(temp.path(), &["n1"]);
+    let node = &nodes[0];
+    let at = addresses[0].parse::<SocketAddr>().unwrap();
     let admin = user(dir, node, &addresses[0], "admin", "ops");
     let tokens = [&["token"][..], &["token", "--role", "admin", "--name", "ops"]];
     let [for_node, for_admin] =
@@ -82,13 +84,14 @@ async fn the_old_key_alone_is_worth_nothing_afterwards() {
         .unwrap();
     done(node.command(&["alert", "set", dir.join("alerts.toml").to_str().unwrap()]));
     let stolen = steal(dir);
-    let (old, key) = (stolen.authority().unwrap(), Key::generate().unwrap());
+    let old = stolen.authority().unwrap();
+    let key = Key::generate().unwrap();
     assert!(opens_url(dir, old.cell(), &stolen));
     let certificate = old.issue(key.public(), "thief", SystemTime::now()).unwrap();
     let forged = Credentials::new(&key.pem(), &certificate, old.certificate()).unwrap();
     let (thief, mut heard) = Transport::bind("127.0.0.1:0".parse().unwrap(), &forged).unwrap();
-    let (peer, thiefs_address) =
-        (Peer::new(stolen.identity().node, at, 0), thief.local_addr().unwrap().to_string());
+    let peer = Peer::new(stolen.identity().node, at, 0);
+    let thiefs_address = thief.local_addr().unwrap().to_string();
 
     done(node.command(&START_LONG));
     until_switched(node);
@@ -142,9 +145,11 @@ async fn until_refused(thief: &Transport, peer: Peer) -> bool {
 #[test]
 fn a_node_that_was_off_for_a_week_and_two_rotations_needs_a_token() {
     let temp = tempfile::tempdir().unwrap();
-    let (dir, (mut nodes, addresses)) = (temp.path(), cell(temp.path(), &NAMES));
+    let dir = temp.path();
+    let (mut nodes, addresses) = cell(temp.path(), &NAMES);
     super::placer(&nodes[0]);
-    let (old, old_token) = (steal(dir).authority().unwrap(), done(nodes[0].command(&["token"])));
+    let old = steal(dir).authority().unwrap();
+    let old_token = done(nodes[0].command(&["token"]));
     nodes.remove(2).end(Signal::SIGKILL);
     let path = dir.join("n3/identity.json");
     let mut identity: Identity = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();

@@ -72,7 +72,8 @@ impl Attacker {
     /// Sends one message on a new stream. Returns all answers.
     fn send(&self, kind: StreamKind, message: &Value) -> Vec<Value> {
         let talk = async {
-            let (mut stream, mut answers) = (self.transport.open(self.placer, kind).await.ok()?, Vec::new());
+            let mut stream = self.transport.open(self.placer, kind).await.ok()?;
+            let mut answers = Vec::new();
             stream.write(message).await.ok()?;
             while let Ok(Some(answer)) = stream.read().await {
                 answers.push(answer);
@@ -148,7 +149,7 @@ pub(super) fn with_its_key(dir: &Path, n1: &Node<'_>, address: &str, layer: &str
 
     let before = document(n1, "task other/0");
     lies(&mut attacker, n1, &before);
-    requests(&attacker, n1, (&public_key, layer));
+    requests(&attacker, n1, &public_key, layer);
     streams(&attacker, &identity["node"]);
     let after = document(n1, "task other/0");
     assert_eq!(
@@ -188,7 +189,8 @@ fn lies(attacker: &mut Attacker, n1: &Node<'_>, other: &Value) {
     let tasks = [copy("other", &newer), copy("mine", &document(n1, "task mine/0")["generation"])];
     let full = json!({"node": node, "allocations": {"bands": {}}, "usage": {}, "tasks": tasks});
     let secret = |job: &str, name: &str| json!({"secret": {"task": task_of(n1, job), "name": name, "recipient": RECIPIENT, "have": 0}});
-    let (own, foreign) = (secret("mine", "mine"), [secret("other", "other"), secret("mine", "other")]);
+    let own = secret("mine", "mine");
+    let foreign = [secret("other", "other"), secret("mine", "other")];
     // The placer may end the session at any time: the attacker answers no probe and no offer.
     until("it gets its own secret, and is told to stop the other task", || {
         let mut session = attacker.report(&full);
@@ -213,7 +215,7 @@ fn lies(attacker: &mut Attacker, n1: &Node<'_>, other: &Value) {
     assert_eq!(document(n1, "task other/0")["generation"], other["generation"]);
 }
 
-fn requests(attacker: &Attacker, n1: &Node<'_>, (public_key, layer): (&Value, &str)) {
+fn requests(attacker: &Attacker, n1: &Node<'_>, public_key: &Value, layer: &str) {
     let values = [
         ("TASK", json!(task_of(n1, "other"))),
         ("JOB", json!({"owner": "root", "name": "other"})),

@@ -171,7 +171,8 @@ impl<'a> ContainerEntry<'a> {
         let groups: Vec<Gid> = groups.iter().map(|gid| Gid::from_raw(*gid)).collect();
         setgroups(&groups).map_err(step)?;
         prctl::set_keepcaps(true).map_err(step)?;
-        let (uid, gid) = (Uid::from_raw(*uid), Gid::from_raw(*gid));
+        let uid = Uid::from_raw(*uid);
+        let gid = Gid::from_raw(*gid);
         setresgid(gid, gid, gid).map_err(step)?;
         setresuid(uid, uid, uid).map_err(step)?;
         prctl::set_keepcaps(false).map_err(step)?;

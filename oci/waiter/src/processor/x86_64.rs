@@ -63,7 +63,8 @@ extern "C" fn prepare_relocations() {
     // SAFETY: linkers define these symbols before and after `.data.rel.ro`. The call changes no content.
     unsafe {
         asm!("lea {}, [rip + __init_array_start]", "lea {}, [rip + _DYNAMIC]", out(reg) start, out(reg) end);
-        let (page, advice) = (start & !0xfff, libc::MADV_POPULATE_WRITE as usize);
+        let page = start & !0xfff;
+        let advice = libc::MADV_POPULATE_WRITE as usize;
         system_call(libc::SYS_madvise, [page, end.saturating_sub(page), advice, 0, 0, 0]);
     }
 }

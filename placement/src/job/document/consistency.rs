@@ -33,9 +33,9 @@ const COVEY_VARIABLES: &[&str] = &[
 pub(super) fn check(table: &Table<'_>, task: &Template) -> Result<(), DocumentError> {
     let checks = [("health", &task.health), ("ready", &task.ready), ("startup", &task.startup)];
     for (key, check) in checks {
-        check_port(table, task, (key, "checks"), check.as_ref().and_then(Health::port))?;
+        check_port(table, task, key, "checks", check.as_ref().and_then(Health::port))?;
     }
-    check_port(table, task, ("signal", "asks"), task.container.signal.as_ref().and_then(Signal::port))?;
+    check_port(table, task, "signal", "asks", task.container.signal.as_ref().and_then(Signal::port))?;
     let network = task.container.network;
     if let Some(f) = table.get("ports").or_else(|| table.get("network")) {
         if network == Network::None && !task.ports.is_empty() {
@@ -77,7 +77,8 @@ pub(super) fn check(table: &Table<'_>, task: &Template) -> Result<(), DocumentEr
 pub(super) fn check_port(
     table: &Table<'_>,
     task: &Template,
-    (key, verb): (&str, &str),
+    key: &str,
+    verb: &str,
     port: Option<&str>,
 ) -> Result<(), DocumentError> {
     let missing = port.filter(|port| !task.ports.iter().any(|own| own == port));

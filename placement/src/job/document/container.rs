@@ -54,7 +54,8 @@ pub(super) fn read(table: &Table<'_>, container: &mut Container) -> Result<(), D
 }
 
 fn io(f: &Field<'_>) -> Result<Io, DocumentError> {
-    let (table, mut io) = (f.table(&IO)?, Io::default());
+    let table = f.table(&IO)?;
+    let mut io = Io::default();
     table.read("iops", &mut io.iops, |f| f.integer(1..=MAX_IOPS))?;
     table.read("bandwidth", &mut io.bandwidth, |f| bytes(f, "64MiB", MIN_BANDWIDTH..=MAX_MEMORY))?;
     Ok(io)
@@ -134,7 +135,9 @@ pub(super) fn reserved(path: &str) -> bool {
 }
 
 fn volumes(f: &Field<'_>) -> Result<Vec<Volume>, DocumentError> {
-    let (mut out, mut paths, mut names) = (Vec::new(), Vec::new(), Vec::new());
+    let mut out = Vec::new();
+    let mut paths = Vec::new();
+    let mut names = Vec::new();
     for item in f.list("a list of tables such as [{ name = \"data\", path = \"/data\" }]", MAX_VOLUMES)? {
         let table = item.table(&VOLUME)?;
         let at = table.required("path", "say where it is mounted: path = \"/data\"")?;
@@ -191,7 +194,8 @@ fn volumes(f: &Field<'_>) -> Result<Vec<Volume>, DocumentError> {
 }
 
 fn processes(f: &Field<'_>) -> Result<Vec<Process>, DocumentError> {
-    let (mut out, mut names) = (Vec::new(), Vec::new());
+    let mut out = Vec::new();
+    let mut names = Vec::new();
     for item in f.list("a list of tables, [[task.process]]", MAX_PROCESSES)? {
         let table = item.table(&PROCESS)?;
         let called = table.required("name", "give the process a name")?;

@@ -180,7 +180,8 @@ pub(super) fn is_ours(variable: &str) -> bool {
 /// Splits a template at covey's own references. Every other `$` belongs to the program that reads the file.
 fn pieces(f: &Field<'_>) -> Result<Vec<Piece>, DocumentError> {
     let mut parts = f.text("a string")?.split("${");
-    let (mut pieces, mut text) = (Vec::new(), parts.next().unwrap_or_default().to_string());
+    let mut pieces = Vec::new();
+    let mut text = parts.next().unwrap_or_default().to_string();
     for part in parts {
         let (reference, rest) = part.split_once('}').unwrap_or_default();
         let piece = match reference.split_once('.') {
@@ -209,7 +210,8 @@ fn conflict(task: &Template) -> Option<String> {
     // Whether the last entry with this path is a directory.
     let mut seen = BTreeMap::new();
     for file in all.entries() {
-        let (path, is_directory) = (&file.path, file.content == Content::Directory);
+        let path = &file.path;
+        let is_directory = file.content == Content::Directory;
         let is_repeated = seen.insert(path, is_directory).is_some_and(|other| !(other && is_directory));
         if is_repeated || volumes.contains(path) {
             return Some(format!("two files, secrets or volumes have the path {path}"));

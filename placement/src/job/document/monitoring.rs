@@ -43,7 +43,7 @@ pub(super) fn metrics(table: &Table<'_>, task: &mut Template) -> Result<(), Docu
         };
         task.container.metrics = Some(metrics.into());
     }
-    check_port(table, task, ("metrics", "asks"), task.container.metrics.as_ref().map(|it| &*it.port))
+    check_port(table, task, "metrics", "asks", task.container.metrics.as_ref().map(|it| &*it.port))
 }
 
 /// The rules in the key `alert` of the job `job`.
@@ -83,7 +83,8 @@ impl AlertFile {
         let root = Field::root(document);
         let table = root.table(&ALERT_FILE)?;
         let rules = table.get("alert").map_or(Ok(Vec::new()), |f| rules(&f, MAX_FILE_ITEMS, None))?;
-        let (mut receivers, mut names) = (Vec::new(), Vec::new());
+        let mut receivers = Vec::new();
+        let mut names = Vec::new();
         let items = table.get("receiver").map(|f| f.list("a list of tables, [[receiver]]", MAX_FILE_ITEMS));
         for item in items.transpose()?.iter().flatten() {
             let receiver = receiver(item)?;
@@ -98,7 +99,8 @@ impl AlertFile {
 }
 
 fn rules(f: &Field<'_>, most: usize, job: Option<&str>) -> Result<Vec<Rule>, DocumentError> {
-    let (mut all, mut names) = (Vec::new(), Vec::new());
+    let mut all = Vec::new();
+    let mut names = Vec::new();
     for item in f.list("a list of tables, [[alert]]", most)? {
         let rule = rule(&item, job)?;
         unique(&mut names, &rule.name, &item)?;

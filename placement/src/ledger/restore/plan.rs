@@ -46,7 +46,9 @@ impl RestorePlan {
         own: &JobKey,
         key_changes: &[KeyChange],
     ) -> Result<RestorePlan, Refusal> {
-        let (mut plan, mut changed, mut started) = (RestorePlan::default(), Vec::new(), Vec::new());
+        let mut plan = RestorePlan::default();
+        let mut changed = Vec::new();
+        let mut started = Vec::new();
         plan.key_changes =
             key_changes.iter().map(|&change| AppliedKeyChange { change, jobs: Vec::new() }).collect();
         // Scheduled runs follow from their schedules.
@@ -56,7 +58,8 @@ impl RestorePlan {
                 plan.ended += 1;
                 continue;
             }
-            let (mut job, now) = (restored(saved, key, record), present.jobs.get(key));
+            let mut job = restored(saved, key, record);
+            let now = present.jobs.get(key);
             let Submission { document, images, expect, .. } = &mut job.submission;
             for applied in &mut plan.key_changes {
                 if applied.change.apply(document) {
@@ -116,7 +119,8 @@ fn restored(saved: &Ledger, key: &JobKey, record: &JobRecord) -> RestoredJob {
         Some(old) => (with_job_settings(&old.document.value(), &record.document), old.images.clone()),
         None => (record.document.clone(), record.images.clone()),
     };
-    let (expect, origin) = (Expect::Absent, record.origin().cloned());
+    let expect = Expect::Absent;
+    let origin = record.origin().cloned();
     RestoredJob {
         submission: Submission { job: key.clone(), document, images, expect, origin },
         released: !record.queued && after(key, record).iter().any(|other| !is_live(saved, other)),
@@ -146,18 +150,22 @@ fn cell(saved: &Ledger, present: &Ledger) -> RestoredCell {
 }
 
 fn split(jobs: impl Iterator<Item = RestoredJob>) -> Vec<RestorePart> {
-    let (mut parts, mut bytes, mut memory) = (Vec::<RestorePart>::new(), 0, 0);
+    let mut parts = Vec::<RestorePart>::new();
+    let mut bytes = 0;
+    let mut memory = 0;
     for job in jobs {
         let length = serde_json::to_vec(&job).map_or(0, |json| json.len());
         let indexes = job.succeeded.len() + job.stopped_indexes.len();
         let size = memory_bytes(&job.submission.document) + indexes * 2 * size_of::<Value>();
-        (bytes, memory) = (bytes + length, memory + size);
+        bytes = bytes + length;
+        memory = memory + size;
         let fits = bytes <= MAX_PART_BYTES && memory <= MAX_PART_MEMORY_BYTES;
         match parts.last_mut().filter(|part| fits && part.jobs.len() < MAX_PART_JOBS) {
             Some(part) => part.jobs.push(job),
             None => {
                 parts.push(RestorePart { jobs: Vec::from([job]), ..RestorePart::default() });
-                (bytes, memory) = (length, size);
+                bytes = length;
+                memory = size;
             }
         }
     }

@@ -66,7 +66,8 @@ impl Ledger {
             record.changed(at.ms);
         }
         self.check_rollback(&[(key, &record)])?;
-        let (answer, is_open) = (record.answer(changed), record.open_update().is_some());
+        let answer = record.answer(changed);
+        let is_open = record.open_update().is_some();
         self.jobs.insert(key.clone(), Arc::new(record));
         if changed && !is_open {
             self.go_back_together(group, at.ms, &key.name);
@@ -116,7 +117,8 @@ impl JobRecord {
         to: Option<u64>,
         by: &str,
     ) -> Result<bool, Refusal> {
-        let (version, present) = (self.version_that_ran(key, to)?, self.version);
+        let version = self.version_that_ran(key, to)?;
+        let present = self.version;
         if version == present {
             return Ok(false);
         }

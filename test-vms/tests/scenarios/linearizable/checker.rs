@@ -21,7 +21,8 @@ type Prefix = (Vec<bool>, Option<Job>);
 /// An error shows where the longest valid order ends.
 pub(super) fn check(history: &[Operation]) -> Result<(), String> {
     let start: Prefix = (vec![false; history.len()], None);
-    let (mut open, mut seen) = (vec![start.clone()], HashSet::new());
+    let mut open = vec![start.clone()];
+    let mut seen = HashSet::new();
     let mut longest = (Duration::ZERO, start);
     while let Some(prefix) = open.pop() {
         let Some(deadline) = first_answer(history, &prefix) else { return Ok(()) };

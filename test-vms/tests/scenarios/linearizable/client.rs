@@ -110,7 +110,8 @@ impl<'a> Clients<'a> {
     pub(super) fn read(&self, host: &str, name: &'static str) -> Option<Read> {
         let began = self.elapsed();
         let found = self.send(host, &format!("/-/{name}?show_env"), &[]).ok()??;
-        let (document, token) = (found.get("document")?, found["read"].clone());
+        let document = found.get("document")?;
+        let token = found["read"].clone();
         let job = Job {
             mark: document["task"]["env"]["MARK"].as_str().unwrap().parse().unwrap(),
             count: document["count"].as_u64().unwrap(),
@@ -127,7 +128,8 @@ impl<'a> Clients<'a> {
 
     /// Sends a random change. Without an answer, and sometimes with one, it is repeated through another node.
     fn change(&self, host: &str, name: &'static str, read: Option<Read>, random: &mut Random) {
-        let (mark, count) = (self.last_number.fetch_add(1, Ordering::Relaxed), random.below(3));
+        let mark = self.last_number.fetch_add(1, Ordering::Relaxed);
+        let count = random.below(3);
         let (request, path, body) = match (random.below(10), read.filter(|read| !read.job.stopped)) {
             (0, _) => (Request::Stop, format!("/-/{name}/stop"), json!({})),
             (1..5, Some(Read { job, token, .. })) => {
@@ -141,7 +143,8 @@ impl<'a> Clients<'a> {
                 (Request::Submit { mark, count, read }, String::new(), body)
             }
         };
-        let (key, body) = (format!("Idempotency-Key: {mark}"), body.to_string());
+        let key = format!("Idempotency-Key: {mark}");
+        let body = body.to_string();
         let args = ["-H", &key, "-H", "Content-Type: application/json", "-d", &body];
         let began = self.elapsed();
         let Ok(first) = self.send(host, &path, &args) else { return };

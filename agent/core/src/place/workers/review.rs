@@ -31,7 +31,8 @@ impl Active {
             self.workers.review_ms.get_or_insert(now.mono_ms + RETRY_INTERVAL_MS);
         }
         if self.workers.review_ms.take_if(|at| *at <= now.mono_ms).is_some() {
-            let (before, ledger) = (self.out.len(), self.ledger.clone());
+            let before = self.out.len();
+            let ledger = self.ledger.clone();
             for id in self.workers.ids.clone() {
                 let entrusted = ledger.entrusted_to(id);
                 let Some(node) = self.view.nodes.get(&id) else { continue };
@@ -145,7 +146,8 @@ impl PlacerCore {
                 let version = version.max(wanted.version(key.index));
                 entrusted.add(key, &EntrustedTask::of(key.index, (generation, version), &spec));
             } else if runs && !wanted.record.is_system() {
-                let (name, task) = (&node.name, format!("{}/{}", wanted.key, key.index));
+                let name = &node.name;
+                let task = format!("{}/{}", wanted.key, key.index);
                 let hint = format!("move it first: covey drain {name} --wait");
                 let message = format!("{name} runs {task}, which needs a full node");
                 return Some(Err(Refusal::conflict(message, &hint)));

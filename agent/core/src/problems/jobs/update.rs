@@ -67,7 +67,9 @@ impl Job<'_> {
 
     pub(super) fn update(&self) -> Option<Found> {
         let update = self.census.wanted.record.update.as_ref()?;
-        let (key, to, since_ms) = (self.key, update.to.number, update.ended_ms.unwrap_or(update.progress_ms));
+        let key = self.key;
+        let to = update.to.number;
+        let since_ms = update.ended_ms.unwrap_or(update.progress_ms);
         let is_recent = self.now.wall_ms.saturating_sub(since_ms) < MAX_TAKEN_BACK_AGE_MS;
         let why = update.reason.as_deref().unwrap_or("it failed");
         let (state, command, text) = match (update.state, update.failed) {
@@ -87,8 +89,9 @@ impl Job<'_> {
         let has_failed = matches!(update.state, UpdateState::Halted | UpdateState::Back);
         let kind = if has_failed { ProblemKind::UpdateFailed } else { ProblemKind::UpdateWaits };
         let mut found = self.problem(kind, format!("the update to version {to} {state}"));
-        (found.since_ms, found.problem.index, found.problem.tasks) =
-            (Some(since_ms), update.failed, update.released.len() as u32);
+        found.since_ms = Some(since_ms);
+        found.problem.index = update.failed;
+        found.problem.tasks = update.released.len() as u32;
         found.severity = if update.state == UpdateState::Halted { Broken } else { Waiting };
         found.fix(format!("covey {command}"), text);
         if update.state.is_open() {

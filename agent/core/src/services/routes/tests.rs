@@ -97,7 +97,8 @@ fn own_new_tasks_of_a_large_job_wait_for_the_list_and_one_that_leaves_does_not()
         let own = Vec::from_iter((20..20 + count).map(|n| (u32::from(n), n)));
         LocalServices { list: list.list.clone(), ..local(&own, None, &[]) }
     };
-    let (seven, eight) = (listed(0..7), listed(0..8));
+    let seven = listed(0..7);
+    let eight = listed(0..8);
     assert_eq!(update(with_own(&seven, 0), 0), (Some(7), None));
     assert_eq!(update(with_own(&seven, 1), 1), (Some(8), None));
     assert_eq!(update(with_own(&seven, 2), 2), (None, Some(201)));
@@ -255,7 +256,8 @@ fn each_version_gets_connections_at_its_own_port() {
     let mut listed = service(&[(2, 20002), (3, 20003)], false);
     listed.ports.insert("new".into(), Some(80));
     listed.endpoints.get_mut(&1).unwrap().ports.insert("new".into(), 20080);
-    (listed.published, listed.moved_ports) = (vec!["8080:80".parse().unwrap()], vec![(80, 5432)]);
+    listed.published = vec!["8080:80".parse().unwrap()];
+    listed.moved_ports = vec![(80, 5432)];
     let mut routes = Routes::new(NodeId(1));
     routes.update(local(&[(2, 20001)], Some(listed.clone()), &[]), nodes(&[]), 0);
     assert_eq!(routes.published()[0].1, [at(1, 20001), at(2, 20002), at(3, 20080)]);

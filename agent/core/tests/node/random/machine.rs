@@ -56,7 +56,8 @@ impl Run {
 impl World {
     /// One random event of one run. `benign`: nothing fails, and services continue.
     pub(crate) fn run_moves(&mut self, id: RunId, benign: bool) -> bool {
-        let (luck, at_ms) = (self.dice.below(100), self.now.wall_ms);
+        let luck = self.dice.below(100);
+        let at_ms = self.now.wall_ms;
         let Some(run) = self.runs.get_mut(&id) else { return false };
         let end = |code, signal| ContainerExit {
             code,
@@ -155,7 +156,8 @@ impl World {
             }
         }
         let found = self.runs.iter_mut().map(|(id, run)| {
-            (run.removing, run.probed) = (false, false);
+            run.removing = false;
+            run.probed = false;
             let found = match &run.stage {
                 Stage::Starting => FoundRun::Starting,
                 Stage::Unstarted => FoundRun::NeverStarted,

@@ -37,7 +37,9 @@ const JOBS: [&str; 3] = ["web", "api", "etl"];
 fn task_spec(job: usize) -> TaskSpec {
     let mut spec = spec(JOBS[job], if job == 2 { Kind::Batch } else { Kind::Service });
     spec.limit.set(CPU, 300);
-    (spec.grace_ms, spec.settle_ms, spec.watch_ms) = (20, 30, 50);
+    spec.grace_ms = 20;
+    spec.settle_ms = 30;
+    spec.watch_ms = 50;
     if job == 1 {
         spec.ports = vec!["http".into(), "admin".into()];
         spec.health = Some(Health {
@@ -191,7 +193,8 @@ impl Placer {
             spec.env.insert("A".into(), "b".into());
         }
         let version = Version { cell: 1, number: copy.version.number + dice.below(3) as u64 };
-        let (key, generation) = (copy.key, copy.generation);
+        let key = copy.key;
+        let generation = copy.generation;
         Some(PlacerCommand::UpdateInPlace(offer(key, generation, version, spec)))
     }
 

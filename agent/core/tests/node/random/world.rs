@@ -181,8 +181,13 @@ impl World {
                 let living = self.living(&job, start.run);
                 self.checks.starts(start.run, batch, record.map(|r| (r.generation, r.run)), &living);
                 let ports = start.ports.values().copied().collect();
-                let (told, killed, probed, healthy, removing) = (false, false, false, false, false);
-                let (stage, limit) = (Stage::Starting, start.spec.limit);
+                let told = false;
+                let killed = false;
+                let probed = false;
+                let healthy = false;
+                let removing = false;
+                let stage = Stage::Starting;
+                let limit = start.spec.limit;
                 let run = Run { job, batch, ports, limit, stage, told, killed, probed, healthy, removing };
                 self.runs.insert(start.run, run);
             }
@@ -239,7 +244,8 @@ impl World {
 
     fn probed(&mut self, run: RunId, probed: bool) {
         if let Some(run) = self.runs.get_mut(&run) {
-            (run.probed, run.healthy) = (probed, false);
+            run.probed = probed;
+            run.healthy = false;
         }
     }
 

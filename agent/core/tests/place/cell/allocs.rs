@@ -38,7 +38,8 @@ fn random_cell_with_allocs() {
 fn people(cell: &mut Cell) {
     let dice = &mut cell.dice;
     let name = ["slots", "web", "ship", "work", "high"][dice.below(5)];
-    let (job, count) = (JobKey { owner: "me".into(), name: name.into() }, 1 + dice.below(3));
+    let job = JobKey { owner: "me".into(), name: name.into() };
+    let count = 1 + dice.below(3);
     let task = json!({"image": "hello:1", "cpu": ([0.1, 0.3][dice.below(2)]), "env": {"A": dice.below(2).to_string()}});
     let mut document = match name {
         "slots" => json!({"kind": "alloc", "task": {"cpu": ([0.5, 0.9][dice.below(2)]), "memory": "400MiB"}}),

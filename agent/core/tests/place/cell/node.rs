@@ -281,7 +281,9 @@ impl Node {
         self.news.clear();
         self.orders.clear();
         self.reports.clear();
-        (self.wake, self.session, self.greeting) = (None, None, None);
+        self.wake = None;
+        self.session = None;
+        self.greeting = None;
         self.config.epoch += 1;
         if power {
             for run in self.runs.values_mut().filter(|r| !matches!(r.stage, Stage::Ended(_))) {

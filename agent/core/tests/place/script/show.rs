@@ -82,7 +82,9 @@ impl Script {
 
     pub(super) fn jobs(&mut self) {
         for row in self.core.jobs() {
-            let (job, version, state) = (format!("{}/{}", row.owner, row.name), row.version, &row.state);
+            let job = format!("{}/{}", row.owner, row.name);
+            let version = row.version;
+            let state = &row.state;
             let mut text = format!("{job} v{version} {state} {}/{}", row.running, row.count);
             if row.pending > 0 {
                 write!(text, ", {} pending", row.pending).unwrap();

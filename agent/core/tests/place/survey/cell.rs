@@ -102,8 +102,8 @@ impl Cell {
         let (task, model) =
             self.nodes.iter_mut().find_map(|(model, _)| Some((model.key(&key(job), index)?, model))).unwrap();
         change(model, task);
-        let (node, mut delta) =
-            (model.info.id, Delta { node: Some(model.info.clone()), ..model.delta(&[task]) });
+        let mut delta = Delta { node: Some(model.info.clone()), ..model.delta(&[task]) };
+        let node = model.info.id;
         model.tasks.values().for_each(|task| delta.usage.add(&task.usage));
         let report = self.report(node, AgentReport::Delta(delta));
         self.handle(report);
@@ -161,7 +161,7 @@ impl Cell {
     }
 
     pub(super) fn job(&self, name: &str, index: Option<u32>, may_read: MayRead<'_>) -> JobOverview {
-        self.survey().job(&self.core, &self.seen(), (&key(name), index), may_read).unwrap()
+        self.survey().job(&self.core, &self.seen(), &key(name), index, may_read).unwrap()
     }
 
     pub(super) fn problems(&self) -> Vec<String> {

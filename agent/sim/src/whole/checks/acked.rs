@@ -46,6 +46,7 @@ impl Acked {
 }
 
 fn lost(stamp: &RequestStamp, answer: &Answer, kept: Option<&Answer>, ledger: &Ledger) -> String {
-    let (by, id) = (&stamp.principal.0, &stamp.id.0);
+    let by = &stamp.principal.0;
+    let id = &stamp.id.0;
     format!("{by}'s request {id} was answered {answer:?}; the ledger at {} has {kept:?}", ledger.applied)
 }

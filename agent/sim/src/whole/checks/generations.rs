@@ -24,7 +24,8 @@ impl Generations {
     }
 
     pub(super) fn offered(&mut self, offer: &Offer, ledger: &Ledger) -> CheckResult {
-        let (key, generation) = (offer.key, offer.generation);
+        let key = offer.key;
+        let generation = offer.generation;
         let is_overtaken = |newest: &Generation| generation <= *newest;
         // An offer that has waited for the record of its volumes follows the same placer's offers of other tasks (PROTOCOL 330).
         let may_have_waited = |newest: &Generation| {
@@ -46,7 +47,8 @@ impl Generations {
     pub(super) fn written(&mut self, id: NodeId, changes: &[StoreChange]) -> CheckResult {
         for change in changes {
             let StoreChange::PutTask(record) = change else { continue };
-            let (key, generation) = (record.key, record.generation);
+            let key = record.key;
+            let generation = record.generation;
             if let Some(before) = self.accepted.insert((id, key), generation)
                 && before > generation
             {

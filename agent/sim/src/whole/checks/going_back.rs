@@ -27,7 +27,8 @@ pub(in super::super) fn has_its_versions(
 ) -> CheckResult {
     for (id, run) in runs {
         let Some(report) = agents.get(id).and_then(|agent| agent.core.report(run.key)) else { continue };
-        let (version, index) = (report.version, run.key.index);
+        let version = report.version;
+        let index = run.key.index;
         let back = job.record.update.as_ref().filter(|update| update.state == UpdateState::Back);
         let is_taken_back = back.is_some_and(|update| version == update.to);
         let is_outdated = job.change(version, index) != Change::None && !job.keeps(version, index);

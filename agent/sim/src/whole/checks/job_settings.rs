@@ -13,7 +13,8 @@ pub(super) fn unchanged(entry: &Entry, before: &Ledger, after: &Ledger) -> Check
     for (job, record) in &after.jobs {
         let Some(was) = earlier(before, job, record) else { continue };
         for name in SETTINGS {
-            let (old, new) = (was.document.get(name), record.document.get(name));
+            let old = was.document.get(name);
+            let new = record.document.get(name);
             if old != new {
                 return Err(format!(
                     "`{name}` of {job} was {old:?} and is {new:?} after {:?}",

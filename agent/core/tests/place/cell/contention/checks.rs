@@ -152,7 +152,8 @@ impl Checks {
     }
 
     fn evicted(&mut self, victim: &Report, by: &str, node: &Node, before: &[Report]) {
-        let (low, high) = (victim.job.name.clone(), by.split('/').nth(1).unwrap().to_string());
+        let low = victim.job.name.clone();
+        let high = by.split('/').nth(1).unwrap().to_string();
         let what = format!("{}/{} ({}) ends for {by}", victim.job, victim.key.index, victim.generation);
         let priority = self.shapes[&high].priority;
         let in_turn = low != high && self.evictions.contains(&(low.clone(), high.clone()));

@@ -120,7 +120,8 @@ impl Contention {
 
     /// An order arrives: the events for the node.
     pub(crate) fn delivered(&mut self, mut order: ToAgent, node: &Node) -> Vec<Event> {
-        let (mut before, mut after) = (Vec::new(), Vec::new());
+        let mut before = Vec::new();
+        let mut after = Vec::new();
         match (self.without, &mut order.command) {
             (
                 Some(rule @ (Rule::OneOrder | Rule::WaitForVictims | Rule::Spare)),
