@@ -17,7 +17,7 @@ use std::{
 };
 
 use host::{clock, supervision::unsupervised};
-use placement::{ids::NodeId, ledger::Refusal};
+use placement::{error::ErrorCode, ids::NodeId, ledger::Refusal};
 use tokio::{
     sync::{Notify, watch},
     task::spawn_blocking,
@@ -161,7 +161,7 @@ impl Audit {
         done.await.unwrap_or_else(|error| Err(redb::Error::Io(error.into()))).map_err(|error| {
             let message = format!("cannot use the audit log {}: {error}", self.0.path.display());
             Refusal::new(
-                "failed",
+                ErrorCode::Failed,
                 message,
                 Some("make room on its disk; a damaged file is quarantined, and a new one begins"),
             )

@@ -132,7 +132,7 @@ impl Cell {
     ) -> Result<bool, Refusal> {
         match self.propose(command).await.map_err(|error| failed(error.to_string()))? {
             Answer::Done { changed, .. } => Ok(changed),
-            Answer::Refused(refusal) => Err(refusal),
+            Answer::Refused(rejection) => Err(rejection.refusal()),
         }
     }
 

@@ -38,7 +38,6 @@ pub use self::{
     error::{AgentError, Lasting},
     wait::{should_wait, wait},
 };
-pub use crate::server::not_started::NOT_STARTED;
 use crate::{config::Config, memory};
 
 /// For tests of upgrades: the ledger level that this agent knows, instead of the level in its build stamp.

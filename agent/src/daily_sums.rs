@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use history::{History, MAX_BATCH_SUMS};
 use host::clock;
-use placement::{ids::NodeId, ledger::Refusal};
+use placement::{error::ErrorCode, ids::NodeId, ledger::Refusal};
 use tokio::time::{Instant, sleep};
 use wire::{
     peer_request::{PeerRequest, PeerResponse},
@@ -95,6 +95,8 @@ pub(crate) async fn store(
         true => history.store_sums(sums).await,
         false => Err(history::Error::Refused("a node that is alive sends its sums itself")),
     };
-    stored.map_err(|error| Refusal::new("invalid", format!("cannot store daily sums: {error}"), None))?;
+    stored.map_err(|error| {
+        Refusal::new(ErrorCode::Invalid, format!("cannot store daily sums: {error}"), None)
+    })?;
     Ok(PeerResponse::Done)
 }

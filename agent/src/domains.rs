@@ -14,6 +14,7 @@ use agent_core::{
 };
 use host::clock;
 use placement::{
+    error::ErrorCode,
     ids::JobKey,
     ledger::{Certificate, Command, DomainStep, Expect, OrderFailure, ROOT, Refusal, SecretKey},
 };
@@ -226,7 +227,7 @@ impl Keeper {
         }
         let key = SecretKey { owner: ROOT.into(), name: name.into() };
         let command = secrets::change(&self.cell, &self.identity, key, value, false)?;
-        self.cell.commit(command, |why| Refusal::new("no_quorum", why, None)).await.map(drop)
+        self.cell.commit(command, |why| Refusal::new(ErrorCode::NoQuorum, why, None)).await.map(drop)
     }
 
     async fn propose(&self, command: Command) -> Result<(), Refusal> {
@@ -235,5 +236,5 @@ impl Keeper {
 }
 
 fn failed(why: impl std::fmt::Display) -> Refusal {
-    Refusal::new("failed", why, None)
+    Refusal::new(ErrorCode::Failed, why, None)
 }

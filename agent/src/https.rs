@@ -10,7 +10,7 @@ use std::{
 };
 
 use host::private_files;
-use placement::ledger::Refusal;
+use placement::{error::ErrorCode, ledger::Refusal};
 use tokio::net::TcpListener;
 use web::{Keys, Tls};
 
@@ -99,7 +99,8 @@ fn open_at(
     let path = dir.join(dir::HTTP_KEYS);
     let stored =
         dir::quarantine::read_json(dir.path(), &path, "the keys of the HTTP API")?.unwrap_or_default();
-    let failed = |why| Refusal::new("failed", why, Some("free some space on the node's disk, and try again"));
+    let failed =
+        |why| Refusal::new(ErrorCode::Failed, why, Some("free some space on the node's disk, and try again"));
     let keys = Keys::new(stored, Box::new(move |keys| dir::write_json(&path, keys).map_err(failed)));
     Ok((Site { address, keys: Arc::new(keys) }, Port { listener: TcpListener::from_std(listener)?, tls }))
 }

@@ -32,7 +32,7 @@ use oci::{
     digest::Digest,
     reference::Reference,
 };
-use placement::{ids::NodeId, ledger::Refusal};
+use placement::{error::ErrorCode, ids::NodeId, ledger::Refusal};
 use tokio::{
     sync::{Semaphore, watch},
     task::spawn_blocking,
@@ -248,7 +248,7 @@ fn agent_ending<T>(_: T) -> Refusal {
 }
 
 fn invalid(error: impl std::fmt::Display) -> Refusal {
-    Refusal::new("invalid", error, None)
+    Refusal::new(ErrorCode::Invalid, error, None)
 }
 
 #[cfg(test)]

@@ -17,7 +17,7 @@ use gossip::{
     transport::{ConnectError, JoinError as NoWay},
 };
 use host::clock;
-use placement::{ids::CellId, ledger::Refusal};
+use placement::{error::ErrorCode, ids::CellId, ledger::Refusal};
 use wire::join::{JoinCredentials, JoinResponse, NewNode};
 
 use crate::{
@@ -32,8 +32,6 @@ pub use requests::{asked, handle_join};
 const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// Pause between two rounds. Members accept one join request a second from an address.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// The code of a refusal that may be temporary.
-pub const NO_QUORUM: &str = "no_quorum";
 
 /// What to do on a node that the cell has left behind.
 pub(crate) const MISSED_HINT: &str = "if this node has missed `covey cell rotate`: make a token on a node that works, and run here \
@@ -132,7 +130,7 @@ async fn enter(
         let mut other_clock = None;
         for address in addresses {
             match at(address, cell, key, whom).await {
-                Ok((_, JoinResponse::Refused(refusal))) if refusal.code == NO_QUORUM => {
+                Ok((_, JoinResponse::Refused(refusal))) if refusal.code == ErrorCode::NoQuorum => {
                     hopeless = false;
                     why.push(format!("{address}: {}", whole(&refusal)));
                 }

@@ -15,7 +15,7 @@ use gossip::{
     transport::{ConnectError, Stream, StreamKind, Transport},
 };
 use ledger::LedgerView;
-use placement::{ids::NodeId, ledger::Refusal};
+use placement::{error::ErrorCode, ids::NodeId, ledger::Refusal};
 use tokio::{
     sync::watch,
     task::JoinSet,
@@ -130,8 +130,8 @@ impl Peers {
             return Ok(());
         }
         let refusal = match roles {
-            (true, _) => Refusal::new("denied", "this node is a worker, and may not ask that", None),
-            _ => Refusal::new("denied", why, Some("`covey node promote NODE` makes it a full node")),
+            (true, _) => Refusal::new(ErrorCode::Denied, "this node is a worker, and may not ask that", None),
+            _ => Refusal::new(ErrorCode::Denied, why, Some("`covey node promote NODE` makes it a full node")),
         };
         Err(AskError::Refused { node, refusal })
     }

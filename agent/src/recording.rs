@@ -10,7 +10,7 @@ use std::{
 use agent_core::node::NodeCore;
 use history::{History, SpareBytes, sampler::Sampler};
 use host::{clock, ticks::tick};
-use placement::{ids::NodeId, ledger::Refusal};
+use placement::{error::ErrorCode, ids::NodeId, ledger::Refusal};
 use tokio::time::{Instant, sleep, timeout};
 use wire::{
     history::{Batch, Position},
@@ -161,6 +161,6 @@ pub(crate) async fn store(
         Some(name) => history.store(from, name, batch, cell.peers.alive()).await,
         None => Err(history::Error::Refused("the sender is not in its roster")),
     };
-    let refused = |error| Refusal::new("invalid", format!("cannot store history: {error}"), None);
+    let refused = |error| Refusal::new(ErrorCode::Invalid, format!("cannot store history: {error}"), None);
     stored.map(PeerResponse::HistoryStored).map_err(refused)
 }

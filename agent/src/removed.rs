@@ -14,7 +14,7 @@ use agent_core::{
     node::removed::NODE_REMOVED_REASON,
     record::{Stopping, TaskRecord},
 };
-use placement::ledger::Refusal;
+use placement::{error::ErrorCode, ledger::Refusal};
 use serde_json::Value;
 use wire::Call;
 
@@ -106,5 +106,5 @@ pub(crate) fn admits(held: &IdentityHandle, call: &Call) -> Result<(), Refusal> 
     }
     let message = format!("this node ({}) was removed from the cell {}", identity.name, identity.cell_name);
     let hint = format!("give the command to a member of the cell (--node). Of this node: {HINT}");
-    Err(Refusal::new("removed", message, Some(&hint)))
+    Err(Refusal::new(ErrorCode::Removed, message, Some(&hint)))
 }

@@ -11,6 +11,7 @@ use age::x25519::{Identity, Recipient};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bech32::{Bech32, Hrp};
 use placement::{
+    error::ErrorCode,
     ids::{CellId, NodeId, TaskKey},
     job::document::MAX_ARGUMENT_BYTES,
     ledger::{Command, MAX_SECRET_BYTES, Refusal, Sealed, SecretKey, SecretRecord},
@@ -25,8 +26,6 @@ use crate::{cell::Cell, identity::IdentityHandle, placer_handle::PlacerHandle};
 
 /// Separates the key for secrets from other uses of the authority's key. Another text would make all secrets unreadable.
 const KEY_PURPOSE: &[u8] = b"covey secrets 1";
-/// The code with which a node refuses a request for a secret that the placer may answer in a moment.
-const NOT_YET: &str = "conflict";
 /// An entry of a rotation ends after so many values, or bytes of ciphertext. With one more secret it has less than 3 MiB.
 const MAX_RESEALED: usize = 200;
 const MAX_RESEALED_BYTES: usize = 1 << 20;
@@ -88,7 +87,7 @@ pub(crate) fn change(
 ) -> Result<Command, Refusal> {
     if value.len() > MAX_SECRET_BYTES {
         let message = format!("the secret {secret} has more than {} MiB", MAX_SECRET_BYTES >> 20);
-        return Err(Refusal::new("invalid", message, None));
+        return Err(Refusal::new(ErrorCode::Invalid, message, None));
     }
     let old =
         find(cell, who, &secret).ok().filter(|old| open(who, &old.sealed).is_ok_and(|old| old == value));
@@ -144,7 +143,7 @@ pub(crate) async fn answer(
             || view.stops.get(&task).is_some_and(|stop| *stop >= copy.generation);
         (!is_worker || !has_lost).then_some(())
     });
-    let unknown = || Refusal::new(NOT_YET, "it does not know of this task on this node", None);
+    let unknown = || Refusal::new(ErrorCode::UnknownTask, "it does not know of this task on this node", None);
     has_task.await.flatten().ok_or_else(unknown)?;
     let ledger = cell.state();
     if is_worker
@@ -186,7 +185,7 @@ fn decrypt(key: &Identity, text: &str) -> Result<Vec<u8>, Refusal> {
 }
 
 fn failed(error: impl Display) -> Refusal {
-    Refusal::new("failed", format_args!("cannot seal or open a secret: {error}"), None)
+    Refusal::new(ErrorCode::Failed, format_args!("cannot seal or open a secret: {error}"), None)
 }
 
 #[cfg(test)]

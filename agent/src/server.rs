@@ -69,6 +69,7 @@ use gossip::{
     transport::Stream,
 };
 use placement::{
+    error::ErrorCode,
     ids::{NodeId, Principal},
     ledger::{ROOT, Refusal},
 };
@@ -226,7 +227,7 @@ impl Out {
 fn too_large(bytes: usize) -> Refusal {
     let [has, most] = [bytes, frame::MAX_FRAME_BYTES].map(|bytes| bytes.div_ceil(1 << 20));
     let message = format!("the answer has {has} MiB, and one may have {most}");
-    Refusal::new("too_large", message, Some("ask for less at a time: one job, or one task"))
+    Refusal::new(ErrorCode::TooLarge, message, Some("ask for less at a time: one job, or one task"))
 }
 
 /// How the answer to a call has ended.
@@ -397,7 +398,7 @@ async fn finish(out: &mut Out, result: Answered) -> Result<(), FrameError> {
 
 fn no_quorum(why: String) -> Refusal {
     let hint = "repeat the command later; `covey nodes` shows which nodes are alive and which vote";
-    Refusal { code: "no_quorum".into(), message: why, hint: Some(hint.into()) }
+    Refusal { code: ErrorCode::NoQuorum, message: why, hint: Some(hint.into()) }
 }
 
 /// Runs work on the disk that may take long.
@@ -408,11 +409,11 @@ async fn blocking<T: Send + 'static>(
 }
 
 fn invalid(why: impl Display) -> Refusal {
-    Refusal { code: "invalid".into(), message: why.to_string(), hint: None }
+    Refusal { code: ErrorCode::Invalid, message: why.to_string(), hint: None }
 }
 
 pub(crate) fn failed(why: impl Display) -> Refusal {
-    Refusal::new("failed", why, None)
+    Refusal::new(ErrorCode::Failed, why, None)
 }
 
 #[cfg(test)]
@@ -435,7 +436,7 @@ mod tests {
         refuse(1000, &mut read, &mut Out::new(write)).await.unwrap();
         drop(read);
         let reply: Reply = frame::read(&mut from).await.unwrap().unwrap();
-        assert!(matches!(reply, Reply::Error(refusal) if refusal.code == "denied"));
+        assert!(matches!(reply, Reply::Error(refusal) if refusal.code == ErrorCode::Denied));
         sending.await.unwrap();
     }
 }

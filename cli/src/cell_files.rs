@@ -8,6 +8,7 @@ use std::{
 };
 
 use placement::{
+    error::ErrorCode,
     job::Band,
     resources::{CPU, MEMORY, Resources},
     simulate::{Node, Task},
@@ -26,7 +27,7 @@ const AMOUNT_COLUMNS: [&str; 3] = ["name", "cpu_milli", "memory_mib"];
 /// The error for a file with which a simulation of placement cannot run.
 pub(crate) fn invalid(path: &Path, why: &str) -> Failure {
     let hint = "`covey simulate placement --help` describes the CSV files";
-    Failure::new("invalid", format!("{}: {why}", path.display()), Some(hint))
+    Failure::new(ErrorCode::Invalid, format!("{}: {why}", path.display()), Some(hint))
 }
 
 /// One line, by the names of the columns.

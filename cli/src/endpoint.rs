@@ -7,7 +7,7 @@ use gossip::{
     transport::{JoinError, OnRenewal},
 };
 use parking_lot::Mutex;
-use placement::{job::document::CREDENTIAL_VARIABLE, ledger::Refusal};
+use placement::{error::ErrorCode, job::document::CREDENTIAL_VARIABLE, ledger::Refusal};
 use tokio::{net::lookup_host, sync::watch, time::timeout};
 use wire::Request;
 
@@ -151,7 +151,7 @@ impl RemoteCell {
                 let message = "the node has another authority than your login: it was replaced while you were not connected, or the \
                                address is that of another cell";
                 let hint = "jobs and rights stay: `covey login` again, with a new token from an admin (`covey token --role user --name NAME`)";
-                Err(ClientError::Refused(Refusal::new("denied", message, Some(hint))).into())
+                Err(ClientError::Refused(Refusal::new(ErrorCode::Denied, message, Some(hint))).into())
             }
             sent => sent,
         }

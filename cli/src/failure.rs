@@ -8,7 +8,7 @@ use std::{
 
 use agent::daemon::AgentError;
 use gossip::{client::ClientError, frame::FrameError};
-use placement::ledger::Refusal;
+use placement::{error::ErrorCode, ledger::Refusal};
 use serde_json::{Value, json};
 
 use crate::{
@@ -76,7 +76,7 @@ pub(crate) enum Failure {
     Interrupted { goes_on: String, hint: String },
     /// An error of this program on which no decision depends.
     #[error("{message}")]
-    Other { code: &'static str, message: String, hint: Option<String> },
+    Other { code: ErrorCode, message: String, hint: Option<String> },
 }
 
 /// Why the agent's configuration is not valid.
@@ -121,32 +121,31 @@ fn connect_error(socket: &Path, source: &io::Error) -> String {
 }
 
 impl Failure {
-    /// `code` is one of the documented error codes.
-    pub(crate) fn new(code: &'static str, message: impl Into<String>, hint: Option<&str>) -> Self {
+    pub(crate) fn new(code: ErrorCode, message: impl Into<String>, hint: Option<&str>) -> Self {
         Failure::Other { code, message: message.into(), hint: hint.map(String::from) }
     }
 
     /// For `map_err`. `what` completes "cannot …".
     pub(crate) fn system(what: &'static str) -> impl Fn(io::Error) -> Failure + Copy {
-        move |source| Failure::new("io", format!("cannot {what}: {source}"), None)
+        move |source| Failure::new(ErrorCode::Io, format!("cannot {what}: {source}"), None)
     }
 
     /// For `map_err`. `verb` is what cannot be done with the file.
     pub(crate) fn file(verb: &str, path: &Path) -> impl Fn(io::Error) -> Failure + Copy {
-        move |source| Failure::new("io", format!("cannot {verb} {}: {source}", path.display()), None)
+        move |source| Failure::new(ErrorCode::Io, format!("cannot {verb} {}: {source}", path.display()), None)
     }
 
     /// The command only works on the node itself, and the request would have gone to another machine.
     pub(crate) fn local_only(message: &str) -> Self {
         let hint = "run the command on the node itself, after `covey context use local`";
-        Failure::new("invalid", message, Some(hint))
+        Failure::new(ErrorCode::Invalid, message, Some(hint))
     }
 
     pub(crate) fn invalid_answer(place: &str, what: impl Display) -> Self {
         let message =
             format!("{place} sent an answer that this version of covey does not understand: {what}");
         let hint = "compare the versions of client and agent: `covey --version`, `covey nodes`";
-        Failure::new("protocol", message, Some(hint))
+        Failure::new(ErrorCode::Protocol, message, Some(hint))
     }
 
     /// The connection to the node broke in the middle of a stream.
@@ -176,28 +175,34 @@ impl Failure {
     pub(crate) fn refusal(&self) -> Refusal {
         let (code, hint) = match self {
             Failure::Refused(refusal) => return refusal.clone(),
-            Failure::Other { code, hint, .. } => (*code, hint.as_deref()),
-            Failure::JobFile(why) => ("invalid", why.hint()),
+            Failure::Other { code, hint, .. } => (code.clone(), hint.as_deref()),
+            Failure::JobFile(why) => (ErrorCode::Invalid, why.hint()),
             // Their messages already say what to do.
-            Failure::Arguments(_) | Failure::Config(_) | Failure::Configuration(_) => ("invalid", None),
-            Failure::Context(_) | Failure::Token(_) => ("invalid", None),
-            Failure::Agent(_) => ("agent", None),
+            Failure::Arguments(_) | Failure::Config(_) | Failure::Configuration(_) => {
+                (ErrorCode::Invalid, None)
+            }
+            Failure::Context(_) | Failure::Token(_) => (ErrorCode::Invalid, None),
+            Failure::Agent(_) => (ErrorCode::Agent, None),
             Failure::Connect { source, .. } => match source.kind() {
-                ErrorKind::NotFound | ErrorKind::ConnectionRefused => ("no_agent", Some(NO_AGENT_HINT)),
-                ErrorKind::PermissionDenied => ("denied", Some("only root may use it: try again with sudo")),
-                _ => ("no_agent", None),
+                ErrorKind::NotFound | ErrorKind::ConnectionRefused => {
+                    (ErrorCode::NoAgent, Some(NO_AGENT_HINT))
+                }
+                ErrorKind::PermissionDenied => {
+                    (ErrorCode::Denied, Some("only root may use it: try again with sudo"))
+                }
+                _ => (ErrorCode::NoAgent, None),
             },
-            Failure::NoNodeAnswers(_) => ("no_agent", Some(NO_NODE_HINT)),
-            Failure::ConnectionLost { .. } => ("no_agent", Some(LOST_HINT)),
-            Failure::Output(_) | Failure::Copy(_) => ("io", None),
-            Failure::CommandExited(_) => ("ended", None),
-            Failure::Unsettled { hint, .. } => ("unsettled", Some(hint.as_str())),
-            Failure::ProblemsFound { .. } => ("unwell", None),
-            Failure::JobsNotChanged { .. } => ("refused", None),
-            Failure::TestsFailed { .. } => ("failed", None),
-            Failure::Interrupted { hint, .. } => ("interrupted", Some(hint.as_str())),
+            Failure::NoNodeAnswers(_) => (ErrorCode::NoAgent, Some(NO_NODE_HINT)),
+            Failure::ConnectionLost { .. } => (ErrorCode::NoAgent, Some(LOST_HINT)),
+            Failure::Output(_) | Failure::Copy(_) => (ErrorCode::Io, None),
+            Failure::CommandExited(_) => (ErrorCode::Ended, None),
+            Failure::Unsettled { hint, .. } => (ErrorCode::Unsettled, Some(hint.as_str())),
+            Failure::ProblemsFound { .. } => (ErrorCode::Unwell, None),
+            Failure::JobsNotChanged { .. } => (ErrorCode::Refused, None),
+            Failure::TestsFailed { .. } => (ErrorCode::Failed, None),
+            Failure::Interrupted { hint, .. } => (ErrorCode::Interrupted, Some(hint.as_str())),
         };
-        Refusal { code: code.into(), message: self.to_string(), hint: hint.map(String::from) }
+        Refusal { code, message: self.to_string(), hint: hint.map(String::from) }
     }
 
     /// The text for people: what was attempted, why it failed, what to do. `action` completes "cannot …".

@@ -3,6 +3,7 @@
 use std::{fs::File, path::Path};
 
 use placement::{
+    error::ErrorCode,
     intent::Intent,
     ledger::{Refusal, level::LEVEL},
     simulate::{Node, Task},
@@ -29,7 +30,8 @@ pub(crate) fn parse(bytes: &[u8], path: &Path) -> Result<CellSnapshot, Refusal> 
     struct Any {
         covey_snapshot: SnapshotHeader,
     }
-    let invalid = |why: String, hint| Refusal::new("invalid", format_args!("{} {why}", path.display()), hint);
+    let invalid =
+        |why: String, hint| Refusal::new(ErrorCode::Invalid, format_args!("{} {why}", path.display()), hint);
     if bytes.len() as u64 > MAX_SNAPSHOT_BYTES {
         return Err(invalid(format!("is larger than {} MiB", MAX_SNAPSHOT_BYTES >> 20), None));
     }

@@ -8,7 +8,7 @@ use std::{
 
 use estimate::{Trace, TraceRow};
 use indicatif::ProgressBar;
-use placement::job::Band;
+use placement::{error::ErrorCode, job::Band};
 
 use crate::failure::Failure;
 
@@ -26,8 +26,8 @@ const TRUNCATED: &str = "the file ends in the middle of this line: it may be inc
 pub(crate) fn read(path: &Path, bar: &ProgressBar) -> Result<Trace, Failure> {
     let name = path.display();
     let hint = Some(HINT);
-    let unreadable = |source| Failure::new("io", format!("cannot read {name}: {source}"), hint);
-    let invalid = |message| Failure::new("invalid", message, hint);
+    let unreadable = |source| Failure::new(ErrorCode::Io, format!("cannot read {name}: {source}"), hint);
+    let invalid = |message| Failure::new(ErrorCode::Invalid, message, hint);
     let file = File::open(path).map_err(unreadable)?;
     bar.set_length(file.metadata().map_err(unreadable)?.len());
     let trace = parse(BufReader::with_capacity(1 << 18, file), bar).map_err(|why| match why {

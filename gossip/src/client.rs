@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use placement::ledger::Refusal;
+use placement::{error::ErrorCode, ledger::Refusal};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     net::UnixStream,
@@ -80,7 +80,7 @@ pub async fn send_as_task(
     // Only now: an agent that starts renews it before it listens.
     let text = std::fs::read_to_string(credential).map_err(|why| {
         let message = format_args!("cannot read the task's credential {}: {why}", credential.display());
-        Refusal::new("denied", message, None)
+        Refusal::new(ErrorCode::Denied, message, None)
     })?;
     frame::write(&mut stream.outgoing, &text.trim()).await?;
     frame::write(&mut stream.outgoing, request).await?;

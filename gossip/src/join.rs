@@ -5,7 +5,7 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use placement::{ids::CellId, ledger::Refusal};
+use placement::{error::ErrorCode, ids::CellId, ledger::Refusal};
 use serde::Deserialize;
 use serde_json::Value;
 use tokio::time::timeout;
@@ -116,12 +116,12 @@ fn check(value: Value, binding: &Binding) -> Result<CertificateRequest, Refusal>
         let hint = format!(
             "different major versions do not work together: install covey {VERSION} on the new member"
         );
-        return Err(Refusal::new("invalid", message, Some(&hint)));
+        return Err(Refusal::new(ErrorCode::Invalid, message, Some(&hint)));
     }
     let join = JoinRequest::deserialize(value).map_err(|e| malformed(&e.to_string()))?;
     if !join.request.public_key.is_proven(binding, &join.proof) {
         let message = "the client has not proved that it holds the key for the certificate";
-        return Err(Refusal::new("denied", message, None));
+        return Err(Refusal::new(ErrorCode::Denied, message, None));
     }
     if let (JoinCredentials::Node { .. } | JoinCredentials::Rejoining { .. }, Some(time_ms)) =
         (&join.request.credentials, join.time_ms)
@@ -145,10 +145,10 @@ fn check_clock(theirs_ms: u64, own_ms: u64) -> Result<(), Refusal> {
     let hours = offset.as_secs_f64() / 3600.0;
     let which = if theirs_ms > own_ms { "ahead of" } else { "behind" };
     let message = format_args!("the clock of the new node is {hours:.1} hours {which} that of the cell");
-    Err(Refusal::new("invalid", message, Some(SET_CLOCK)))
+    Err(Refusal::new(ErrorCode::Invalid, message, Some(SET_CLOCK)))
 }
 
 fn malformed(why: &str) -> Refusal {
     let hint = format!("is the client's covey much newer than this member's ({VERSION})?");
-    Refusal::new("invalid", format_args!("invalid request to join: {why}"), Some(&hint))
+    Refusal::new(ErrorCode::Invalid, format_args!("invalid request to join: {why}"), Some(&hint))
 }

@@ -3,18 +3,21 @@
 use std::{fmt, net::SocketAddr};
 
 use placement::ids::NodeId;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// A member of the cell. Each packet contains several of them, so it has at most 64 bytes of postcard.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct Peer {
     #[serde(with = "eight_bytes")]
+    #[schemars(with = "NodeId")]
     pub id: NodeId,
     /// Number of starts of its agent, stored on its disk. A greater epoch replaces a smaller one, whatever the address.
     pub epoch: u64,
     /// How often it was wrongly declared dead in this epoch and rejoined.
     pub rejoins: u32,
     /// The address on which it listens.
+    #[schemars(with = "String")]
     pub addr: SocketAddr,
 }
 

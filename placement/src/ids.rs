@@ -84,7 +84,9 @@ impl RequestId {
 }
 
 /// A job's name for people: owner and name.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Display, Default)]
+#[derive(
+    Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema, Display, Default,
+)]
 #[display("{owner}/{name}")]
 pub struct JobKey {
     pub owner: String,
@@ -150,7 +152,8 @@ impl FromStr for Uid {
 /// One index of one creation of a job. Ordered by job, then by index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Display)]
 #[display("{uid}.{index}")]
-#[derive(SerializeDisplay, DeserializeFromStr)]
+#[derive(SerializeDisplay, DeserializeFromStr, JsonSchema)]
+#[schemars(with = "String")]
 pub struct TaskKey {
     pub uid: Uid,
     pub index: u32,
@@ -199,7 +202,9 @@ impl Generation {
 }
 
 /// The ledger entry by which a placer begins to act. Orders placers (PROTOCOL 3, 5, 7).
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize, JsonSchema,
+)]
 pub struct Activation {
     pub cell: u64,
     pub index: u64,

@@ -59,13 +59,14 @@ use alloc::{
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+pub use crate::error::Refusal;
 pub use crate::text::truncate;
 pub use access::{Login, MAX_TOKEN_TTL_MS, PrincipalRecord, ROOT, Role, TokenRecord};
 pub use alerts::{
     ActiveRule, Alert, AlertKey, AlertSettings, AlertState, DeliveryFailure, Episode, Monitoring,
     PendingAlert, Receiver, RuleSource, Subject,
 };
-pub use answer::{Access, Answer, AnsweredRequest, Refusal};
+pub use answer::{Access, Answer, AnsweredRequest};
 pub use backups::{BackupSettings, BackupStep, BackupStore, SnapshotSchedule};
 pub use bounds::{NewBounds, Share};
 pub use command::{Command, Expect};
@@ -81,13 +82,17 @@ pub use origin::{MAX_ORIGIN_BYTES, Origin};
 pub use quota::{EarlierQuotas, NewQuota, Quota};
 pub use record::{Completion, JobRecord, VersionRecord};
 pub use recovery::{CellGeneration, Recoveries, RecoveryProof, RecoveryStep};
+pub use refusal::Rejection;
 pub use restore::{
     AppliedKeyChange, KEY_CHANGES, KeyChange, KeyChangeKind, RestorePart, RestorePlan, RestoredCell,
     RestoredJob, RestoredUser,
 };
 pub use roster::Member;
 pub use rotation::{NewAuthority, Rotation, RotationStage, RotationStep};
-pub use schedule::{RunTime, ScheduleState, ScheduledRun, Skipped, TimedAction, TimedStep};
+pub use schedule::{
+    BatchFailure, PredecessorEnd, RunTime, ScheduleState, ScheduledRun, SkipCause, Skipped, TimedAction,
+    TimedStep,
+};
 pub use secret_rollback::{EarlierValue, JobVersion};
 pub use secrets::{MAX_SECRET_BYTES, Sealed, SecretKey, SecretRecord, Secrets};
 pub use settings::{HostNetwork, NodeLossSettings, Settings};
@@ -95,8 +100,8 @@ pub use several::Submission;
 pub use stored_document::StoredDocument;
 pub use summary::Summary;
 pub use system::{NodeUse, SystemNodes};
-pub use update::{Update, UpdateState, UpdateStep, UpdateVerb};
-pub use upgrade::{Binary, Release, Turn, Upgrade, UpgradeState, UpgradeStep};
+pub use update::{StuckTask, Update, UpdateCause, UpdateState, UpdateStep, UpdateVerb};
+pub use upgrade::{Binary, Release, Turn, Upgrade, UpgradeFailure, UpgradeState, UpgradeStep};
 pub use volumes::{VolumeChange, VolumeCopy, VolumeKey, VolumeRecord, VolumeStep, VolumeUpdate, Volumes};
 pub use workers::{Entrusted, EntrustedTask, MAX_WORKER_RESOURCES, Worker, WorkerStep};
 

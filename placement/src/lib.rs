@@ -9,6 +9,7 @@ extern crate alloc;
 
 pub mod capacity;
 pub mod change;
+pub mod error;
 pub mod feasible;
 pub mod fnv;
 pub mod forecast;

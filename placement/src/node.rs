@@ -6,6 +6,7 @@ use alloc::{
     string::String,
     vec::Vec,
 };
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -48,7 +49,7 @@ pub const TAINT: &str = "taint";
 pub const SLOW_NODE: &str = "slow_node";
 
 /// Properties of a node that rarely change while its agent runs.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct NodeInfo {
     pub id: NodeId,
     pub name: String,
@@ -109,7 +110,7 @@ impl NodeInfo {
 }
 
 /// How serious a finding is. Worst first.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Severity {
     /// An operator should act.
@@ -130,7 +131,7 @@ impl Severity {
 }
 
 /// What a node has found about itself.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct NodeFinding {
     #[serde(default, skip_serializing_if = "Severity::is_problem")]
     pub severity: Severity,
@@ -148,7 +149,7 @@ pub struct NodeFinding {
 }
 
 /// The volumes of one index on a node.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct IndexVolumes {
     /// The generation of the newest copy that used them. If two nodes have volumes of one index, the later generation
     /// counts.
@@ -165,7 +166,7 @@ pub struct IndexVolumes {
 /// A task that failed several times in a row on a node. The node stores the record, so that every placer knows it, and
 /// deletes it when it expires.
 #[serde_with::apply(bool => #[serde(default, skip_serializing_if = "core::ops::Not::not")])]
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct FailureRecord {
     pub key: TaskKey,
     /// The copy that failed. While it exists, it should move to another node.
@@ -196,14 +197,14 @@ impl FailureRecord {
 }
 
 /// Sums over the tasks of a band that hold resources.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct BandAllocation {
     pub limit: Resources,
     pub reservation: Resources,
 }
 
 /// The allocated resources of a node: limits and reservations by band.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Allocations {
     pub bands: BTreeMap<Band, BandAllocation>,
     /// None while the node has no prediction: then all tasks count with their limits.
@@ -216,7 +217,7 @@ pub struct Allocations {
 }
 
 /// The predicted peak usage of all tasks of a node together, for CPU and memory.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct PredictedUsage {
     /// The peak within the prediction horizon. Less than the sum of the reservations, since the tasks' peaks do not
     /// coincide.

@@ -1,5 +1,6 @@
 //! What placer and node agree on when a task takes the place of tasks of lower priority (docs/protocol.md, Preemption).
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -11,7 +12,7 @@ use crate::{
 pub const MAX_VICTIMS: usize = 256;
 
 /// A copy that has to leave its node before an offered task can start there.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 pub struct Victim {
     pub key: TaskKey,
     pub generation: Generation,

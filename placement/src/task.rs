@@ -99,7 +99,7 @@ pub enum Cause {
 }
 
 /// The exit status of a run.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 pub struct Exit {
     pub code: Option<i32>,
     pub signal: Option<i32>,
@@ -140,7 +140,7 @@ impl fmt::Display for Exit {
 /// Everything that a node needs to run one index: the job's template with the overrides of the index and with image
 /// digests.
 #[serde_with::skip_serializing_none]
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TaskSpec {
     pub job: JobKey,
     pub kind: Kind,
@@ -226,7 +226,7 @@ impl TaskSpec {
 
 /// A copy of a task, as its node reports it.
 #[serde_with::skip_serializing_none]
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, Default)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema, Default)]
 pub struct Report {
     pub key: TaskKey,
     pub job: JobKey,
@@ -316,7 +316,7 @@ impl Report {
 }
 
 /// What a task's own metric says about its version (`update.gate`).
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct GateReport {
     pub verdict: GateVerdict,
     /// The figure at the time of the verdict, or why there is none. For people.
@@ -332,7 +332,7 @@ impl GateReport {
     pub const MAX_FIGURES: usize = 30;
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum GateVerdict {
     /// There is no figure.
@@ -347,7 +347,7 @@ pub enum GateVerdict {
 
 /// A successor that is started beside a copy and takes over once it is ready. Until then it gets no connections.
 #[serde_with::skip_serializing_none]
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Successor {
     pub generation: Generation,
     pub version: Version,

@@ -1,11 +1,13 @@
 //! Texts of a limited size, numbers as text, and similar words.
 
 use alloc::{
+    borrow::ToOwned,
     format,
     string::{String, ToString},
     vec,
     vec::Vec,
 };
+use core::borrow::Borrow;
 
 /// Truncates a text to `most` bytes, with `…` at the end.
 pub fn truncate(mut text: String, most: usize) -> String {
@@ -21,6 +23,20 @@ pub fn truncate(mut text: String, most: usize) -> String {
 pub fn counted(count: impl ToString, noun: &str) -> String {
     let count = count.to_string();
     if count == "1" { format!("1 {noun}") } else { format!("{count} {noun}s") }
+}
+
+const MAX_LISTED_NAMES: usize = 12;
+
+/// `a, b and c`. Of a long list only the first names.
+pub fn list<S: Borrow<str>>(names: &[S]) -> String {
+    match names {
+        [] => "nobody".to_owned(),
+        [one] => one.borrow().to_owned(),
+        _ if names.len() > MAX_LISTED_NAMES + 1 => {
+            format!("{} and {} more", names[..MAX_LISTED_NAMES].join(", "), names.len() - MAX_LISTED_NAMES)
+        }
+        [head @ .., last] => format!("{} and {}", head.join(", "), last.borrow()),
+    }
 }
 
 /// Bytes as lower-case hex digits.

@@ -1,15 +1,12 @@
 //! What the placer does by the wall clock: it starts the runs of schedules, and fails batch jobs at their deadline (docs/batch.md).
 //! It is no part of a plan, so forecasts start no runs.
 
-use alloc::{format, string::String, vec::Vec};
+use alloc::vec::Vec;
 
 use crate::{
     intent::{DesiredJob, Intent},
-    job::{
-        quantity::format_duration,
-        timing::{MAX_OPEN_RUNS, Missed, Overlap},
-    },
-    ledger::{RunTime, Skipped, TimedAction, TimedStep},
+    job::timing::{MAX_OPEN_RUNS, Missed, Overlap},
+    ledger::{BatchFailure, RunTime, SkipCause, Skipped, TimedAction, TimedStep},
     view::{NodeStatus, View},
 };
 
@@ -76,7 +73,7 @@ fn of_batch(intent: &Intent, view: &View, wanted: &DesiredJob) -> Option<Next> {
     let job = wanted.job.as_ref().ok()?;
     let record = &wanted.record;
     if record.queued {
-        let reason = format!("not started: {}", intent.failed_predecessor(wanted)?);
+        let reason = BatchFailure::Predecessor(intent.failed_predecessor(wanted)?);
         return Some(Next::Do(TimedAction::Fail { reason }));
     }
     let deadline_ms = job.timing.deadline_ms?;
@@ -86,7 +83,7 @@ fn of_batch(intent: &Intent, view: &View, wanted: &DesiredJob) -> Option<Next> {
     } else if may_have_ended(view, wanted) {
         Next::AfterReports
     } else {
-        let reason = format!("it did not end within its deadline of {}", format_duration(deadline_ms));
+        let reason = BatchFailure::Deadline { deadline_ms };
         Next::Do(TimedAction::Fail { reason })
     })
 }
@@ -103,8 +100,7 @@ fn of_schedule(intent: &Intent, view: &View, wanted: &DesiredJob) -> Option<Next
         return None;
     }
     let calendar = schedule.calendar()?;
-    let skip =
-        |last_ms, reason: String| Next::Do(TimedAction::Skip(Skipped { first_ms: next_ms, last_ms, reason }));
+    let skip = |last_ms, reason| Next::Do(TimedAction::Skip(Skipped { first_ms: next_ms, last_ms, reason }));
     let thawed_ms = intent.thawed_ms.min(now_ms);
     if now_ms - next_ms > MISSED_AFTER_MS || next_ms <= thawed_ms {
         let (kept, until_ms) = match schedule.missed {
@@ -115,10 +111,10 @@ fn of_schedule(intent: &Intent, view: &View, wanted: &DesiredJob) -> Option<Next
         let times = calendar.last(kept + 1, wanted.record.timed_since_ms(), until_ms);
         if times.len() > kept {
             let reason = match next_ms <= thawed_ms {
-                true => "missed: the cell was frozen",
-                false => "missed: the cell had no placer, or an earlier run had not ended",
+                true => SkipCause::Frozen,
+                false => SkipCause::Missed,
             };
-            return Some(skip(times[0], reason.into()));
+            return Some(skip(times[0], reason));
         }
     }
     let run = Next::Do(TimedAction::Run(RunTime { ms: next_ms, local: calendar.format(next_ms) }));
@@ -129,7 +125,7 @@ fn of_schedule(intent: &Intent, view: &View, wanted: &DesiredJob) -> Option<Next
         (_, None) => run,
         (_, Some(open)) if may_have_ended(view, open) => Next::AfterReports,
         (Overlap::Replace, _) => Next::Do(TimedAction::StopRuns),
-        (_, Some(open)) => skip(next_ms, format!("{} had not ended", open.key.name)),
+        (_, Some(open)) => skip(next_ms, SkipCause::Overlap { run: open.key.name.clone() }),
     })
 }
 

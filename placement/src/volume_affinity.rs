@@ -11,6 +11,7 @@ use alloc::{
 };
 use core::fmt;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -45,7 +46,7 @@ pub(crate) enum Affinity {
 }
 
 /// A volume for which a task waits.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 pub struct UnavailableVolume {
     pub key: VolumeKey,
     /// The name of one of the task's volumes.
@@ -56,7 +57,7 @@ pub struct UnavailableVolume {
 }
 
 /// Why a task cannot reach its volume.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Unavailability {
     NodeGone,

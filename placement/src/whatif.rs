@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::more::{More, more};
 use crate::{
+    error::ErrorCode,
     forecast::{Forecast, HasTime},
     ids::{NodeId, TaskKey},
     intent::Verdict,
@@ -194,7 +195,7 @@ fn hold_update(cell: &mut Forecast, command: &Command) {
 /// The answer to a question that took too long.
 pub fn out_of_time() -> Refusal {
     let hint = "try again when the placer's node is less busy, or ask about a smaller change";
-    Refusal::new("busy", "the answer could not be computed in time", Some(hint))
+    Refusal::new(ErrorCode::Busy, "the answer could not be computed in time", Some(hint))
 }
 
 /// The tasks that run, with the id and the name of their node.
@@ -221,7 +222,7 @@ fn make(cell: &mut Forecast, scenario: &Scenario) -> Result<(), Refusal> {
         Scenario::Commands(commands) => commands.iter().try_for_each(|command| cell.apply(command.clone())),
         Scenario::AddNodes { count, .. } if !(1..=MAX_NEW_NODES).contains(count) => {
             let message = format_args!("the number of new nodes must be from 1 to {MAX_NEW_NODES}");
-            Err(Refusal::new("invalid", message, None))
+            Err(Refusal::new(ErrorCode::Invalid, message, None))
         }
         Scenario::AddNodes { count, like, capacity, labels } => {
             let mut new = empty_node(&cell.view, *like)?;
@@ -249,7 +250,11 @@ fn empty_node(view: &View, like: Option<NodeId>) -> Result<NodeView, Refusal> {
     nodes.iter().for_each(|(_, info)| *counts.entry(&info.capacity).or_default() += 1);
     let Some((model, info)) = nodes.iter().max_by_key(|(_, info)| counts.get(&info.capacity)) else {
         let hint = "name a node that is alive with --like";
-        return Err(Refusal::new("invalid", "the node to copy has not reported its capacity", Some(hint)));
+        return Err(Refusal::new(
+            ErrorCode::Invalid,
+            "the node to copy has not reported its capacity",
+            Some(hint),
+        ));
     };
     let mut labels = model.all_labels();
     labels.retain(|label, value| {

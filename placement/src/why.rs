@@ -270,7 +270,7 @@ fn waiting_update(wanted: &DesiredJob) -> Option<String> {
     let stages = wanted.job.as_ref().map_or(&[][..], |job| &job.update.stages);
     match update.state {
         UpdateState::Halted => {
-            let reason = update.reason.as_ref().map_or(String::new(), |reason| format!(": {reason}"));
+            let reason = update.reason_text().map_or(String::new(), |reason| format!(": {reason}"));
             Some(format!("the update to version {number} has stopped{reason}"))
         }
         UpdateState::Queued => {

@@ -255,7 +255,7 @@ pub fn history(record: &JobRecord, roster: &SharedMap<NodeId, Member>) -> Vec<Hi
         time: rfc3339(new.at_ms),
         node: new.node.and_then(|node| roster.get(&node)).map(|member| member.name.clone()),
         changed: old.map_or(String::new(), |old| changed(old, new)),
-        reason: new.went_back.clone(),
+        reason: new.went_back.as_ref().map(|cause| cause.text()),
         passed: new.passed,
         document: new.document.value(),
     };

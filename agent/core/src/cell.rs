@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use placement::{
+    error::ErrorCode,
     ids::NodeId,
     ledger::{Ledger, Refusal},
     view::NodeStatus,
@@ -107,7 +108,7 @@ pub fn check_leave(ledger: &Ledger, me: NodeId, alive: &BTreeSet<NodeId>) -> Res
     }
     if !others.any(|node| alive.contains(node)) {
         let message = format_args!("{name} cannot leave: no other node of its cell is alive to take over");
-        return Err(Refusal::new("no_quorum", message, Some("start another node, and try again")));
+        return Err(Refusal::new(ErrorCode::NoQuorum, message, Some("start another node, and try again")));
     }
     Ok(())
 }

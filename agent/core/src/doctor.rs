@@ -21,12 +21,12 @@ mod voters;
 pub mod workers;
 
 use std::{
-    borrow::Borrow,
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
 
 pub use placement::node::Severity;
+pub(crate) use placement::text::list;
 use placement::{
     ids::NodeId,
     ledger::{Held, Ledger},
@@ -43,8 +43,6 @@ pub(crate) use self::quota::unmet_promise;
 pub(crate) use self::reported::notes_of_cell;
 pub use self::rotation::rotation_findings;
 pub use self::services::name_findings;
-
-const MAX_LISTED_NAMES: usize = 12;
 
 /// What the node that runs the checks knows about the cell.
 #[derive(Debug, Default)]
@@ -201,18 +199,6 @@ fn finding(kind: &'static str, nodes: Vec<String>, text: String, means: &str, hi
 /// The same with the severity `Note`.
 fn note(kind: &'static str, nodes: Vec<String>, text: String, means: &str, hint: &str) -> Finding {
     Finding { severity: Severity::Note, ..finding(kind, nodes, text, means, hint) }
-}
-
-/// `a, b and c`. Of a long list only the first names.
-pub(crate) fn list<S: Borrow<str>>(names: &[S]) -> String {
-    match names {
-        [] => "nobody".to_owned(),
-        [one] => one.borrow().to_owned(),
-        _ if names.len() > MAX_LISTED_NAMES + 1 => {
-            format!("{} and {} more", names[..MAX_LISTED_NAMES].join(", "), names.len() - MAX_LISTED_NAMES)
-        }
-        [head @ .., last] => format!("{} and {}", head.join(", "), last.borrow()),
-    }
 }
 
 /// `90 s`, `3 h`: rounded down, in the largest unit of which there are at least two.

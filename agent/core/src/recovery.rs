@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 
 use placement::{
+    error::ErrorCode,
     ids::NodeId,
     ledger::{CellGeneration, Ledger, Refusal},
 };
-use wire::recovery::{HAS_MAJORITY, Standing};
+use wire::recovery::Standing;
 
 /// The answers of the nodes, that of the recovering one included.
 pub type Survey = BTreeMap<NodeId, Standing>;
@@ -22,7 +23,7 @@ pub fn check_needed(me: NodeId, survey: &Survey, ledger: &Ledger) -> Result<(), 
     if let Some((placer, _)) = present().find(|(_, node)| node.is_placer) {
         let message =
             format_args!("a majority of the voters answers the placer {}", ledger.member_name(*placer));
-        return Err(Refusal::new(HAS_MAJORITY, message, Some(hint)));
+        return Err(Refusal::new(ErrorCode::HasMajority, message, Some(hint)));
     }
     // A voter that has lost its ledger does not count.
     let votes = |id: &NodeId| {
@@ -34,7 +35,7 @@ pub fn check_needed(me: NodeId, survey: &Survey, ledger: &Ledger) -> Result<(), 
     {
         let voters = names(ledger, survey.keys().copied().filter(votes)).join(", ");
         let message = format_args!("a majority of the voters answers: {voters}");
-        return Err(Refusal::new(HAS_MAJORITY, message, Some(hint)));
+        return Err(Refusal::new(ErrorCode::HasMajority, message, Some(hint)));
     }
     match survey.values().filter_map(|node| node.claimed_by).find(|other| *other != me) {
         Some(other) => Err(recovered_by(&ledger.member_name(other))),
@@ -58,7 +59,7 @@ pub fn needs_authority(me: NodeId, survey: &Survey, ledger: &Ledger, allowed: bo
     if holders.contains(&me) && allowed {
         let message =
             format_args!("{} has the key of the cell's authority, so none is made", ledger.member_name(me));
-        return Err(Refusal::new("invalid", message, Some("leave out --new-authority")));
+        return Err(Refusal::new(ErrorCode::Invalid, message, Some("leave out --new-authority")));
     }
     if holders.contains(&me) || holders.is_empty() && allowed {
         return Ok(holders.is_empty());

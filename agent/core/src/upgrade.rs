@@ -8,9 +8,10 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use placement::{
+    error::ErrorCode,
     ids::NodeId,
     image::{ARCH, Architecture},
-    ledger::{Ledger, Refusal, Release, Turn, Upgrade, UpgradeStep},
+    ledger::{Ledger, Refusal, Release, Turn, Upgrade, UpgradeFailure, UpgradeStep},
     view::{NodeStatus, NodeView, View},
 };
 use wire::upgrade::{KnownLevel, Switch};
@@ -89,16 +90,26 @@ pub fn nodes(ledger: &Ledger, view: &View, voters: &BTreeSet<NodeId>) -> Vec<Nod
 }
 
 fn names(nodes: &[Node], which: impl Fn(&Node) -> bool) -> Option<String> {
-    let mut names: Vec<&str> = nodes.iter().filter(|node| which(node)).map(|node| &*node.name).collect();
+    sorted_names(nodes, which).map(|names| list(&names))
+}
+
+/// Returns the names of the matching nodes, or `None` if no node matches.
+fn sorted_names(nodes: &[Node], which: impl Fn(&Node) -> bool) -> Option<Vec<String>> {
+    let mut names: Vec<String> =
+        nodes.iter().filter(|node| which(node)).map(|node| node.name.clone()).collect();
     names.sort_unstable();
-    (!names.is_empty()).then(|| list(&names))
+    (!names.is_empty()).then_some(names)
 }
 
 /// The next nodes: one of each architecture, then the others by racks, each voter alone, the placer last. None: no live node is left.
 ///
 /// # Errors
 /// The other voters would be no majority.
-fn next_turn(nodes: &[Node], release: &Release, done: &BTreeSet<NodeId>) -> Result<Option<Turn>, String> {
+fn next_turn(
+    nodes: &[Node],
+    release: &Release,
+    done: &BTreeSet<NodeId>,
+) -> Result<Option<Turn>, UpgradeFailure> {
     let proven: BTreeSet<&str> =
         nodes.iter().filter(|node| done.contains(&node.id)).map(|node| &*node.arch).collect();
     let left = || nodes.iter().filter(|n| n.is_live() && n.can_get(release) && !done.contains(&n.id));
@@ -111,11 +122,8 @@ fn next_turn(nodes: &[Node], release: &Release, done: &BTreeSet<NodeId>) -> Resu
     let others = voters().filter(|n| n.is_live() && n.id != first.id).count();
     // With fewer than three voters, each restart interrupts the ledger.
     if first.voter && all >= 3 && others * 2 <= all {
-        let away = names(nodes, |node| node.voter && !node.is_live()).unwrap_or_default();
-        return Err(format!(
-            "while {} restarts, the voters would have no majority without {away}",
-            first.name
-        ));
+        let away = sorted_names(nodes, |node| node.voter && !node.is_live()).unwrap_or_default();
+        return Err(UpgradeFailure::NoMajority { next: first.name.clone(), away });
     }
     let is_canary = !proven.contains(&*first.arch);
     let beside = |node: &&Node| !node.voter && !node.placer && node.rack == first.rack;
@@ -138,7 +146,7 @@ pub fn plan(ledger: &Ledger, nodes: &[Node], release: &Release) -> Result<Vec<Tu
         let alike = names(nodes, |node| node.arch == lacking.arch).unwrap_or_default();
         let message = format!("the binary is for {}, and the processor of {alike} is {arch}", list(&given));
         let hint = "name one binary for each kind of processor in the cell";
-        return Err(Refusal::new("invalid", message, Some(hint)));
+        return Err(Refusal::new(ErrorCode::Invalid, message, Some(hint)));
     }
     let mut turns = Vec::new();
     let mut done = BTreeSet::new();
@@ -177,22 +185,22 @@ pub fn next_step(
     let turn = || nodes.iter().filter(|node| upgrade.turn.nodes.contains(&node.id));
     let well: BTreeSet<NodeId> = turn().filter(|n| answer(n) == Some(&Switch::Well)).map(|n| n.id).collect();
     let end = |failure| Some(UpgradeStep::End { id: upgrade.id, well: well.clone(), failure });
-    let wait = |why: String| if waited_ms < TURN_TIMEOUT_MS { None } else { end(Some(why)) };
+    let wait = |why| if waited_ms < TURN_TIMEOUT_MS { None } else { end(Some(why)) };
     let is_open = |node: &Node| {
         upgrade.turn.nodes.contains(&node.id) && answer(node).is_none_or(|answer| *answer == Switch::Working)
     };
-    if let Some(open) = names(nodes, is_open) {
-        return wait(format!("{open}: no agent got well within {} minutes", TURN_TIMEOUT_MS / 60_000));
+    if let Some(open) = sorted_names(nodes, is_open) {
+        return wait(UpgradeFailure::TimedOut { open, timeout_ms: TURN_TIMEOUT_MS });
     }
     for node in turn() {
         if let Some(Switch::Failed(why)) = answer(node) {
-            return end(Some(format!("{}: {why}", node.name)));
+            return end(Some(UpgradeFailure::NodeFailed { node: node.name.clone(), why: why.clone() }));
         }
     }
     let done: BTreeSet<NodeId> = upgrade.done.union(&well).copied().collect();
     // Waiting for these keeps the placer last.
-    if let Some(unsure) = names(nodes, |node| !node.is_live_or_gone()) {
-        return wait(format!("{unsure}: no report has reached the placer"));
+    if let Some(unsure) = sorted_names(nodes, |node| !node.is_live_or_gone()) {
+        return wait(UpgradeFailure::NoReport { unsure });
     }
     match next_turn(nodes, &upgrade.release, &done) {
         Ok(Some(next)) => Some(UpgradeStep::Turn { id: upgrade.id, well: well.clone(), next }),

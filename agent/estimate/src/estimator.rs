@@ -192,6 +192,7 @@ impl Estimator {
         let now_ms = now_ms.max(self.state.now_ms);
         let last = part(self.state.now_ms);
         let part = part(now_ms);
+        debug_assert!(part >= last, "the estimator's time never goes back");
         if part > last {
             let forecast = self.forecast();
             let EstimatorState { tasks, sum, audit, .. } = &mut self.state;

@@ -34,6 +34,7 @@ impl Series {
 
     /// Adds a sample. `weight`: its share of the mean.
     pub(super) fn add(&mut self, usage: f64, weight: f64, part: u64) {
+        debug_assert!((0.0..=1.0).contains(&weight), "a weight of {weight} could make the variance negative");
         let peak = &mut self.peaks[part as usize % PARTS];
         *peak = peak.max(usage as f32);
         let off = usage - f64::from(self.mean);

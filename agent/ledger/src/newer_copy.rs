@@ -3,7 +3,7 @@
 
 use placement::{
     ids::NodeId,
-    ledger::{CellGeneration, Refusal},
+    ledger::{CellGeneration, Rejection},
 };
 
 use super::LedgerHandle;
@@ -49,10 +49,9 @@ impl LedgerHandle {
     ///
     /// # Errors
     /// `conflict`, with the node on which to recover.
-    pub fn check_complete(&self) -> Result<(), Refusal> {
+    pub fn check_complete(&self) -> Result<(), Rejection> {
         let Some(NewerCopy { node, .. }) = self.newer_copy() else { return Ok(()) };
         let name = self.state().member_name(node);
-        let message = format_args!("the ledger of the only voter has lost changes that {name} still has");
-        Err(Refusal::new("conflict", message, Some(&format!("run `covey recover` on {name}"))))
+        Err(Rejection::lost_changes(name))
     }
 }

@@ -8,6 +8,7 @@ use openraft::{
     Vote,
 };
 use placement::{ids::NodeId, ledger::Ledger};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{Batch, LedgerTypeConfig};
@@ -29,7 +30,7 @@ pub struct FileHeader {
 }
 
 /// A position in the log: the index, and the term and node of the leader that wrote the entry.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct LogPosition {
     pub index: u64,
     pub term: u64,
@@ -49,7 +50,7 @@ impl From<LogPosition> for LogId<NodeId> {
 }
 
 /// A node's vote. `committed`: a majority has granted it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct VoteRecord {
     pub term: u64,
     pub node: NodeId,
@@ -70,7 +71,7 @@ impl From<VoteRecord> for Vote<NodeId> {
 
 /// Voters and learners. During a change of voters there are two sets of voters, and both must agree (joint
 /// consensus).
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Members {
     pub voters: Vec<BTreeSet<NodeId>>,
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
@@ -95,19 +96,19 @@ impl From<Members> for Membership<NodeId, EmptyNode> {
 }
 
 /// One entry of the Raft log.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct LogRecord {
     pub at: LogPosition,
     pub payload: Payload,
 }
 
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Payload {
     /// The first entry of a new leader.
     Blank,
     /// Entries of the ledger.
-    Entries(Batch),
+    Entries(#[schemars(with = "Vec<serde_json::Value>")] Batch),
     Members(Members),
 }
 

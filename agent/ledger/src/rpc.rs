@@ -9,6 +9,7 @@ use openraft::{
         VoteRequest, VoteResponse,
     },
 };
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -20,7 +21,7 @@ use super::{
 pub const MAX_RPC_BYTES: usize = 16 << 20;
 
 /// A request from one voter to another.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum RaftCall {
     /// From the leader: the entries after `prev`. Without entries it is a heartbeat.
@@ -44,7 +45,7 @@ pub enum RaftCall {
     },
 }
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum RaftReply {
     /// All entries are on disk.
@@ -74,7 +75,7 @@ pub enum RaftReply {
 }
 
 /// The id of a snapshot, and an offset in it.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub struct SnapshotOffset {
     pub id: String,
     pub offset: u64,

@@ -15,7 +15,7 @@ use nix::{
     },
     unistd::{Gid, Uid, alarm, setgid, setgroups, setuid},
 };
-use placement::ledger::Refusal;
+use placement::{error::ErrorCode, ledger::Refusal};
 use serde::de::DeserializeOwned;
 
 use crate::{
@@ -38,7 +38,11 @@ pub fn main() -> ExitCode {
         Ok(()) => engine::run(&start, &agent),
         Err(error) => {
             let message = format!("cannot limit the process of the statement: {error}");
-            agent.send(FromChild::Failed(Refusal::new("failed", message, Some("ask another node: --node"))));
+            agent.send(FromChild::Failed(Refusal::new(
+                ErrorCode::Failed,
+                message,
+                Some("ask another node: --node"),
+            )));
         }
     }
     ExitCode::SUCCESS

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use placement::ledger::Refusal;
+use placement::{error::ErrorCode, ledger::Refusal};
 use rusqlite::{
-    Connection, Error, ErrorCode, Result,
+    Connection, Error, Result,
     functions::FunctionFlags,
     hooks::{AuthAction, AuthContext, Authorization},
     limits::Limit,
@@ -113,14 +113,16 @@ pub(crate) fn json(value: ValueRef<'_>) -> Value {
 fn refusal(error: Error, start: &Start) -> Refusal {
     let invalid = |message: &str| {
         let hint = "give one `select` in the dialect of SQLite; `covey sql` lists the tables and examples";
-        Refusal::new("invalid", message, Some(hint))
+        Refusal::new(ErrorCode::Invalid, message, Some(hint))
     };
     match (error.sqlite_error_code(), error) {
-        (Some(ErrorCode::OutOfMemory), _) => out_of_memory(start.memory_bytes),
-        (Some(ErrorCode::TooBig), _) => {
-            Refusal::new("too_large", format!("a value has more than {} KiB", MAX_VALUE_BYTES >> 10), None)
-        }
-        (Some(ErrorCode::AuthorizationForStatementDenied), _) | (_, Error::InvalidQuery) => {
+        (Some(rusqlite::ErrorCode::OutOfMemory), _) => out_of_memory(start.memory_bytes),
+        (Some(rusqlite::ErrorCode::TooBig), _) => Refusal::new(
+            ErrorCode::TooLarge,
+            format!("a value has more than {} KiB", MAX_VALUE_BYTES >> 10),
+            None,
+        ),
+        (Some(rusqlite::ErrorCode::AuthorizationForStatementDenied), _) | (_, Error::InvalidQuery) => {
             invalid("the statement does more than read the history")
         }
         (_, Error::Empty) => invalid("the statement is empty"),

@@ -2,7 +2,7 @@
 
 use std::panic::RefUnwindSafe;
 
-use placement::ledger::Refusal;
+use placement::{error::ErrorCode, ledger::Refusal};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use wire::sql::{Page, Scan};
@@ -45,7 +45,7 @@ pub(crate) trait Agent: Send + Sync + RefUnwindSafe {
 /// The error of a statement that needs more memory than it may have.
 pub fn out_of_memory(memory_bytes: u64) -> Refusal {
     let message = format!("the statement needs more than {} MiB of memory", memory_bytes >> 20);
-    Refusal::new("too_large", message, Some(LESS_HINT))
+    Refusal::new(ErrorCode::TooLarge, message, Some(LESS_HINT))
 }
 
 /// What helps if a statement takes too much.

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use host::clock::rfc3339;
 use placement::{
+    error::ErrorCode,
     ids::{NodeId, Principal},
     ledger::{ROOT, Refusal, truncate},
     time::Now,
@@ -70,9 +71,13 @@ impl Recorder {
             let message = format!(
                 "`{user}` has made {MAX_DAILY_CHANGES} changes through this node in a day, the maximum"
             );
-            Err(Refusal::new("over_quota", message, hint))
+            Err(Refusal::new(ErrorCode::OverQuota, message, hint))
         } else if self.unwritten.len() >= MAX_UNWRITTEN / 2 {
-            Err(Refusal::new("failed", "this node cannot write its audit log: `covey doctor` says why", hint))
+            Err(Refusal::new(
+                ErrorCode::Failed,
+                "this node cannot write its audit log: `covey doctor` says why",
+                hint,
+            ))
         } else {
             Ok(())
         }

@@ -14,6 +14,7 @@ use agent_core::{
 use gossip::transport::Stream;
 use ledger::{CopyError, LedgerCopy, LedgerUpdate, MAX_UPDATE_ENTRIES, Role, known_level};
 use placement::{
+    error::ErrorCode,
     ids::NodeId,
     ledger::{CellGeneration, Ledger, Refusal, level::EntryLevel},
 };
@@ -25,7 +26,7 @@ use tokio::{
 };
 use wire::{
     peer_request::{PeerRequest, PeerResponse},
-    worker::{IS_WORKER, WorkerRequest},
+    worker::WorkerRequest,
 };
 
 use crate::{cell::Cell, node_handle::NodeHandle, peers::AskError, session, standby::is_large, sync::locked};
@@ -79,7 +80,7 @@ async fn pull_all(cell: &Cell, copy: LedgerCopy, sources: &watch::Sender<CopySou
         };
         let had = cell.state().applied;
         if let Err(error) = pull(cell, from, wait, copy.clone(), sources).await {
-            if matches!(&error, PullError::Ask(AskError::Refused { refusal, .. }) if refusal.code == IS_WORKER)
+            if matches!(&error, PullError::Ask(AskError::Refused { refusal, .. }) if refusal.code == ErrorCode::Worker)
             {
                 cell.called_worker.notify_one();
             }
@@ -197,7 +198,7 @@ async fn await_entry(cell: &Cell, generation: CellGeneration, after: u64, wait_m
 }
 
 fn other_generation() -> PeerResponse {
-    PeerResponse::Refused(Refusal::new("conflict", "its ledger is of another cell generation", None))
+    PeerResponse::Refused(Refusal::new(ErrorCode::Conflict, "its ledger is of another cell generation", None))
 }
 
 /// Answers the `PullPart` of the node `from`.

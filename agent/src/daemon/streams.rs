@@ -204,7 +204,7 @@ async fn dispatch(from: NodeId, request: PeerRequest, stream: Stream, services: 
 /// A ledger that has lost entries must not continue or replace a copy that has them (PROTOCOL 143).
 fn check_copy(services: &Services, copy: Option<NewerCopy>) -> Result<(), Refusal> {
     let is_news = copy.is_some_and(|copy| services.cell.ledger.compare_copy(copy));
-    services.cell.ledger.check_complete().inspect_err(|refusal| {
+    services.cell.ledger.check_complete().map_err(Refusal::from).inspect_err(|refusal| {
         if is_news {
             tracing::error!("{refusal}");
             services.journal.node("ledger_behind", refusal.to_string());

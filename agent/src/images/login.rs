@@ -1,7 +1,7 @@
 //! Credentials for registries. They are the same on all nodes.
 
 use host::clock;
-use placement::{ids::NodeId, ledger::Refusal};
+use placement::{error::ErrorCode, ids::NodeId, ledger::Refusal};
 use wire::{
     documents::image::RegistryLogin,
     image::{Credential, ImageRequest, ImageResponse, Login},
@@ -24,7 +24,7 @@ impl Images {
         let registry = host(registry)?;
         let Some(Login { user, .. }) = self.credential_for(&registry).and_then(|known| known.login) else {
             let message = format!("the cell has no credentials for {registry}");
-            return Err(Refusal::new("not_found", message, None));
+            return Err(Refusal::new(ErrorCode::NotFound, message, None));
         };
         self.change_login(registry, None, user).await
     }

@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, str::FromStr};
 
 use oci::{content::NamedImage, digest::Digest, processor::ARCHITECTURES, reference::Reference};
 use placement::{
+    error::ErrorCode,
     ids::NodeId,
     image::Pinned,
     ledger::{JobRecord, Refusal},
@@ -87,7 +88,7 @@ impl Images {
             }
             Err(refusal) => refusal,
         };
-        let reference = self.0.registries.reference(text).filter(|_| refusal.code == "not_found");
+        let reference = self.0.registries.reference(text).filter(|_| refusal.code == ErrorCode::NotFound);
         let Some(reference) = reference else { return Err(refusal) };
         let begun = std::time::Instant::now();
         self.0.registries.clear_failures();
@@ -104,10 +105,10 @@ impl Images {
                 self.0.journal.node("image_resolved", text);
                 Ok(image)
             }
-            Err(error) if error.code() == "invalid" => Err(invalid(error)),
+            Err(error) if error.code() == ErrorCode::Invalid => Err(invalid(error)),
             Err(error) => {
                 let code = match error.code() {
-                    "unreachable" => "not_found",
+                    ErrorCode::Unreachable => ErrorCode::NotFound,
                     code => code,
                 };
                 Err(Refusal::new(code, format!("{}; {error}", refusal.message), refusal.hint.as_deref()))
@@ -152,7 +153,7 @@ impl Images {
         let message = format!("only admins may pull images from {registry}");
         let hint =
             "an admin can pull it, or add the registry to `registry.allow` in the agents' configuration";
-        Err(Refusal::new("denied", message, Some(hint)))
+        Err(Refusal::new(ErrorCode::Denied, message, Some(hint)))
     }
 
     /// For the digest of a manifest it returns that alone, whatever its architecture is.
@@ -195,7 +196,11 @@ impl Images {
         let theirs = names.iter().filter_map(|(_, name)| Some((name.set_ms, checked(name.pinned())?)));
         let order = |(set_ms, image): &(u64, String)| (*set_ms, Pinned(image).is_index(), image.clone());
         theirs.chain(here).max_by_key(order).ok_or_else(|| {
-            Refusal::new("not_found", format_args!("no node has an image named {reference}{asked}"), None)
+            Refusal::new(
+                ErrorCode::NotFound,
+                format_args!("no node has an image named {reference}{asked}"),
+                None,
+            )
         })
     }
 

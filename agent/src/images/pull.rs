@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use host::clock;
 use oci::{binary, digest::Digest, manifest::Variants, processor::ARCHITECTURE, reference::Reference};
-use placement::{image::Pinned, ledger::Refusal};
+use placement::{error::ErrorCode, image::Pinned, ledger::Refusal};
 use tokio::{
     sync::mpsc,
     task::spawn_blocking,
@@ -45,7 +45,7 @@ impl Images {
         let Some(reference) = self.0.registries.reference(text) else {
             let message = format!("{wanted} has no registry");
             let hint = "name one: REGISTRY/NAME:TAG; or load the image from a file: covey image load FILE";
-            return Err(Refusal::new("invalid", message, Some(hint)));
+            return Err(Refusal::new(ErrorCode::Invalid, message, Some(hint)));
         };
         let stored = match user.filter(|_| wanted.digest().is_none()) {
             Some(user) => name_of_user(&wanted, user)?,
@@ -62,7 +62,7 @@ impl Images {
             match now {
                 FetchPhase::Done(fetched) => break fetched,
                 FetchPhase::Waiting(error) | FetchPhase::Failed(error) => {
-                    return Err(Refusal::new("unreachable", error, None));
+                    return Err(Refusal::new(ErrorCode::Unreachable, error, None));
                 }
                 FetchPhase::Locating => {}
                 FetchPhase::Fetching(progress) => {
@@ -145,7 +145,7 @@ impl Images {
         let path = PathBuf::from(text.strip_prefix(FILE_SCHEME).unwrap_or(text));
         if !path.is_absolute() {
             let hint = "write three slashes: file:///usr/local/bin/server";
-            return Err(Refusal::new("invalid", format!("{text} has no absolute path"), Some(hint)));
+            return Err(Refusal::new(ErrorCode::Invalid, format!("{text} has no absolute path"), Some(hint)));
         }
         let store = self.0.store.clone();
         let made = spawn_blocking(move || binary::image_from_file(&store, &path));

@@ -4,7 +4,7 @@ use std::{os::unix::fs::FileExt, sync::Arc, time::Duration};
 
 use gossip::{frame::FrameError, transport::Stream};
 use oci::digest::Digest;
-use placement::ledger::Refusal;
+use placement::{error::ErrorCode, ledger::Refusal};
 use tokio::{
     io::AsyncWriteExt,
     sync::watch,
@@ -19,8 +19,6 @@ use wire::{
 
 use super::{Images, invalid, pull_claims::Readable};
 
-/// The code of a refusal because this node sends too many blobs already.
-pub(super) const BUSY: &str = "busy";
 /// How long a request for a blob waits for a free slot. Then it is refused as busy.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(2);
 /// A receiver that accepts no chunk for this time counts as gone.
@@ -113,7 +111,7 @@ impl Images {
         let pull = self.pull_of(&digest);
         let slots = pull.as_ref().map_or(&self.0.outgoing, |pull| &*pull.receivers);
         let Ok(Ok(_permit)) = timeout(QUEUE_TIMEOUT, slots.acquire()).await else {
-            let refusal = Refusal::new(BUSY, "this node sends to as many others as it can", None);
+            let refusal = Refusal::new(ErrorCode::Busy, "this node sends to as many others as it can", None);
             return respond(stream, Err(refusal)).await;
         };
         if let Some(mut readable) = pull.as_ref().map(|pull| pull.readable.clone())
@@ -126,7 +124,7 @@ impl Images {
                 let (_, whole) = watch::channel(Some(Readable { file: Arc::new(file), size, written: size }));
                 send_chunks(&digest, whole, from, size, stream).await
             }
-            Err(error) => respond(stream, Err(Refusal::new("not_found", error, None))).await,
+            Err(error) => respond(stream, Err(Refusal::new(ErrorCode::NotFound, error, None))).await,
         }
     }
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use oci::{content::NamedImage, digest::Digest, manifest::Variants, processor::ARCHITECTURE};
 use placement::{
+    error::ErrorCode,
     image::{Architecture, Pinned, pin},
     ledger::Refusal,
 };
@@ -67,11 +68,11 @@ impl Images {
         match timeout(DESCRIBE_TIMEOUT, self.describe(name, digest)).await {
             Ok(Ok(image)) => Ok(image),
             Ok(Err(error)) if error.is_permanent() => Err(invalid(error)),
-            Ok(Err(error)) => Err(Refusal::new("unreachable", error, None)),
+            Ok(Err(error)) => Err(Refusal::new(ErrorCode::Unreachable, error, None)),
             Err(_) => {
                 let seconds = DESCRIBE_TIMEOUT.as_secs();
                 let message = format!("the config of {name} did not arrive within {seconds} s");
-                Err(Refusal::new("unreachable", message, Some("try again")))
+                Err(Refusal::new(ErrorCode::Unreachable, message, Some("try again")))
             }
         }
     }
@@ -83,7 +84,7 @@ impl Images {
             Some(of) => Ok(pin(&digest.to_string(), [(of, digest.to_string())])),
             None => {
                 let message = format!("{name} is built for {:?}", image.architecture);
-                Err(Refusal::new("invalid", message, Some("covey runs images for amd64 and arm64")))
+                Err(Refusal::new(ErrorCode::Invalid, message, Some("covey runs images for amd64 and arm64")))
             }
         }
     }

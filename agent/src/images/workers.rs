@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 
 use gossip::transport::Stream;
 use oci::digest::Digest;
-use placement::{ids::NodeId, image::Pinned, ledger::Refusal};
+use placement::{error::ErrorCode, ids::NodeId, image::Pinned, ledger::Refusal};
 use tokio::task::spawn_blocking;
 use wire::{
     image::{Credential, ImageRequest},
     peer_request::{PeerRequest, PeerResponse},
-    worker::{IS_WORKER, WorkerRequest},
+    worker::WorkerRequest,
 };
 
 use super::{Images, handle_request};
@@ -27,7 +27,7 @@ pub async fn handle_for_worker(from: NodeId, request: ImageRequest, mut stream: 
             handle_request(request, stream, images).await
         }
         _ => {
-            let refusal = Refusal::new(IS_WORKER, "no task of this worker needs that", None);
+            let refusal = Refusal::new(ErrorCode::Worker, "no task of this worker needs that", None);
             if stream.write(&PeerResponse::Refused(refusal)).await.is_ok() {
                 stream.finish().await;
             }

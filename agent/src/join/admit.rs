@@ -10,6 +10,7 @@ use gossip::{tls::Authority, token::Token};
 use host::clock;
 use ledger::{LedgerHandle, ProposeError};
 use placement::{
+    error::ErrorCode,
     ids::NodeId,
     ledger::{Access, Answer, Command, Entry, Ledger, Refusal},
 };
@@ -20,7 +21,6 @@ use wire::{
     peer_request::{PeerRequest, PeerResponse},
 };
 
-use super::NO_QUORUM;
 use crate::{cell::Cell, identity::IdentityHandle, peers::AskError};
 
 /// Timeout for a majority to commit the entry. The joining node waits longer.
@@ -82,7 +82,7 @@ pub async fn admit(
             if ledger.state().missed_rotation().contains(&key.node()) {
                 let message =
                     "this node has missed a rotation of the cell's authority, and needs a new token";
-                return Err(Refusal::new("denied", message, Some(super::MISSED_HINT)));
+                return Err(Refusal::new(ErrorCode::Denied, message, Some(super::MISSED_HINT)));
             }
             let certificate = renew(&ledger.state(), authority, key, now)?;
             Ok(JoinResponse::Renewed { certificate, authority: Some(authority.certificate().to_string()) })
@@ -101,7 +101,7 @@ pub async fn admit(
             if let Some(other) = insists.as_ref().filter(|name| **name != cell.name) {
                 let message = format_args!("this is the cell `{}`, not `{other}`", cell.name);
                 let hint = "leave out --cell, or join another cell";
-                return Err(Refusal::new("conflict", message, Some(hint)));
+                return Err(Refusal::new(ErrorCode::Conflict, message, Some(hint)));
             }
             // Before the entry, which would rename the member.
             check_key(&ledger.state(), key)?;
@@ -145,7 +145,7 @@ pub fn renew(
 ) -> Result<String, Refusal> {
     let node = key.node();
     let again = "join it again, with an empty data directory and a new token (`covey token` on a member)";
-    let denied = |why: String| Refusal::new("denied", why, Some(again));
+    let denied = |why: String| Refusal::new(ErrorCode::Denied, why, Some(again));
     if ledger.removed.contains(&node) {
         return Err(denied(format!("the node {node} was removed from this cell")));
     }
@@ -159,7 +159,7 @@ pub fn renew(
 }
 
 fn not_issued(why: impl std::fmt::Display) -> Refusal {
-    Refusal::new("internal", format_args!("no certificate can be made: {why}"), None)
+    Refusal::new(ErrorCode::Internal, format_args!("no certificate can be made: {why}"), None)
 }
 
 /// Refuses a key that has the id of a member, and is not that member's key.
@@ -169,7 +169,7 @@ fn check_key(ledger: &Ledger, key: &PublicKey) -> Result<(), Refusal> {
         return Ok(());
     }
     let hint = "join with an empty data directory, which gives this node a new key";
-    Err(Refusal::new("denied", format_args!("the node {} has another key", key.node()), Some(hint)))
+    Err(Refusal::new(ErrorCode::Denied, format_args!("the node {} has another key", key.node()), Some(hint)))
 }
 
 async fn propose(ledger: &LedgerHandle, command: Command) -> Result<Access, Refusal> {
@@ -180,16 +180,16 @@ async fn propose(ledger: &LedgerHandle, command: Command) -> Result<Access, Refu
     {
         let options = if matches!(command, Command::Login { .. }) { " --role user --name NAME" } else { "" };
         let hint = format!("`covey token{options}` on a member prints a new one");
-        return Err(Refusal::new("denied", "the cell does not know this token", Some(&hint)));
+        return Err(Refusal::new(ErrorCode::Denied, "the cell does not know this token", Some(&hint)));
     }
     let entry = Entry::new(None, clock::now().wall_ms, command);
     match timeout(COMMIT_TIMEOUT, ledger.propose(&entry)).await {
         Err(_) => Err(later("no majority of its voters answers")),
         Ok(Err(error @ (ProposeError::TooLarge { .. } | ProposeError::Encode(_)))) => {
-            Err(Refusal::new("invalid", error, None))
+            Err(Refusal::new(ErrorCode::Invalid, error, None))
         }
         Ok(Err(error)) => Err(later(error)),
-        Ok(Ok(Answer::Refused(refusal))) => Err(refusal),
+        Ok(Ok(Answer::Refused(rejection))) => Err(rejection.refusal()),
         Ok(Ok(Answer::Done { access: Some(access), .. })) => Ok(access),
         Ok(Ok(Answer::Done { access: None, .. })) => Err(unlike()),
     }
@@ -208,9 +208,9 @@ pub(super) fn members(cell: &Cell) -> Vec<SocketAddr> {
 
 pub(super) fn later(why: impl std::fmt::Display) -> Refusal {
     let message = format_args!("the cell cannot take a decision now: {why}");
-    Refusal::new(NO_QUORUM, message, Some("nothing is lost: try again in a moment"))
+    Refusal::new(ErrorCode::NoQuorum, message, Some("nothing is lost: try again in a moment"))
 }
 
 fn unlike() -> Refusal {
-    Refusal::new("internal", "the ledger answered something else than was asked", None)
+    Refusal::new(ErrorCode::Internal, "the ledger answered something else than was asked", None)
 }

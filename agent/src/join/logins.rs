@@ -4,6 +4,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use gossip::tls::Verify;
 use placement::{
+    error::ErrorCode,
     ids::Principal,
     ledger::{Ledger, Login, Refusal},
 };
@@ -56,11 +57,14 @@ pub(crate) fn issue(
     principal: &Principal,
     key: &PublicKey,
 ) -> Result<String, Refusal> {
-    let denied = || Refusal::new("denied", "the cell has no login of this user with this key", None);
+    let denied = || Refusal::new(ErrorCode::Denied, "the cell has no login of this user with this key", None);
     let at = UNIX_EPOCH + Duration::from_millis(login(ledger, principal, key).ok_or_else(denied)?.at_ms);
     let authority = ledger.rotation.as_ref().and_then(|it| who.authority_of(it.new_fingerprint()?));
-    let authority = authority.ok_or_else(|| Refusal::new("no_quorum", "it lacks the new authority", None))?;
-    authority.issue_principal(key, principal, at).map_err(|error| Refusal::new("internal", error, None))
+    let authority =
+        authority.ok_or_else(|| Refusal::new(ErrorCode::NoQuorum, "it lacks the new authority", None))?;
+    authority
+        .issue_principal(key, principal, at)
+        .map_err(|error| Refusal::new(ErrorCode::Internal, error, None))
 }
 
 /// Not [`Ledger::has_login`]: for a user from before logins were stored, that accepts each key.

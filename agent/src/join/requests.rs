@@ -4,7 +4,7 @@ use std::time::SystemTime;
 
 use gossip::tls::Verify;
 use gossip::{frame::FrameError, join::answer, tls::Binding, transport::Stream};
-use placement::{ids::NodeId, ledger::Refusal};
+use placement::{error::ErrorCode, ids::NodeId, ledger::Refusal};
 use wire::{
     AuthorityKey,
     join::{CertificateRequest, JoinResponse},
@@ -55,7 +55,7 @@ pub async fn asked(
         }
         PeerRequest::Renew { public_key, .. } if public_key.node() != from => {
             let message = format_args!("the node {from} asks for a certificate of {}", public_key.node());
-            Err(Refusal::new("denied", message, None))
+            Err(Refusal::new(ErrorCode::Denied, message, None))
         }
         PeerRequest::Renew { public_key, authority: wanted } => {
             match wanted.as_ref().map_or(authority, |it| held.authority_of(it)) {
@@ -73,7 +73,7 @@ pub async fn asked(
                 cell.ledger.admit();
                 Ok(PeerResponse::Done)
             }
-            Err(error) => Err(Refusal::new("invalid", error, None)),
+            Err(error) => Err(Refusal::new(ErrorCode::Invalid, error, None)),
         },
         _ => return None,
     };

@@ -8,13 +8,14 @@ use std::{
 
 use age::x25519::Identity;
 use placement::{
+    error::ErrorCode,
     ids::TaskKey,
     ledger::{CellGeneration, Refusal, SecretKey},
 };
 use tokio::time::{sleep, timeout};
 use wire::peer_request::{PeerRequest, PeerResponse};
 
-use super::{NOT_YET, decrypt, failed, find, is_value_lost, open};
+use super::{decrypt, failed, find, is_value_lost, open};
 use crate::{cell::Cell, identity::IdentityHandle, peers::AskError, sync::locked};
 
 /// How long a node asks the placer before it uses what it has.
@@ -149,7 +150,7 @@ impl SecretCache {
                 match peers.ask(placer, &question).await {
                     Ok(PeerResponse::Secret { index, sealed }) => return Some(Ok((index, sealed))),
                     Ok(_) => return Some(Err(failed("the placer has answered another question"))),
-                    Err(AskError::Refused { refusal, .. }) if refusal.code != NOT_YET => {
+                    Err(AskError::Refused { refusal, .. }) if refusal.code != ErrorCode::UnknownTask => {
                         return Some(Err(refusal));
                     }
                     Err(AskError::Refused { .. }) if refused == Refused::GiveUp => return None,
@@ -185,5 +186,5 @@ impl SecretCache {
 }
 
 fn unanswered(key: &SecretKey) -> Refusal {
-    Refusal::new("no_quorum", format_args!("no placer has given this node the secret {key}"), None)
+    Refusal::new(ErrorCode::NoQuorum, format_args!("no placer has given this node the secret {key}"), None)
 }

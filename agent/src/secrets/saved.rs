@@ -6,7 +6,10 @@ use age::{
     secrecy::{ExposeSecret as _, SecretString},
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use placement::ledger::{Receiver, Refusal, SecretKey, SecretRecord};
+use placement::{
+    error::ErrorCode,
+    ledger::{Receiver, Refusal, SecretKey, SecretRecord},
+};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use wire::{
@@ -88,7 +91,8 @@ pub(crate) fn seal_part<'a>(
 /// It is not a public key.
 pub(crate) fn parse_recipient(text: &str) -> Result<Recipient, Refusal> {
     let hint = "`age-keygen -o key.txt` makes a key, and prints its public part: age1…";
-    text.parse().map_err(|_| Refusal::new("invalid", "the key is not a public key of age", Some(hint)))
+    text.parse()
+        .map_err(|_| Refusal::new(ErrorCode::Invalid, "the key is not a public key of age", Some(hint)))
 }
 
 /// The values. Blocks.
@@ -129,7 +133,7 @@ fn open_part<T: DeserializeOwned>(keys: &[Identity], part: &str) -> Result<T, Re
 }
 
 fn wrong(why: &str) -> Refusal {
-    Refusal::new("invalid", why, Some("--without-secrets restores all the rest"))
+    Refusal::new(ErrorCode::Invalid, why, Some("--without-secrets restores all the rest"))
 }
 
 #[cfg(test)]

@@ -216,6 +216,7 @@ pub(super) fn redact(ledger: &Ledger, principal: &Principal, owner: &str, docume
 mod tests {
     #![allow(clippy::unwrap_used)]
     use placement::{
+        error::ErrorCode,
         ids::CellId,
         ledger::{Command, Entry},
     };
@@ -252,8 +253,8 @@ mod tests {
             |name: &str| Caller { user: Principal(name.into()), login: Some(format!("{:064x}", 100)) };
         let check = |ledger, name| check_client(&ledger, &client(name), &Action::of(&Call::Top, name));
         check(ledger(), "ann").unwrap();
-        assert_eq!(check(ledger(), "root").unwrap_err().code, "denied");
-        assert_eq!(check(Ledger::default(), "ann").unwrap_err().code, "no_quorum");
+        assert_eq!(check(ledger(), "root").unwrap_err().code, ErrorCode::Denied);
+        assert_eq!(check(Ledger::default(), "ann").unwrap_err().code, ErrorCode::NoQuorum);
     }
 
     #[test]

@@ -6,6 +6,7 @@ mod evaluate;
 use std::collections::BTreeMap;
 
 use placement::{
+    error::ErrorCode,
     ids::JobKey,
     job::monitoring::{AlertFile, NewReceiver},
     ledger::{Command, Monitoring, Receiver, Refusal},
@@ -35,7 +36,7 @@ pub(super) fn check_rules(rules: &[placement::job::monitoring::Rule]) -> Result<
         if let Err(why) = agent_core::gate::Meter::small(&gate) {
             let hint = "make it simpler; in a rule, classes know only ASCII";
             return Err(Refusal::new(
-                "invalid",
+                ErrorCode::Invalid,
                 format_args!("the rule `{name}` cannot be used: {why}"),
                 Some(hint),
             ));

@@ -13,6 +13,7 @@ use gossip::{frame, transport::Stream};
 use here::Here;
 use oci::exec::Exec;
 use placement::{
+    error::ErrorCode,
     ids::{JobKey, NodeId},
     ledger::Refusal,
 };
@@ -120,7 +121,7 @@ async fn begin(here: &Here<'_>, call: AttachCall, read: Incoming<'_>, out: &mut 
         // The ledgers that were asked so far may not know the version that runs.
         let copy = here.run.copy();
         let container = services.node.read(move |core| core.container_settings(copy)).await.flatten();
-        let gone = || Refusal::new("not_found", format_args!("{job} does not run any more"), None);
+        let gone = || Refusal::new(ErrorCode::NotFound, format_args!("{job} does not run any more"), None);
         services.cell.state().authorize_container(&stamp.principal, job, &container.ok_or_else(gone)?)?;
     }
     match call {
@@ -141,13 +142,13 @@ async fn begin(here: &Here<'_>, call: AttachCall, read: Incoming<'_>, out: &mut 
 /// The refusal if no files of an ended run are retained, whether or not a newer run exists.
 fn no_earlier_run(About { job, index }: &About) -> Refusal {
     let message = format!("there are no files that an earlier run of {job}/{index} has left");
-    Refusal::new("not_found", message, None)
+    Refusal::new(ErrorCode::NotFound, message, None)
 }
 
 /// The node on which the task runs.
 fn running(about: &About, Located { row, node, .. }: Located) -> Result<NodeId, Refusal> {
     let row = row.ok_or_else(|| Refusal {
-        code: "not_found".into(),
+        code: ErrorCode::NotFound,
         message: format!("{} has no task {}", about.job, about.index),
         hint: Some(format!("`covey tasks {}` lists its tasks", about.job)),
     })?;
@@ -175,14 +176,14 @@ fn not_running(about: &About, task: &Task) -> Refusal {
     }
     let hint =
         format!("covey logs {job}/{index} shows what it said, covey why {job}/{index} whether it will run");
-    Refusal { code: "not_found".into(), message, hint: Some(hint) }
+    Refusal { code: ErrorCode::NotFound, message, hint: Some(hint) }
 }
 
 /// Copies the stream between the client and the task's node, in both directions.
 async fn relay(cx: &Context<'_>, node: NodeId, read: Incoming<'_>, out: &mut Out) -> Answered {
     let name = cx.cell.name(node);
     let unreachable = |why: String| Refusal {
-        code: "unreachable".into(),
+        code: ErrorCode::Unreachable,
         message: format!("the task is on {name}, which cannot be reached: {why}"),
         hint: Some("covey doctor says which nodes reach each other".into()),
     };

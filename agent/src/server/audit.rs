@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 
 use gossip::{tls::Verify, token::Token};
 use host::clock;
-use placement::{ids::NodeId, ledger::Refusal};
+use placement::{error::ErrorCode, ids::NodeId, ledger::Refusal};
 use serde_json::json;
 use tokio::{task::JoinSet, time::sleep};
 use wire::{
@@ -79,9 +79,9 @@ impl Drop for PendingEntry<'_> {
 }
 
 fn outcome(refusal: &Refusal) -> Outcome {
-    match refusal.code.as_str() {
-        "denied" => Outcome::Denied,
-        "no_quorum" => Outcome::Unknown,
+    match refusal.code {
+        ErrorCode::Denied => Outcome::Denied,
+        ErrorCode::NoQuorum => Outcome::Unknown,
         _ => Outcome::Refused,
     }
 }

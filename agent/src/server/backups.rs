@@ -23,6 +23,7 @@ use futures_util::future::BoxFuture;
 use gossip::transport::Stream;
 use host::clock;
 use placement::{
+    error::ErrorCode,
     ids::{JobKey, NodeId},
     job::container::STAY_VOLUME,
     ledger::Refusal,
@@ -94,7 +95,7 @@ impl Cancel {
         let mut waiter = self.0.clone();
         tokio::select! {
             biased;
-            _ = waiter.changed() => Err(Refusal::new("interrupted", "it was cancelled", None)),
+            _ = waiter.changed() => Err(Refusal::new(ErrorCode::Interrupted, "it was cancelled", None)),
             done = work => Ok(done),
         }
     }
@@ -221,7 +222,7 @@ async fn ask(services: &Services, node: NodeId, request: BackupRequest) -> Resul
         error => {
             let message = format!("{} cannot be asked: {}", services.cell.name(node), error.of_it());
             Refusal::new(
-                "unreachable",
+                ErrorCode::Unreachable,
                 message,
                 Some("`covey nodes` shows whether it is alive, and its version"),
             )

@@ -9,6 +9,7 @@ use std::{sync::Arc, time::Duration};
 use host::clock;
 use ledger::Role;
 use placement::{
+    error::ErrorCode,
     ids::JobKey,
     image::Pinned,
     job::{Job, document::MAX_JOB_TASKS, name::is_label},
@@ -41,7 +42,7 @@ pub(super) fn check_count(count: u32) -> Result<(), Refusal> {
         return Ok(());
     }
     let message = format_args!("the count is {count}, and a job can have at most {MAX_JOB_TASKS} tasks");
-    Err(Refusal::new("invalid", message, Some("split the work into several jobs")))
+    Err(Refusal::new(ErrorCode::Invalid, message, Some("split the work into several jobs")))
 }
 
 /// Has the placer make the change that is the request's call.
@@ -240,7 +241,7 @@ pub(super) fn owner_of(stamp: &RequestStamp, named: Option<&String>) -> Result<S
     match named {
         Some(owner) if !is_label(owner) => {
             let what = format_args!("`{}` cannot own a job", owner.escape_debug());
-            Err(Refusal::new("invalid", what, Some("an owner's name has letters, digits and `-`")))
+            Err(Refusal::new(ErrorCode::Invalid, what, Some("an owner's name has letters, digits and `-`")))
         }
         _ => Ok(named.map_or(stamp.principal.owner(), String::as_str).into()),
     }

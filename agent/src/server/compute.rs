@@ -9,6 +9,7 @@ use std::{
 use agent_core::place::{TaskRow, preview_jobs};
 use gossip::frame::MAX_FRAME_BYTES;
 use placement::{
+    error::ErrorCode,
     forecast::{Forecast, HasTime},
     ids::{JobKey, NodeId, Principal},
     job::{
@@ -212,7 +213,11 @@ fn job_command(job: JobKey, verb: JobVerb, ms: u64) -> Command {
 
 fn too_many_tasks() -> Refusal {
     let message = "cannot compare these jobs: they have too many tasks for one answer";
-    Refusal::new("invalid", message, Some("compare fewer jobs at a time, or ask `covey whatif run FILE`"))
+    Refusal::new(
+        ErrorCode::Invalid,
+        message,
+        Some("compare fewer jobs at a time, or ask `covey whatif run FILE`"),
+    )
 }
 
 fn has_majority(seen: &Seen, lost: &BTreeSet<NodeId>) -> bool {

@@ -86,7 +86,7 @@ impl<'a> Context<'a> {
         let entry = Entry::new(Some(self.stamp.clone()), clock::now().wall_ms, command);
         match self.cell.ledger.propose(&entry).await {
             Ok(Answer::Done { job, changed, .. }) => Ok((job, changed)),
-            Ok(Answer::Refused(refusal)) => Err(refusal.into()),
+            Ok(Answer::Refused(rejection)) => Err(rejection.refusal().into()),
             Err(ProposeError::NotLeader { leader }) => Err(ForwardError::NotPlacer(leader)),
             Err(error @ (ProposeError::TooLarge { .. } | ProposeError::Encode(_))) => {
                 Err(invalid(error).into())

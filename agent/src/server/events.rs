@@ -11,6 +11,7 @@ use std::{
 use history::answer::FAN_OUT;
 use host::clock;
 use placement::{
+    error::ErrorCode,
     ids::{NodeId, Principal},
     ledger::Refusal,
 };
@@ -100,7 +101,7 @@ async fn next(
             Err(RecvError::Lagged(missed)) => {
                 let message = format!("this reader is too slow: it has missed {missed} events");
                 let hint = "covey events -f --since TIME goes on from there";
-                return Err(Refusal::new("invalid", message, Some(hint)));
+                return Err(Refusal::new(ErrorCode::Invalid, message, Some(hint)));
             }
             Err(RecvError::Closed) => return Ok(None),
         }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use agent_core::event::RunId;
 use placement::{
+    error::ErrorCode,
     ids::{JobKey, NodeId, TaskKey},
     ledger::Refusal,
 };
@@ -71,7 +72,10 @@ pub(super) async fn logs(cx: &Context<'_>, about: Index<'_>, mut wanted: Wanted,
             }
             None if !follow => {
                 let record = cx.ledger().jobs.get(about.job).cloned();
-                record.as_ref().map_or(Ok(()), |job| job.check_has_tasks(about.job))?;
+                record
+                    .as_ref()
+                    .map_or(Ok(()), |job| job.check_has_tasks(about.job))
+                    .map_err(Refusal::from)?;
                 return Err(no_run(&about, &found, record.map_or(0, |job| job.count())).into());
             }
             _ => {}
@@ -128,7 +132,7 @@ async fn from_node(
             }
             Ok(None) => return Ok(None),
             // The node had a log when it was queried, so the log was deleted since then.
-            Err(ForwardError::Refused(refusal)) if refusal.code == "not_found" => return Ok(None),
+            Err(ForwardError::Refused(refusal)) if refusal.code == ErrorCode::NotFound => return Ok(None),
             Err(ForwardError::Refused(refusal)) => return Err(refusal.into()),
             Err(error) => return broken(error.to_string()),
         }
@@ -146,7 +150,7 @@ fn nothing(about: &Index<'_>, why: &str) -> Refusal {
     let task = format!("{}/{}", about.job.name, about.index);
     let message = format!("no log of {task}: the task {why}");
     let hint = format!("covey why {task} says whether it runs, covey logs --previous {task} what ran before");
-    Refusal { code: "not_found".into(), message, hint: Some(hint) }
+    Refusal { code: ErrorCode::NotFound, message, hint: Some(hint) }
 }
 
 /// The refusal if the newest run has no log. `count`: of the job's tasks.
@@ -175,7 +179,7 @@ fn nothing_before(about: &Index<'_>, but: &str) -> Refusal {
 
 fn broken(about: &Index<'_>, why: &str) -> Refusal {
     let message = format!("the log of {}/{} was interrupted: {why}", about.job.name, about.index);
-    Refusal { code: "not_found".into(), message, hint: Some("repeat the command".into()) }
+    Refusal { code: ErrorCode::NotFound, message, hint: Some("repeat the command".into()) }
 }
 
 /// Answers another node's query for the runs of a task.

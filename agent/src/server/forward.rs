@@ -7,7 +7,7 @@ use std::{
 };
 
 use gossip::transport::{Stream, StreamKind};
-use placement::{ids::NodeId, ledger::Refusal};
+use placement::{error::ErrorCode, ids::NodeId, ledger::Refusal};
 use serde_json::Value;
 use tokio::time::{Instant, sleep_until, timeout};
 use wire::{Reply, peer_request::ForwardedRequest};
@@ -56,7 +56,7 @@ impl ForwardedResponse {
             Ok(Some(Reply::End)) => Ok(None),
             Ok(Some(Reply::NotPlacer { placer })) => Err(ForwardError::NotPlacer(placer)),
             // Not a decision: the placer has no quorum at the moment, so the request can be retried.
-            Ok(Some(Reply::Error(refusal))) if refusal.code == "no_quorum" => {
+            Ok(Some(Reply::Error(refusal))) if refusal.code == ErrorCode::NoQuorum => {
                 Err(ForwardError::Broken(refusal.message))
             }
             Ok(Some(Reply::Error(refusal))) => Err(refusal.into()),
@@ -200,7 +200,7 @@ impl Tried {
     pub(super) fn no_quorum(&self, cell: &Cell) -> Refusal {
         if cell.peers.members().is_empty() && cell.is_left_behind() {
             let message = "the other members have another authority than this node";
-            return Refusal::new("no_quorum", message, Some(crate::join::MISSED_HINT));
+            return Refusal::new(ErrorCode::NoQuorum, message, Some(crate::join::MISSED_HINT));
         }
         if let Some(refusal) = minority(&cell.ledger.voters(), &cell.peers.alive(), |node| cell.name(node)) {
             return refusal;
@@ -233,7 +233,7 @@ fn minority(
         missing.join(", ")
     );
     let hint = "repair the network or start these nodes; if they are one side of a network partition, that side accepts changes; if they are lost: covey recover";
-    Some(Refusal::new("no_quorum", message, Some(hint)))
+    Some(Refusal::new(ErrorCode::NoQuorum, message, Some(hint)))
 }
 
 #[cfg(test)]

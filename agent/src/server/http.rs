@@ -10,7 +10,7 @@ use futures_util::{
 use gossip::{frame, tls::PRINCIPAL_CERTIFICATE_LIFETIME};
 use host::clock;
 use nix::sys::socket::{MsgFlags, recv};
-use placement::ledger::Refusal;
+use placement::{error::ErrorCode, ledger::Refusal};
 use serde_json::{Value, json};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt, Interest, duplex, split},
@@ -71,7 +71,7 @@ pub(super) async fn is_http(stream: &UnixStream) -> bool {
 
 /// Answers a user other than root, without parsing the request.
 pub(super) async fn refuse(stream: UnixStream, error: Refusal) -> std::io::Result<()> {
-    let status = if error.code == "denied" { "403 Forbidden" } else { "503 Service Unavailable" };
+    let status = if error.code == ErrorCode::Denied { "403 Forbidden" } else { "503 Service Unavailable" };
     refuse_with(stream, status, error).await
 }
 
@@ -107,7 +107,7 @@ fn check_lifetime(services: &Services, client: &Caller, ttl_ms: u64) -> Result<(
         return Ok(());
     }
     let message = format!("a key must end before your login, which expires at {}", clock::rfc3339(end_ms));
-    Err(Refusal::new("invalid", message, Some("give a shorter --ttl, or log in again")))
+    Err(Refusal::new(ErrorCode::Invalid, message, Some("give a shorter --ttl, or log in again")))
 }
 
 pub(super) fn end_keys(services: &Services, client: &Caller) -> Result<Value, Refusal> {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use agent_core::cell::check_leave;
 use ledger::{LedgerHandle, Role};
 use placement::{
+    error::ErrorCode,
     ids::{NodeId, RequestId},
     ledger::Refusal,
 };
@@ -33,7 +34,7 @@ pub(super) async fn leave(cx: &Context<'_>, deadline_ms: Option<u64>, out: &mut 
         && cx.services.identity.identity().removed.is_none()
     {
         let message = format_args!("{name} cannot leave: it is a worker, and no full node is alive");
-        return Err(Refusal::new("no_quorum", message, Some(super::worker::way_back(cx.cell))).into());
+        return Err(Refusal::new(ErrorCode::NoQuorum, message, Some(super::worker::way_back(cx.cell))).into());
     }
     if cx.services.identity.identity().removed.is_some() {
         // The cell has already removed this node: only its tasks have to end.
@@ -150,7 +151,7 @@ pub(super) async fn hand_over(services: &Services, node: NodeId) -> Result<(), R
             let message = "no other node has taken over this one's part in the ledger";
             let hint =
                 "`covey doctor` says what is in the way; the node is drained, and `covey undrain` ends that";
-            return Err(Refusal::new("no_quorum", message, Some(hint)));
+            return Err(Refusal::new(ErrorCode::NoQuorum, message, Some(hint)));
         }
         sleep(COUNT_INTERVAL).await;
     }

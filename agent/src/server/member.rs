@@ -224,7 +224,7 @@ pub(super) fn find(ledger: &Ledger, text: &str) -> Result<NodeId, Refusal> {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use placement::ledger::Member;
+    use placement::{error::ErrorCode, ledger::Member};
 
     #[test]
     fn nodes_are_found_by_name_or_id_and_others_are_suggested() {
@@ -242,6 +242,6 @@ mod tests {
         assert!(
             hint("").starts_with("`covey nodes`") && hint("00000000000000ff").starts_with("`covey nodes`")
         );
-        assert_eq!(find(&ledger, "x").unwrap_err().code, "not_found");
+        assert_eq!(find(&ledger, "x").unwrap_err().code, ErrorCode::NotFound);
     }
 }

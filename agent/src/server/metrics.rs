@@ -6,6 +6,7 @@ use agent_core::exposition::{self, Membership};
 use gossip::token::Token;
 use host::clock;
 use placement::{
+    error::ErrorCode,
     ids::{JobKey, Principal, RequestId},
     job::{Job, document::has_metrics, selector::Selector},
     ledger::{Command, Ledger, Monitoring, ROOT, Refusal},
@@ -58,7 +59,7 @@ pub(super) async fn of_task(
         Err(error) => error.of_it(),
     };
     let message = format!("the task is on {}, and {why}", cx.cell.name(node));
-    Err(Refusal::new("unreachable", message, Some("`covey nodes` shows its state and its version")))
+    Err(Refusal::new(ErrorCode::Unreachable, message, Some("`covey nodes` shows its state and its version")))
 }
 
 /// `covey token --metrics`.
@@ -92,7 +93,11 @@ pub(super) async fn page(
     if !token.is_none_or(is_valid) {
         let message =
             "the request needs the header `Authorization: Bearer TOKEN`, with a valid token for metrics";
-        return Err(Refusal::new("unauthenticated", message, Some("`covey token --metrics` prints one")));
+        return Err(Refusal::new(
+            ErrorCode::Unauthenticated,
+            message,
+            Some("`covey token --metrics` prints one"),
+        ));
     }
     match page {
         MetricsPage::Own => own(&services).await,
@@ -104,7 +109,7 @@ pub(super) async fn page(
                 let ledger = services.cell.state();
                 list.iter().flat_map(|service| targets(&services, &ledger, service)).collect::<Value>()
             });
-            Ok(all.await.map_err(|error| Refusal::new("internal", error, None))?.to_string())
+            Ok(all.await.map_err(|error| Refusal::new(ErrorCode::Internal, error, None))?.to_string())
         }
     }
 }

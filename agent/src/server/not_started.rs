@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use gossip::frame::{self, FrameError};
 use host::clock;
-use placement::ledger::Refusal;
+use placement::{error::ErrorCode, ledger::Refusal};
 use serde_json::{Value, json};
 use tokio::{
     io::AsyncReadExt as _,
@@ -22,8 +22,6 @@ use wire::{
 use super::{MAX_REFUSED_BYTES, Out, REFUSED_REQUEST_TIMEOUT, finish, http, not_root};
 use crate::api;
 
-/// The code of its refusals, and the kind of its finding.
-pub const NOT_STARTED: &str = "not_started";
 const EFFECT: &str = "its containers keep running, but it starts none, and other nodes take it for gone";
 const HINT: &str = "correct that, and start the agent again (systemctl restart covey); see docs/recovery.md";
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
@@ -41,7 +39,8 @@ pub(crate) async fn serve(listener: UnixListener, why: String) {
 
 async fn answer(stream: UnixStream, why: String) -> Result<(), FrameError> {
     let uid = stream.peer_cred().map_err(FrameError::Broken)?.uid();
-    let refusal = if uid == 0 { Refusal::new(NOT_STARTED, &why, Some(HINT)) } else { not_root(uid) };
+    let refusal =
+        if uid == 0 { Refusal::new(ErrorCode::NotStarted, &why, Some(HINT)) } else { not_root(uid) };
     if timeout(REFUSED_REQUEST_TIMEOUT, http::is_http(&stream)).await == Ok(true) {
         return http::refuse(stream, refusal).await.map_err(FrameError::Broken);
     }
@@ -60,7 +59,7 @@ async fn answer(stream: UnixStream, why: String) -> Result<(), FrameError> {
 
 fn doctor(text: String) -> Value {
     let severity = Severity::Wrong.into();
-    let kind = NOT_STARTED.into();
+    let kind = ErrorCode::NotStarted.to_string();
     let finding =
         Finding { severity, kind, nodes: Vec::new(), text, means: EFFECT.into(), hint: HINT.into() };
     let coverage = Coverage { stale: true, ..Coverage::default() };

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use placement::ledger::Refusal;
+use placement::{error::ErrorCode, ledger::Refusal};
 use serde_json::{Value, json};
 use wire::{
     diagnosis::Orphan,
@@ -36,11 +36,11 @@ pub(super) async fn prune(services: &Services, node: Option<&str>) -> Result<Val
 
 fn unreachable(name: &str, why: &str) -> Refusal {
     let hint = "repeat the command, or run it on the node itself";
-    Refusal::new("unreachable", format!("{name} was asked to end them, and {why}"), Some(hint))
+    Refusal::new(ErrorCode::Unreachable, format!("{name} was asked to end them, and {why}"), Some(hint))
 }
 
 /// Ends the orphaned containers on this host.
 pub(super) async fn here(services: &Services) -> Result<Vec<Orphan>, Refusal> {
     let ended = orphans::end(services.containers.tree.clone(), &services.journal, |_| true).await;
-    ended.map_err(|why| Refusal::new("failed", why, Some("`covey doctor` shows what is left")))
+    ended.map_err(|why| Refusal::new(ErrorCode::Failed, why, Some("`covey doctor` shows what is left")))
 }

@@ -3,6 +3,7 @@
 
 use agent_core::{alerts::messages, place::PlacerCore};
 use placement::{
+    error::ErrorCode,
     ids::{JobKey, Principal, TaskKey},
     ledger::{JobRecord, Ledger, Refusal},
     text::counted,
@@ -203,8 +204,8 @@ pub(super) fn list<T: Serialize>(seen: &Seen, coverage: Coverage, items: Vec<T>)
 
 pub(super) fn no_such_task(ledger: &Ledger, job: &JobKey, index: u32) -> Refusal {
     let Some(record) = ledger.jobs.get(job) else { return Refusal::no_job(job) };
-    if let Err(refusal) = record.check_has_tasks(job) {
-        return Refusal { code: "not_found".into(), ..refusal };
+    if let Err(refusal) = record.check_has_tasks(job).map_err(Refusal::from) {
+        return Refusal { code: ErrorCode::NotFound, ..refusal };
     }
     let why = match record.stopped {
         true => "the job is stopped",
@@ -223,7 +224,7 @@ pub(super) fn task_count(count: u32) -> String {
 /// The ledger contains the job, but the core does not yet.
 pub(super) fn behind(job: &JobKey) -> Refusal {
     let message = format!("the job {job} is known, but no placer acts that could say how it stands");
-    Refusal::new("no_quorum", message, Some("try again in a moment; covey nodes shows who places"))
+    Refusal::new(ErrorCode::NoQuorum, message, Some("try again in a moment; covey nodes shows who places"))
 }
 
 /// The task that the forwarding node has named, or else that of the job in the ledger.

@@ -18,6 +18,7 @@ use agent_core::recovery::{
 use gossip::tls::Key;
 use host::clock;
 use placement::{
+    error::ErrorCode,
     ids::NodeId,
     ledger::{Ledger, Refusal},
 };
@@ -134,7 +135,11 @@ fn nodes_off(ledger: &Ledger, survey: &Survey, off: &[String]) -> Result<BTreeSe
 }
 
 fn not_off(name: &str) -> Refusal {
-    Refusal::new("invalid", format_args!("{name} is not off: it answers"), Some("leave it out of --off"))
+    Refusal::new(
+        ErrorCode::Invalid,
+        format_args!("{name} is not off: it answers"),
+        Some("leave it out of --off"),
+    )
 }
 
 /// The ledger once this node is the placer and the nodes have returned, or after the timeout.
@@ -145,5 +150,5 @@ async fn await_followers(services: &Services, nodes: BTreeSet<NodeId>) -> Arc<Le
 }
 
 fn failed(error: impl std::fmt::Display) -> Refusal {
-    Refusal::new("failed", error, Some("repair that, and repeat the command"))
+    Refusal::new(ErrorCode::Failed, error, Some("repair that, and repeat the command"))
 }

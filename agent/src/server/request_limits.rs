@@ -11,6 +11,7 @@ use std::{
 
 use gossip::frame::{self, FrameError};
 use placement::{
+    error::ErrorCode,
     ids::{NodeId, Principal},
     ledger::{ROOT, Refusal, RequestStamp},
 };
@@ -114,7 +115,7 @@ impl Intake {
         held.append(&mut self.take(principal, values).await?);
         let request: Request = serde_json::from_slice(&json).map_err(|error| {
             Refusal::new(
-                "invalid",
+                ErrorCode::Invalid,
                 format_args!("a request that this agent does not understand: {error}"),
                 None,
             )
@@ -206,9 +207,11 @@ pub(super) fn admit(request: &Request, node: NodeId) -> Result<RequestStamp, Ref
     if request.protocol != PROTOCOL {
         let hint = format!("use the command of covey {}, which this agent runs", crate::upgrade::version());
         let message = format!("this agent speaks {PROTOCOL}, the client `{}`", request.protocol);
-        return Err(Refusal::new("invalid", message, Some(&hint)));
+        return Err(Refusal::new(ErrorCode::Invalid, message, Some(&hint)));
     }
-    request.check().map_err(|long| Refusal::new("invalid", format_args!("the request's {long}"), None))?;
+    request
+        .check()
+        .map_err(|long| Refusal::new(ErrorCode::Invalid, format_args!("the request's {long}"), None))?;
     let principal = request.principal.clone();
     let principal = principal.ok_or_else(|| invalid("the request does not say who asks"))?;
     Ok(RequestStamp { principal, id: request.id.clone(), node: Some(node) })

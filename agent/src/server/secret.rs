@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use host::clock;
 use placement::{
+    error::ErrorCode,
     ids::Principal,
     ledger::{Command, Ledger, Refusal, SecretKey},
 };
@@ -48,7 +49,7 @@ fn check_variables(ledger: &Ledger, key: &SecretKey, value: &[u8]) -> Result<(),
                 let message =
                     format!("this value cannot be the variable {variable} of the job {name}: {why}");
                 let hint = "encode it, for example with base64, or first make the secret a file of that job";
-                return Err(Refusal::new("invalid", message, Some(hint)));
+                return Err(Refusal::new(ErrorCode::Invalid, message, Some(hint)));
             }
         }
     }
@@ -101,7 +102,7 @@ pub(super) async fn list(services: &Services, reader: Principal) -> Result<Value
         });
         items.collect::<Vec<_>>()
     });
-    let items = items.await.map_err(|error| Refusal::new("internal", error, None))?;
+    let items = items.await.map_err(|error| Refusal::new(ErrorCode::Internal, error, None))?;
     let cell = &services.cell;
     let stale = !cell.placer().is_some_and(|placer| cell.peers.is_alive(placer));
     Ok(json!(api::list(clock::now().wall_ms, Coverage { stale, ..Coverage::default() }, items)))

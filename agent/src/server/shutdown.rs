@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use agent_core::{event::Event, node::ShutdownProgress};
-use placement::ledger::Refusal;
+use placement::{error::ErrorCode, ledger::Refusal};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 use wire::documents::node::ShutDown;
@@ -58,6 +58,6 @@ async fn wait_until(
 async fn progress(services: &Services) -> Result<ShutdownProgress, Refusal> {
     let progress = services.node.read(|core| core.shutdown_progress()).await;
     progress.ok_or_else(|| {
-        Refusal::new("failed", "the agent is ending", Some("start it, and repeat the command"))
+        Refusal::new(ErrorCode::Failed, "the agent is ending", Some("start it, and repeat the command"))
     })
 }

@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use agent_core::{api::Seen, place::PlacerCore};
 use host::clock;
 use placement::{
+    error::ErrorCode,
     ids::{NodeId, Principal, RequestId},
     job::Job,
     ledger::{ROOT, Refusal, RequestStamp},
@@ -122,7 +123,7 @@ pub(super) async fn send(text: &str, out: &mut Out) -> Answered {
 pub fn whatif_on_snapshot(snapshot: CellSnapshot, call: Option<WhatIfCall>) -> Result<Value, Refusal> {
     if snapshot.reports.is_empty() {
         let hint = Some("`covey snapshot save FILE` saves them, without --password-file and --key");
-        return Err(Refusal::new("invalid", "the snapshot does not describe the nodes", hint));
+        return Err(Refusal::new(ErrorCode::Invalid, "the snapshot does not describe the nodes", hint));
     }
     let coverage = Coverage { missing: snapshot.missing(), ..Coverage::default() };
     let CellSnapshot { taken_ms, ledger, reports, .. } = snapshot;

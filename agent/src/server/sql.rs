@@ -8,6 +8,7 @@ use std::{pin::pin, time::Duration};
 
 use host::clock;
 use placement::{
+    error::ErrorCode,
     ids::Principal,
     ledger::{ROOT, Refusal},
 };
@@ -54,7 +55,11 @@ impl Turns {
         timeout(TURN_TIMEOUT, turn).await.ok().flatten().ok_or_else(|| {
             let message =
                 format!("this node runs a statement of yours already, or {MAX_STATEMENTS} of other users");
-            Refusal::new("busy", message, Some("try again when they have ended, or ask another node: --node"))
+            Refusal::new(
+                ErrorCode::Busy,
+                message,
+                Some("try again when they have ended, or ask another node: --node"),
+            )
         })
     }
 }
@@ -70,7 +75,7 @@ fn limit(call: &SqlCall, default: Duration) -> Result<Duration, Refusal> {
 fn out_of_time(limit: Duration) -> Refusal {
     let message = format!("the statement has not ended within {} s", limit.as_secs_f32());
     let longer = if limit < MAX_TIMEOUT { "; or give a longer --timeout" } else { "" };
-    Refusal::new("timeout", message, Some(&format!("{LESS_HINT}{longer}")))
+    Refusal::new(ErrorCode::Timeout, message, Some(&format!("{LESS_HINT}{longer}")))
 }
 
 async fn start<'a>(cx: &Context<'a>, sql: String, limit: Duration) -> Result<Statement<'a>, Refusal> {

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use agent_core::{event::Event, record::CopyId};
-use placement::{ids::JobKey, ledger::Refusal};
+use placement::{error::ErrorCode, ids::JobKey, ledger::Refusal};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 use wire::documents::change::StoppedHere;
@@ -47,5 +47,5 @@ pub(super) async fn stop(cx: &Context<'_>, job: JobKey, index: Option<u32>, out:
 async fn open(services: &Services, job: &JobKey, index: Option<u32>) -> Result<Vec<CopyId>, Refusal> {
     let job = job.clone();
     let copies = services.node.read(move |core| core.open_copies(&job, index)).await;
-    copies.ok_or_else(|| Refusal::new("failed", "the agent is ending", Some("repeat the command")))
+    copies.ok_or_else(|| Refusal::new(ErrorCode::Failed, "the agent is ending", Some("repeat the command")))
 }

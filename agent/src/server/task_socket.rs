@@ -11,6 +11,7 @@ use std::{
 use gossip::frame;
 use host::clock;
 use placement::{
+    error::ErrorCode,
     ids::{Principal, RequestId},
     ledger::Refusal,
 };
@@ -161,7 +162,7 @@ impl Task {
         let take = |room: &Arc<Semaphore>, whose: &str, most: usize| {
             room.clone().try_acquire_owned().map_err(|_| {
                 let message = format_args!("{whose} {most} open connections to this node, the maximum");
-                Refusal::new("busy", message, Some("close some, and try again"))
+                Refusal::new(ErrorCode::Busy, message, Some("close some, and try again"))
             })
         };
         Ok([

@@ -2,7 +2,7 @@
 
 use agent_core::upgrade::{Node, finished_level, plan, short_leases};
 use host::clock;
-use placement::ledger::{Command, Ledger, Release, Turn, UpgradeState as Stored, UpgradeStep};
+use placement::ledger::{Command, Ledger, Refusal, Release, Turn, UpgradeState as Stored, UpgradeStep};
 use serde_json::json;
 use wire::{
     documents::upgrade::{Upgrade, UpgradeState, UpgradedNode, UpgradedNodeState, Uploaded},
@@ -37,7 +37,7 @@ pub(super) async fn decide(cx: &Context<'_>, call: &UpgradeCall) -> Decided {
     let (command, kind, text) = match call {
         // The same command again follows the upgrade.
         UpgradeCall::Plan(release) if ledger.running_upgrade().is_some() => {
-            ledger.check_release(release)?;
+            ledger.check_release(release).map_err(Refusal::from)?;
             return Ok(json!(status(&ledger)));
         }
         UpgradeCall::Plan(release) => {
@@ -102,7 +102,7 @@ pub(super) fn status(ledger: &Ledger) -> Upgrade {
         id: upgrade.id,
         by: upgrade.by.as_ref().map(|by| by.0.clone()),
         started: Some(clock::rfc3339(upgrade.started_ms)),
-        reason: upgrade.reason.clone(),
+        reason: upgrade.reason.as_ref().map(ToString::to_string),
         ..of_release(ledger, &upgrade.release, state, nodes)
     }
 }

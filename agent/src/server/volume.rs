@@ -8,6 +8,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use host::clock;
 use placement::{
+    error::ErrorCode,
     ids::NodeId,
     ledger::{Refusal, VolumeKey},
 };
@@ -81,10 +82,10 @@ impl<'a> Removal<'a> {
         let until = Instant::now() + if user.is_some() { Duration::ZERO } else { STOP_TIMEOUT };
         let mut answers = loop {
             match ask(cx.services, nodes.clone(), &of, false).await {
-                Err(in_use) if in_use.code == "conflict" && Instant::now() < until => {
+                Err(in_use) if in_use.code == ErrorCode::VolumeInUse && Instant::now() < until => {
                     sleep(STOP_CHECK_INTERVAL).await
                 }
-                answers => break answers?,
+                answers => break answers.map_err(for_client)?,
             }
         };
         answers.found.retain(|(_, found)| !found.names.is_empty());
@@ -98,7 +99,7 @@ impl<'a> Removal<'a> {
                 let hint = format!(
                     "repeat the command when {node} is back. To run the task without its data: covey volume start-empty {key}"
                 );
-                return Err(Refusal::new("unreachable", message, Some(&hint)));
+                return Err(Refusal::new(ErrorCode::Unreachable, message, Some(&hint)));
             }
             if record.renaming && ledger.roster.contains_key(&record.copy.node) {
                 let message = format_args!("{node} is still renaming the volumes of {key}");
@@ -134,7 +135,7 @@ impl<'a> Removal<'a> {
     pub(super) async fn carry_out(mut self) -> Result<VolumesRemoved, Refusal> {
         let cx = self.cx;
         let nodes = self.answers.found.iter().map(|(node, _)| *node).collect();
-        let done = ask(cx.services, nodes, &self.of, true).await?;
+        let done = ask(cx.services, nodes, &self.of, true).await.map_err(for_client)?;
         for (node, found) in &done.found {
             let names = found.names.join(", ");
             let text = format!("{} removed {names} from {}", cx.stamp.principal.name(), cx.cell.name(*node));
@@ -143,7 +144,7 @@ impl<'a> Removal<'a> {
         if let Some((node, why)) = done.missing.first() {
             let message = format!("it is not known whether {} was removed: {node}: {why}", shown(&self.of));
             let hint = Some("covey volume ls shows what is left; repeat the command to delete it");
-            return Err(Refusal::new("unreachable", message, hint));
+            return Err(Refusal::new(ErrorCode::Unreachable, message, hint));
         }
         self.answers.found = done.found;
         for (node, found) in self.by_node() {
@@ -281,12 +282,20 @@ pub(super) async fn here(
         let them = if of.name.is_some() { "it" } else { "them" };
         let message = format!("{task} uses {them} on {node} ({how})");
         let hint = format!("stop the task first: covey stop {task}");
-        return Err(Refusal { code: "conflict".into(), message, hint: Some(hint) });
+        return Err(Refusal { code: ErrorCode::VolumeInUse, message, hint: Some(hint) });
     }
     if remove {
         services.storage.volumes.request_report();
     }
     Ok(found)
+}
+
+/// Replaces the code that nodes use among themselves for a volume in use with the code that the API documents.
+pub(super) fn for_client(refusal: Refusal) -> Refusal {
+    match refusal.code {
+        ErrorCode::VolumeInUse => Refusal { code: ErrorCode::Conflict, ..refusal },
+        _ => refusal,
+    }
 }
 
 fn shown(of: &VolumeSelector) -> String {
@@ -302,10 +311,10 @@ fn nothing(of: &VolumeSelector, on: Option<&str>, missing: &[(String, String)]) 
     let place = on.map_or_else(|| "any node".to_string(), str::to_owned);
     let hint = Some("covey volume ls shows which there are");
     if missing.is_empty() {
-        return Refusal::new("not_found", format!("{job}/{index} has {what} on {place}"), hint);
+        return Refusal::new(ErrorCode::NotFound, format!("{job}/{index} has {what} on {place}"), hint);
     }
     let silent: Vec<String> = missing.iter().map(|(node, why)| format!("{node}: {why}")).collect();
     let message = format!("{what} of {job}/{index} on the nodes that answer ({})", silent.join("; "));
     let hint = "repeat the command when all nodes answer";
-    Refusal::new("unreachable", message, Some(hint))
+    Refusal::new(ErrorCode::Unreachable, message, Some(hint))
 }

@@ -10,6 +10,7 @@ use std::{
 
 use host::clock;
 use placement::{
+    error::ErrorCode,
     ids::NodeId,
     ledger::{Command, Refusal, WorkerStep},
 };
@@ -17,7 +18,7 @@ use serde_json::{Value, json};
 use wire::{
     documents::node::RoleChanged,
     peer_request::{PeerRequest, PeerResponse},
-    worker::{IS_WORKER, Passage, WorkerChange, WorkerRequest},
+    worker::{Passage, WorkerChange, WorkerRequest},
 };
 
 pub(crate) use self::local::send_on;
@@ -54,7 +55,7 @@ pub(crate) fn check(
         return Ok(());
     }
     if !from_worker {
-        return Err(Refusal::new("denied", "it is a worker, and takes no such request", None));
+        return Err(Refusal::new(ErrorCode::Denied, "it is a worker, and takes no such request", None));
     }
     let name = services.cell.name(from);
     let now_ms = clock::now().mono_ms;
@@ -67,7 +68,7 @@ pub(crate) fn check(
             format!("the worker {name} was refused {}", what()),
         ));
     }
-    Err(Refusal::new(IS_WORKER, format_args!("{name} is a worker, and may not ask that"), None))
+    Err(Refusal::new(ErrorCode::Worker, format_args!("{name} is a worker, and may not ask that"), None))
 }
 
 /// The kind of a request, without its content.
@@ -97,7 +98,7 @@ pub(crate) async fn answer(services: &Services, from: NodeId, request: WorkerReq
         ),
         WorkerRequest::Remove if ledger.removed.contains(&from) => return Ok(PeerResponse::Done),
         WorkerRequest::Remove if !is_draining => {
-            return Err(Refusal::new("conflict", "its drain was ended", None));
+            return Err(Refusal::new(ErrorCode::Conflict, "its drain was ended", None));
         }
         WorkerRequest::Remove => {
             let proof =

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use gossip::transport::{Stream, StreamKind};
 use placement::{
+    error::ErrorCode,
     ids::NodeId,
     ledger::{Binary, Refusal, Upgrade},
 };
@@ -67,7 +68,7 @@ pub(crate) async fn send(binaries: &Binaries, digest: &str, mut stream: Stream) 
         Ok(path) => File::open(path).await.ok(),
         Err(_) => None,
     };
-    let lacks = || PeerResponse::Refused(Refusal::new("not_found", "it does not have it", None));
+    let lacks = || PeerResponse::Refused(Refusal::new(ErrorCode::NotFound, "it does not have it", None));
     let answer = if file.is_some() { PeerResponse::Done } else { lacks() };
     if let (Ok(()), Some(file)) = (stream.write(&answer).await, file) {
         let _ = copy_buf(&mut BufReader::with_capacity(BUFFER_BYTES, file), &mut stream.outgoing).await;

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use agent::images::maintain_replicas;
 use oci::digest::Digest;
+use placement::error::ErrorCode;
 use tokio::sync::mpsc;
 
 use super::{
@@ -67,7 +68,7 @@ async fn a_load_is_kept_on_three_nodes_in_different_racks() {
         node.is_empty().await;
     }
     let refusal = nodes[1].images.remove("web:1").await.err().unwrap();
-    assert_eq!(refusal.code, "not_found");
+    assert_eq!(refusal.code, ErrorCode::NotFound);
 }
 
 #[testing::needs(root)]

@@ -2,6 +2,7 @@
 
 use agent::images::{FetchError, FetchPhase, Timing};
 use oci::digest::Digest;
+use placement::error::ErrorCode;
 
 use super::{
     image::load,
@@ -105,7 +106,7 @@ async fn a_layer_is_not_an_image() {
 async fn a_name_has_the_same_digest_on_all_nodes() {
     let nodes = cell(&["h1", "h2", "h3"]).await;
     let refusal = nodes[0].images.resolve("web:1").await.unwrap_err();
-    assert_eq!(refusal.code, "not_found");
+    assert_eq!(refusal.code, ErrorCode::NotFound);
     assert_eq!(refusal.message, "no node has an image named web:1: neither this node nor h2 and h3");
     let old = load(&nodes[1], "web:1", 1, &[100_000]);
     assert_eq!(nodes[0].images.resolve("web:1").await.unwrap(), old.to_string());

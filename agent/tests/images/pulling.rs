@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use agent::images::{FetchPhase, registry::Settings};
 use oci::digest::Digest;
-use placement::image::Pinned;
+use placement::{error::ErrorCode, image::Pinned};
 use tokio::sync::mpsc;
 use wire::{Secret, image::Login};
 
@@ -129,16 +129,16 @@ async fn every_error_says_what_failed_and_why() {
     let none = format!("{host}/team/web:2");
     let refusal = pull(&nodes[0], &none).await.map(|_| ()).unwrap_err();
     assert_eq!(
-        (refusal.code.as_str(), refusal.message),
-        ("not_found", format!("registry {host} has no {none}"))
+        (refusal.code, refusal.message),
+        (ErrorCode::NotFound, format!("registry {host} has no {none}"))
     );
     for (answers, code, wanted) in [
-        (Answers::Status(401, ""), "denied", "or does not have it: covey image login"),
-        (Answers::Status(403, "{}"), "denied", "needs a login for"),
-        (Answers::Status(404, "<html>"), "not_found", "has no"),
-        (Answers::Status(429, ""), "unreachable", "too many requests"),
-        (Answers::Status(500, "on\nfire"), "unreachable", "failed: HTTP status 500 onfire"),
-        (Answers::Status(200, "{"), "invalid", "its manifest cannot be read"),
+        (Answers::Status(401, ""), ErrorCode::Denied, "or does not have it: covey image login"),
+        (Answers::Status(403, "{}"), ErrorCode::Denied, "needs a login for"),
+        (Answers::Status(404, "<html>"), ErrorCode::NotFound, "has no"),
+        (Answers::Status(429, ""), ErrorCode::Unreachable, "too many requests"),
+        (Answers::Status(500, "on\nfire"), ErrorCode::Unreachable, "failed: HTTP status 500 onfire"),
+        (Answers::Status(200, "{"), ErrorCode::Invalid, "its manifest cannot be read"),
     ] {
         fake.answers(answers);
         let refusal = pull(&nodes[0], &name).await.map(|_| ()).unwrap_err();
@@ -147,7 +147,7 @@ async fn every_error_says_what_failed_and_why() {
         // For a job, the error also says what the other nodes answered, unless the registry has an image.
         let refusal = nodes[0].images.resolve(&name).await.unwrap_err();
         let begin = format!("no node has an image named {name}: this node has none; ");
-        assert_eq!(refusal.message.starts_with(&begin), code != "invalid", "{refusal}");
+        assert_eq!(refusal.message.starts_with(&begin), code != ErrorCode::Invalid, "{refusal}");
         assert!(refusal.message.contains(wanted), "{refusal}");
     }
     let gone = pull(&nodes[0], "127.0.0.1:1/web:1").await.map(|_| ()).unwrap_err();
@@ -174,7 +174,7 @@ async fn a_token_comes_from_the_service_that_the_registry_names() {
     pull(&nodes[0], &name).await.unwrap();
     assert!(nodes[0].whole(&image));
     let other = format!("{}/team/other:1", fake.host);
-    assert_eq!(pull(&nodes[0], &other).await.map(|_| ()).unwrap_err().code, "denied");
+    assert_eq!(pull(&nodes[0], &other).await.map(|_| ()).unwrap_err().code, ErrorCode::Denied);
 }
 
 /// Users can name any registry, also a malicious one.
@@ -183,9 +183,9 @@ async fn a_token_comes_from_the_service_that_the_registry_names() {
 async fn endless_answers_are_read_up_to_a_limit() {
     let (fake, name, _, nodes) = one_image(&["h1"]).await;
     for (status, code, wanted) in [
-        (200, "unreachable", "failed: its response has more than 4 MiB, but is not a blob"),
-        (500, "unreachable", "failed: HTTP status 500"),
-        (404, "not_found", "has no"),
+        (200, ErrorCode::Unreachable, "failed: its response has more than 4 MiB, but is not a blob"),
+        (500, ErrorCode::Unreachable, "failed: HTTP status 500"),
+        (404, ErrorCode::NotFound, "has no"),
     ] {
         fake.answers(Answers::Endless(status));
         let before = fake.sent();
@@ -209,8 +209,8 @@ async fn credentials_are_checked_and_sent_to_all_nodes_but_never_shown() {
         "registry {} refuses to user ann: check the name and password (covey image login)",
         fake.host
     );
-    assert_eq!((refused.code.as_str(), refused.message), ("denied", text));
-    assert_eq!(nodes[1].images.resolve(&name).await.unwrap_err().code, "denied");
+    assert_eq!((refused.code, refused.message), (ErrorCode::Denied, text));
+    assert_eq!(nodes[1].images.resolve(&name).await.unwrap_err().code, ErrorCode::Denied);
     let done = nodes[0].images.login(&fake.host, login("secret")).await.map_err(|e| e.to_string()).unwrap();
     assert_eq!((done.nodes, done.changed), (vec!["h1".to_string(), "h2".to_string()], true));
     assert_eq!(nodes[1].images.resolve(&name).await.unwrap(), image.to_string());
@@ -224,9 +224,9 @@ async fn credentials_are_checked_and_sent_to_all_nodes_but_never_shown() {
     }
     let done = nodes[1].images.logout(&fake.host).await.map_err(|e| e.to_string()).unwrap();
     assert_eq!(done.user.as_deref(), Some("ann"));
-    assert_eq!(nodes[0].images.resolve(&format!("{name}1")).await.unwrap_err().code, "denied");
+    assert_eq!(nodes[0].images.resolve(&format!("{name}1")).await.unwrap_err().code, ErrorCode::Denied);
     let again = nodes[0].images.logout(&fake.host).await.map(|_| ()).unwrap_err();
-    assert_eq!(again.code, "not_found");
+    assert_eq!(again.code, ErrorCode::NotFound);
     let none = nodes[0].images.login("no registry", login("secret")).await.map(|_| ()).unwrap_err();
     assert!(none.message.contains("is not a registry's host[:port]"), "{none}");
 }

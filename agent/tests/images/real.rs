@@ -10,6 +10,7 @@ use std::{
 
 use agent::images::registry::Settings;
 use oci::{content::Store, digest::Digest};
+use placement::error::ErrorCode;
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use serde_json::Value;
 use tempfile::TempDir;
@@ -148,7 +149,7 @@ async fn an_image_of_a_registry_without_tls() {
     let by_digest = format!("{}/team/web@{image}", registry.host);
     assert_eq!(elsewhere[0].images.resolve(&by_digest).await.unwrap(), image.to_string());
     let unknown = format!("{}/team/web@{}", registry.host, Digest::of(b"unknown"));
-    assert_eq!(elsewhere[0].images.resolve(&unknown).await.unwrap_err().code, "not_found");
+    assert_eq!(elsewhere[0].images.resolve(&unknown).await.unwrap_err().code, ErrorCode::NotFound);
 }
 
 #[testing::needs(root, tools)]
@@ -159,12 +160,12 @@ async fn a_registry_with_tls_and_credentials() {
     let image = load(&elsewhere[0], "web:1", 1, &[2_000_000, 100_000]);
     let name = registry.push(elsewhere[0].images.store(), &image);
     let strange = elsewhere[0].images.resolve(&name).await.unwrap_err();
-    assert!(strange.message.contains("certificate") && strange.code == "not_found", "{strange}");
+    assert!(strange.message.contains("certificate") && strange.code == ErrorCode::NotFound, "{strange}");
     let ca = registry.dir.path().join("ca.pem");
     let settings = Settings { ca: vec![ca], response_timeout: TIMEOUT, ..Settings::named_only() };
     let nodes = cell_with(&["h1", "h2"], settings).await;
     let refused = nodes[0].images.resolve(&name).await.unwrap_err();
-    assert_eq!(refused.code, "denied", "{refused}");
+    assert_eq!(refused.code, ErrorCode::Denied, "{refused}");
     let login = |password: &str| Login { user: "ann".into(), password: Secret(password.into()) };
     let wrong = nodes[0].images.login(&registry.host, login("wrong")).await.map(|_| ()).unwrap_err();
     assert!(wrong.message.contains("refuses to user ann"), "{wrong}");

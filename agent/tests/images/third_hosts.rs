@@ -7,7 +7,7 @@ use std::{
     thread,
 };
 
-use placement::ledger::Refusal;
+use placement::{error::ErrorCode, ledger::Refusal};
 use rustls::{ServerConfig, ServerConnection, StreamOwned, pki_types::PrivatePkcs8KeyDer};
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
@@ -119,7 +119,7 @@ async fn a_host_that_redirects_to_itself_does_not_get_the_authorization() {
     let store = Host::start(None, |path, _| if path == "/first" { redirect("/second") } else { NOT_FOUND });
     let to = format!("http://{}/first", store.address);
     let refusal = pull(move |given| given.map_or_else(|| challenge("Basic"), |_| redirect(&to))).await;
-    assert_eq!(refusal.code, "not_found", "{refusal}");
+    assert_eq!(refusal.code, ErrorCode::NotFound, "{refusal}");
     assert_eq!(store.asked(), [("/first".into(), false), ("/second".into(), false)]);
 }
 
@@ -130,7 +130,7 @@ async fn only_the_registry_can_name_a_token_service() {
     let asks = format!("Bearer realm=\"http://{}/token\"", service.address);
     let store = Host::start(None, move |_, _| challenge(&asks));
     let to = format!("http://{}/blob", store.address);
-    assert_eq!(pull(move |_| redirect(&to)).await.code, "denied");
+    assert_eq!(pull(move |_| redirect(&to)).await.code, ErrorCode::Denied);
     assert_eq!((store.asked().len(), service.asked().len()), (1, 0));
 }
 

@@ -2,7 +2,7 @@
 
 use agent::images::{FetchPhase, own_manifest};
 use oci::digest::Digest;
-use placement::image::Pinned;
+use placement::{error::ErrorCode, image::Pinned};
 use serde_json::json;
 use tokio::sync::mpsc;
 
@@ -75,7 +75,7 @@ async fn a_job_can_have_an_image_that_the_asked_node_cannot_pull() {
     let text = format!(
         "image {name} cannot run here: it has no variant for linux/amd64; there is linux/arm64, linux/s390x"
     );
-    assert_eq!((refusal.code.as_str(), refusal.message), ("invalid", text));
+    assert_eq!((refusal.code, refusal.message), (ErrorCode::Invalid, text));
 
     let (name, _) = index(&fake, "none", &[("s390x", other)]);
     let refusal = nodes[0].images.resolve(&name).await.unwrap_err();

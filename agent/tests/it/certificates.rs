@@ -20,6 +20,7 @@ use gossip::{
 };
 use ledger::LedgerHandle;
 use placement::{
+    error::ErrorCode,
     ids::{Activation, NodeId},
     ledger::{Command, Entry},
 };
@@ -184,7 +185,7 @@ async fn nobody_gets_anothers_certificate_and_the_removed_none() {
     };
     let refused = one.cell.peers.ask(two.peer.id, &mine).await.unwrap_err();
     assert!(
-        matches!(&refused, AskError::Refused { refusal, .. } if refusal.code == "no_quorum"),
+        matches!(&refused, AskError::Refused { refusal, .. } if refusal.code == ErrorCode::NoQuorum),
         "{refused}"
     );
     propose(&one.cell.ledger, Command::Remove { node: two.peer.id, proof: None }).await;

@@ -6,3 +6,5 @@ mod certificates;
 #[path = "../images/mod.rs"]
 mod images;
 mod join;
+mod message_schema;
+mod schema_changes;

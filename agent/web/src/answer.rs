@@ -1,6 +1,6 @@
 //! Carries out the plan of a route: as one document, or as items that follow each other.
 
-use placement::{job::document::hide_env, ledger::Refusal};
+use placement::{error::ErrorCode, job::document::hide_env, ledger::Refusal};
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -71,7 +71,11 @@ async fn log(mut replies: Replies) -> Result<Value, Refusal> {
         bytes += part.text.len() + size_of::<LogPart>();
         if bytes > MAX_LOG_BYTES {
             let message = format!("the log has more than {} MiB", MAX_LOG_BYTES >> 20);
-            return Err(Refusal::new("too_large", message, Some("use `tail`, `since_ms` or `follow`")));
+            return Err(Refusal::new(
+                ErrorCode::TooLarge,
+                message,
+                Some("use `tail`, `since_ms` or `follow`"),
+            ));
         }
         items.push(part);
     }

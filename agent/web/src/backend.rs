@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use axum::body::Bytes;
 use futures_util::{StreamExt, future::BoxFuture, stream::BoxStream};
 use parking_lot::Mutex;
-use placement::{ids::RequestId, ledger::Refusal};
+use placement::{error::ErrorCode, ids::RequestId, ledger::Refusal};
 use serde_json::Value;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use wire::{
@@ -37,7 +37,11 @@ pub trait Backend: Send + Sync {
     /// A page for Prometheus, if the token is one for metrics. Without one, the request is root's on the socket.
     fn metrics(&self, _: MetricsPage, _token: Option<String>) -> BoxFuture<'static, Result<String, Refusal>> {
         let hint = "ask an agent that runs with --http, or its socket";
-        Box::pin(std::future::ready(Err(Refusal::new("not_found", "only agents have metrics", Some(hint)))))
+        Box::pin(std::future::ready(Err(Refusal::new(
+            ErrorCode::NotFound,
+            "only agents have metrics",
+            Some(hint),
+        ))))
     }
 }
 
@@ -87,7 +91,7 @@ impl Account {
 }
 
 pub(crate) fn busy(message: String) -> Refusal {
-    Refusal::new("busy", message, Some("close some pages or connections, and try again"))
+    Refusal::new(ErrorCode::Busy, message, Some("close some pages or connections, and try again"))
 }
 
 /// The sender of an authenticated request.
@@ -121,11 +125,11 @@ impl Client {
         let verb = Action::of(&call, caller.user.owner()).verb;
         if self.is_read_only() && verb.audited() != Audited::IfDenied {
             let message = format!("this key is read-only, and `{}` changes something", verb.name());
-            return Err(Refusal::new("denied", message, Some("run `covey ui` without --read-only")));
+            return Err(Refusal::new(ErrorCode::Denied, message, Some("run `covey ui` without --read-only")));
         }
         if self.is_remote && verb.need() == Need::Local {
             let message = "only a request on the node itself may make images of its files";
-            return Err(Refusal::new("denied", message, Some("use the agent's socket")));
+            return Err(Refusal::new(ErrorCode::Denied, message, Some("use the agent's socket")));
         }
         let turn = match follow {
             true => followed.clone().try_acquire_owned().ok(),
@@ -153,7 +157,11 @@ impl Replies {
             Some(Reply::End) => Ok(None),
             Some(Reply::Error(refusal)) => Err(refusal),
             Some(reply) => Ok(Some(reply)),
-            None => Err(Refusal::new("internal", "the agent ended its answer early", Some("see its log"))),
+            None => Err(Refusal::new(
+                ErrorCode::Internal,
+                "the agent ended its answer early",
+                Some("see its log"),
+            )),
         }
     }
 

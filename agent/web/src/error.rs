@@ -7,7 +7,7 @@ use axum::{
     http::{HeaderValue, StatusCode, header::WWW_AUTHENTICATE},
     response::{IntoResponse, Response},
 };
-use placement::ledger::Refusal;
+use placement::{error::ErrorCode, ledger::Refusal};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -18,18 +18,18 @@ pub(crate) struct Error {
 }
 
 /// The status of each code. Other codes have 422.
-pub(crate) const STATUSES: [(StatusCode, &[&str]); 11] = [
-    (StatusCode::BAD_REQUEST, &["invalid"]),
-    (StatusCode::UNAUTHORIZED, &["unauthenticated"]),
-    (StatusCode::FORBIDDEN, &["denied"]),
-    (StatusCode::NOT_FOUND, &["not_found"]),
-    (StatusCode::METHOD_NOT_ALLOWED, &["wrong_method"]),
-    (StatusCode::CONFLICT, &["conflict", "removed", wire::recovery::HAS_MAJORITY]),
-    (StatusCode::PAYLOAD_TOO_LARGE, &["too_large"]),
-    (StatusCode::UNPROCESSABLE_ENTITY, &["failed", "unsupported"]),
-    (StatusCode::TOO_MANY_REQUESTS, &["over_quota", "busy"]),
-    (StatusCode::INTERNAL_SERVER_ERROR, &["internal"]),
-    (StatusCode::SERVICE_UNAVAILABLE, &["no_quorum", "unreachable", "no_agent"]),
+pub(crate) const STATUSES: [(StatusCode, &[ErrorCode]); 11] = [
+    (StatusCode::BAD_REQUEST, &[ErrorCode::Invalid]),
+    (StatusCode::UNAUTHORIZED, &[ErrorCode::Unauthenticated]),
+    (StatusCode::FORBIDDEN, &[ErrorCode::Denied]),
+    (StatusCode::NOT_FOUND, &[ErrorCode::NotFound]),
+    (StatusCode::METHOD_NOT_ALLOWED, &[ErrorCode::WrongMethod]),
+    (StatusCode::CONFLICT, &[ErrorCode::Conflict, ErrorCode::Removed, ErrorCode::HasMajority]),
+    (StatusCode::PAYLOAD_TOO_LARGE, &[ErrorCode::TooLarge]),
+    (StatusCode::UNPROCESSABLE_ENTITY, &[ErrorCode::Failed, ErrorCode::Unsupported]),
+    (StatusCode::TOO_MANY_REQUESTS, &[ErrorCode::OverQuota, ErrorCode::Busy]),
+    (StatusCode::INTERNAL_SERVER_ERROR, &[ErrorCode::Internal]),
+    (StatusCode::SERVICE_UNAVAILABLE, &[ErrorCode::NoQuorum, ErrorCode::Unreachable, ErrorCode::NoAgent]),
 ];
 
 impl From<Refusal> for Error {
@@ -40,7 +40,7 @@ impl From<Refusal> for Error {
 
 impl IntoResponse for Error {
     fn into_response(self) -> Response {
-        let known = STATUSES.iter().find(|(_, codes)| codes.contains(&self.error.code.as_str()));
+        let known = STATUSES.iter().find(|(_, codes)| codes.contains(&self.error.code));
         let status = known.map_or(StatusCode::UNPROCESSABLE_ENTITY, |(status, _)| *status);
         let mut response = (status, Json(self)).into_response();
         if status == StatusCode::UNAUTHORIZED {
@@ -51,10 +51,10 @@ impl IntoResponse for Error {
 }
 
 /// A request that does not follow the description of the API.
-pub(crate) fn misuse(code: &str, message: impl Display) -> Refusal {
+pub(crate) fn misuse(code: ErrorCode, message: impl Display) -> Refusal {
     Refusal::new(code, message, Some("GET /v1/openapi.json describes all routes"))
 }
 
 pub(crate) fn invalid(message: impl Display) -> Refusal {
-    misuse("invalid", message)
+    misuse(ErrorCode::Invalid, message)
 }

@@ -1,7 +1,7 @@
 //! Refuses requests that another web site has caused, and sets the headers that protect the page.
 
 use axum::http::{HeaderMap, HeaderValue, uri::Authority};
-use placement::ledger::Refusal;
+use placement::{error::ErrorCode, ledger::Refusal};
 
 use crate::{connection::Tls, page::BUILD};
 
@@ -46,13 +46,17 @@ pub(crate) fn check(place: &Place, path: &str, headers: &HeaderMap) -> Result<()
         Place::Network(tls) => (tls.has_name(name), "https", "use a name in the server's certificate"),
     };
     if !is_ours {
-        return Err(Refusal::new("denied", format!("`{host}` is not a name of this server"), Some(hint)));
+        return Err(Refusal::new(
+            ErrorCode::Denied,
+            format!("`{host}` is not a name of this server"),
+            Some(hint),
+        ));
     }
     let is_foreign = header(headers, "origin").is_some_and(|origin| origin != format!("{scheme}://{host}"))
         // Other sites may link to the page.
         || path != "/" && header(headers, "sec-fetch-site").is_some_and(|site| !["same-origin", "none"].contains(&site));
     if is_foreign {
-        return Err(Refusal::new("denied", "pages of other sites may not use this server", None));
+        return Err(Refusal::new(ErrorCode::Denied, "pages of other sites may not use this server", None));
     }
     Ok(())
 }

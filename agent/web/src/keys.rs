@@ -5,7 +5,7 @@ use std::{
     time::{Duration, UNIX_EPOCH},
 };
 
-use placement::{ids::Principal, ledger::Refusal};
+use placement::{error::ErrorCode, ids::Principal, ledger::Refusal};
 use ring::{
     digest::{SHA256, digest},
     rand::{SecureRandom, SystemRandom},
@@ -77,7 +77,11 @@ impl Keys {
     /// `invalid`: it would last too long. `over_quota`: the user has too many.
     pub fn create(&self, caller: Caller, options: NewKey) -> Result<String, Refusal> {
         if options.ttl_ms > MAX_TTL_MS {
-            return Err(Refusal::new("invalid", "a key lasts 90 days at most", Some("give a shorter --ttl")));
+            return Err(Refusal::new(
+                ErrorCode::Invalid,
+                "a key lasts 90 days at most",
+                Some("give a shorter --ttl"),
+            ));
         }
         let secret = random()?;
         let is_code = options.for_page;
@@ -85,7 +89,7 @@ impl Keys {
         self.change(|keys| {
             if keys.values().filter(|key| key.caller.user == caller.user).count() >= MAX_KEYS_PER_USER {
                 let message = format!("you have {MAX_KEYS_PER_USER} keys here, the maximum");
-                return Err(Refusal::new("over_quota", message, Some("`covey ui --end` ends them")));
+                return Err(Refusal::new(ErrorCode::OverQuota, message, Some("`covey ui --end` ends them")));
             }
             keys.insert(hash(&secret), Key { caller, options, is_code, expires_ms });
             Ok(secret)
@@ -141,7 +145,7 @@ impl Keys {
         how: impl FnOnce(&mut BTreeMap<String, Key>) -> Result<T, Refusal>,
     ) -> Result<T, Refusal> {
         let now = now_ms();
-        let mut result = Err(Refusal::new("internal", "the keys were not changed", None));
+        let mut result = Err(Refusal::new(ErrorCode::Internal, "the keys were not changed", None));
         self.stored.send_if_modified(|stored| {
             stored.0.retain(|_, key| key.expires_ms > now);
             let changed = how(&mut stored.0);
@@ -156,13 +160,13 @@ impl Keys {
 pub(crate) fn unauthenticated(message: &str) -> Refusal {
     let hint =
         "`covey ui` prints a new link, and `covey ui --key` a key; add --on-node for a node's own address";
-    Refusal::new("unauthenticated", message, Some(hint))
+    Refusal::new(ErrorCode::Unauthenticated, message, Some(hint))
 }
 
 /// 128 unpredictable bits, in hex.
 pub(crate) fn random() -> Result<String, Refusal> {
     let mut bits = [0; 16];
-    let failed = |_| Refusal::new("internal", "the kernel gives no random numbers", None);
+    let failed = |_| Refusal::new(ErrorCode::Internal, "the kernel gives no random numbers", None);
     SystemRandom::new().fill(&mut bits).map_err(failed)?;
     Ok(hex(&bits))
 }

@@ -30,6 +30,7 @@ fn document() -> Value {
     let mut errors = json!({});
     let content = json!({"application/json": {"schema": answers.subschema_for::<Error>()}});
     for (status, codes) in STATUSES {
+        let codes: Vec<String> = codes.iter().map(ToString::to_string).collect();
         errors[status.as_str()] = json!({"description": codes.join(", "), "content": content});
     }
     let mut schemas = answers.take_definitions(true);

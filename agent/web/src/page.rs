@@ -8,7 +8,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use flate2::{Compression, write::GzEncoder};
-use placement::ledger::Refusal;
+use placement::{error::ErrorCode, ledger::Refusal};
 
 use crate::{error::Error, guard::header};
 
@@ -31,7 +31,12 @@ pub(crate) async fn file(
 }
 
 fn not_found() -> Error {
-    Refusal::new("not_found", "this version of the page has no such file", Some("load the page again")).into()
+    Refusal::new(
+        ErrorCode::NotFound,
+        "this version of the page has no such file",
+        Some("load the page again"),
+    )
+    .into()
 }
 
 fn respond(name: &str, caching: &'static str, request: &HeaderMap) -> Option<Response> {

@@ -3,7 +3,7 @@
 use axum::http::Method;
 use futures_util::future::BoxFuture;
 use percent_encoding::percent_decode_str;
-use placement::ledger::Refusal;
+use placement::{error::ErrorCode, ledger::Refusal};
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -221,7 +221,7 @@ impl Context {
         if let (true, Plan::Call(call)) = (self.dry_run, &plan)
             && let Call::Change(change) = &**call
         {
-            let missing = || Refusal::new("internal", "this change has no dry run", None);
+            let missing = || Refusal::new(ErrorCode::Internal, "this change has no dry run", None);
             return Ok(ReadCall::WhatIf(WhatIfCall::of(change.clone()).ok_or_else(missing)?).into());
         }
         Ok(plan)

@@ -14,6 +14,7 @@ use axum::{
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use placement::{
+    error::ErrorCode,
     ids::{Principal, RequestId},
     ledger::{ROOT, Refusal},
 };
@@ -107,7 +108,9 @@ fn router(place: Place, backend: Arc<dyn Backend>, keys: Arc<Keys>) -> Router {
             Error::from(misuse(code, format_args!("there is no route {method} {}", uri.path())))
         }
     };
-    let router = router.fallback(no_route("not_found")).method_not_allowed_fallback(no_route("wrong_method"));
+    let router = router
+        .fallback(no_route(ErrorCode::NotFound))
+        .method_not_allowed_fallback(no_route(ErrorCode::WrongMethod));
     let backend = shared.backend.clone();
     let is_root = matches!(shared.place, Place::Socket);
     metrics::add_routes(router.layer(from_fn_with_state(shared, guarded)), &backend, is_root)
@@ -167,7 +170,11 @@ async fn read_counted(
     let text = read(headers, body, wire::MAX_JSON_BYTES).await?;
     let bytes = parsed_bytes(&text);
     if bytes > wire::MAX_PARSED_BYTES {
-        return Err(Refusal::new("too_large", "the body has too many values", Some("send less at a time")));
+        return Err(Refusal::new(
+            ErrorCode::TooLarge,
+            "the body has too many values",
+            Some("send less at a time"),
+        ));
     }
     let memory = account.reserve(bytes)?;
     Ok((Input::from_body(&text)?, memory))
@@ -176,13 +183,18 @@ async fn read_counted(
 async fn read(headers: &HeaderMap, body: Body, most: usize) -> Result<axum::body::Bytes, Refusal> {
     let text = timeout(READ_TIMEOUT, to_bytes(body, most)).await;
     let text = text.map_err(|_| invalid(format_args!("the body did not arrive within {READ_TIMEOUT:?}")))?;
-    let too_large =
-        |_| Refusal::new("too_large", format!("the body is incomplete, or has more than {most} bytes"), None);
+    let too_large = |_| {
+        Refusal::new(
+            ErrorCode::TooLarge,
+            format!("the body is incomplete, or has more than {most} bytes"),
+            None,
+        )
+    };
     let text = text.map_err(too_large)?;
     let kind = header(headers, "content-type").and_then(|kind| kind.split(';').next()).unwrap_or_default();
     if !text.is_empty() && !kind.trim().eq_ignore_ascii_case("application/json") {
         let message = "a body needs the header `Content-Type: application/json`";
-        return Err(Refusal::new("invalid", message, Some("with curl, use --json in place of -d")));
+        return Err(Refusal::new(ErrorCode::Invalid, message, Some("with curl, use --json in place of -d")));
     }
     Ok(text)
 }

@@ -9,7 +9,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use futures_util::{StreamExt, stream};
-use placement::ledger::Refusal;
+use placement::{error::ErrorCode, ledger::Refusal};
 use serde_json::json;
 use tokio::{
     sync::{mpsc, watch},
@@ -104,7 +104,8 @@ fn resolve(client: &Client, target: &str) -> Result<Context, Refusal> {
     // The session differs between the keys of a login, so its readers cannot share it.
     let mut routes = ROUTES.iter().filter(|route| route.method == Method::GET && route.path != "/v1/session");
     let route = routes.find(|route| route.matches(path).is_some());
-    let route = route.ok_or_else(|| misuse("not_found", format_args!("a stream has no route GET {path}")))?;
+    let route =
+        route.ok_or_else(|| misuse(ErrorCode::NotFound, format_args!("a stream has no route GET {path}")))?;
     route.context(client.clone(), target, Input::default())
 }
 

@@ -1,6 +1,6 @@
 //! `covey alert` and `covey metrics`.
 
-use placement::ledger::Refusal;
+use placement::{error::ErrorCode, ledger::Refusal};
 use wire::{Call, ChangeCall, ReadCall, monitoring::TaskMetrics};
 
 use crate::{
@@ -31,10 +31,10 @@ pub(super) async fn metrics(args: Metrics, session: &Session) -> Result<(), Fail
     match document::read::<TaskMetrics>(&answer)? {
         TaskMetrics { enabled: false, .. } => {
             let hint = "add this below its [task]: metrics = { http = \"/metrics\", port = \"http\" }";
-            Err(Refusal::new("not_found", "its job has no metrics", Some(hint)).into())
+            Err(Refusal::new(ErrorCode::NotFound, "its job has no metrics", Some(hint)).into())
         }
         TaskMetrics { error: Some(why), items, .. } if items.is_empty() => {
-            Err(Refusal::new("failed", why, None).into())
+            Err(Refusal::new(ErrorCode::Failed, why, None).into())
         }
         _ => session.out.print(&answer, output::metrics),
     }

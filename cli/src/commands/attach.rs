@@ -8,7 +8,7 @@ pub(super) mod terminal;
 use std::{io, sync::Arc, time::Duration};
 
 use gossip::parts::{self, INPUT_WINDOW_BYTES, Part, Parts};
-use placement::task::State;
+use placement::{error::ErrorCode, task::State};
 use tokio::{
     io::{AsyncRead, AsyncWrite, AsyncWriteExt},
     runtime::Handle,
@@ -118,7 +118,7 @@ async fn running_task(target: Target, session: &Session) -> Result<TaskName, Fai
     let mut running = tasks.iter().filter(|task| task.state.is(State::Running)).map(|task| task.index);
     let Some(index) = running.next() else {
         let hint = format!("`covey why {target}` shows why");
-        return Err(Failure::new("not_found", format!("no task of {target} runs"), Some(&hint)));
+        return Err(Failure::new(ErrorCode::NotFound, format!("no task of {target} runs"), Some(&hint)));
     };
     let task = TaskName { job, index };
     if running.next().is_some() {

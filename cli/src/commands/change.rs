@@ -1,5 +1,6 @@
 //! Verbs that change a job and return once the change is committed: stop, restart, rm, scale.
 
+use placement::error::ErrorCode;
 use serde_json::json;
 use wire::{
     Call, ChangeCall, JobName,
@@ -135,7 +136,7 @@ async fn selected(action: Action, selector: &Selector, session: &Session) -> Res
         let hint = format!(
             "`covey jobs --all -l '{selector}'` lists them; for those of another owner add ,owner=NAME"
         );
-        return Err(Failure::new("not_found", format!("no such job {which}"), Some(&hint)));
+        return Err(Failure::new(ErrorCode::NotFound, format!("no such job {which}"), Some(&hint)));
     }
     Ok(targets)
 }

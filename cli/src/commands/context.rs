@@ -7,6 +7,7 @@ use gossip::{
     tls::Key,
     token::Token,
 };
+use placement::error::ErrorCode;
 use serde_json::{Value, json};
 use tokio::{
     net::lookup_host,
@@ -46,7 +47,11 @@ pub(super) fn endpoint(node: Option<&str>, socket: impl FnOnce() -> Endpoint) ->
             "create a token on a node with `covey token --role user --name NAME`, then run `covey login --node {node} \
              --token TOKEN`"
         );
-        return Err(Failure::new("denied", format!("no credentials for {node}: log in first"), Some(&hint)));
+        return Err(Failure::new(
+            ErrorCode::Denied,
+            format!("no credentials for {node}: log in first"),
+            Some(&hint),
+        ));
     };
     let context = store.load(&name)?;
     let me = context.credentials(&name)?;
@@ -59,7 +64,7 @@ pub(super) fn endpoint(node: Option<&str>, socket: impl FnOnce() -> Endpoint) ->
         let hint = format!(
             "jobs and rights stay: `covey login` again, with a token from `covey token --role {role} --name {who}`"
         );
-        return Err(placement::ledger::Refusal::new("denied", message, Some(&hint)).into());
+        return Err(placement::ledger::Refusal::new(ErrorCode::Denied, message, Some(&hint)).into());
     }
     output::set_current_user(&me.principal.0);
     let nodes = node.map_or_else(|| context.nodes.clone(), |node| vec![node.to_owned()]);
@@ -89,7 +94,7 @@ pub(super) async fn login(args: cell::Login, node: Option<String>, out: &Output)
     let store = ContextStore::open()?;
     let token = token::read(&given, from)?;
     let key = Key::generate()
-        .map_err(|why| Failure::new("io", format!("cannot create a private key: {why}"), None))?;
+        .map_err(|why| Failure::new(ErrorCode::Io, format!("cannot create a private key: {why}"), None))?;
     let new = join_with_retry(&node, &token, &key).await?;
     let mut nodes = vec![node.clone()];
     nodes.extend(new.nodes.iter().map(SocketAddr::to_string).filter(|other| *other != node));
@@ -129,7 +134,9 @@ async fn join_with_retry(node: &str, token: &Token, key: &Key) -> Result<NewPrin
     loop {
         let why = match join_once(node, token, key).await {
             Ok(JoinResponse::Principal(new)) => return Ok(*new),
-            Ok(JoinResponse::Refused(refusal)) if refusal.code != "no_quorum" => return Err(refusal.into()),
+            Ok(JoinResponse::Refused(refusal)) if refusal.code != ErrorCode::NoQuorum => {
+                return Err(refusal.into());
+            }
             Ok(JoinResponse::Refused(refusal)) => refusal.message,
             Ok(_) => {
                 let what = "it does not answer a login";

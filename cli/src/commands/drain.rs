@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
+use placement::error::ErrorCode;
 use serde_json::Value;
 use tokio::time::sleep;
 use wire::{
@@ -86,7 +87,9 @@ async fn move_volumes_off(
         {
             Ok(moved) => say!("{}", volumes_moved(&moved).trim_end()),
             // This copy is outdated, or its task is tied to the node. The drain reports such a task as blocked.
-            Err(Failure::Refused(why)) if why.code == "not_found" || why.code == "invalid" => {
+            Err(Failure::Refused(why))
+                if why.code == ErrorCode::NotFound || why.code == ErrorCode::Invalid =>
+            {
                 say!("note: the volumes of {task} stay: {}", printable(&why.message));
             }
             Err(Failure::Refused(why)) => {

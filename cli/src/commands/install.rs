@@ -23,6 +23,7 @@ use ::agent::{
     identity::Identity,
 };
 use placement::{
+    error::ErrorCode,
     ids::CellId,
     ledger::{Refusal, Role},
 };
@@ -126,7 +127,11 @@ async fn set_up(
     cell: Option<&CellId>,
 ) -> Result<(Identity, Node, Session), Failure> {
     if !nix::unistd::geteuid().is_root() {
-        return Err(Failure::new("denied", "only root can install a service", Some("try again with sudo")));
+        return Err(Failure::new(
+            ErrorCode::Denied,
+            "only root can install a service",
+            Some("try again with sudo"),
+        ));
     }
     let mut service = Service::find()?;
     let file = config_file::read()?;
@@ -270,7 +275,7 @@ async fn wait_until_ready(
 
 /// Whether the answer is that of an agent which waits after a failed start.
 fn is_not_started(answer: &Result<serde_json::Value, Failure>) -> bool {
-    matches!(answer, Err(Failure::Refused(refusal)) if refusal.code == ::agent::daemon::NOT_STARTED)
+    matches!(answer, Err(Failure::Refused(refusal)) if refusal.code == ErrorCode::NotStarted)
 }
 
 fn greeting(node: &Identity, addr: &str) -> String {
@@ -288,7 +293,7 @@ fn join_line(addr: &str, token: &str, with_sudo: bool) -> String {
 }
 
 fn conflict(message: impl std::fmt::Display, hint: &str) -> Failure {
-    Refusal::new("conflict", message, Some(hint)).into()
+    Refusal::new(ErrorCode::Conflict, message, Some(hint)).into()
 }
 
 fn io_error(what: &'static str, path: &Path, source: std::io::Error) -> Failure {

@@ -5,7 +5,7 @@ mod follower;
 mod terminal_filter;
 
 use futures_util::{StreamExt as _, stream};
-use placement::{job::Kind, ledger::Refusal, task::State};
+use placement::{error::ErrorCode, job::Kind, ledger::Refusal, task::State};
 use serde_json::json;
 use wire::{
     JobName, ReadCall,
@@ -61,7 +61,7 @@ async fn print_logs(target: Target, options: LogOptions<'_>, session: &Session) 
     if options.follow && count > MAX_FOLLOWED {
         let hint = "name one of them: `covey logs -f JOB/INDEX`";
         let message = format!("it has {count} tasks, and at most {MAX_FOLLOWED} can be followed at once");
-        return Err(Refusal::new("invalid", message, Some(hint)).into());
+        return Err(Refusal::new(ErrorCode::Invalid, message, Some(hint)).into());
     }
     let log = |index| print_log(TaskName { job: job.clone(), index }, options, count > 1, session);
     let at_once = if options.follow { MAX_FOLLOWED as usize } else { 1 };
@@ -73,13 +73,17 @@ async fn print_logs(target: Target, options: LogOptions<'_>, session: &Session) 
 async fn with_tasks(mut job: JobName, session: &Session) -> Result<(JobName, Vec<u32>, Coverage), Failure> {
     let mut details: JobDetails = session.read(ReadCall::Job { job: job.clone() }).await?;
     if let Some(mut schedule) = details.schedule {
-        let none = || Refusal::new("not_found", "it has no runs", Some("`covey trigger JOB` starts one now"));
+        let none = || {
+            Refusal::new(ErrorCode::NotFound, "it has no runs", Some("`covey trigger JOB` starts one now"))
+        };
         job.name = schedule.runs.pop().ok_or_else(none)?.job;
         details = session.read(ReadCall::Job { job: job.clone() }).await?;
     }
     if details.job.kind.is(Kind::Alloc) {
         let hint = Some("name a job that runs in it");
-        return Err(Refusal::new("not_found", "it is an alloc set, and has no containers", hint).into());
+        return Err(
+            Refusal::new(ErrorCode::NotFound, "it is an alloc set, and has no containers", hint).into()
+        );
     }
     if details.job.kind.is(Kind::System) && !details.tasks.is_empty() {
         let reachable = details.tasks.iter().filter(|task| !task.state.is(State::Lost));
@@ -91,14 +95,15 @@ async fn with_tasks(mut job: JobName, session: &Session) -> Result<(JobName, Vec
 /// Tasks without a log are only worth a note if another one has a log.
 fn first_failure(ended: Vec<Result<(), Failure>>, job: &JobName) -> Result<(), Failure> {
     let has_log = ended.is_empty() || ended.iter().any(Result::is_ok);
-    let missing = |why: &Failure| matches!(why, Failure::Refused(refusal) if refusal.code == "not_found");
+    let missing =
+        |why: &Failure| matches!(why, Failure::Refused(refusal) if refusal.code == ErrorCode::NotFound);
     let without: Vec<_> =
         ended.iter().filter_map(|ended| ended.as_ref().err()).filter(|why| missing(why)).collect();
     if let Some(Failure::Refused(first)) = without.first().filter(|_| has_log) {
         say!("note: {} of {} tasks left out: {}", without.len(), ended.len(), printable(&first.message));
     }
     match ended.into_iter().filter_map(Result::err).find(|why| !(has_log && missing(why))) {
-        Some(Failure::Refused(refusal)) if !has_log && refusal.code == "not_found" => {
+        Some(Failure::Refused(refusal)) if !has_log && refusal.code == ErrorCode::NotFound => {
             let message = format!("no task of {} has a log: {}", job.name, refusal.message);
             Err(Refusal { message, ..refusal }.into())
         }

@@ -2,7 +2,10 @@
 
 use std::{collections::BTreeSet, future::pending, pin::pin, time::Duration};
 
-use placement::task::{Cause, State};
+use placement::{
+    error::ErrorCode,
+    task::{Cause, State},
+};
 use serde_json::{Value, json};
 use tokio::{
     signal::unix::{Signal, SignalKind, signal},
@@ -141,7 +144,7 @@ async fn attend(
     }
     match logged {
         // It has not started: its state has the reason.
-        Err(Failure::Refused(refusal)) if refusal.code == "not_found" => Ok(()),
+        Err(Failure::Refused(refusal)) if refusal.code == ErrorCode::NotFound => Ok(()),
         other => other,
     }
 }

@@ -2,10 +2,11 @@
 
 use std::io::{IsTerminal, Write, stderr, stdin};
 
+use placement::error::ErrorCode;
 use wire::{
     Call, ChangeCall, Secret,
     documents::recovery::Trusted,
-    recovery::{HAS_MAJORITY, RecoverCall, Resolution},
+    recovery::{RecoverCall, Resolution},
 };
 
 use crate::{
@@ -33,7 +34,9 @@ pub(super) async fn recover(args: Recover, session: &Session) -> Result<(), Fail
         None => {
             let call = RecoverCall { dry_run: false, off: off.clone(), new_authority };
             match recover_cell(call, yes, session).await {
-                Err(Failure::Refused(refusal)) if refusal.code == HAS_MAJORITY && !off.is_empty() => {
+                Err(Failure::Refused(refusal))
+                    if refusal.code == ErrorCode::HasMajority && !off.is_empty() =>
+                {
                     resolve(Resolution::Off, Held { names: off, all: false }, session).await
                 }
                 done => done,
@@ -54,7 +57,7 @@ async fn recover_cell(call: RecoverCall, yes: bool, session: &Session) -> Result
 pub(super) fn confirm(question: &str) -> Result<(), Failure> {
     if !stdin().is_terminal() {
         let message = "this needs a confirmation, and there is no terminal to ask on";
-        return Err(Failure::new("invalid", message, Some("repeat the command with --yes")));
+        return Err(Failure::new(ErrorCode::Invalid, message, Some("repeat the command with --yes")));
     }
     let mut answer = String::new();
     write!(stderr(), "{question} [y/N] ")
@@ -62,7 +65,7 @@ pub(super) fn confirm(question: &str) -> Result<(), Failure> {
         .map_err(Failure::system("ask for the confirmation"))?;
     match answer.trim().to_lowercase().as_str() {
         "y" | "yes" => Ok(()),
-        _ => Err(Failure::new("interrupted", "it was not confirmed; nothing has changed", None)),
+        _ => Err(Failure::new(ErrorCode::Interrupted, "it was not confirmed; nothing has changed", None)),
     }
 }
 

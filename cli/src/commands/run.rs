@@ -1,6 +1,9 @@
 //! `covey run`.
 
-use placement::job::{Job, container::Source};
+use placement::{
+    error::ErrorCode,
+    job::{Job, container::Source},
+};
 use wire::{
     ChangeCall, JobName, ReadCall, ReadVersion, RunJob,
     documents::{
@@ -111,7 +114,7 @@ async fn read_version(job: &JobName, session: &Session) -> Result<Option<ReadVer
     match session.read::<JobDetails>(ReadCall::Job { job: job.clone() }).await {
         // Without a version to compare with, the agent refuses to change what exists.
         Ok(there) => Ok(there.read.filter(|_| !there.job.state.is(JobState::Stopped))),
-        Err(Failure::Refused(refusal)) if refusal.code == "not_found" => Ok(None),
+        Err(Failure::Refused(refusal)) if refusal.code == ErrorCode::NotFound => Ok(None),
         Err(why) => Err(why),
     }
 }

@@ -6,7 +6,7 @@ use std::{
     path::Path,
 };
 
-use placement::ledger::MAX_SECRET_BYTES;
+use placement::{error::ErrorCode, ledger::MAX_SECRET_BYTES};
 use wire::{Call, ChangeCall, JobName, documents::secret::SecretChanged};
 
 use crate::{args::secret::Secret, failure::Failure, output, session::Session};
@@ -31,7 +31,7 @@ pub(crate) async fn set(
         let message =
             format!("the value has more than {} MiB, the most for a secret", MAX_SECRET_BYTES >> 20);
         let hint = "encrypt the data, put it into an image or a volume, and make its key the secret";
-        return Err(Failure::new("invalid", message, Some(hint)));
+        return Err(Failure::new(ErrorCode::Invalid, message, Some(hint)));
     }
     session.read(ChangeCall::SetSecret { secret, value: wire::Secret::encode(value), by_run }).await
 }
@@ -47,7 +47,7 @@ fn read_value() -> Result<Vec<u8>, Failure> {
     // Most likely the command before it in a pipe has failed.
     if value.is_empty() {
         let hint = "give it a file or a pipe: covey secret set NAME < FILE";
-        return Err(Failure::new("invalid", "there is no value on standard input", Some(hint)));
+        return Err(Failure::new(ErrorCode::Invalid, "there is no value on standard input", Some(hint)));
     }
     Ok(value)
 }
@@ -61,7 +61,11 @@ pub(super) fn small_file(path: &Path) -> Result<String, Failure> {
 /// The password in a file, without white space around it, as restic reads one.
 pub(super) fn first_line(path: &Path) -> Result<String, Failure> {
     match small_file(path)?.lines().next().unwrap_or_default().trim() {
-        "" => Err(Failure::new("invalid", format!("the first line of {} is empty", path.display()), None)),
+        "" => Err(Failure::new(
+            ErrorCode::Invalid,
+            format!("the first line of {} is empty", path.display()),
+            None,
+        )),
         line => Ok(line.to_owned()),
     }
 }

@@ -1,6 +1,6 @@
 //! `covey set`: reads a job's document from the cell, changes single values, and submits it by compare-and-set.
 
-use placement::job::Job;
+use placement::{error::ErrorCode, job::Job};
 use wire::{
     ChangeCall, ReadCall,
     documents::{change::Submitted, job::JobDetails},
@@ -24,7 +24,7 @@ pub(super) async fn set(args: args::update::Set, session: &Session) -> Result<()
     let JobFile { document, job } = jobfile::from_document(there.document, &name, &args.values)?;
     if job.name != args.job.name {
         let hint = "run a file with the new name, and stop this job";
-        return Err(Failure::new("invalid", "the name of a job cannot change", Some(hint)));
+        return Err(Failure::new(ErrorCode::Invalid, "the name of a job cannot change", Some(hint)));
     }
     // A tag may stand for another image by now.
     let keep_images = !args.values.iter().any(DocumentOverride::is_image)

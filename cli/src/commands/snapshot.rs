@@ -4,7 +4,7 @@ mod restore;
 
 use std::{io::Write, ops::ControlFlow, path::Path};
 
-use placement::{job::backup::BackupSchedule, ledger::SnapshotSchedule};
+use placement::{error::ErrorCode, job::backup::BackupSchedule, ledger::SnapshotSchedule};
 use serde_json::json;
 use wire::{
     Call, ChangeCall,
@@ -89,7 +89,7 @@ async fn load(source: &Source, session: &Session) -> Result<CellSnapshot, Failur
     if !::agent::is_unchanged_snapshot(&bytes) {
         let message = format!("{} was changed after it was saved: its checksum is wrong", name.display());
         let hint = "use the file as covey wrote it, and change jobs afterwards";
-        return Err(Failure::new("invalid", message, Some(hint)));
+        return Err(Failure::new(ErrorCode::Invalid, message, Some(hint)));
     }
     Ok(snapshot)
 }

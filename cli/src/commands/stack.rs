@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use compose::Predecessor;
-use placement::job::stack::STACK_LABEL;
+use placement::{error::ErrorCode, job::stack::STACK_LABEL};
 use serde_json::json;
 use wire::{
     Call, ChangeCall, JobName, ReadCall, VolumeChange,
@@ -79,7 +79,7 @@ async fn make_way(
             if !prune {
                 let message = format!("{name} still runs, and has the data that {successor} is to take over");
                 let hint = format!("add --prune, which stops {name}; its data is kept");
-                return Err(Failure::new("conflict", message, Some(&hint)));
+                return Err(Failure::new(ErrorCode::Conflict, message, Some(&hint)));
             }
             session.ask(ChangeCall::Stop { job: job.clone(), index: None }).await?;
             say!("stopped {}", printable(name));
@@ -192,7 +192,11 @@ async fn remove_leftover_volumes(
     };
     let removed = removal.carry_out(session).await?;
     if removed.is_empty() {
-        return Err(Failure::new("not_found", "there is no such stack", Some("`covey stack ls` lists them")));
+        return Err(Failure::new(
+            ErrorCode::NotFound,
+            "there is no such stack",
+            Some("`covey stack ls` lists them"),
+        ));
     }
     let owner = stack.owner.as_deref().unwrap_or(current_user());
     let document = json!({"name": stack.name, "owner": owner, "jobs": [], "changed": true});

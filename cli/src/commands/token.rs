@@ -3,7 +3,7 @@
 use std::io::{IsTerminal, stderr};
 
 use gossip::token::Token;
-use placement::ledger::Role;
+use placement::{error::ErrorCode, ledger::Role};
 use serde_json::json;
 use wire::{
     ChangeCall,
@@ -27,7 +27,7 @@ pub(super) async fn token(args: cell::Token, session: &Session) -> Result<(), Fa
     }
     if let (Role::Node | Role::Worker, Some(name)) = (args.role, &args.name) {
         let hint = format!("for a user: covey token --role user --name {name}; a node brings its own name");
-        return Err(Failure::new("invalid", "a token for nodes has no name", Some(&hint)));
+        return Err(Failure::new(ErrorCode::Invalid, "a token for nodes has no name", Some(&hint)));
     }
     let call = |hash| ChangeCall::Token { hash, role, name: args.name, uses, ttl_ms };
     let (token, made) = create(call, session).await?;

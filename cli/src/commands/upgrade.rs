@@ -3,7 +3,10 @@
 use std::{path::PathBuf, time::Duration};
 
 use agent::upgrade::{inspect, is_older};
-use placement::ledger::{Refusal, Release};
+use placement::{
+    error::ErrorCode,
+    ledger::{Refusal, Release},
+};
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 use wire::{
@@ -63,7 +66,7 @@ async fn roll(args: args::Upgrade, session: &Session) -> Result<(), Failure> {
                 format!("this program is covey {}, and a newer version runs on {newer}", release.version);
             let hint =
                 "name the binary: covey upgrade BINARY; `covey upgrade --status` shows the last upgrade";
-            return Err(Refusal::new("conflict", message, Some(hint)).into());
+            return Err(Refusal::new(ErrorCode::Conflict, message, Some(hint)).into());
         }
     }
     let plan = session.ask(change(UpgradeCall::Plan(release.clone()))).await?;
@@ -100,7 +103,8 @@ async fn roll(args: args::Upgrade, session: &Session) -> Result<(), Failure> {
 fn release(paths: &[PathBuf], digests: &[String]) -> Result<Release, Refusal> {
     let mut release = Release { version: String::new(), level: 0, binaries: Vec::new() };
     for path in paths {
-        let refuse = |why: String| Refusal::new("invalid", format_args!("{} {why}", path.display()), None);
+        let refuse =
+            |why: String| Refusal::new(ErrorCode::Invalid, format_args!("{} {why}", path.display()), None);
         let found = inspect(path).map_err(|why| refuse(why.to_string()))?;
         let binary = found.binary;
         let hex = |digest: &str| digest.trim_start_matches("sha256:").to_lowercase();

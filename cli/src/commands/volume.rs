@@ -1,6 +1,6 @@
 //! `covey volume`.
 
-use placement::ledger::Refusal;
+use placement::{error::ErrorCode, ledger::Refusal};
 use wire::{
     Call, ChangeCall, Secret, VolumeChange,
     backup::{BackupCall, BackupChange, FilesRequest, NewStore, VolumeVerb},
@@ -72,7 +72,7 @@ fn store_call(verb: Store) -> Result<Call, Failure> {
             let variable = |name: &str| match std::env::var(name) {
                 _ if !url.starts_with("s3:") => Ok(String::new()),
                 value => value.map_err(|_| {
-                    Refusal::new("invalid", format_args!("a bucket needs the variable {name}"), None)
+                    Refusal::new(ErrorCode::Invalid, format_args!("a bucket needs the variable {name}"), None)
                 }),
             };
             let key_id = variable("AWS_ACCESS_KEY_ID")?;

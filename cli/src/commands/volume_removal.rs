@@ -1,7 +1,7 @@
 //! The commands that delete volumes: `volume rm`, `volume prune`, and `--volumes` of `rm` and `stack rm`. Each lists what will be
 //! deleted, and asks first.
 
-use placement::ids::base_name;
+use placement::{error::ErrorCode, ids::base_name};
 use serde_json::json;
 use wire::{
     Call, JobName,
@@ -80,7 +80,7 @@ async fn list(session: &Session) -> Result<Vec<Volumes>, Failure> {
     let list: List<Volumes> = session.read(Call::VolumeLs).await?;
     if list.coverage.stale {
         let message = "no placer answers, so it is not known which volumes are in use";
-        return Err(Failure::new("no_quorum", message, Some("`covey doctor` shows what is wrong")));
+        return Err(Failure::new(ErrorCode::NoQuorum, message, Some("`covey doctor` shows what is wrong")));
     }
     Ok(list.items)
 }
@@ -113,7 +113,7 @@ impl Removal {
         let selected: Vec<Volumes> = list(session).await?.into_iter().filter(is_selected).collect();
         if let Some(item) = selected.iter().find(|item| is_out_of_reach(item)) {
             let hint = "repeat the command when the node is back, or without --volumes";
-            return Err(Failure::new("unreachable", output::volumes_out_of_reach(item), Some(hint)));
+            return Err(Failure::new(ErrorCode::Unreachable, output::volumes_out_of_reach(item), Some(hint)));
         }
         Removal::confirmed(selected, yes)
     }

@@ -6,7 +6,7 @@ mod progress;
 use std::{io::IsTerminal, ops::ControlFlow, time::Duration};
 
 use indicatif::ProgressBar;
-use placement::job::document::hide_env;
+use placement::{error::ErrorCode, job::document::hide_env};
 use serde_json::{Value, json};
 use tokio::{
     sync::watch,
@@ -140,7 +140,7 @@ async fn watch(
             Ok(()) if decided || left.is_zero() => return Ok(()),
             // The placer has not applied the change yet, or there is none yet.
             Ok(()) => {}
-            Err(Failure::Refused(refusal)) if refusal.code == "no_quorum" && !left.is_zero() => {}
+            Err(Failure::Refused(refusal)) if refusal.code == ErrorCode::NoQuorum && !left.is_zero() => {}
             Err(why) => return Err(why),
         }
         sleep(POLL_INTERVAL).await;

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use placement::error::ErrorCode;
 use serde_json::Value;
 use wire::{ReadCall, WhatIfCall};
 
@@ -70,7 +71,7 @@ async fn more(
             Err(_) => ("the file must describe exactly one job", "`covey render FILE` prints its jobs"),
         },
     };
-    Err(Failure::new("invalid", message, Some(hint)))
+    Err(Failure::new(ErrorCode::Invalid, message, Some(hint)))
 }
 
 async fn documents(

@@ -6,7 +6,10 @@ use gossip::{
     client::{self, ClientError},
     tls::ClientCredentials,
 };
-use placement::ids::{Principal, RequestId};
+use placement::{
+    error::ErrorCode,
+    ids::{Principal, RequestId},
+};
 use serde_json::Value;
 use wire::{
     Call, PROTOCOL, Request,
@@ -215,7 +218,7 @@ async fn each_identity_may_use_exactly_its_verbs_and_the_audit_log_has_it() {
                 match answer.next().await {
                     Ok(Some(_)) => {}
                     Ok(None) => break false,
-                    Err(ClientError::Refused(refusal)) => break refusal.code == "denied",
+                    Err(ClientError::Refused(refusal)) => break refusal.code == ErrorCode::Denied,
                     Err(error) => panic!("{name}, {verb:?}: {error}"),
                 }
             };
@@ -263,7 +266,7 @@ async fn a_task_of_root_may_use_exactly_the_verbs_for_tasks() {
                 match answer.next().await {
                     Ok(Some(_)) => {}
                     Ok(None) => break false,
-                    Err(ClientError::Refused(refusal)) => break refusal.code == "denied",
+                    Err(ClientError::Refused(refusal)) => break refusal.code == ErrorCode::Denied,
                     Err(error) => panic!("{name}, {verb:?}: {error}"),
                 }
             };

@@ -111,7 +111,7 @@ fn memory_has(data: &Path, mark: &str) -> bool {
 fn backups_are_refused(full: &Node<'_>, dir: &Path) {
     refused(full, "volume backup mine/0", "not copied to or from a worker");
     let keys = format!("{ON_WORKER}\nbackup = {{ schedule = '@yearly' }}");
-    ok(full, &format!("run {}", job(full, dir, ("saved", "hello:1", FOREIGN), &keys)));
+    ok(full, &format!("run {}", job(full, dir, "saved", "hello:1", FOREIGN, &keys)));
     assert!(ok(full, "why saved").contains("it needs a full node"));
     ok(full, "stop saved");
 }

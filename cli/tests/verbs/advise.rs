@@ -1,5 +1,6 @@
 //! `covey advise --apply`: submits the job's document with new limits, by compare and set.
 
+use placement::error::ErrorCode;
 use serde_json::{Value, json};
 use wire::{Call, ChangeCall, ReadCall};
 
@@ -94,7 +95,7 @@ fn a_missing_right_is_reported() {
     let fake = FakeAgent::new(|_, call| match call {
         Call::Advise { .. } => vec![item(advice(3)), end()],
         Call::Read(ReadCall::Job { .. }) => vec![item(job(3, [11, 12])), end()],
-        _ => vec![refuse("denied", "ann/web is ann's", Some("ask ann"))],
+        _ => vec![refuse(ErrorCode::Denied, "ann/web is ann's", Some("ask ann"))],
     });
     let done = fake.covey(&["advise", "web", "--apply", "--json"]);
     assert_eq!(done.code, Some(1), "{done:?}");

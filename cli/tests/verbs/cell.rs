@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use gossip::token::Token;
-use placement::{ids::Principal, ledger::Role};
+use placement::{error::ErrorCode, ids::Principal, ledger::Role};
 use serde_json::json;
 use wire::{Call, ChangeCall, ReadCall, Reply};
 
@@ -100,7 +100,11 @@ boss  admin  2026-01-01T00:00:00Z  -             all
 #[test]
 fn a_node_that_is_alive_is_not_removed() {
     let fake = FakeAgent::new(|n, _| match n {
-        0 => vec![refuse("conflict", "node n2 is not gone", Some("`covey leave` on it makes it leave"))],
+        0 => vec![refuse(
+            ErrorCode::Conflict,
+            "node n2 is not gone",
+            Some("`covey leave` on it makes it leave"),
+        )],
         _ => vec![item(json!({"id": "00c0ffee00c0ffee", "name": "n2", "changed": true})), end()],
     });
     let done = fake.covey(&["node", "rm", "n2"]);

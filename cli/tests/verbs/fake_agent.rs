@@ -11,7 +11,7 @@ use std::{
 };
 
 use gossip::frame;
-use placement::ledger::Refusal;
+use placement::{error::ErrorCode, ledger::Refusal};
 use serde_json::Value;
 use tempfile::TempDir;
 use wire::{Call, Reply, Request};
@@ -35,9 +35,9 @@ pub(crate) fn end() -> Step {
     Step::Say(Reply::End)
 }
 
-pub(crate) fn refuse(code: &str, message: &str, hint: Option<&str>) -> Step {
+pub(crate) fn refuse(code: ErrorCode, message: &str, hint: Option<&str>) -> Step {
     let hint = hint.map(str::to_owned);
-    Step::Say(Reply::Error(Refusal { code: code.to_owned(), message: message.to_owned(), hint }))
+    Step::Say(Reply::Error(Refusal { code, message: message.to_owned(), hint }))
 }
 
 pub(crate) struct FakeAgent {

@@ -1,5 +1,6 @@
 //! `covey logs` and `covey events`, whose answers have many replies.
 
+use placement::error::ErrorCode;
 use serde_json::{Value, json};
 use wire::{Call, LogPosition, LogStream, Reply};
 
@@ -117,7 +118,7 @@ fn an_empty_log_is_a_document_too() {
 fn the_logs_of_a_job_say_what_is_missing() {
     let fake = FakeAgent::new(|_, call| match call {
         Call::Logs { index: 0, .. } => vec![out("r0", 0, "a\n"), end()],
-        Call::Logs { .. } => vec![refuse("not_found", "web/1 has not run", None)],
+        Call::Logs { .. } => vec![refuse(ErrorCode::NotFound, "web/1 has not run", None)],
         _ => vec![item(json!({"name": "web", "count": 2, "missing": ["n3"]})), end()],
     });
     let done = fake.covey(&["logs", "--json", "web"]);
@@ -127,7 +128,8 @@ fn the_logs_of_a_job_say_what_is_missing() {
 
 #[test]
 fn an_unknown_task_is_an_error() {
-    let fake = FakeAgent::new(|_, _| vec![refuse("not_found", "web has no task 7", Some("it has 0 to 2"))]);
+    let fake =
+        FakeAgent::new(|_, _| vec![refuse(ErrorCode::NotFound, "web has no task 7", Some("it has 0 to 2"))]);
     let done = fake.covey(&["logs", "web/7"]);
     let wanted = "covey: cannot show the logs of web/7: web has no task 7\n  hint: it has 0 to 2\n";
     assert_eq!((done.code, done.err.as_str()), (Some(1), wanted));

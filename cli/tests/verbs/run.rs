@@ -1,6 +1,9 @@
 //! `covey run`, and other verbs that change jobs and images.
 
-use placement::ids::{Uid, Version};
+use placement::{
+    error::ErrorCode,
+    ids::{Uid, Version},
+};
 use serde_json::json;
 use wire::{Call, ChangeCall, JobName, PROTOCOL, ReadCall, ReadVersion};
 
@@ -12,7 +15,7 @@ use super::{
 pub(crate) const WEB: &str = "name = \"web\"\ncount = 2\n[task]\nimage = \"hello:1\"\n";
 
 fn not_found() -> Vec<Step> {
-    vec![refuse("not_found", "there is no job web", None)]
+    vec![refuse(ErrorCode::NotFound, "there is no job web", None)]
 }
 
 fn answer(version: u64, was: Option<u64>, changed: bool) -> Vec<Step> {
@@ -107,7 +110,7 @@ fn a_stopped_job_is_created_again() {
 #[test]
 fn create_does_not_read_the_job_first() {
     let fake = FakeAgent::new(|_, _| {
-        vec![refuse("conflict", "the job web exists", Some("leave out --create to change it"))]
+        vec![refuse(ErrorCode::Conflict, "the job web exists", Some("leave out --create to change it"))]
     });
     let done = fake.covey(&["run", "--create", &fake.file("web.toml", WEB)]);
     assert_eq!(done.code, Some(1));
@@ -124,7 +127,7 @@ fn the_options_of_compose_files_are_refused_for_a_job_file() {
 
 #[test]
 fn no_option_is_ignored_for_an_image() {
-    let fake = FakeAgent::new(|_, _| vec![refuse("denied", "not for this owner", None)]);
+    let fake = FakeAgent::new(|_, _| vec![refuse(ErrorCode::Denied, "not for this owner", None)]);
     for option in ["--prune", "--stack=shop", "--profile=debug", "--env-file=env"] {
         assert_eq!(fake.covey(&["run", "hello:1", option]).code, Some(2), "{option}");
     }
@@ -140,7 +143,7 @@ fn no_option_is_ignored_for_an_image() {
 fn a_refusal_is_printed_as_json() {
     let fake = FakeAgent::new(|n, _| match n {
         0 => existing(),
-        _ => vec![refuse("conflict", "somebody else changed web", Some("look and try again"))],
+        _ => vec![refuse(ErrorCode::Conflict, "somebody else changed web", Some("look and try again"))],
     });
     let done = fake.covey(&["--json", "run", &fake.file("web.toml", WEB)]);
     assert_eq!((done.code, done.err.as_str()), (Some(1), ""));

@@ -1,5 +1,6 @@
 //! Verbs that print a document, invalid arguments, and `--help`.
 
+use placement::error::ErrorCode;
 use serde_json::json;
 use wire::{AttachCall, Call, JobName, ReadCall, usage::UsageBy};
 
@@ -119,7 +120,7 @@ fn port_forward_says_nothing_if_the_user_may_not() {
     let task =
         json!({"job": "web", "owner": "ann", "index": 0, "state": "running", "ports": {"http": 20000}});
     let fake = FakeAgent::new(move |_, call| match call {
-        Call::Attach(_) => vec![refuse("denied", "`bob` may not change it", None)],
+        Call::Attach(_) => vec![refuse(ErrorCode::Denied, "`bob` may not change it", None)],
         _ => vec![item(task.clone()), end()],
     });
     let done = fake.covey(&["port-forward", "ann/web/0", "0:http"]);

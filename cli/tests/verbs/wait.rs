@@ -1,5 +1,6 @@
 //! `covey run --wait`.
 
+use placement::error::ErrorCode;
 use serde_json::{Value, json};
 use wire::{Call, ChangeCall, LogStream, ReadCall, Reply};
 
@@ -52,7 +53,7 @@ fn log_of(version: u64, text: &str) -> Vec<Step> {
 fn fake(mut steps: impl FnMut(usize) -> Vec<Step> + Send + 'static) -> FakeAgent {
     let mut watches = 0;
     FakeAgent::new(move |_, call| match call {
-        Call::Read(ReadCall::Job { .. }) => vec![refuse("not_found", "no such job", None)],
+        Call::Read(ReadCall::Job { .. }) => vec![refuse(ErrorCode::NotFound, "no such job", None)],
         Call::Change(ChangeCall::Run { .. }) => {
             vec![item(json!({"version": 1, "was": null, "changed": true})), end()]
         }
@@ -131,7 +132,7 @@ fn a_job_that_is_settled_in_an_older_version_is_not_settled() {
     let fake = fake(move |n| match n {
         // The placer has not applied the change yet.
         0 => vec![of_version(0, "yes", &[old.clone(), old.clone()]), end()],
-        1 => vec![refuse("no_quorum", "no placer acts", None)],
+        1 => vec![refuse(ErrorCode::NoQuorum, "no placer acts", None)],
         2 => vec![job("not_yet", &[old.clone(), task(1, "running", None, None)]), Step::Lasts, end()],
         _ => vec![job("yes", &[task(0, "running", None, None), task(1, "running", None, None)]), end()],
     });
@@ -244,7 +245,7 @@ fn several_settled_jobs_are_one_document() {
             vec![item(json!({"jobs": [created, created]})), end()]
         }
         Call::Watch { .. } => vec![job("yes", &[task(0, "running", None, None)]), end()],
-        _ => vec![refuse("not_found", "no such job", None)],
+        _ => vec![refuse(ErrorCode::NotFound, "no such job", None)],
     });
     let files = [fake.file("web.toml", WEB), fake.file("api.toml", &WEB.replace("\"web\"", "\"api\""))];
     let done = fake.covey(&["run", "--wait", "--json", &files[0], &files[1]]);

@@ -1,12 +1,13 @@
 //! The state of members, as members exchange it.
 
 use foca::{Member, State};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::peer::Peer;
 
 /// A member, as another one sees it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct MemberState {
     pub peer: Peer,
     /// SWIM's incarnation: how often the member has refuted a suspicion.
@@ -15,7 +16,7 @@ pub struct MemberState {
 }
 
 /// The health of a member.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Health {
     Alive,
@@ -25,7 +26,7 @@ pub enum Health {
 
 /// Messages on streams of the kind `StateSync`: first `Compare`, answered by `Same` or `Members`; after `Members` the
 /// other side sends its `Members`.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum StateSync {
     /// `Membership::digest` in 16 hex digits, since JSON readers round large numbers.

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use placement::{
+    error::ErrorCode,
     ids::{Activation, JobKey, NodeId, Principal, RequestId, TaskKey, Uid},
     job::Band,
     ledger::Refusal,
@@ -183,7 +184,7 @@ fn told() -> Vec<PeerResponse> {
         PeerResponse::LastLine { text: "no database".into() },
         PeerResponse::Secret { index: 9, sealed: Some("YWdl".into()) },
         PeerResponse::Volumes(VolumeList { names: vec!["data".into()], bytes: 4096 }),
-        PeerResponse::Refused(Refusal { code: "invalid".into(), message: "no".into(), hint: None }),
+        PeerResponse::Refused(Refusal { code: ErrorCode::Invalid, message: "no".into(), hint: None }),
         PeerResponse::Switch(wire::upgrade::Switch::Well),
         PeerResponse::Switch(wire::upgrade::Switch::Failed("why".into())),
         PeerResponse::KnownLevel(wire::upgrade::KnownLevel { level: 8, for_ms: 5 }),

@@ -1,6 +1,7 @@
 //! An example of each request and reply. `wire.rs` compares them with the golden file.
 
 use placement::{
+    error::ErrorCode,
     ids::{NodeId, Principal, RequestId},
     ledger::{Refusal, Role, UpdateVerb},
     resources::Resources,
@@ -275,7 +276,7 @@ pub(crate) fn replies() -> Vec<Reply> {
         },
         Reply::End,
         Reply::Error(Refusal {
-            code: "conflict".into(),
+            code: ErrorCode::Conflict,
             message: "it is version 4 now".into(),
             hint: Some("read it again".into()),
         }),

@@ -1,6 +1,7 @@
 //! The format of join requests and of requests about certificates. `UPDATE=1` rewrites the golden file.
 
 use placement::{
+    error::ErrorCode,
     ids::{Activation, Principal},
     ledger::{Refusal, Role},
 };
@@ -60,7 +61,7 @@ fn joined() -> Vec<JoinResponse> {
         nodes,
     };
     let hint = Some("`covey token` on a member prints a new one".to_string());
-    let refusal = Refusal { code: "denied".into(), message: "the token is used up".into(), hint };
+    let refusal = Refusal { code: ErrorCode::Denied, message: "the token is used up".into(), hint };
     vec![
         JoinResponse::Node(Box::new(node)),
         JoinResponse::Principal(Box::new(principal)),

@@ -6,7 +6,7 @@ use gossip::{
     frame::FrameError,
     parts::{self, MAX_PART_BYTES, Part, Parts},
 };
-use placement::ledger::Refusal;
+use placement::{error::ErrorCode, ledger::Refusal};
 use serde_json::json;
 use wire::TerminalSize;
 
@@ -21,7 +21,7 @@ fn parts() -> Vec<Part> {
         Part::OutEnd,
         Part::Taken(65_536),
         Part::End(json!({"code": 0, "signal": null})),
-        Part::Failed(Refusal::new("not_found", "it is gone", Some("look again"))),
+        Part::Failed(Refusal::new(ErrorCode::NotFound, "it is gone", Some("look again"))),
     ]
 }
 

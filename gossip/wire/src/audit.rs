@@ -60,7 +60,7 @@ pub enum Outcome {
 }
 
 /// Which entries are wanted.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct AuditFilter {
     pub user: Option<String>,

@@ -4,6 +4,7 @@ use placement::{
     ids::{Generation, JobKey, NodeId, Principal},
     ledger::{RestorePart, SecretKey, SnapshotSchedule},
 };
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -59,7 +60,7 @@ pub enum VolumeVerb {
 }
 
 /// A request about the files in one volume. Paths are relative to the volume.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum FilesRequest {
     /// Lists a directory.
@@ -81,7 +82,7 @@ pub enum BackupChange {
 }
 
 /// A store with all that opens it. Its JSON is what the ledger has sealed.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct NewStore {
     /// An absolute path, or `s3:URL/BUCKET[/PREFIX]`.
     pub url: String,
@@ -94,7 +95,7 @@ pub struct NewStore {
 }
 
 /// A request to another node.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum BackupRequest {
     /// A node with the cell's authority answers by `Store`.
@@ -125,7 +126,7 @@ pub enum Upload {
 }
 
 /// One pass of a move.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct CopySummary {
     /// The names of the volumes.
     pub names: Vec<String>,
@@ -136,7 +137,7 @@ pub struct CopySummary {
 }
 
 /// What one node does with the volumes of an index.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Step {
     /// Makes a backup. Answered by `Copied`.
@@ -155,7 +156,7 @@ pub enum Step {
 }
 
 /// The answer to a [`BackupRequest`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum BackupResponse {
     Store(NewStore),
@@ -186,7 +187,7 @@ pub enum BackupResponse {
 }
 
 /// A node that has volumes of an index.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 pub struct Holder {
     /// Of the newest copy that has used them.
     pub generation: Generation,
@@ -194,7 +195,7 @@ pub struct Holder {
 }
 
 /// A scheduled backup or snapshot that has failed or is late.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct MissedBackup {
     /// The job and the index. None: the snapshot of the cell.
     pub task: Option<(JobKey, u32)>,

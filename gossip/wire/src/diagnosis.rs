@@ -5,13 +5,14 @@ use placement::{
     resources::Resources,
     task::OomKills,
 };
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use crate::documents::node::Orphan;
 
 /// The diagnosis of one node.
 #[serde_with::skip_serializing_none]
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct NodeDiagnosis {
     pub node: NodeId,
     pub name: String,
@@ -76,7 +77,7 @@ pub struct NodeDiagnosis {
 }
 
 /// Whether names of jobs work on a node.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct ServiceDiagnosis {
     /// Why they do not: a sentence.
@@ -90,7 +91,7 @@ pub struct ServiceDiagnosis {
     pub firewalls: Vec<BlockingFirewall>,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct BlockingFirewall {
     pub name: String,
     /// They let the connections through.
@@ -98,7 +99,7 @@ pub struct BlockingFirewall {
 }
 
 /// A task that lost processes to OOM kills.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct OomKilled {
     pub job: JobKey,
     pub index: u32,
@@ -106,7 +107,7 @@ pub struct OomKilled {
 }
 
 /// A problem that a node's agent warned about.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct NodeWarning {
     /// A sentence.
     pub text: String,
@@ -114,7 +115,7 @@ pub struct NodeWarning {
     pub at_ms: u64,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DiskState {
     pub free_bytes: u64,
     pub size_bytes: u64,
@@ -125,7 +126,7 @@ pub struct DiskState {
 
 /// Whether a node reaches another one: the round-trip time, or an error.
 #[serde_with::skip_serializing_none]
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Reachability {
     pub node: NodeId,
     pub rtt_us: Option<u64>,
@@ -137,7 +138,7 @@ pub struct Reachability {
 }
 
 /// The brake on the replacement of lost tasks (PROTOCOL 107).
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct BrakeState {
     pub lost_nodes: u32,
     /// Tasks per second.
@@ -146,7 +147,7 @@ pub struct BrakeState {
 }
 
 /// The part of a node that has become slow.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum SlowPart {
     Cpu,

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use placement::{ids::NodeId, job::Band};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -11,21 +12,21 @@ use crate::{
 };
 
 /// Names a history file and its copies. A node begins a new file if it cannot continue its last one.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 pub struct FileId {
     pub node: NodeId,
     pub number: u64,
 }
 
 /// The sequence numbers of the last minute and the last event in a file.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Position {
     pub minute: u64,
     pub event: u64,
 }
 
 /// The rows of a file that follow a position.
-#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Batch {
     /// The number of the sender's file.
     pub file: u64,
@@ -35,7 +36,7 @@ pub struct Batch {
 }
 
 /// The usage in one minute. It is sent again when it has grown.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Minute {
     pub seq: u64,
     /// Its beginning, in seconds since 1970.
@@ -44,7 +45,7 @@ pub struct Minute {
 }
 
 /// A task; with an empty owner and job, all tasks of a band.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 pub struct Subject {
     pub owner: String,
     pub job: String,
@@ -56,7 +57,7 @@ pub struct Subject {
 }
 
 /// The usage in a period.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Measured {
     /// One bit for each 10 s of the period that have measurements, beginning with the lowest.
     pub slots: u64,
@@ -67,7 +68,7 @@ pub struct Measured {
 }
 
 /// Amounts of one resource. Except for `peak`, they are means in rows, and sums over slots in answers.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Figures {
     pub usage: u64,
     pub peak: u64,
@@ -76,7 +77,7 @@ pub struct Figures {
 }
 
 /// A question to history files. Jobs are named with their owners, and nodes by their names.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Query {
     /// `owners`: those whose jobs the reader may see. None: all.
@@ -96,7 +97,7 @@ pub enum Query {
 }
 
 /// The answer of some files to a query.
-#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Answer {
     /// The nodes that have answered.
@@ -114,7 +115,7 @@ pub struct Answer {
 }
 
 /// A copy of a file.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 pub struct KeptCopy {
     pub file: FileId,
     pub position: Position,

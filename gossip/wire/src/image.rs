@@ -2,12 +2,13 @@
 //! size.
 
 use placement::image::Pinned;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{Secret, documents::image::Image};
 
 /// A request about images.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum ImageRequest {
     /// Which of these blobs does the node have? Answered by `Blobs`.
@@ -33,7 +34,7 @@ pub enum ImageRequest {
 }
 
 /// The response, or a part of it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum ImageResponse {
     Blobs {
@@ -67,7 +68,7 @@ pub enum ImageResponse {
 }
 
 /// A blob that a node fetches from a registry.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct IncomingBlob {
     pub digest: String,
     /// Whether the fetch has started. If not, a node with a lower id that needs the blob fetches it first.
@@ -75,7 +76,7 @@ pub struct IncomingBlob {
 }
 
 /// Credentials for a registry.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Credential {
     /// `host[:port]`.
     pub registry: String,
@@ -85,20 +86,20 @@ pub struct Credential {
     pub set_ms: u64,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Login {
     pub user: String,
     pub password: Secret,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct StoredBlob {
     pub digest: String,
     pub size: u64,
 }
 
 /// An image name on one node, and its digest.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ImageName {
     pub reference: String,
     /// Of the manifest for the node's architecture.

@@ -7,6 +7,7 @@ use placement::{
     ids::{Activation, Principal},
     ledger::{Refusal, Role},
 };
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::PublicKey;
@@ -17,7 +18,7 @@ pub const MAX_REQUEST_BYTES: usize = 16 << 10;
 pub const MAX_RESPONSE_BYTES: usize = 256 << 10;
 
 /// The only message that a client without a certificate can send.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct JoinRequest {
     pub protocol: String,
     /// The client's version of covey.
@@ -31,14 +32,14 @@ pub struct JoinRequest {
 }
 
 /// A request for a certificate for this key.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct CertificateRequest {
     pub public_key: PublicKey,
     pub credentials: JoinCredentials,
 }
 
 /// The credentials of the client.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum JoinCredentials {
     /// A new node, with the secret of a token. `cell`: the name that the cell must have.
@@ -71,7 +72,7 @@ impl std::fmt::Debug for JoinCredentials {
 }
 
 /// The response. Certificates are PEM.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum JoinResponse {
     Node(Box<NewNode>),
@@ -91,7 +92,7 @@ pub enum JoinResponse {
 }
 
 /// Everything that a new node needs.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct NewNode {
     pub certificate: String,
     /// The authority's certificate.
@@ -101,11 +102,12 @@ pub struct NewNode {
     /// The activation in force when the node was admitted. The node's promise begins with it (PROTOCOL 8).
     pub promise: Activation,
     /// Addresses of some members.
+    #[schemars(with = "Vec<String>")]
     pub members: Vec<SocketAddr>,
 }
 
 /// Everything that a new user needs.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct NewPrincipal {
     pub principal: Principal,
     pub role: Role,
@@ -113,6 +115,7 @@ pub struct NewPrincipal {
     pub authority: String,
     pub cell: String,
     /// Addresses of some nodes.
+    #[schemars(with = "Vec<String>")]
     pub nodes: Vec<SocketAddr>,
 }
 

@@ -4,11 +4,13 @@ use std::{fmt, str::FromStr};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 pub use placement::text::hex;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_with::{DeserializeFromStr, SerializeDisplay};
 
 /// The public key of a node or principal: an uncompressed point on P-256. As text: 130 hex digits.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, SerializeDisplay, DeserializeFromStr)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, SerializeDisplay, DeserializeFromStr, JsonSchema)]
+#[schemars(with = "String")]
 pub struct PublicKey([u8; 65]);
 
 /// The text is not a [`PublicKey`].
@@ -52,7 +54,7 @@ impl fmt::Debug for PublicKey {
 }
 
 /// The private key of the cell's certificate authority, as it is stored and as a new voter receives it.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct AuthorityKey {
     pub version: u32,
     /// PKCS#8 PEM. The SHA-256 of its public key is the cell's id.
@@ -69,7 +71,7 @@ impl fmt::Debug for AuthorityKey {
 }
 
 /// A secret. Its debug output hides the value, since that gets into logs.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(transparent)]
 pub struct Secret(pub String);
 

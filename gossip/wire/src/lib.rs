@@ -48,7 +48,7 @@ pub use self::{
     reply::{LogPosition, LogStream, Reply},
     session::{
         AgentReport, Delta, FromAgent, Hello, LeaseRequest, Offer, OfferRefusal, PlacerCommand, SessionId,
-        ToAgent, UpdateRefusal, Welcome,
+        TaskMove, ToAgent, UpdateRefusal, Welcome,
     },
     whatif::{JobVerb, WhatIfCall},
 };

@@ -140,7 +140,7 @@ pub struct MetricSeries {
 }
 
 /// What a node asks another about alerts and metrics.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum MonitoringRequest {
     /// The kept series of a task on the node; with `select`, the present values of all that match. Answered by `Metrics`.
@@ -152,7 +152,7 @@ pub enum MonitoringRequest {
 }
 
 /// The answer to a [`MonitoringRequest`].
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum MonitoringResponse {
     Metrics(Box<TaskMetrics>),
@@ -161,7 +161,7 @@ pub enum MonitoringResponse {
 }
 
 /// What one rule says about some tasks of its job.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RuleFigures {
     pub job: JobKey,
     pub rule: String,

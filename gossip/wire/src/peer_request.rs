@@ -11,6 +11,7 @@ use placement::{
     resources::Resources,
     task::{Report, ResourcePressure},
 };
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -32,8 +33,9 @@ use crate::{AuthorityKey, PublicKey};
 /// A client's request that a node forwards to another. The forwarding node has authenticated `request.principal`.
 /// Requests are forwarded only once.
 #[serde_with::skip_serializing_none]
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ForwardedRequest {
+    #[schemars(with = "serde_json::Value")]
     pub request: Request,
     pub to: ForwardTarget,
     /// For `Run`: the digests that the forwarding node resolved the images to: reference → digest.
@@ -46,7 +48,7 @@ pub struct ForwardedRequest {
 }
 
 /// In which role a node receives a forwarded request.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum ForwardTarget {
     /// As the placer. If it is not the placer, it answers `NotPlacer`.
@@ -57,7 +59,7 @@ pub enum ForwardTarget {
 }
 
 /// A request to another node.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum PeerRequest {
     /// Ledger entries after index `after`, for a copy. Waits up to `wait_ms` for new ones. Answered by `Entries`, or by
@@ -166,14 +168,14 @@ pub enum PeerRequest {
 }
 
 /// Some volumes of an index.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct VolumeList {
     pub names: Vec<String>,
     pub bytes: u64,
 }
 
 /// The volumes of one index of a job, or the one of that name.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct VolumeSelector {
     pub job: JobKey,
     pub index: u32,
@@ -182,7 +184,7 @@ pub struct VolumeSelector {
 }
 
 /// A response, or a part of it.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum PeerResponse {
     /// Ledger entries as they are in the log. `first` is the index of the first one. May be empty.
@@ -268,7 +270,7 @@ pub enum PeerResponse {
 }
 
 /// The present state of one node.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct NodeSnapshot {
     pub node: NodeInfo,
     pub allocations: Allocations,

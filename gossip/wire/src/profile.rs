@@ -3,10 +3,11 @@
 //! of times, since clocks differ.
 
 use placement::ids::JobKey;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// The profile of a job.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct JobProfile {
     pub job: JobKey,
     /// The usage that a task is rarely above.

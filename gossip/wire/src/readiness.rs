@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 
 use placement::{ids::NodeId, ledger::CellGeneration};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// Asks a node for its [`Readiness`].
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ReadinessRequest {
     /// The node waits a moment for this ledger entry, so that a steady stream of changes does not make it seem behind.
     pub applied: u64,
@@ -15,7 +16,7 @@ pub struct ReadinessRequest {
 }
 
 /// What a node reports about itself.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Readiness {
     /// It is the placer, and a majority of the voters has responded to it just now.
     pub is_placer: bool,

@@ -9,9 +9,6 @@ use placement::{
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// The code of the refusal to recover a cell whose majority answers.
-pub const HAS_MAJORITY: &str = "has_majority";
-
 /// Asks the node that takes the request to recover the cell.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -37,7 +34,7 @@ pub enum Resolution {
 }
 
 /// A request to another node.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum RecoveryRequest {
     /// Answered by `Standing`.
@@ -51,17 +48,17 @@ pub enum RecoveryRequest {
 }
 
 /// What a node reports after it has given way.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum ReportPart {
-    Held(Arc<Held>),
+    Held(#[schemars(with = "serde_json::Value")] Arc<Held>),
     Succeeded(Vec<Completion>),
     /// That was all.
     End,
 }
 
 /// What a node has of the ledger, and what it knows about the voters.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Standing {
     pub generation: CellGeneration,

@@ -1,6 +1,7 @@
 //! The messages of a rotation of the cell's authority (docs/rotation.md).
 
 use placement::ids::CellId;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// For how long users can get their new certificates by default, in milliseconds.
@@ -17,7 +18,7 @@ pub enum RotateCall {
 }
 
 /// The authorities of one node, by their fingerprints.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Authorities {
     /// The node connects to others with its certificate of this one.
     pub present: CellId,

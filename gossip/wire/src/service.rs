@@ -7,12 +7,13 @@ use placement::{
     ids::{Generation, JobKey, NodeId, Version},
     job::stack::{Condition, Published},
 };
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// A job with ports, of a stack, or on which others depend.
 #[serde_with::skip_serializing_none]
 #[serde_with::apply(Vec => #[serde(default, skip_serializing_if = "Vec::is_empty")])]
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Service {
     pub job: JobKey,
     /// The number of its service address in the cell's range. None: the cell's ledger assigns none yet.
@@ -39,7 +40,7 @@ pub struct Service {
 }
 
 /// How the tasks of its stack find a job.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct StackMember {
     pub stack: String,
     pub aliases: Vec<String>,
@@ -49,7 +50,7 @@ pub struct StackMember {
 }
 
 /// What a job has reached.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 pub struct Reached {
     pub condition: Condition,
     /// None: the ledger says so.
@@ -57,7 +58,7 @@ pub struct Reached {
 }
 
 /// Where a ready task listens.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Endpoint {
     pub node: NodeId,
     pub generation: Generation,
@@ -70,7 +71,7 @@ pub struct Endpoint {
 
 /// Changes of the list, from the placer to a node.
 #[serde_with::apply(Vec => #[serde(default, skip_serializing_if = "Vec::is_empty")])]
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct ServiceChanges {
     /// New and changed services, each complete.
     pub changed: Vec<Service>,

@@ -7,19 +7,20 @@ use placement::{
     resources::Resources,
     task::{Exit, Report, TaskSpec},
 };
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{profile, service::ServiceChanges};
 
 /// Identifies a session, by a random number from each side. Both sides ignore messages of other sessions.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 pub struct SessionId {
     pub placer: u64,
     pub agent: u64,
 }
 
 /// The placer's first frame.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Hello {
     pub protocol: String,
     pub placer: NodeId,
@@ -29,7 +30,7 @@ pub struct Hello {
 }
 
 /// The agent's answer to `Hello`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Welcome {
     Open {
@@ -41,7 +42,7 @@ pub enum Welcome {
 }
 
 /// Placer → agent.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ToAgent {
     pub session: SessionId,
     pub command: PlacerCommand,
@@ -69,7 +70,7 @@ impl ToAgent {
     }
 }
 
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum PlacerCommand {
     /// Start this task.
@@ -109,7 +110,7 @@ pub enum PlacerCommand {
 }
 
 #[serde_with::skip_serializing_none]
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Offer {
     pub key: TaskKey,
     pub generation: Generation,
@@ -117,8 +118,8 @@ pub struct Offer {
     pub spec: TaskSpec,
     /// A remark about this start for the job's owner. A sentence.
     pub remark: Option<String>,
-    /// From where the index moves, and why: `from n1, which was gone`. The second word is the node's name.
-    pub moved: Option<String>,
+    /// Set if the index ran on another node before.
+    pub moved: Option<TaskMove>,
     /// Start it beside the copy of this generation, which ends once the new one is ready. None: start it alone.
     pub beside: Option<Generation>,
     /// The usage profile of the index, or of other indexes of its job.
@@ -128,6 +129,15 @@ pub struct Offer {
     pub victims: Vec<Victim>,
     /// What else the placer considered before it named victims. A clause, for the event.
     pub alternatives: Option<String>,
+}
+
+/// Where a task ran before it was offered to this node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct TaskMove {
+    /// The name of the previous node, or its id if it was removed.
+    pub from: String,
+    /// The explanation for users: `from n1, which was gone`.
+    pub text: String,
 }
 
 impl Offer {
@@ -149,7 +159,7 @@ impl Offer {
 }
 
 /// Agent → placer. `number` counts from 0 without gaps. Number 0 is the full report.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct FromAgent {
     pub session: SessionId,
     pub number: u64,
@@ -159,7 +169,7 @@ pub struct FromAgent {
     pub profiles: Vec<profile::JobProfile>,
 }
 
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum AgentReport {
     /// The full report.
@@ -190,7 +200,7 @@ pub enum AgentReport {
 }
 
 /// A node asks for the lease of a strict singleton, or for its renewal.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct LeaseRequest {
     pub key: TaskKey,
     pub generation: Generation,
@@ -202,7 +212,7 @@ pub struct LeaseRequest {
 }
 
 /// Why a node refuses an update in place.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum UpdateRefusal {
     /// It has too little free capacity for the additional resources.
@@ -215,7 +225,7 @@ pub enum UpdateRefusal {
     Impossible { why: String },
 }
 
-#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Delta {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<NodeInfo>,
@@ -230,7 +240,7 @@ pub struct Delta {
 }
 
 /// Why a node refuses an offer.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum OfferRefusal {
     /// It has too little free capacity.

@@ -87,7 +87,7 @@ pub struct SqlExample {
 }
 
 /// The columns that a statement needs of a table, and conditions that all needed rows fulfil.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Scan {
     pub table: String,
     pub columns: Vec<String>,
@@ -96,7 +96,7 @@ pub struct Scan {
 }
 
 /// A condition on a value. Null fulfils none.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Condition {
     OneOf(Vec<String>),
@@ -105,7 +105,7 @@ pub enum Condition {
 }
 
 /// Asks a node for the next rows of a scan. The node keeps no state, so another holder of the file can continue.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct PageRequest {
     pub scan: Scan,
     /// Those whose jobs the reader may see. None: all.
@@ -117,7 +117,7 @@ pub struct PageRequest {
 }
 
 /// Some rows of a scan. `query::page` writes and reads them.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Page {
     /// All different texts of the rows.
     pub texts: Vec<String>,
@@ -128,7 +128,7 @@ pub struct Page {
 }
 
 /// What the tasks of an owner in a band have used on one day (UTC), according to one history file.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct DailySum {
     pub file: FileId,
     /// The name of the file's node.

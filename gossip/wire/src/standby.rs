@@ -5,12 +5,13 @@ use placement::{
     resources::Resources,
     task::{Report, ResourcePressure},
 };
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{FromAgent, Hello, SessionId, profile::JobProfile};
 
 /// The parts of a full report that change rarely. The `Figures` of its tasks are zero.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct StandbyReport {
     pub node: NodeInfo,
     /// In the order of their keys.
@@ -18,7 +19,7 @@ pub struct StandbyReport {
 }
 
 /// The placer's first frame. Without `standby` it is a plain `Hello`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Greeting {
     #[serde(flatten)]
     pub hello: Hello,
@@ -28,7 +29,7 @@ pub struct Greeting {
 }
 
 /// Report number 0 of a session whose `Greeting` has named a standby report.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum FirstReport {
     /// The node does not have that standby report.
@@ -37,7 +38,7 @@ pub enum FirstReport {
 }
 
 /// A full report, without what a standby report has of it.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Difference {
     pub session: SessionId,
     /// None: unchanged.
@@ -58,5 +59,5 @@ pub struct Difference {
 
 /// What changes with each measurement of a task: the amounts of its usage and then of its reservation, each in the order of their names;
 /// and its pressure. It has no field names, so that the figures of many tasks fit into one packet.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Figures(pub Vec<u64>, pub Option<ResourcePressure>);

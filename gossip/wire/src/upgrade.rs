@@ -1,6 +1,7 @@
 //! The messages of `covey upgrade`.
 
 use placement::{ids::NodeId, ledger::Release};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// The largest binary that a node takes, in bytes.
@@ -21,7 +22,7 @@ pub enum UpgradeCall {
 }
 
 /// What a node asks of another.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum UpgradeRequest {
     /// Change to the binary of the upgrade `id`, if the node's ledger says that it is its turn. The placer repeats it. Answered by
@@ -34,7 +35,7 @@ pub enum UpgradeRequest {
 }
 
 /// How far a node is with changing its binary.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Switch {
     /// It fetches the binary, or is being watched.
@@ -46,7 +47,7 @@ pub enum Switch {
 }
 
 /// The newest ledger level that a node knows, and for how long it has run a version that does.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct KnownLevel {
     pub level: u32,
     pub for_ms: u64,

@@ -20,7 +20,7 @@ pub enum UsageBy {
 }
 
 /// Runs of a band's tasks that were ended on a node, by cause. Runs that exited by themselves are not counted.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct EndedRuns {
     pub band: Band,
     pub cause: Cause,

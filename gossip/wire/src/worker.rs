@@ -1,6 +1,7 @@
 //! Workers (docs/workers.md): their own requests, and the table of what they may ask and be asked (PROTOCOL 270).
 
 use placement::{ledger::CellGeneration, resources::Resources};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -11,9 +12,6 @@ use crate::{
     recovery::{RecoveryRequest, ReportPart},
     upgrade::UpgradeRequest,
 };
-
-/// The code of a refusal because the sender or the receiver is a worker.
-pub const IS_WORKER: &str = "worker";
 
 /// What an admin changes of a node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,7 +26,7 @@ pub enum WorkerChange {
 }
 
 /// A request of a worker to a full node. It is always about the sender.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum WorkerRequest {
     /// As `PullLedger`. Answered by the `LedgerPart`s of its part of the ledger, or by no `Entries`.

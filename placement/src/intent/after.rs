@@ -1,11 +1,10 @@
 //! The runs of a schedule, and what a name in `after` stands for.
 
-use alloc::{format, string::String};
-
 use super::{DesiredJob, Intent};
 use crate::{
     ids::JobKey,
     job::{Job, timing::AfterFailure},
+    ledger::PredecessorEnd,
 };
 
 impl Intent {
@@ -18,17 +17,22 @@ impl Intent {
     ///
     /// # Errors
     /// It will not become ready: a sentence.
-    pub(crate) fn awaited(&self, waiting: &DesiredJob, name: &str) -> Result<Option<&DesiredJob>, String> {
+    pub(crate) fn awaited(
+        &self,
+        waiting: &DesiredJob,
+        name: &str,
+    ) -> Result<Option<&DesiredJob>, PredecessorEnd> {
         let key = JobKey { owner: waiting.key.owner.clone(), name: name.into() };
-        let mut other = &**self.jobs.get(&key).ok_or_else(|| format!("{name} was removed"))?;
+        let mut other =
+            &**self.jobs.get(&key).ok_or_else(|| PredecessorEnd::Removed { name: name.into() })?;
         if other.record.schedule.is_some() && !other.record.stopped {
             let Some(run) = self.awaited_run(waiting, other) else { return Ok(None) };
             other = run;
         }
         let record = &other.record;
         match record.is_batch() && record.all_succeeded() {
-            false if record.stopped => Err(format!("{} was stopped", other.key.name)),
-            false if record.is_finished() => Err(format!("{} failed", other.key.name)),
+            false if record.stopped => Err(PredecessorEnd::Stopped { name: other.key.name.clone() }),
+            false if record.is_finished() => Err(PredecessorEnd::Failed { name: other.key.name.clone() }),
             _ => Ok(Some(other)),
         }
     }
@@ -48,7 +52,7 @@ impl Intent {
     }
 
     /// Why a job that has not begun waits in vain: `prep failed`.
-    pub fn failed_predecessor(&self, waiting: &DesiredJob) -> Option<String> {
+    pub fn failed_predecessor(&self, waiting: &DesiredJob) -> Option<PredecessorEnd> {
         let job = waiting.job.as_ref().ok().filter(|_| waiting.record.queued)?;
         job.after.iter().find_map(|name| self.awaited(waiting, name).err())
     }

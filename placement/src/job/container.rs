@@ -6,6 +6,7 @@ use alloc::{
     sync::Arc,
     vec::Vec,
 };
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::stack::Condition;
@@ -19,7 +20,7 @@ pub const STAY_VOLUME: &str = "host-paths";
 #[serde_with::skip_serializing_none]
 #[serde_with::apply(BTreeMap => #[serde(skip_serializing_if = "BTreeMap::is_empty")])]
 #[serde_with::apply(bool => #[serde(skip_serializing_if = "core::ops::Not::not")])]
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Container {
     /// `USER[:GROUP]`, by name or number. None: the image's user.
@@ -141,7 +142,7 @@ impl Container {
 }
 
 /// Latency class. It only matters among production tasks, since all other bands yield to production anyway.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, strum::Display)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema, strum::Display)]
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
 pub enum Class {
@@ -152,7 +153,7 @@ pub enum Class {
 }
 
 /// The network namespace of a task.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Network {
     /// The node's network. The node assigns its ports.
@@ -172,7 +173,7 @@ impl Network {
 
 /// Limits of block IO, for reads and for writes separately.
 #[serde_with::skip_serializing_none]
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Io {
     /// Operations per second.
@@ -189,7 +190,7 @@ impl Io {
 
 /// A mount in the container.
 #[serde_with::apply(bool => #[serde(default, skip_serializing_if = "core::ops::Not::not")])]
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Volume {
     /// Mount point, an absolute path.
     pub path: String,
@@ -211,7 +212,7 @@ pub struct Volume {
 }
 
 /// What a task does while the node with its volume is away.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum OnNodeLoss {
     /// It waits for the node.
@@ -222,7 +223,7 @@ pub enum OnNodeLoss {
 }
 
 /// What is mounted.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Source {
     /// A named volume: a directory on the node that belongs to (job, index) and outlives the task.
@@ -238,7 +239,7 @@ pub enum Source {
 }
 
 /// An additional process of a task.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Process {
     pub name: String,
     pub kind: ProcessKind,
@@ -246,7 +247,7 @@ pub struct Process {
 }
 
 /// When a process runs.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum ProcessKind {
     /// Before the main process, one after the other. Each must succeed.
@@ -258,7 +259,7 @@ pub enum ProcessKind {
 }
 
 /// Privileges that containers do not have by default. Each needs a grant.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Privileges {
     /// In upper case, without the prefix `CAP_`: `NET_ADMIN`.

@@ -30,7 +30,7 @@ use alloc::{
     sync::Arc,
     vec::Vec,
 };
-use core::ops::RangeInclusive;
+use core::{cell::OnceCell, ops::RangeInclusive};
 use serde_json::{Map, Value};
 
 pub use self::files::MAX_FILES;
@@ -178,34 +178,38 @@ pub fn is_equivalent(a: &Value, b: &Value) -> bool {
     a == b || matches!((Job::from_document(a), Job::from_document(b)), (Ok(a), Ok(b)) if a == b)
 }
 
-/// The keys that belong to the job and not to a version: changing them alone makes no new version, and they stay when an
-/// update goes back.
-const JOB_SETTINGS: &[&str] = &[
-    "alert",
-    "aliases",
-    "backup",
-    "before_backup",
-    "publish",
-    "public",
-    "count",
-    "domain",
-    "labels",
-    "max_unavailable",
-    "update",
-    "after",
-    "rebalance",
-];
-
 /// Whether two documents describe the same version of a job: their tasks are equal, whatever the settings of the job.
 pub fn is_same_version(a: &Value, b: &Value) -> bool {
-    is_equivalent(&with_job_settings(a, &Value::Null), &with_job_settings(b, &Value::Null))
+    VersionContent::of(a).is_same_as(b)
+}
+
+/// A document without the job settings. It can be compared with many versions, and is parsed at most once.
+pub(crate) struct VersionContent {
+    document: Value,
+    job: OnceCell<Option<Job>>,
+}
+
+impl VersionContent {
+    pub(crate) fn of(document: &Value) -> VersionContent {
+        VersionContent { document: with_job_settings(document, &Value::Null), job: OnceCell::new() }
+    }
+
+    /// Whether `other` describes the same tasks. Documents that this build cannot parse must be equal as they are written.
+    pub(crate) fn is_same_as(&self, other: &Value) -> bool {
+        let other = VersionContent::of(other);
+        self.document == other.document || self.job().is_some_and(|job| other.job() == Some(job))
+    }
+
+    fn job(&self) -> Option<&Job> {
+        self.job.get_or_init(|| Job::from_document(&self.document).ok()).as_ref()
+    }
 }
 
 /// The document of another version with the settings that the job has now.
 pub(crate) fn with_job_settings(version: &Value, now: &Value) -> Value {
     let mut document = version.clone();
     if let Some(map) = document.as_object_mut() {
-        for &key in JOB_SETTINGS {
+        for key in JOB.known.iter().filter(|key| key.is_job_setting).map(|key| key.name) {
             match now.get(key) {
                 Some(value) => drop(map.insert(key.to_string(), value.clone())),
                 None => drop(map.remove(key)),

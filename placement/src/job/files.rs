@@ -1,6 +1,7 @@
 //! The files and secrets that a task gets from the cell (docs/secrets.md).
 
 use alloc::{collections::BTreeSet, string::String, sync::Arc, vec::Vec};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// Where a task sees a secret that has neither `path` nor `env`.
@@ -18,7 +19,7 @@ pub fn is_secret_name(text: &str) -> bool {
 }
 
 /// The keys `files` and `secrets` of a task.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Files {
     pub files: Vec<File>,
@@ -28,7 +29,7 @@ pub struct Files {
 }
 
 /// A read-only file or directory in the container.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct File {
     /// Absolute, without `.`, `..` and empty parts.
     pub path: String,
@@ -42,7 +43,7 @@ pub struct File {
 }
 
 /// What a file contains. The tasks of a job share the texts.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Content {
     /// The other files below its path, and nothing else.
@@ -55,7 +56,7 @@ pub enum Content {
 }
 
 /// A part of a template.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Piece {
     Text(String),
@@ -67,7 +68,7 @@ pub enum Piece {
 }
 
 /// What happens to a running task when one of its files changes.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum OnChange {
     /// It only sees the new content.
@@ -81,7 +82,7 @@ pub enum OnChange {
 }
 
 /// A secret in a variable.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SecretVariable {
     pub variable: String,
     pub secret: String,

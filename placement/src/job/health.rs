@@ -1,10 +1,11 @@
 //! Health checks of a running task. Its node runs them.
 
 use alloc::{string::String, vec::Vec};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// A periodic check.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Health {
     #[serde(flatten)]
     pub probe: Probe,
@@ -17,7 +18,7 @@ pub struct Health {
 }
 
 /// The probe of a check.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(untagged)]
 pub enum Probe {
     /// `GET http://ADDRESS:PORT/PATH`: 200 to 399 is healthy.

@@ -5,6 +5,8 @@ mod files;
 mod job;
 mod monitoring;
 
+use serde_json::Value;
+
 pub(super) use self::files::{FILE, SECRET, SIGNALS};
 pub(super) use self::job::BACKUP;
 pub use self::job::JOB;
@@ -26,6 +28,11 @@ pub struct Key {
     /// What it does, and its default: sentences in Markdown.
     pub about: &'static str,
     pub required: bool,
+    /// The ledger level that a cell needs before it accepts a job with this key.
+    pub level: u32,
+    /// Whether the key belongs to the job and not to a version. Changing it creates no new version, and a rollback keeps its value.
+    /// Only keys of [`JOB`] can be job settings.
+    pub is_job_setting: bool,
 }
 
 /// What a value looks like.
@@ -54,11 +61,45 @@ pub enum Form {
 }
 
 const fn key(name: &'static str, form: Form, about: &'static str) -> Key {
-    Key { name, form, about, required: false }
+    Key { name, form, about, required: false, level: FIRST_LEVEL, is_job_setting: false }
 }
 
 const fn required(name: &'static str, form: Form, about: &'static str) -> Key {
-    Key { name, form, about, required: true }
+    Key { required: true, ..key(name, form, about) }
+}
+
+const fn job_setting(name: &'static str, form: Form, about: &'static str) -> Key {
+    Key { is_job_setting: true, ..key(name, form, about) }
+}
+
+/// The level of the keys that covey 2.0.0 knows.
+const FIRST_LEVEL: u32 = 1;
+
+impl Key {
+    /// Marks a key that was added after covey 2.0.0. The cell rejects it until the upgrade to this ledger level is finished.
+    pub const fn since_level(self, level: u32) -> Key {
+        Key { level, ..self }
+    }
+}
+
+impl Keys {
+    /// Returns the highest level of the keys in `table` and in the tables below it. Unknown keys are left to the parser.
+    pub fn level_of(&self, table: &Value) -> u32 {
+        let level = |key: &Key| table.get(key.name).map(|value| key.level.max(key.form.level_of(value)));
+        self.known.iter().filter_map(level).fold(FIRST_LEVEL, u32::max)
+    }
+}
+
+impl Form {
+    fn level_of(self, value: &Value) -> u32 {
+        let highest = match (self, value) {
+            (Form::Table(keys) | Form::Named(keys), _) => Some(keys.level_of(value)),
+            (Form::List(form), Value::Array(items)) => items.iter().map(|item| form.level_of(item)).max(),
+            (Form::Map(form), Value::Object(items)) => items.values().map(|item| form.level_of(item)).max(),
+            _ => None,
+        };
+        highest.unwrap_or(FIRST_LEVEL)
+    }
 }
 
 const TEXTS: Form = Form::List(&Form::Text);
@@ -187,22 +228,23 @@ pub static TASK: Keys = Keys {
     ],
     elsewhere: (&JOB, "it belongs above [task]"),
 };
-pub(super) static OVERRIDE: Keys =
-    Keys { known: &OVERRIDE_KEYS, elsewhere: (&JOB, "it applies to all indexes: it belongs above [task]") };
+pub(super) static OVERRIDE: Keys = Keys {
+    known: OVERRIDE_KEYS.split_at(TASK.known.len() + 1).0,
+    elsewhere: (&JOB, "it applies to all indexes: it belongs above [task]"),
+};
 
-/// Of `TASK.known`. The compiler refuses another number.
-const TASK_COUNT: usize = 39;
+/// Room for `index` and the keys of [`TASK`]. The build fails if they do not fit.
+const MAX_OVERRIDE_KEYS: usize = 64;
 
-static OVERRIDE_KEYS: [Key; TASK_COUNT + 1] = {
+static OVERRIDE_KEYS: [Key; MAX_OVERRIDE_KEYS] = {
     let index = required(
         "index",
         Form::List(&Form::Whole),
         "The tasks that it is for, from 0. All other keys are those of `task`; `env` is merged.",
     );
-    assert!(TASK.known.len() == TASK_COUNT);
-    let mut keys = [index; TASK_COUNT + 1];
+    let mut keys = [index; MAX_OVERRIDE_KEYS];
     let mut i = 0;
-    while i < TASK_COUNT {
+    while i < TASK.known.len() {
         keys[i + 1] = Key { required: false, ..TASK.known[i] };
         i += 1;
     }
@@ -354,3 +396,24 @@ pub(super) static SIGNAL: Keys = of_task(&[
     required("above", Form::Whole, "The threshold."),
     key("for", Form::Time, "How long it must be exceeded. Default `3s`."),
 ]);
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    static INNER: Keys = of_task(&[key("old", Form::Flag, ""), key("new", Form::Flag, "").since_level(3)]);
+    static OUTER: Keys = of_task(&[
+        key("table", Form::Table(&INNER), ""),
+        key("list", Form::List(&Form::Named(&INNER)), "").since_level(2),
+    ]);
+
+    #[test]
+    fn a_document_needs_the_highest_level_of_the_keys_that_it_uses() {
+        assert_eq!(OUTER.level_of(&json!({"table": {"old": true}, "new": true})), 1);
+        assert_eq!(OUTER.level_of(&json!({"table": {"new": true}})), 3);
+        assert_eq!(OUTER.level_of(&json!({"list": ["name"]})), 2);
+        assert_eq!(OUTER.level_of(&json!({"list": ["name", {"new": false}]})), 3);
+    }
+}

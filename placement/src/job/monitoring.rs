@@ -32,7 +32,7 @@ pub const PROBLEM_KINDS: [&str; 15] = [
 ];
 
 /// Where a task answers in Prometheus' text format, and what its node keeps of that.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Metrics {
     /// A path.
     pub http: String,

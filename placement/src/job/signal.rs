@@ -3,10 +3,11 @@
 
 use alloc::string::String;
 use derive_more::Display;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// An overload signal. The node evaluates it every second.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Signal {
     #[serde(flatten)]
     pub source: SignalSource,
@@ -17,7 +18,7 @@ pub struct Signal {
 }
 
 /// What is measured.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, Display)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema, Display)]
 #[serde(untagged)]
 pub enum SignalSource {
     /// Pressure (PSI): percent of time in which a process of the task waits for the resource.
@@ -35,7 +36,7 @@ pub enum SignalSource {
 }
 
 /// The resources for which the kernel measures pressure.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, strum::Display)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema, strum::Display)]
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
 pub enum PressureResource {

@@ -3,13 +3,14 @@
 use core::{fmt, net::Ipv4Addr, str::FromStr};
 
 use derive_more::Display;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// The label that a job gets from its key `stack`.
 pub const STACK_LABEL: &str = "stack";
 
 /// How far another job must have come. Each includes those before it. Its text completes "waits until db …".
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Display)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema, Display)]
 #[serde(rename_all = "snake_case")]
 pub enum Condition {
     /// One of its tasks runs.
@@ -24,13 +25,14 @@ pub enum Condition {
 }
 
 /// A port of every node that leads to the job: `[ADDRESS:]PORT:TARGET[/udp]`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 pub struct Published {
     pub port: u16,
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub udp: bool,
     /// The only address of a node at which it answers. None: all.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<&str>")]
     pub address: Option<Ipv4Addr>,
     /// The number of one of the job's ports.
     pub target: u16,

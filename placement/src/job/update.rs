@@ -3,6 +3,7 @@
 
 use alloc::{format, string::String, vec::Vec};
 use core::fmt;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{DEFAULT_WATCH_MS, quantity::format_duration};
@@ -86,7 +87,7 @@ pub struct UpdatePolicy {
 }
 
 /// Judges a new version by a metric of its own tasks (`update.gate`).
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, Default)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema, Default)]
 pub struct Gate {
     /// The path that answers in Prometheus' text format.
     pub http: String,

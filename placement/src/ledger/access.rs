@@ -14,8 +14,9 @@ use serde::{Deserialize, Serialize};
 use strum::Display;
 
 use super::{
-    Access, Answer, Ledger, Refusal, UnknownFields,
+    Access, Answer, Ledger, Refusal, Rejection, UnknownFields,
     apply::{CHANGED, Context, UNCHANGED},
+    refusal::excerpt,
 };
 use crate::{
     ids::{NodeId, Principal},
@@ -142,19 +143,17 @@ pub(super) struct NewToken<'a> {
 
 impl Ledger {
     /// Creates a token. If there are too many, expired ones are deleted, then used-up ones.
-    pub(super) fn token(&mut self, at: &Context<'_>, new: &NewToken<'_>) -> Result<Answer, Refusal> {
+    pub(super) fn token(&mut self, at: &Context<'_>, new: &NewToken<'_>) -> Result<Answer, Rejection> {
         if !is_hash(new.hash) {
-            return Err(Refusal::invalid("a token is stored as the SHA-256 of its secret, in 64 hex digits"));
+            return Err(AccessReason::BadTokenHash.into());
         }
         match (new.role, new.name) {
             (Role::Node | Role::Worker, None) => {}
             (Role::Node | Role::Worker, Some(_)) => {
-                let hint = "leave out --name: a node brings its own when it joins";
-                return Err(Refusal::invalid("a token for nodes has no name").with_hint(hint));
+                return Err(AccessReason::NodeTokenWithName.into());
             }
             (role, None) => {
-                let message = format_args!("a token of role {role} needs a name");
-                return Err(Refusal::invalid(message).with_hint("covey token --role … --name NAME"));
+                return Err(AccessReason::TokenWithoutName { role }.into());
             }
             (role, Some(name)) => {
                 self.check_principal(name, role)?;
@@ -162,13 +161,10 @@ impl Ledger {
             }
         }
         if !(1..=MAX_TOKEN_USES).contains(&new.uses) {
-            return Err(Refusal::invalid(format_args!(
-                "a token has 1 to {MAX_TOKEN_USES} uses, not {}",
-                new.uses
-            )));
+            return Err(AccessReason::BadTokenUses { uses: new.uses }.into());
         }
         if !(1..=MAX_TOKEN_TTL_MS).contains(&new.ttl_ms) {
-            return Err(Refusal::invalid("a token's lifetime must be from 1 ms to a year"));
+            return Err(AccessReason::BadTokenLifetime.into());
         }
         let record = TokenRecord {
             role: new.role,
@@ -184,7 +180,7 @@ impl Ledger {
         match self.tokens.get(new.hash) {
             Some(known) if *known == record => return Ok(UNCHANGED),
             Some(_) => {
-                return Err(Refusal::conflict("this token exists already", "generate another secret"));
+                return Err(AccessReason::TokenExists.into());
             }
             None => {}
         }
@@ -193,9 +189,7 @@ impl Ledger {
             self.tokens.retain(|_, token| token.is_for_metrics || !token.is_used_up());
         }
         if self.tokens.len() >= MAX_TOKENS {
-            let hint = "one token may have many uses: covey token --uses N";
-            let message = format_args!("{MAX_TOKENS} tokens are unused, which is the maximum");
-            return Err(Refusal::conflict(message, hint));
+            return Err(AccessReason::TooManyTokens.into());
         }
         if let Some(name) = new.name {
             self.removed_users.remove(&Principal(name.into()));
@@ -212,19 +206,17 @@ impl Ledger {
         name: &str,
         addr: Option<&str>,
         token_hash: &str,
-    ) -> Result<Answer, Refusal> {
+    ) -> Result<Answer, Rejection> {
         let who = node.to_string();
         let role = self.usable_token(at, token_hash, &who, false)?.role;
         let known = self.roster.get(&node);
         // Jobs choose nodes by their names.
         if let Some(known) = known.filter(|it| it.worker.is_some() && it.name != name) {
-            let message = format_args!("this machine has joined as the worker `{}`", known.name);
-            return Err(Refusal::conflict(message, "a worker keeps its name: give it with --name"));
+            return Err(AccessReason::WorkerRenamed { name: known.name.clone() }.into());
         }
         // Else the disk of a full node that has missed a rotation would need only a token that is trusted less.
         if let Some(known) = known.filter(|it| role == Role::Worker && it.worker.is_none()) {
-            let message = format_args!("the token is for workers, and `{}` is a full node", known.name);
-            return Err(Refusal::denied(message, "it needs a token of `covey token`, without --role"));
+            return Err(AccessReason::WorkerTokenForFullNode { name: known.name.clone() }.into());
         }
         // A worker stays one, whatever token it shows later.
         let is_new_worker = role == Role::Worker && known.is_none();
@@ -241,9 +233,14 @@ impl Ledger {
     }
 
     /// Logs in the holder of the key with this hash (64 hex digits) as the principal of the token.
-    pub(super) fn login(&mut self, at: &Context<'_>, key: &str, token_hash: &str) -> Result<Answer, Refusal> {
+    pub(super) fn login(
+        &mut self,
+        at: &Context<'_>,
+        key: &str,
+        token_hash: &str,
+    ) -> Result<Answer, Rejection> {
         if !is_hash(key) {
-            return Err(Refusal::invalid("a login needs the SHA-256 of its public key, in 64 hex digits"));
+            return Err(AccessReason::BadKeyHash.into());
         }
         let token = self.usable_token(at, token_hash, key, true)?;
         let role = token.role;
@@ -253,7 +250,7 @@ impl Ledger {
         let principal = Principal(name);
         let is_new = !self.principals.contains_key(&principal);
         if is_new && self.principals.len() >= MAX_PRINCIPALS {
-            return Err(Refusal::invalid(format_args!("a cell has at most {MAX_PRINCIPALS} users")));
+            return Err(AccessReason::TooManyUsers.into());
         }
         let mut changed = self.count_use(token_hash, key.into()) || is_new;
         let record =
@@ -275,26 +272,20 @@ impl Ledger {
         hash: &str,
         who: &str,
         login: bool,
-    ) -> Result<&TokenRecord, Refusal> {
-        let again = if login {
-            "`covey token --role user --name NAME` on a member prints a new one"
-        } else {
-            "`covey token` on a member prints a new one"
-        };
+    ) -> Result<&TokenRecord, Rejection> {
         let Some(token) = self.tokens.get(hash) else {
-            return Err(Refusal::denied("the cell does not know this token", again));
+            return Err(AccessReason::UnknownToken { login }.into());
         };
         if token.is_for_metrics {
-            return Err(Refusal::denied("the token may only read metrics", again));
+            return Err(AccessReason::MetricsToken { login }.into());
         }
         match (login, token.role) {
             (false, Role::Node | Role::Worker) | (true, Role::User | Role::Admin) => {}
             (false, role) => {
-                let message = format_args!("the token is for `covey login` (role {role}), not for a node");
-                return Err(Refusal::denied(message, again));
+                return Err(AccessReason::LoginTokenForNode { role }.into());
             }
             (true, Role::Node | Role::Worker) => {
-                return Err(Refusal::denied("the token is for nodes, not for `covey login`", again));
+                return Err(AccessReason::NodeTokenForLogin.into());
             }
         }
         if token.used_by.contains(who) {
@@ -303,20 +294,17 @@ impl Ledger {
             }
             // A login is repeated when its answer was lost. That must not undo `user rm --login`, nor renew a certificate for ever.
             if !self.has_login(&Principal(token.name.clone().unwrap_or_default()), who) {
-                return Err(Refusal::denied("the login with this token was ended", again));
+                return Err(AccessReason::LoginEnded.into());
             }
             if at.ms < token.expires_ms {
                 return Ok(token);
             }
         }
         if token.expires_ms <= at.ms {
-            let ago = ago((at.ms - token.expires_ms) / 1000);
-            return Err(Refusal::denied(format_args!("the token expired {ago}"), again));
+            return Err(AccessReason::TokenExpired { login, ago_ms: at.ms - token.expires_ms }.into());
         }
         if token.is_used_up() {
-            let many = if token.uses == 1 { "" } else { "s" };
-            let message = format_args!("the token is used up: it was for {} use{many}", token.uses);
-            return Err(Refusal::denied(message, again));
+            return Err(AccessReason::TokenUsedUp { login, uses: token.uses }.into());
         }
         Ok(token)
     }
@@ -327,20 +315,16 @@ impl Ledger {
     }
 
     /// Checks that a principal of this name and role exists or may be created.
-    pub(super) fn check_principal(&self, name: &str, role: Role) -> Result<(), Refusal> {
+    pub(super) fn check_principal(&self, name: &str, role: Role) -> Result<(), Rejection> {
         if !name::is_label(name) {
-            let message = format_args!("`{name}` cannot be the name of a user");
-            let hint = "a lower-case letter, then lower-case letters, digits or `-`, at most 63";
-            return Err(Refusal::invalid(message).with_hint(hint));
+            return Err(AccessReason::BadUserName { name: excerpt(name) }.into());
         }
         if name == ROOT {
-            let message = format_args!("`{ROOT}` is reserved for root on a node's own socket");
-            return Err(Refusal::conflict(message, "choose another name"));
+            return Err(AccessReason::ReservedUserName.into());
         }
         match self.principals.get(&Principal(name.into())) {
             Some(known) if known.role != role => {
-                let message = format_args!("`{name}` has the role {} already", known.role);
-                Err(Refusal::conflict(message, "choose another name for the other role"))
+                Err(AccessReason::OtherRole { name: excerpt(name), role: known.role }.into())
             }
             _ => Ok(()),
         }
@@ -367,5 +351,117 @@ fn ago(seconds: u64) -> String {
         60..3600 => format!("{} min ago", seconds / 60),
         3600..86_400 => format!("{} h ago", seconds / 3600),
         _ => format!("{} days ago", seconds / 86_400),
+    }
+}
+
+/// Tells the user how to get a new token, for a login or for a node.
+fn new_token_hint(login: bool) -> &'static str {
+    if login {
+        "`covey token --role user --name NAME` on a member prints a new one"
+    } else {
+        "`covey token` on a member prints a new one"
+    }
+}
+
+/// Why the ledger rejects a token, a join or a login.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum AccessReason {
+    BadTokenHash,
+    NodeTokenWithName,
+    TokenWithoutName { role: Role },
+    BadTokenUses { uses: u32 },
+    BadTokenLifetime,
+    TokenExists,
+    TooManyTokens,
+    WorkerRenamed { name: String },
+    WorkerTokenForFullNode { name: String },
+    BadKeyHash,
+    TooManyUsers,
+    UnknownToken { login: bool },
+    MetricsToken { login: bool },
+    LoginTokenForNode { role: Role },
+    NodeTokenForLogin,
+    LoginEnded,
+    TokenExpired { login: bool, ago_ms: u64 },
+    TokenUsedUp { login: bool, uses: u32 },
+    BadUserName { name: String },
+    ReservedUserName,
+    OtherRole { name: String, role: Role },
+}
+
+impl AccessReason {
+    pub(crate) fn refusal(&self) -> Refusal {
+        match self {
+            Self::BadTokenHash => {
+                Refusal::invalid("a token is stored as the SHA-256 of its secret, in 64 hex digits")
+            }
+            Self::NodeTokenWithName => {
+                let hint = "leave out --name: a node brings its own when it joins";
+                Refusal::invalid("a token for nodes has no name").with_hint(hint)
+            }
+            Self::TokenWithoutName { role } => {
+                let message = format_args!("a token of role {role} needs a name");
+                Refusal::invalid(message).with_hint("covey token --role … --name NAME")
+            }
+            Self::BadTokenUses { uses } => {
+                Refusal::invalid(format_args!("a token has 1 to {MAX_TOKEN_USES} uses, not {}", uses))
+            }
+            Self::BadTokenLifetime => Refusal::invalid("a token's lifetime must be from 1 ms to a year"),
+            Self::TokenExists => Refusal::conflict("this token exists already", "generate another secret"),
+            Self::TooManyTokens => {
+                let hint = "one token may have many uses: covey token --uses N";
+                let message = format_args!("{MAX_TOKENS} tokens are unused, which is the maximum");
+                Refusal::conflict(message, hint)
+            }
+            Self::WorkerRenamed { name } => {
+                let message = format_args!("this machine has joined as the worker `{}`", name);
+                Refusal::conflict(message, "a worker keeps its name: give it with --name")
+            }
+            Self::WorkerTokenForFullNode { name } => {
+                let message = format_args!("the token is for workers, and `{}` is a full node", name);
+                Refusal::denied(message, "it needs a token of `covey token`, without --role")
+            }
+            Self::BadKeyHash => {
+                Refusal::invalid("a login needs the SHA-256 of its public key, in 64 hex digits")
+            }
+            Self::TooManyUsers => Refusal::invalid(format_args!("a cell has at most {MAX_PRINCIPALS} users")),
+            Self::UnknownToken { login } => {
+                Refusal::denied("the cell does not know this token", new_token_hint(*login))
+            }
+            Self::MetricsToken { login } => {
+                Refusal::denied("the token may only read metrics", new_token_hint(*login))
+            }
+            Self::LoginTokenForNode { role } => {
+                let message = format_args!("the token is for `covey login` (role {role}), not for a node");
+                Refusal::denied(message, new_token_hint(false))
+            }
+            Self::NodeTokenForLogin => {
+                Refusal::denied("the token is for nodes, not for `covey login`", new_token_hint(true))
+            }
+            Self::LoginEnded => Refusal::denied("the login with this token was ended", new_token_hint(true)),
+            Self::TokenExpired { login, ago_ms } => {
+                let ago = ago(ago_ms / 1000);
+                Refusal::denied(format_args!("the token expired {ago}"), new_token_hint(*login))
+            }
+            Self::TokenUsedUp { login, uses } => {
+                let many = if *uses == 1 { "" } else { "s" };
+                let message = format_args!("the token is used up: it was for {} use{many}", uses);
+                Refusal::denied(message, new_token_hint(*login))
+            }
+            Self::BadUserName { name } => {
+                let message = format_args!("`{name}` cannot be the name of a user");
+                let hint = "a lower-case letter, then lower-case letters, digits or `-`, at most 63";
+                Refusal::invalid(message).with_hint(hint)
+            }
+            Self::ReservedUserName => {
+                let message = format_args!("`{ROOT}` is reserved for root on a node's own socket");
+                Refusal::conflict(message, "choose another name")
+            }
+            Self::OtherRole { name, role } => {
+                let message = format_args!("`{name}` has the role {} already", role);
+                Refusal::conflict(message, "choose another name for the other role")
+            }
+        }
     }
 }

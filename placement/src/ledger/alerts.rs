@@ -1,7 +1,7 @@
 //! Alerts: the rules and receivers that people have set, and which alerts fire. The placer stores the latter, so that the next one
 //! continues with the same alerts, and resolves them.
 
-mod rules;
+pub(crate) mod rules;
 
 use alloc::{
     collections::{BTreeMap, BTreeSet},
@@ -11,14 +11,16 @@ use alloc::{
     vec::Vec,
 };
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 pub use self::rules::{ActiveRule, RuleSource};
 use super::{
-    Answer, Ledger, ROOT, Refusal, Role, Sealed,
+    Answer, Ledger, ROOT, Refusal, Rejection, Role, Sealed,
     access::NewToken,
     apply::{CHANGED, Context, store},
+    refusal::excerpt,
 };
 use crate::{
     ids::JobKey,
@@ -118,7 +120,7 @@ pub struct AlertState {
 
 /// What one rule says about one subject.
 #[serde_with::skip_serializing_none]
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Alert {
     pub key: AlertKey,
     /// The condition holds, but not for long enough.
@@ -135,7 +137,7 @@ impl Alert {
 }
 
 /// What an alert is about.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 pub struct AlertKey {
     /// The owner of the rule.
     pub owner: String,
@@ -144,7 +146,7 @@ pub struct AlertKey {
 }
 
 /// The job or node of an alert.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Subject {
     Job(JobKey),
@@ -177,14 +179,14 @@ impl AlertKey {
 }
 
 /// Since when a condition holds, and when the alert fires. In milliseconds since 1970.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct PendingAlert {
     pub since_ms: u64,
     pub due_ms: u64,
 }
 
 /// An alert from when it fires until it is resolved. Times are milliseconds since 1970.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Episode {
     /// Since when its condition holds.
     pub since_ms: u64,
@@ -208,7 +210,7 @@ pub struct DeliveryFailure {
 }
 
 impl Ledger {
-    pub(super) fn monitor(&mut self, at: &Context<'_>, command: &Monitoring) -> Result<Answer, Refusal> {
+    pub(super) fn monitor(&mut self, at: &Context<'_>, command: &Monitoring) -> Result<Answer, Rejection> {
         let mut new = AlertSettings::clone(&self.settings.alerts);
         match command {
             Monitoring::Token { hash, ttl_ms } => return self.metrics_token(at, hash, *ttl_ms),
@@ -232,14 +234,12 @@ impl Ledger {
                     new.receivers.insert(name.clone(), Receiver { index, ..receiver.clone() });
                 }
                 if new.receivers.len() > MAX_RECEIVERS {
-                    let message = format_args!("a cell has at most {MAX_RECEIVERS} receivers");
-                    return Err(Refusal::over_quota(message, "covey alert rm --receiver NAME"));
+                    return Err(ReceiverReason::TooMany.into());
                 }
             }
             Monitoring::RemoveRule { owner, name } => rules::remove(&mut new, owner, name)?,
             Monitoring::RemoveReceiver { name } => {
-                let message = format_args!("there is no receiver `{name}`");
-                let missing = Refusal::not_found(message, "`covey alert ls` lists them");
+                let missing = ReceiverReason::NotFound { name: excerpt(name) };
                 new.receivers.remove(name).ok_or(missing)?;
             }
         }
@@ -247,7 +247,7 @@ impl Ledger {
     }
 
     /// It is stored as a token without any use, so that `covey token ls` and `rm` know it, and nobody joins or logs in with it.
-    fn metrics_token(&mut self, at: &Context<'_>, hash: &str, ttl_ms: u64) -> Result<Answer, Refusal> {
+    fn metrics_token(&mut self, at: &Context<'_>, hash: &str, ttl_ms: u64) -> Result<Answer, Rejection> {
         let answer = self.token(at, &NewToken { hash, role: Role::Node, name: None, uses: 1, ttl_ms })?;
         if let Some(token) = self.tokens.get_mut(hash) {
             token.uses = 0;
@@ -259,5 +259,28 @@ impl Ledger {
     /// Whether the token with this hash may read metrics. `now_ms`: milliseconds since 1970.
     pub fn may_read_metrics(&self, hash: &str, now_ms: u64) -> bool {
         self.tokens.get(hash).is_some_and(|token| token.is_for_metrics && now_ms < token.expires_ms)
+    }
+}
+
+/// Why the ledger rejects a change of the receivers of alerts.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum ReceiverReason {
+    TooMany,
+    NotFound { name: String },
+}
+
+impl ReceiverReason {
+    pub(crate) fn refusal(&self) -> Refusal {
+        match self {
+            Self::TooMany => {
+                let message = format_args!("a cell has at most {MAX_RECEIVERS} receivers");
+                Refusal::over_quota(message, "covey alert rm --receiver NAME")
+            }
+            Self::NotFound { name } => {
+                let message = format_args!("there is no receiver `{name}`");
+                Refusal::not_found(message, "`covey alert ls` lists them")
+            }
+        }
     }
 }

@@ -1,10 +1,8 @@
 //! What the ledger answers to an entry.
 
-use alloc::string::String;
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::Role;
+use super::{Rejection, Role};
 use crate::ids::{Activation, Principal, RequestId, Uid, Version};
 
 /// The result of an entry.
@@ -20,7 +18,7 @@ pub enum Answer {
         access: Option<Access>,
         changed: bool,
     },
-    Refused(Refusal),
+    Refused(Rejection),
 }
 
 /// The result of using a token. A certificate may be issued for it.
@@ -32,16 +30,6 @@ pub enum Access {
     Node { admitted: u64, promise: Activation },
     /// A user or an admin logged in.
     Principal { principal: Principal, role: Role },
-}
-
-/// A refusal, shown to the user.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error, JsonSchema)]
-#[error("{message}")]
-pub struct Refusal {
-    /// One of the documented error codes: `no_quorum`, `conflict`, `denied`, `invalid`, `not_found`, `over_quota`, …
-    pub code: String,
-    pub message: String,
-    pub hint: Option<String>,
 }
 
 /// A request that was answered, so that repeating it does nothing more.

@@ -1,10 +1,13 @@
 //! The cell's store for backups, and the schedule of its snapshots (docs/backups.md).
 
-use alloc::{boxed::Box, string::String};
+use alloc::{
+    boxed::Box,
+    string::{String, ToString},
+};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Answer, Ledger, Refusal, RestorePart, Sealed, apply::Context};
+use super::{Answer, Ledger, Refusal, Rejection, RestorePart, Sealed, apply::Context, refusal::excerpt};
 use crate::job::backup::{BackupSchedule, MAX_KEPT_BACKUPS};
 
 /// A part of the cell's settings.
@@ -45,7 +48,7 @@ pub enum BackupStep {
 }
 
 impl Ledger {
-    pub(super) fn step_backup(&mut self, at: &Context<'_>, step: &BackupStep) -> Result<Answer, Refusal> {
+    pub(super) fn step_backup(&mut self, at: &Context<'_>, step: &BackupStep) -> Result<Answer, Rejection> {
         let before = self.settings.backups.clone();
         match step {
             BackupStep::Store(store) => self.settings.backups.store.clone_from(store),
@@ -55,18 +58,35 @@ impl Ledger {
         Ok(Answer::done(self.settings.backups != before))
     }
 
-    pub(super) fn schedule_snapshots(&mut self, new: Option<&SnapshotSchedule>) -> Result<(), Refusal> {
+    pub(super) fn schedule_snapshots(&mut self, new: Option<&SnapshotSchedule>) -> Result<(), Rejection> {
         if let Some(SnapshotSchedule { schedule, keep }) = new {
             schedule
                 .calendar()
-                .map_err(|why| Refusal::invalid(format_args!("the schedule is not valid: {why}")))?;
+                .map_err(|why| BackupReason::BadSchedule { why: excerpt(&why.to_string()) })?;
             if !(1..=MAX_KEPT_BACKUPS).contains(keep) {
-                return Err(Refusal::invalid(format_args!(
-                    "1 to {MAX_KEPT_BACKUPS} snapshots can be kept, not {keep}"
-                )));
+                return Err(BackupReason::BadKeep { keep: *keep }.into());
             }
         }
         self.settings.backups.snapshots = new.cloned();
         Ok(())
+    }
+}
+
+/// Why the ledger rejects a schedule of snapshots.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum BackupReason {
+    BadSchedule { why: String },
+    BadKeep { keep: u32 },
+}
+
+impl BackupReason {
+    pub(crate) fn refusal(&self) -> Refusal {
+        match self {
+            Self::BadSchedule { why } => Refusal::invalid(format_args!("the schedule is not valid: {why}")),
+            Self::BadKeep { keep } => {
+                Refusal::invalid(format_args!("1 to {MAX_KEPT_BACKUPS} snapshots can be kept, not {keep}"))
+            }
+        }
     }
 }

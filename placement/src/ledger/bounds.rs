@@ -4,7 +4,7 @@ use alloc::{format, string::String, sync::Arc};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Answer, JobRecord, Ledger, Refusal};
+use super::{Answer, JobRecord, Ledger, Refusal, Rejection, refusal::excerpt};
 use crate::{
     ids::JobKey,
     job::{document::memory_bytes, name, quantity::format_bytes},
@@ -78,38 +78,28 @@ impl Ledger {
     }
 
     /// Refuses a share that has grown beyond its bounds.
-    pub(super) fn check_bounds(&mut self, owner: &str, was: Share) -> Result<(), Refusal> {
+    pub(super) fn check_bounds(&mut self, owner: &str, was: Share) -> Result<(), Rejection> {
         let index = self.update_index().owner(owner);
         let now = index.share(self.roster.len());
         let most = self.bounds_of(owner);
-        let (message, hint, option) = if now.jobs > was.jobs.max(most.jobs) {
-            let message = format!("`{owner}` has {} jobs, which is the maximum", most.jobs.max(was.jobs));
-            (message, "`covey stop JOB` ends one", "--jobs N")
+        let owner = excerpt(owner);
+        let reason = if now.jobs > was.jobs.max(most.jobs) {
+            BoundsReason::Jobs { owner, most: most.jobs.max(was.jobs) }
         } else if now.tasks > was.tasks.max(most.tasks) {
-            let message = format!(
-                "the jobs of `{owner}` would have {} tasks; the maximum is {}",
-                now.tasks, most.tasks
-            );
-            (message, "`covey scale` gives some back", "--tasks N")
+            BoundsReason::Tasks { owner, now: now.tasks, most: most.tasks }
         } else if now.ledger_bytes > was.ledger_bytes.max(most.ledger_bytes) {
-            let now = now.ledger_bytes.div_ceil(1024);
-            let most = format_bytes(most.ledger_bytes);
-            let message =
-                format!("the jobs of `{owner}` would take {now}KiB of the ledger; the maximum is {most}");
-            (message, "`covey stop JOB` and `covey rm JOB` give some back", "--ledger SIZE")
+            BoundsReason::LedgerBytes { owner, now: now.ledger_bytes, most: most.ledger_bytes }
         } else if now.jobs > was.jobs
             && now.jobs + index.ended.len() as u64 > most.jobs.saturating_add(MAX_KEPT_JOBS)
         {
-            let message = format!("`{owner}` has more than {MAX_KEPT_JOBS} ended jobs");
-            (message, "`covey rm JOB` deletes one", "--jobs N")
+            BoundsReason::EndedJobs { owner }
         } else {
             return Ok(());
         };
-        let hint = format!("{hint}; an admin can allow more: covey quota bounds {owner} {option}");
-        Err(Refusal::over_quota(message, &hint))
+        Err(reason.into())
     }
 
-    pub(super) fn set_bounds(&mut self, owner: &str, new: NewBounds) -> Result<Answer, Refusal> {
+    pub(super) fn set_bounds(&mut self, owner: &str, new: NewBounds) -> Result<Answer, Rejection> {
         check_owner(owner)?;
         let old = self.bounds_of(owner);
         let new = Share {
@@ -122,18 +112,72 @@ impl Ledger {
         } else if self.bounds.len() < MAX_OWNERS || self.bounds.contains_key(owner) {
             self.bounds.insert(owner.into(), new);
         } else {
-            return Err(Refusal::invalid(format_args!(
-                "at most {MAX_OWNERS} owners have bounds of their own"
-            )));
+            return Err(BoundsReason::TooManyOwners.into());
         }
         Ok(Answer::done(new != old))
     }
 }
 
 /// Refuses a name that no owner can have.
-pub(super) fn check_owner(owner: &str) -> Result<(), Refusal> {
+pub(super) fn check_owner(owner: &str) -> Result<(), Rejection> {
     match name::is_label(owner) {
         true => Ok(()),
-        false => Err(Refusal::invalid(format_args!("`{}` cannot own jobs", owner.escape_debug()))),
+        false => Err(BoundsReason::BadOwner { owner: excerpt(owner) }.into()),
+    }
+}
+
+/// Adds to `hint` how an admin can raise the bound with `option`.
+fn over_bounds(owner: &str, message: &str, hint: &str, option: &str) -> Refusal {
+    let hint = format!("{hint}; an admin can allow more: covey quota bounds {owner} {option}");
+    Refusal::over_quota(message, &hint)
+}
+
+/// Why the ledger rejects a change because of an owner's bounds.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum BoundsReason {
+    Jobs { owner: String, most: u64 },
+    Tasks { owner: String, now: u64, most: u64 },
+    LedgerBytes { owner: String, now: u64, most: u64 },
+    EndedJobs { owner: String },
+    TooManyOwners,
+    BadOwner { owner: String },
+}
+
+impl BoundsReason {
+    pub(crate) fn refusal(&self) -> Refusal {
+        match self {
+            Self::Jobs { owner, most } => {
+                let message = format!("`{owner}` has {} jobs, which is the maximum", most);
+                over_bounds(owner, &message, "`covey stop JOB` ends one", "--jobs N")
+            }
+            Self::Tasks { owner, now, most } => {
+                let message =
+                    format!("the jobs of `{owner}` would have {} tasks; the maximum is {}", now, most);
+                over_bounds(owner, &message, "`covey scale` gives some back", "--tasks N")
+            }
+            Self::LedgerBytes { owner, now, most } => {
+                let now = now.div_ceil(1024);
+                let most = format_bytes(*most);
+                let message =
+                    format!("the jobs of `{owner}` would take {now}KiB of the ledger; the maximum is {most}");
+                over_bounds(
+                    owner,
+                    &message,
+                    "`covey stop JOB` and `covey rm JOB` give some back",
+                    "--ledger SIZE",
+                )
+            }
+            Self::EndedJobs { owner } => {
+                let message = format!("`{owner}` has more than {MAX_KEPT_JOBS} ended jobs");
+                over_bounds(owner, &message, "`covey rm JOB` deletes one", "--jobs N")
+            }
+            Self::TooManyOwners => {
+                Refusal::invalid(format_args!("at most {MAX_OWNERS} owners have bounds of their own"))
+            }
+            Self::BadOwner { owner } => {
+                Refusal::invalid(format_args!("`{}` cannot own jobs", owner.escape_debug()))
+            }
+        }
     }
 }

@@ -1,19 +1,27 @@
 //! Commands that change jobs.
 
-use alloc::{collections::BTreeMap, format, string::String, sync::Arc, vec::Vec};
+use alloc::{
+    collections::BTreeMap,
+    format,
+    string::{String, ToString},
+    sync::Arc,
+    vec::Vec,
+};
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{
-    Answer, Expect, JobRecord, Ledger, Refusal, StoredDocument, UnknownFields, VersionRecord,
+    Answer, Expect, JobRecord, Ledger, Refusal, Rejection, StoredDocument, UnknownFields, VersionRecord,
     apply::Context,
-    refusal::shown,
+    refusal::{excerpt, shown},
     several::first_state,
     update::{Update, UpdateState},
 };
 use crate::{
+    error::ErrorCode,
     ids::{JobKey, Uid, Version},
     job::{
-        Job,
+        DocumentError, Job,
         document::{MAX_COUNT, set_count},
     },
 };
@@ -32,7 +40,7 @@ impl Ledger {
         images: &BTreeMap<String, String>,
         expect: &Expect,
         again: bool,
-    ) -> Result<Answer, Refusal> {
+    ) -> Result<Answer, Rejection> {
         let images = check(key, document, images)?;
         check_expected(expect, key, self.jobs.get(key).map(|r| &**r))?;
         let schedule = self.next_schedule(at, key, document)?;
@@ -51,10 +59,8 @@ impl Ledger {
                 Ok(answer)
             }
             Some(record) if kind(&record.document) != kind(document) => {
-                let message =
-                    format_args!("job {key} is of kind {}, which cannot change", kind(&record.document));
-                let hint = format!("`covey stop {key}`, then run it again");
-                Err(Refusal::conflict(message, &hint))
+                Err(JobReason::KindChanged { key: key.clone(), kind: kind(&record.document).to_string() }
+                    .into())
             }
             Some(record) => {
                 let answer = record.submit_again(at, key, document, images, again)?;
@@ -88,8 +94,8 @@ impl Ledger {
         at: &Context<'_>,
         key: &JobKey,
         index: Option<u32>,
-    ) -> Result<Answer, Refusal> {
-        let record = self.job_mut(key).ok_or_else(|| Refusal::no_job(key))?;
+    ) -> Result<Answer, Rejection> {
+        let record = self.job_mut(key).ok_or_else(|| Rejection::no_job(key))?;
         let changed = match index {
             _ if record.is_ended() => false,
             None => {
@@ -117,11 +123,10 @@ impl Ledger {
     }
 
     /// Deletes a job that has ended. Copies that still stop are of an unknown uid then, so they are stopped further.
-    pub(super) fn delete(&mut self, key: &JobKey) -> Result<Answer, Refusal> {
-        let record = self.jobs.get(key).ok_or_else(|| Refusal::no_job(key))?;
+    pub(super) fn delete(&mut self, key: &JobKey) -> Result<Answer, Rejection> {
+        let record = self.jobs.get(key).ok_or_else(|| Rejection::no_job(key))?;
         if !record.is_ended() {
-            let hint = format!("stop it first: `covey stop {key}`");
-            return Err(Refusal::conflict(format_args!("job {key} has not ended"), &hint));
+            return Err(JobReason::NotEnded { key: key.clone() }.into());
         }
         let answer = record.answer(true);
         self.jobs.remove(key);
@@ -138,29 +143,25 @@ impl Ledger {
         at: &Context<'_>,
         key: &JobKey,
         index: Option<u32>,
-    ) -> Result<Answer, Refusal> {
-        let record = self.job_mut(key).ok_or_else(|| Refusal::no_job(key))?;
+    ) -> Result<Answer, Rejection> {
+        let record = self.job_mut(key).ok_or_else(|| Rejection::no_job(key))?;
         if record.stopped {
-            let hint = "`covey run FILE` starts it again";
-            return Err(Refusal::conflict(format_args!("job {key} is stopped"), hint));
+            return Err(JobReason::RestartOfStopped { key: key.clone() }.into());
         }
         record.check_complete(key)?;
         record.check_has_tasks(key)?;
         if let Some(index) = index {
             record.has(key, index)?;
         }
-        let hint = "`covey run FILE` runs the job anew once it has ended";
         let indexes: Vec<u32> = match index {
             Some(index) if record.has_succeeded(index) => {
-                let message = format_args!("{key}/{index} has succeeded, which is final");
-                return Err(Refusal::conflict(message, hint));
+                return Err(JobReason::IndexSucceeded { key: key.clone(), index }.into());
             }
             Some(index) => Vec::from([index]),
             None => (0..record.count()).filter(|index| !record.has_succeeded(*index)).collect(),
         };
         if indexes.is_empty() && record.count() > 0 {
-            let message = format_args!("every index of {key} has succeeded, which is final");
-            return Err(Refusal::conflict(message, hint));
+            return Err(JobReason::AllSucceeded { key: key.clone() }.into());
         }
         if record.is_finished() {
             record.begin(at);
@@ -179,20 +180,18 @@ impl Ledger {
         key: &JobKey,
         count: u32,
         expect: &Expect,
-    ) -> Result<Answer, Refusal> {
+    ) -> Result<Answer, Rejection> {
         if count > MAX_COUNT {
-            return Err(Refusal::invalid(format_args!("count must be from 0 to {MAX_COUNT}, not {count}")));
+            return Err(JobReason::BadCount { count }.into());
         }
         let record = self.jobs.get(key).map(|r| &**r);
         check_expected(expect, key, record)?;
-        let record = self.job_mut(key).ok_or_else(|| Refusal::no_job(key))?;
+        let record = self.job_mut(key).ok_or_else(|| Rejection::no_job(key))?;
         if record.is_system() {
-            let message = format_args!("{key} is a system job: it has one task on each node that fits");
-            return Err(Refusal::invalid(message).with_hint("`require` and `tolerate` select its nodes"));
+            return Err(JobReason::ScaleOfSystemJob { key: key.clone() }.into());
         }
         if record.stopped {
-            let hint = "`covey run FILE --count N` starts it again";
-            return Err(Refusal::conflict(format_args!("job {key} is stopped"), hint));
+            return Err(JobReason::ScaleOfStopped { key: key.clone() }.into());
         }
         record.check_complete(key)?;
         if record.count() == count {
@@ -214,51 +213,39 @@ fn check(
     key: &JobKey,
     document: &Value,
     images: &BTreeMap<String, String>,
-) -> Result<BTreeMap<String, String>, Refusal> {
+) -> Result<BTreeMap<String, String>, Rejection> {
     let job = Job::from_document(document)?;
     if job.name != key.name {
-        let message = format_args!("the document is for the job `{}`, not for `{}`", job.name, key.name);
-        return Err(Refusal::invalid(message));
+        return Err(JobReason::OtherName { found: job.name.clone(), expected: excerpt(&key.name) }.into());
     }
     let resolved = |image: &str| match images.get(image) {
         Some(digest) => Ok((image.into(), digest.clone())),
-        None => Err(Refusal::invalid(format_args!("the image `{image}` was not resolved to a digest"))),
+        None => Err(JobReason::UnresolvedImage { image: excerpt(image) }.into()),
     };
     job.images().into_iter().map(resolved).collect()
 }
 
 /// Compare-and-set: checks that the job has not changed since the client read it.
-fn check_expected(expect: &Expect, key: &JobKey, record: Option<&JobRecord>) -> Result<(), Refusal> {
-    let again = "somebody else changed it meanwhile: repeat the command";
+fn check_expected(expect: &Expect, key: &JobKey, record: Option<&JobRecord>) -> Result<(), Rejection> {
     match (expect, record) {
         (Expect::Any, _) | (Expect::Absent, None) => Ok(()),
         (Expect::Absent, Some(record)) if record.is_ended() => Ok(()),
         (Expect::Absent, Some(record)) => {
-            let message = format_args!("job {key} exists, at version {}", record.version.number);
-            Err(Refusal::conflict(message, "repeat the command, without --create: then it changes the job"))
+            Err(JobReason::Exists { key: key.clone(), version: record.version.number }.into())
         }
         (Expect::Version { version, .. }, None) => {
-            let message =
-                format_args!("job {key} was read at version {}, but was deleted since", version.number);
-            Err(Refusal::conflict(message, again))
+            Err(JobReason::DeletedSinceRead { key: key.clone(), read: version.number }.into())
         }
         (Expect::Version { uid, version, .. }, Some(record)) if record.uid != *uid => {
-            let message = format_args!(
-                "job {key} was read at version {}; since then it was created again and is at version {}",
-                shown(*version, record.version),
-                shown(record.version, *version)
-            );
-            Err(Refusal::conflict(message, again))
+            Err(JobReason::RecreatedSinceRead { key: key.clone(), read: *version, now: record.version }
+                .into())
         }
         (Expect::Version { version, .. }, Some(record)) if record.version != *version => {
-            let read = shown(*version, record.version);
-            let now = shown(record.version, *version);
-            let message = format_args!("job {key} was read at version {read}, but is at version {now}");
-            Err(Refusal::conflict(message, again))
+            Err(JobReason::OtherVersion { key: key.clone(), expected: *version, found: record.version }
+                .into())
         }
         (Expect::Version { revision: read @ 1.., .. }, Some(record)) if record.revision != *read => {
-            let message = format_args!("job {key} was changed since it was read");
-            Err(Refusal::conflict(message, again))
+            Err(JobReason::ChangedSinceRead { key: key.clone() }.into())
         }
         (Expect::Version { .. }, Some(_)) => Ok(()),
     }
@@ -324,12 +311,132 @@ impl JobRecord {
         Answer::Done { job: Some((self.uid, self.version)), access: None, changed }
     }
 
-    fn has(&self, key: &JobKey, index: u32) -> Result<(), Refusal> {
+    fn has(&self, key: &JobKey, index: u32) -> Result<(), Rejection> {
         let count = self.count();
         if index < count {
             return Ok(());
         }
-        let hint = "`covey tasks` lists the tasks";
-        Err(Refusal::not_found(format_args!("job {key} has {count} indexes, no {index}"), hint))
+        Err(JobReason::NoIndex { key: key.clone(), count, index }.into())
+    }
+}
+
+const CHANGED_MEANWHILE_HINT: &str = "somebody else changed it meanwhile: repeat the command";
+
+impl Rejection {
+    /// The job does not exist.
+    pub(crate) fn no_job(key: &JobKey) -> Rejection {
+        JobReason::NotFound { key: key.clone() }.into()
+    }
+}
+
+/// Quotes the parser. Agents validate a job before they propose it, so the ledger rarely stores this text.
+impl From<DocumentError> for Rejection {
+    fn from(error: DocumentError) -> Rejection {
+        JobReason::BadDocument { message: excerpt(&error.message), hint: error.hint.as_deref().map(excerpt) }
+            .into()
+    }
+}
+
+/// Why the ledger rejects a change of a job.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum JobReason {
+    NotFound { key: JobKey },
+    BadDocument { message: String, hint: Option<String> },
+    KindChanged { key: JobKey, kind: String },
+    NotEnded { key: JobKey },
+    RestartOfStopped { key: JobKey },
+    IndexSucceeded { key: JobKey, index: u32 },
+    AllSucceeded { key: JobKey },
+    BadCount { count: u32 },
+    ScaleOfSystemJob { key: JobKey },
+    ScaleOfStopped { key: JobKey },
+    OtherName { found: String, expected: String },
+    UnresolvedImage { image: String },
+    Exists { key: JobKey, version: u64 },
+    DeletedSinceRead { key: JobKey, read: u64 },
+    RecreatedSinceRead { key: JobKey, read: Version, now: Version },
+    OtherVersion { key: JobKey, expected: Version, found: Version },
+    ChangedSinceRead { key: JobKey },
+    NoIndex { key: JobKey, count: u32, index: u32 },
+}
+
+impl JobReason {
+    pub(crate) fn refusal(&self) -> Refusal {
+        match self {
+            Self::NotFound { key } => Refusal::no_job(key),
+            Self::BadDocument { message, hint } => Refusal::new(ErrorCode::Invalid, message, hint.as_deref()),
+            Self::KindChanged { key, kind } => {
+                let message = format_args!("job {key} is of kind {}, which cannot change", kind);
+                let hint = format!("`covey stop {key}`, then run it again");
+                Refusal::conflict(message, &hint)
+            }
+            Self::NotEnded { key } => {
+                let hint = format!("stop it first: `covey stop {key}`");
+                Refusal::conflict(format_args!("job {key} has not ended"), &hint)
+            }
+            Self::RestartOfStopped { key } => {
+                let hint = "`covey run FILE` starts it again";
+                Refusal::conflict(format_args!("job {key} is stopped"), hint)
+            }
+            Self::IndexSucceeded { key, index } => {
+                let hint = "`covey run FILE` runs the job anew once it has ended";
+                let message = format_args!("{key}/{index} has succeeded, which is final");
+                Refusal::conflict(message, hint)
+            }
+            Self::AllSucceeded { key } => {
+                let hint = "`covey run FILE` runs the job anew once it has ended";
+                let message = format_args!("every index of {key} has succeeded, which is final");
+                Refusal::conflict(message, hint)
+            }
+            Self::BadCount { count } => {
+                Refusal::invalid(format_args!("count must be from 0 to {MAX_COUNT}, not {count}"))
+            }
+            Self::ScaleOfSystemJob { key } => {
+                let message = format_args!("{key} is a system job: it has one task on each node that fits");
+                Refusal::invalid(message).with_hint("`require` and `tolerate` select its nodes")
+            }
+            Self::ScaleOfStopped { key } => {
+                let hint = "`covey run FILE --count N` starts it again";
+                Refusal::conflict(format_args!("job {key} is stopped"), hint)
+            }
+            Self::OtherName { found, expected } => {
+                let message = format_args!("the document is for the job `{}`, not for `{}`", found, expected);
+                Refusal::invalid(message)
+            }
+            Self::UnresolvedImage { image } => {
+                Refusal::invalid(format_args!("the image `{image}` was not resolved to a digest"))
+            }
+            Self::Exists { key, version } => {
+                let message = format_args!("job {key} exists, at version {}", version);
+                Refusal::conflict(message, "repeat the command, without --create: then it changes the job")
+            }
+            Self::DeletedSinceRead { key, read } => {
+                let message = format_args!("job {key} was read at version {}, but was deleted since", read);
+                Refusal::conflict(message, CHANGED_MEANWHILE_HINT)
+            }
+            Self::RecreatedSinceRead { key, read, now } => {
+                let message = format_args!(
+                    "job {key} was read at version {}; since then it was created again and is at version {}",
+                    shown(*read, *now),
+                    shown(*now, *read)
+                );
+                Refusal::conflict(message, CHANGED_MEANWHILE_HINT)
+            }
+            Self::OtherVersion { key, expected, found } => {
+                let read = shown(*expected, *found);
+                let now = shown(*found, *expected);
+                let message = format_args!("job {key} was read at version {read}, but is at version {now}");
+                Refusal::conflict(message, CHANGED_MEANWHILE_HINT)
+            }
+            Self::ChangedSinceRead { key } => {
+                let message = format_args!("job {key} was changed since it was read");
+                Refusal::conflict(message, CHANGED_MEANWHILE_HINT)
+            }
+            Self::NoIndex { key, count, index } => {
+                let hint = "`covey tasks` lists the tasks";
+                Refusal::not_found(format_args!("job {key} has {count} indexes, no {index}"), hint)
+            }
+        }
     }
 }

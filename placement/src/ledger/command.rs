@@ -1,4 +1,5 @@
-//! The operations of entries.
+//! The commands that change the ledger. This file declares each command, its level, the right that it needs, and the function that
+//! executes it. That function is in the module of the command's feature, together with the reasons for which it can be rejected.
 
 use alloc::{
     collections::{BTreeMap, BTreeSet},
@@ -9,13 +10,17 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{
-    BackupStep, Completion, DomainSettings, DomainStep, HostNetwork, LeaseChanges, Monitoring, NewBounds,
-    NewQuota, NodeLossSettings, RecoveryStep, Role, RotationStep, RunTime, Sealed, SecretKey, Submission,
-    TimedStep, UpdateStep, UpdateVerb, UpgradeStep, VolumeStep, WorkerStep,
+    Answer, BackupStep, Completion, DomainSettings, DomainStep, HostNetwork, LeaseChanges, Ledger,
+    Monitoring, NewBounds, NewQuota, NodeLossSettings, RecoveryStep, Refusal, Rejection, Role, RotationStep,
+    RunTime, Sealed, SecretKey, Submission, TimedStep, UpdateStep, UpdateVerb, UpgradeStep, VolumeStep,
+    WorkerStep,
+    access::NewToken,
+    apply::{Context, UNCHANGED, store},
+    level::{self, TEST_LABEL, TEST_LEVEL},
 };
 use crate::{
     ids::{CellId, JobKey, NodeId, Principal, Uid, Version},
-    job::Band,
+    job::{Band, keys::JOB},
 };
 
 /// The operation of an entry.
@@ -255,13 +260,193 @@ pub enum Command {
     },
 }
 
+/// What a user needs in order to propose a command. Admins may propose all commands.
+pub(super) enum Right<'a> {
+    /// No user may propose the command.
+    Admin,
+    /// The right to change each job in [`Command::documents`], and all rights that its tasks need.
+    SubmitJobs,
+    /// The right to change these jobs, and the rights of their identities.
+    ChangeJobs(Vec<&'a JobKey>),
+    /// The right to change this job. A teammate does not need the rights of its identity.
+    EndJob(&'a JobKey),
+    /// The right to change the jobs of the secret's owner, and the rights of the identities that use the secret.
+    ChangeSecret(&'a SecretKey),
+    /// The right to change the jobs of this owner.
+    ActForOwner(&'a str),
+}
+
 impl Command {
+    /// The lowest level at which a ledger accepts this command.
+    pub fn level(&self) -> u32 {
+        match self {
+            Command::Label { labels, .. } if labels.contains_key(TEST_LABEL) => TEST_LEVEL,
+            Command::Submit { document, .. } => JOB.level_of(document),
+            Command::SubmitAll { jobs, .. } => level_of_jobs(jobs.iter()),
+            Command::Backup(BackupStep::Restore(part)) => {
+                level_of_jobs(part.jobs.iter().map(|job| &job.submission))
+            }
+            _ => level::first(),
+        }
+    }
+
+    /// Returns the right that a user needs for this command. A command that is not listed here is reserved for admins.
+    pub(super) fn right(&self) -> Right<'_> {
+        match self {
+            Command::Submit { .. } | Command::SubmitAll { .. } => Right::SubmitJobs,
+            Command::ControlUpdate { job, .. }
+            | Command::Trigger { job, .. }
+            | Command::Restart { job, .. }
+            | Command::Scale { job, .. } => Right::ChangeJobs(Vec::from([job])),
+            Command::Stop { job, .. } | Command::Delete { job } => Right::EndJob(job),
+            Command::SetSecret { secret, .. } | Command::RemoveSecret { secret } => {
+                Right::ChangeSecret(secret)
+            }
+            Command::Monitoring(change) if let Some(owner) = change.owner() => Right::ActForOwner(owner),
+            Command::Volumes(step) if !step.keys().is_empty() => {
+                Right::ChangeJobs(step.keys().into_iter().map(|key| &key.job).collect())
+            }
+            _ => Right::Admin,
+        }
+    }
+
+    /// The jobs that may ask for more after this command. Rollbacks have a rule of their own.
+    pub(super) fn growing_jobs(&self) -> Vec<&JobKey> {
+        match self {
+            Command::Submit { job, .. } | Command::Scale { job, .. } | Command::Restart { job, .. } => {
+                Vec::from([job])
+            }
+            Command::SubmitAll { jobs, .. } => jobs.iter().map(|new| &new.job).collect(),
+            _ => Vec::new(),
+        }
+    }
+
+    /// The values that it sets.
+    pub(super) fn sealed(&self) -> Vec<&Sealed> {
+        match self {
+            Command::SetSecret { sealed, .. } => [sealed].into(),
+            Command::Domain(_, DomainStep::Issued(certificate)) => [&certificate.key].into(),
+            Command::Backup(BackupStep::Store(Some(store))) => [&store.sealed].into(),
+            Command::Monitoring(Monitoring::Set { receivers, .. }) => {
+                receivers.values().map(|it| &it.url).collect()
+            }
+            _ => Vec::new(),
+        }
+    }
+
     /// The jobs that it submits.
     pub(super) fn documents(&self) -> Vec<(&JobKey, &Value)> {
         match self {
             Command::Submit { job, document, .. } => Vec::from([(job, document)]),
             Command::SubmitAll { jobs, .. } => jobs.iter().map(|new| (&new.job, &new.document)).collect(),
             _ => Vec::new(),
+        }
+    }
+}
+
+/// Returns the highest level that a key in one of these jobs needs.
+fn level_of_jobs<'a>(jobs: impl Iterator<Item = &'a Submission>) -> u32 {
+    jobs.map(|job| JOB.level_of(&job.document)).fold(level::first(), u32::max)
+}
+
+impl Ledger {
+    /// Passes a command to the function that executes it.
+    pub(super) fn execute(&mut self, at: &Context<'_>, command: &Command) -> Result<Answer, Rejection> {
+        match command {
+            // The caller handles this command, because a `Context` needs a cell.
+            Command::CreateCell { .. } => Ok(UNCHANGED),
+            Command::Admit { node, name } => Ok(Answer::done(self.add_member(at, *node, name, None)?.1)),
+            Command::Remove { node, proof } => self.remove(*node, proof.as_deref()),
+            Command::Drain { node, on, leaves } => self.drain(*node, *on, *leaves),
+            Command::DrainWithin { node, within_ms } => self.drain_within(at, *node, *within_ms),
+            Command::Label { node, labels } => self.label(*node, labels),
+            Command::Address { node, addr, key_hash } => self.address(*node, addr, key_hash.as_deref()),
+            Command::Worker(node, step) => self.step_worker(*node, step),
+            Command::Token { hash, role, name, uses, ttl_ms } => {
+                let role = *role;
+                let name = name.as_deref();
+                let uses = *uses;
+                let ttl_ms = *ttl_ms;
+                self.token(at, &NewToken { hash, role, name, uses, ttl_ms })
+            }
+            Command::Join { node, name, token_hash, addr } => {
+                self.join(at, *node, name, addr.as_deref(), token_hash)
+            }
+            Command::Login { key_hash, token_hash } => self.login(at, key_hash, token_hash),
+            Command::Grant { principal, give, take } => self.grant(principal, give, take),
+            Command::Set { lost_after_ms, host_network, node_loss, domains } => {
+                self.set(*lost_after_ms, *host_network, *node_loss, domains)
+            }
+            Command::Freeze { for_ms } => self.begin_freeze(at, *for_ms),
+            Command::Thaw { until_ms } => Ok(self.thaw(at, *until_ms)),
+            Command::RaiseLevel { level } => self.finish_upgrade(*level),
+            Command::Upgrade(step) => self.step_upgrade(at, step),
+            Command::Rotation(step) => self.step_rotation(at, step),
+            Command::SetQuota { owner, band, quota } => self.set_quota(at, owner, *band, quota),
+            Command::RemoveQuota { owner, band } => self.remove_quota(owner, *band),
+            Command::SetBounds { owner, bounds } => self.set_bounds(owner, *bounds),
+            Command::RemoveUser { principal, login } => self.remove_user(principal, login.as_deref()),
+            Command::RemoveToken { hash } => self.remove_token(hash),
+            Command::Activate { node } => self.activate(at, *node),
+            Command::Submit { job, document, images, expect, again, force } => {
+                self.check_against_others(&command.documents(), *force)?;
+                let before = self.jobs.get(job).cloned();
+                let answer = self.submit(at, job, document, images, expect, *again)?;
+                if matches!(answer, Answer::Done { changed: true, .. }) {
+                    self.check_order([job]).inspect_err(|_| self.put_back(job, before))?;
+                }
+                Ok(answer)
+            }
+            Command::SubmitAll { jobs, again, force } => {
+                self.check_against_others(&command.documents(), *force)?;
+                self.submit_all(at, jobs, *again)
+            }
+            Command::ControlUpdate { job, verb } => self.control_update(at, job, *verb),
+            Command::StepUpdate { uid, update, seq, step } => {
+                Ok(self.step_update(at, *uid, *update, *seq, step))
+            }
+            Command::StepTimed { .. } if self.freeze.is_some() => Ok(UNCHANGED),
+            Command::StepTimed { steps } => Ok(self.step_timed(at, steps)),
+            Command::Trigger { job, time } => self.trigger(at, job, time),
+            Command::Stop { job, index } => self.stop(at, job, *index),
+            Command::Delete { job } => self.delete(job),
+            Command::Restart { job, index } => self.restart(at, job, *index),
+            Command::Scale { job, count, expect } => self.scale(at, job, *count, expect),
+            Command::Rebalancing(open) => Ok(store(&mut self.rebalancing, *open)),
+            Command::SetSecret { secret, sealed, bytes, by_run } => {
+                self.set_secret(at, secret, sealed, *bytes, *by_run)
+            }
+            Command::RemoveSecret { secret } => self.remove_secret(secret),
+            Command::Monitoring(command) => self.monitor(at, command),
+            Command::Recovery(step) => self.step_recovery(at, step),
+            Command::Backup(step) => self.step_backup(at, step),
+            Command::Leases(changes) => Ok(self.change_leases(at, changes)),
+            Command::Volumes(step) => self.step_volumes(at, step),
+            Command::Domain(name, step) => self.step_domain(at, name, step),
+            Command::Complete { done } => Ok(self.complete(at, done)),
+        }
+    }
+
+    /// Checks a command that starts tasks of a stored job: the user may have lost a right since the job was submitted.
+    pub(super) fn authorize_new_tasks(
+        &self,
+        principal: &Principal,
+        command: &Command,
+    ) -> Result<(), Refusal> {
+        match command {
+            Command::Scale { job, count, .. } => self.authorize_growth(principal, job, *count),
+            Command::Trigger { job, .. } | Command::ControlUpdate { job, verb: UpdateVerb::Resume }
+                if self.jobs.get(job).is_some_and(|record| record.schedule.is_some()) =>
+            {
+                self.authorize_growth(principal, job, u32::MAX)
+            }
+            Command::Restart { job, index } if self.revives(job, *index) => {
+                self.authorize_growth(principal, job, u32::MAX)
+            }
+            Command::ControlUpdate { job, verb: UpdateVerb::Rollback { to } } => {
+                self.authorize_rollback(principal, job, *to)
+            }
+            _ => Ok(()),
         }
     }
 }

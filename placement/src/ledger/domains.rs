@@ -2,14 +2,21 @@
 //!
 //! The jobs alone say who has a name. Certificates are the cell's: no owner sees their keys.
 
-use alloc::{collections::BTreeMap, format, string::String, sync::Arc, vec::Vec};
+use alloc::{
+    collections::BTreeMap,
+    format,
+    string::{String, ToString},
+    sync::Arc,
+    vec::Vec,
+};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{
-    Answer, Ledger, ROOT, Refusal, Sealed,
+    Answer, Ledger, ROOT, Refusal, Rejection, Sealed,
     apply::{CHANGED, Context},
+    refusal::excerpt,
     truncate,
 };
 use crate::{ids::JobKey, job::domain::Route};
@@ -51,24 +58,26 @@ impl DomainSettings {
         self.proxy_image.as_deref().unwrap_or(DEFAULT_PROXY_IMAGE)
     }
 
-    pub(super) fn change(&mut self, new: &DomainSettings) -> Result<(), Refusal> {
+    pub(super) fn change(&mut self, new: &DomainSettings) -> Result<(), Rejection> {
         let is_word = |text: &str| text.bytes().all(|b| b.is_ascii_graphic());
-        let set =
-            |old: &mut Option<String>, new: &Option<String>, fits: &dyn Fn(&str) -> bool, rule: &str| {
-                match new.as_deref() {
-                    None => {}
-                    Some("") => *old = None,
-                    Some(text) if fits(text) => *old = new.clone(),
-                    Some(_) => return Err(Refusal::invalid(rule)),
-                }
-                Ok(())
-            };
+        let set = |old: &mut Option<String>,
+                   new: &Option<String>,
+                   fits: &dyn Fn(&str) -> bool,
+                   reason: DomainReason| {
+            match new.as_deref() {
+                None => {}
+                Some("") => *old = None,
+                Some(text) if fits(text) => *old = new.clone(),
+                Some(_) => return Err(Rejection::from(reason)),
+            }
+            Ok(())
+        };
         let is_url = |text: &str| text.starts_with("https://") && is_word(text);
-        set(&mut self.acme, &new.acme, &is_url, "acme must be the URL of a directory: https://HOST/PATH")?;
+        set(&mut self.acme, &new.acme, &is_url, DomainReason::BadAcmeUrl)?;
         let is_pem =
             |text: &str| text.contains("-----BEGIN CERTIFICATE-----") && !text.contains("PRIVATE KEY");
-        set(&mut self.acme_ca, &new.acme_ca, &is_pem, "acme-ca must have certificates as PEM, and no key")?;
-        set(&mut self.proxy_image, &new.proxy_image, &is_word, "proxy-image must be the name of an image")
+        set(&mut self.acme_ca, &new.acme_ca, &is_pem, DomainReason::BadAcmeAuthority)?;
+        set(&mut self.proxy_image, &new.proxy_image, &is_word, DomainReason::BadProxyImage)
     }
 }
 
@@ -186,7 +195,7 @@ impl Ledger {
     }
 
     /// Checks that these jobs may have their routes, beside those of all other jobs.
-    pub(super) fn check_domains(&self, jobs: &[(&JobKey, &Value)]) -> Result<(), Refusal> {
+    pub(super) fn check_domains(&self, jobs: &[(&JobKey, &Value)]) -> Result<(), Rejection> {
         let mut new =
             jobs.iter().flat_map(|&(key, document)| routes_in(document).map(move |it| (key, it))).peekable();
         if new.peek().is_none() {
@@ -201,22 +210,19 @@ impl Ledger {
         for (key, route) in new {
             for (other, theirs, is_stopped) in &taken {
                 if theirs.name == route.name && other.owner != key.owner {
-                    let message = format_args!("the domain {} belongs to `{}`", route.name, other.owner);
-                    let hint =
-                        format!("it is free once no job of `{}` names it, as {other} does", other.owner);
-                    return Err(Refusal::conflict(message, &hint));
+                    return Err(
+                        DomainReason::OtherOwner { name: route.name.clone(), other: other.clone() }.into()
+                    );
                 }
                 if theirs.is_same(&route) && !is_stopped {
-                    let hint = format!("give one of them a path, or stop that job: covey stop {other}");
-                    return Err(Refusal::conflict(format_args!("{route} leads to the job {other}"), &hint));
+                    return Err(
+                        DomainReason::RouteTaken { route: route.to_string(), other: other.clone() }.into()
+                    );
                 }
             }
             let own = taken.iter().filter(|(other, ..)| other.owner == key.owner).count();
             if taken.len() >= MAX_CELL_ROUTES || own >= MAX_OWNER_ROUTES && key.owner != ROOT {
-                let message = format_args!(
-                    "there is no room for {route}: an owner has at most {MAX_OWNER_ROUTES} routes, and the cell {MAX_CELL_ROUTES}"
-                );
-                return Err(Refusal::over_quota(message, "stopped jobs count too: covey rm JOB"));
+                return Err(DomainReason::TooManyRoutes { route: route.to_string() }.into());
             }
             taken.push((key.clone(), route, false));
         }
@@ -228,13 +234,13 @@ impl Ledger {
         at: &Context<'_>,
         name: &str,
         step: &DomainStep,
-    ) -> Result<Answer, Refusal> {
+    ) -> Result<Answer, Rejection> {
         let domains: &mut BTreeMap<String, DomainRecord> = Arc::make_mut(&mut self.domains);
         let mut record = domains.get(name).cloned().unwrap_or_default();
         let order = &mut record.order;
         match step {
             DomainStep::Order { after_ms, .. } if *after_ms != order.began_ms => {
-                return Err(Refusal::invalid(format_args!("{name} has a newer order")));
+                return Err(DomainReason::NewerOrder { name: excerpt(name) }.into());
             }
             DomainStep::Order { owner, server, .. } => {
                 let attempts = if order.server == *server { order.attempts.saturating_add(1) } else { 1 };
@@ -243,9 +249,7 @@ impl Ledger {
                 *order = Order { owner, server, began_ms: at.ms, attempts, failure: None };
             }
             DomainStep::Issued(certificate) if certificate.chain.len() > MAX_CHAIN_BYTES => {
-                return Err(Refusal::invalid(format_args!(
-                    "the chain has more than {MAX_CHAIN_BYTES} bytes"
-                )));
+                return Err(DomainReason::ChainTooLong.into());
             }
             DomainStep::Issued(certificate) => {
                 order.attempts = 0;
@@ -263,5 +267,48 @@ impl Ledger {
         }
         domains.insert(name.into(), record);
         Ok(CHANGED)
+    }
+}
+
+/// Why the ledger rejects a domain, a certificate or their settings.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum DomainReason {
+    BadAcmeUrl,
+    BadAcmeAuthority,
+    BadProxyImage,
+    OtherOwner { name: String, other: JobKey },
+    RouteTaken { route: String, other: JobKey },
+    TooManyRoutes { route: String },
+    NewerOrder { name: String },
+    ChainTooLong,
+}
+
+impl DomainReason {
+    pub(crate) fn refusal(&self) -> Refusal {
+        match self {
+            Self::BadAcmeUrl => Refusal::invalid("acme must be the URL of a directory: https://HOST/PATH"),
+            Self::BadAcmeAuthority => Refusal::invalid("acme-ca must have certificates as PEM, and no key"),
+            Self::BadProxyImage => Refusal::invalid("proxy-image must be the name of an image"),
+            Self::OtherOwner { name, other } => {
+                let message = format_args!("the domain {} belongs to `{}`", name, other.owner);
+                let hint = format!("it is free once no job of `{}` names it, as {other} does", other.owner);
+                Refusal::conflict(message, &hint)
+            }
+            Self::RouteTaken { route, other } => {
+                let hint = format!("give one of them a path, or stop that job: covey stop {other}");
+                Refusal::conflict(format_args!("{route} leads to the job {other}"), &hint)
+            }
+            Self::TooManyRoutes { route } => {
+                let message = format_args!(
+                    "there is no room for {route}: an owner has at most {MAX_OWNER_ROUTES} routes, and the cell {MAX_CELL_ROUTES}"
+                );
+                Refusal::over_quota(message, "stopped jobs count too: covey rm JOB")
+            }
+            Self::NewerOrder { name } => Refusal::invalid(format_args!("{name} has a newer order")),
+            Self::ChainTooLong => {
+                Refusal::invalid(format_args!("the chain has more than {MAX_CHAIN_BYTES} bytes"))
+            }
+        }
     }
 }

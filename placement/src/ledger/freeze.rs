@@ -6,7 +6,7 @@ use alloc::{collections::BTreeSet, sync::Arc, vec::Vec};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Answer, Command, JobRecord, Ledger, Refusal, UpdateState, UpdateStep, UpdateVerb,
+    Answer, Command, JobRecord, Ledger, Refusal, Rejection, UpdateState, UpdateStep, UpdateVerb,
     apply::{CHANGED, Context, UNCHANGED, store},
 };
 use crate::{
@@ -124,10 +124,13 @@ impl JobRecord {
 
 impl Ledger {
     /// Freezes the cell. If it is frozen, only the end changes.
-    pub(super) fn begin_freeze(&mut self, at: &Context<'_>, for_ms: Option<u64>) -> Result<Answer, Refusal> {
+    pub(super) fn begin_freeze(
+        &mut self,
+        at: &Context<'_>,
+        for_ms: Option<u64>,
+    ) -> Result<Answer, Rejection> {
         if for_ms.is_some_and(|ms| !LENGTH_RANGE_MS.contains(&ms)) {
-            let hint = "without --for, it lasts until `covey thaw`";
-            return Err(Refusal::invalid("a freeze lasts from a second to a year").with_hint(hint));
+            return Err(FreezeReason::BadLength.into());
         }
         let until_ms = for_ms.map(|ms| at.ms.saturating_add(ms));
         let begun = self.freeze.clone().unwrap_or(Freeze { since_ms: at.ms, until_ms, by: at.by.cloned() });
@@ -175,6 +178,24 @@ impl Ledger {
         for (key, asked) in all {
             if let Some(record) = self.jobs.get_mut(&key) {
                 Arc::make_mut(record).ask(at, asked);
+            }
+        }
+    }
+}
+
+/// Why the ledger rejects a freeze.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum FreezeReason {
+    BadLength,
+}
+
+impl FreezeReason {
+    pub(crate) fn refusal(&self) -> Refusal {
+        match self {
+            Self::BadLength => {
+                let hint = "without --for, it lasts until `covey thaw`";
+                Refusal::invalid("a freeze lasts from a second to a year").with_hint(hint)
             }
         }
     }

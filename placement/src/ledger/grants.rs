@@ -7,7 +7,9 @@ use alloc::{
     vec::Vec,
 };
 
-use super::{Answer, HostNetwork, Ledger, Refusal, Role, apply::store};
+use serde::{Deserialize, Serialize};
+
+use super::{Answer, HostNetwork, Ledger, Refusal, Rejection, Role, apply::store, refusal::excerpt};
 use crate::{
     ids::Principal,
     job::{
@@ -144,21 +146,18 @@ impl Ledger {
         principal: &Principal,
         give: &BTreeSet<String>,
         take: &BTreeSet<String>,
-    ) -> Result<Answer, Refusal> {
+    ) -> Result<Answer, Rejection> {
         if let Some(bad) = give.iter().find(|right| !is_right(right)) {
-            let hint = format!("rights are {}", known_rights());
-            return Err(Refusal::invalid(format_args!("`{bad}` is not a right")).with_hint(&hint));
+            return Err(GrantReason::UnknownRight { bad: excerpt(bad) }.into());
         }
         let Some(record) = self.principals.get_mut(principal) else {
-            let message = format_args!("this cell knows no user `{}`", principal.0);
-            let hint = "users are known after their first login: `covey token --role user --name NAME`, then `covey login`";
-            return Err(Refusal::not_found(message, hint));
+            return Err(GrantReason::UnknownUser { name: excerpt(&principal.0) }.into());
         };
         let mut rights = record.grants.clone();
         rights.retain(|right| !take.contains(right));
         rights.extend(give.iter().cloned());
         if rights.len() > MAX_RIGHTS {
-            return Err(Refusal::invalid(format_args!("a user has at most {MAX_RIGHTS} rights")));
+            return Err(GrantReason::TooManyRights.into());
         }
         Ok(store(&mut record.grants, rights))
     }
@@ -219,5 +218,31 @@ impl Ledger {
             );
         }
         Err(Refusal::denied(message, &hint))
+    }
+}
+
+/// Why the ledger rejects a grant of rights.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum GrantReason {
+    UnknownRight { bad: String },
+    UnknownUser { name: String },
+    TooManyRights,
+}
+
+impl GrantReason {
+    pub(crate) fn refusal(&self) -> Refusal {
+        match self {
+            Self::UnknownRight { bad } => {
+                let hint = format!("rights are {}", known_rights());
+                Refusal::invalid(format_args!("`{bad}` is not a right")).with_hint(&hint)
+            }
+            Self::UnknownUser { name } => {
+                let message = format_args!("this cell knows no user `{}`", name);
+                let hint = "users are known after their first login: `covey token --role user --name NAME`, then `covey login`";
+                Refusal::not_found(message, hint)
+            }
+            Self::TooManyRights => Refusal::invalid(format_args!("a user has at most {MAX_RIGHTS} rights")),
+        }
     }
 }

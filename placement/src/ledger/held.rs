@@ -14,8 +14,9 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use super::{
-    Completion, JobRecord, Ledger, Member, PrincipalRecord, Quota, Refusal, SecretKey, SecretRecord,
-    Settings, TokenRecord, apply::Context, recovery::Recovery, summary::MAX_ENDED_JOBS,
+    Completion, JobRecord, Ledger, Member, PrincipalRecord, Quota, Refusal, Rejection, SecretKey,
+    SecretRecord, Settings, TokenRecord, apply::Context, recovery::Recovery, refusal::excerpt,
+    summary::MAX_ENDED_JOBS,
 };
 use crate::{
     ids::{JobKey, NodeId, Principal},
@@ -264,15 +265,15 @@ impl Ledger {
     ///
     /// # Errors
     /// `conflict`: an operator has to decide on others first.
-    pub fn check_room_to_hold(&self) -> Result<(), Refusal> {
+    pub fn check_room_to_hold(&self) -> Result<(), Rejection> {
         if self.recoveries.held.len() < MAX_HELD {
             return Ok(());
         }
-        Err(Refusal::conflict(format_args!("{MAX_HELD} changes are held"), "adopt or drop some of them"))
+        Err(HeldReason::TooMany.into())
     }
 
     /// Returns whether the ledger has changed.
-    pub(super) fn hold(&mut self, held: &Arc<Held>) -> Result<bool, Refusal> {
+    pub(super) fn hold(&mut self, held: &Arc<Held>) -> Result<bool, Rejection> {
         if !self.is_news(held) {
             return Ok(false);
         }
@@ -289,33 +290,33 @@ impl Ledger {
         Ok(true)
     }
 
-    pub(super) fn check_decision(&self, name: &str, adopt: bool) -> Result<(), Refusal> {
+    pub(super) fn check_decision(&self, name: &str, adopt: bool) -> Result<(), Rejection> {
         let Some(held) = self.recoveries.held.get(name).filter(|_| adopt) else { return Ok(()) };
-        let hint = format!("`covey recover drop {name}` drops it");
-        let refuse = |why| Err(Refusal::conflict(format_args!("{name} cannot be adopted: {why}"), &hint));
         // Only a ledger that has lost entries uses an index twice.
         if let Item::Job(key, job) = &held.item
             && self.job_by_uid(job.uid).is_some_and(|(other, _)| other != key)
         {
-            return refuse("another job has its uid, so its file has to be run again");
+            return Err(HeldReason::UidTaken { name: excerpt(name) }.into());
         }
         if let Item::Secret(key, secret) = &held.item
             && held.change != HeldChange::Removed
             && self.secrets.get(key).is_some_and(|now| now.sealed.authority != secret.sealed.authority)
         {
-            return refuse("only an earlier authority can read this value, and the secret was set again");
+            return Err(HeldReason::SecretUnreadable { name: excerpt(name) }.into());
         }
         let Item::Node(id, member) = &held.item else { return Ok(()) };
         let is_namesake =
             |(other, known): (&NodeId, &Member)| other != id && known.name.eq_ignore_ascii_case(&member.name);
         let why = match held.change {
-            HeldChange::Removed if self.placer == Some(*id) => "the node is the placer",
+            HeldChange::Removed if self.placer == Some(*id) => {
+                HeldReason::NodeIsPlacer { name: excerpt(name) }
+            }
             HeldChange::Removed => return Ok(()),
-            _ if self.removed.contains(id) => "the node was removed from the cell",
-            _ if self.roster.iter().any(is_namesake) => "another node has this name",
+            _ if self.removed.contains(id) => HeldReason::NodeRemoved { name: excerpt(name) },
+            _ if self.roster.iter().any(is_namesake) => HeldReason::NodeNameTaken { name: excerpt(name) },
             _ => return Ok(()),
         };
-        refuse(why)
+        Err(why.into())
     }
 
     /// Adopts or drops a change, if it is held.
@@ -407,5 +408,42 @@ impl Ledger {
             update.to = job.version;
         }
         self.jobs.insert(key.clone(), Arc::new(job));
+    }
+}
+
+fn cannot_adopt(name: &str, why: &str) -> Refusal {
+    let hint = format!("`covey recover drop {name}` drops it");
+    Refusal::conflict(format_args!("{name} cannot be adopted: {why}"), &hint)
+}
+
+/// Why the ledger rejects a held change, or its adoption.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum HeldReason {
+    TooMany,
+    UidTaken { name: String },
+    SecretUnreadable { name: String },
+    NodeIsPlacer { name: String },
+    NodeRemoved { name: String },
+    NodeNameTaken { name: String },
+}
+
+impl HeldReason {
+    pub(crate) fn refusal(&self) -> Refusal {
+        match self {
+            Self::TooMany => {
+                Refusal::conflict(format_args!("{MAX_HELD} changes are held"), "adopt or drop some of them")
+            }
+            Self::UidTaken { name } => {
+                cannot_adopt(name, "another job has its uid, so its file has to be run again")
+            }
+            Self::SecretUnreadable { name } => cannot_adopt(
+                name,
+                "only an earlier authority can read this value, and the secret was set again",
+            ),
+            Self::NodeIsPlacer { name } => cannot_adopt(name, "the node is the placer"),
+            Self::NodeRemoved { name } => cannot_adopt(name, "the node was removed from the cell"),
+            Self::NodeNameTaken { name } => cannot_adopt(name, "another node has this name"),
+        }
     }
 }

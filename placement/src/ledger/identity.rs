@@ -10,9 +10,11 @@ use serde_json::Value;
 
 use super::{
     Command, JobRecord, Ledger, ROOT, Refusal, Role,
+    command::Right,
     grants::{covered, is_right, known_rights, of_container},
 };
 use crate::{
+    error::ErrorCode,
     ids::{JobKey, Principal, base_name, fingerprint},
     job::{
         Job, Template,
@@ -68,7 +70,7 @@ impl Ledger {
             true => "its owner was removed",
             false => "its job was removed, or has no `identity` any more",
         };
-        Refusal::new("denied", format_args!("the identity of the task {who} has ended: {why}"), None)
+        Refusal::new(ErrorCode::Denied, format_args!("the identity of the task {who} has ended: {why}"), None)
     }
 
     /// The refusal for missing rights, with the advice that fits a task. `what` needs them.
@@ -120,25 +122,15 @@ impl Ledger {
             if let Some(listed) = identity_in(document) {
                 self.authorize_identity(principal, &key.owner, &key.name, &listed)?;
             }
-            if principal.is_task() {
-                check_job_of_task(key, document)?;
-            }
             touched.push((key, Some(document)));
         }
-        match command {
+        match command.right() {
             // A teammate gains nothing by it.
-            Command::Stop { .. } if !principal.is_task() => {}
-            Command::Stop { job, .. }
-            | Command::Restart { job, .. }
-            | Command::Scale { job, .. }
-            | Command::Trigger { job, .. }
-            | Command::ControlUpdate { job, .. } => touched.push((job, None)),
-            Command::Delete { job } if principal.is_task() => touched.push((job, None)),
-            Command::Volumes(step) => touched.extend(step.keys().into_iter().map(|key| (&key.job, None))),
-            Command::SetSecret { secret, .. } | Command::RemoveSecret { secret } => {
-                return self.authorize_secret(principal, secret);
-            }
-            _ => {}
+            Right::EndJob(_) if !principal.is_task() => {}
+            Right::EndJob(job) => touched.push((job, None)),
+            Right::ChangeJobs(jobs) => touched.extend(jobs.into_iter().map(|job| (job, None))),
+            Right::ChangeSecret(secret) => return self.authorize_secret(principal, secret),
+            Right::Admin | Right::SubmitJobs | Right::ActForOwner(_) => {}
         }
         let owners: BTreeSet<&str> = touched.iter().map(|(key, _)| key.owner.as_str()).collect();
         owners.into_iter().try_for_each(|owner| {
@@ -290,9 +282,7 @@ fn check_not_own(key: &JobKey) -> Result<(), Refusal> {
 }
 
 /// What a job that a task submits must not have.
-fn check_job_of_task(key: &JobKey, document: &Value) -> Result<(), Refusal> {
-    // An unreadable document is refused later, with a better message.
-    let Ok(job) = Job::from_document(document) else { return Ok(()) };
+pub(super) fn check_job_of_task(key: &JobKey, job: &Job) -> Result<(), Refusal> {
     for Template { container, .. } in job.templates() {
         for name in container.files.secret_names() {
             check_not_own(&JobKey { owner: key.owner.clone(), name: name.to_string() })?;

@@ -6,7 +6,7 @@ use alloc::{collections::BTreeMap, sync::Arc, vec::Vec};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Answer, Ledger, Refusal,
+    Answer, Ledger, Refusal, Rejection,
     apply::{Context, UNCHANGED},
 };
 use crate::ids::{Activation, Generation, JobKey, NodeId, TaskKey};
@@ -103,10 +103,10 @@ impl Ledger {
 
     /// Makes all later tokens higher than those of a cell whose snapshot had `last`, and that went on after it. The time is added too,
     /// so that they are also above those of a cell that was restored from that snapshot earlier.
-    pub(super) fn continue_tokens_above(&mut self, at: &Context<'_>, last: u64) -> Result<(), Refusal> {
+    pub(super) fn continue_tokens_above(&mut self, at: &Context<'_>, last: u64) -> Result<(), Rejection> {
         let generation = last / TOKENS_PER_CELL_GENERATION + SKIPPED_GENERATIONS;
         let (Some(first), Some(next)) = (raised(generation, 0, at.ms), token(at.cell, at.index)) else {
-            return Err(Refusal::invalid("the snapshot's cell has used up all fencing tokens"));
+            return Err(LeaseReason::TokensUsedUp.into());
         };
         self.fencing_offset = self.fencing_offset.max(first.saturating_sub(next));
         Ok(())
@@ -131,6 +131,21 @@ impl Ledger {
             }
         }
         Answer::done(changed)
+    }
+}
+
+/// Why the ledger rejects the fencing tokens of a snapshot.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum LeaseReason {
+    TokensUsedUp,
+}
+
+impl LeaseReason {
+    pub(crate) fn refusal(&self) -> Refusal {
+        match self {
+            Self::TokensUsedUp => Refusal::invalid("the snapshot's cell has used up all fencing tokens"),
+        }
     }
 }
 

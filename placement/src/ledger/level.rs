@@ -6,15 +6,17 @@
 //!
 //! Levels start at 1 with covey 2.0.0, and formats may change freely until that version is released. After the release:
 //! - To add a kind of entry, or a field that changes what an entry does, raise [`LEVEL`] and return it from [`Command::level`].
+//! - To add a job key, raise [`LEVEL`] and name it in the row of the key ([`crate::job::keys::Key::since_level`]).
 //! - To change a rule, keep the old rule for ledgers of a lower level (`if self.level >= N`).
 //! - A field that other versions may ignore needs no level.
 
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Answer, Command, Entry, Ledger, Refusal, RequestStamp,
+    Answer, Command, Entry, Ledger, Refusal, Rejection, RequestStamp,
     apply::{CHANGED, UNCHANGED},
 };
+use crate::error::ErrorCode;
 
 /// The newest level that this version knows.
 pub const LEVEL: u32 = 1;
@@ -41,16 +43,6 @@ pub struct EntryLevel {
     pub level: u32,
 }
 
-impl Command {
-    /// The lowest level at which a ledger accepts this command.
-    pub fn level(&self) -> u32 {
-        match self {
-            Command::Label { labels, .. } if labels.contains_key(TEST_LABEL) => TEST_LEVEL,
-            _ => first(),
-        }
-    }
-}
-
 impl Entry {
     /// `at_ms`: the proposer's wall clock, milliseconds since 1970.
     pub fn new(request: Option<RequestStamp>, at_ms: u64, command: Command) -> Entry {
@@ -63,16 +55,11 @@ impl Ledger {
     ///
     /// # Errors
     /// `unsupported`: the upgrade of the cell has to be finished first.
-    pub fn supports(&self, entry: &Entry) -> Result<(), Refusal> {
+    pub fn supports(&self, entry: &Entry) -> Result<(), Rejection> {
         if entry.level <= self.level {
             return Ok(());
         }
-        let message = format_args!(
-            "this needs ledger level {}, and the cell has level {}: its upgrade is not finished",
-            entry.level, self.level
-        );
-        let hint = "upgrade all nodes, then run: covey upgrade --finish";
-        Err(Refusal::new("unsupported", message, Some(hint)))
+        Err(LevelReason::TooLow { needed: entry.level, present: self.level }.into())
     }
 
     pub(super) fn raise_level(&mut self, level: u32) -> Answer {
@@ -81,5 +68,27 @@ impl Ledger {
         }
         self.level = level;
         CHANGED
+    }
+}
+
+/// Why the ledger rejects an entry because of its level.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum LevelReason {
+    TooLow { needed: u32, present: u32 },
+}
+
+impl LevelReason {
+    pub(crate) fn refusal(&self) -> Refusal {
+        match self {
+            Self::TooLow { needed, present } => {
+                let message = format_args!(
+                    "this needs ledger level {}, and the cell has level {}: its upgrade is not finished",
+                    needed, present
+                );
+                let hint = "upgrade all nodes, then run: covey upgrade --finish";
+                Refusal::new(ErrorCode::Unsupported, message, Some(hint))
+            }
+        }
     }
 }

@@ -1,9 +1,15 @@
 //! A published port belongs to one job of the cell (PROTOCOL 181).
 
-use alloc::{collections::BTreeMap, format, vec::Vec};
+use alloc::{
+    collections::BTreeMap,
+    format,
+    string::{String, ToString},
+    vec::Vec,
+};
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{Ledger, Refusal};
+use super::{Ledger, Refusal, Rejection};
 use crate::{
     ids::JobKey,
     job::{document::items, stack::Published},
@@ -16,7 +22,7 @@ const MAX_PUBLISHED_OF_OWNER: usize = 250;
 
 impl Ledger {
     /// Refuses a submission that publishes a port of another job that is not stopped. One that has finished can be restarted.
-    pub(super) fn check_published(&self, jobs: &[(&JobKey, &Value)]) -> Result<(), Refusal> {
+    pub(super) fn check_published(&self, jobs: &[(&JobKey, &Value)]) -> Result<(), Rejection> {
         let jobs: BTreeMap<&JobKey, &Value> = jobs.iter().copied().collect();
         if jobs.values().all(|document| document.get("publish").or(document.get("domain")).is_none()) {
             return Ok(());
@@ -31,10 +37,12 @@ impl Ledger {
         for (&job, document) in &jobs {
             for port in published(document) {
                 if let Some(other) = taken.insert(port.key(), job).filter(|other| *other != job) {
-                    let message =
-                        format_args!("job {job} cannot publish the port {port}: job {other} has it");
-                    let hint = format!("use another port, or stop the other job: covey stop {other}");
-                    return Err(Refusal::conflict(message, &hint));
+                    return Err(PortReason::Taken {
+                        job: job.clone(),
+                        port: port.to_string(),
+                        other: other.clone(),
+                    }
+                    .into());
                 }
             }
         }
@@ -42,21 +50,14 @@ impl Ledger {
             [80, 443].into_iter().find_map(|port| Some((port, taken.get(&(port, false))?)))
             && (has_domain || self.index().with_domain.keys().any(|job| !jobs.contains_key(job)))
         {
-            let message =
-                format_args!("job {job} publishes the port {port}, which the proxy of domains needs");
-            return Err(Refusal::conflict(
-                message,
-                "give that job a `domain` instead, or publish another port",
-            ));
+            return Err(PortReason::NeededByProxy { job: (*job).clone(), port }.into());
         }
         let mut of_owners = BTreeMap::<&str, usize>::new();
         taken.values().for_each(|job| *of_owners.entry(&job.owner).or_default() += 1);
         let fits = |job: &&JobKey| of_owners.get(&*job.owner).is_none_or(|n| *n <= MAX_PUBLISHED_OF_OWNER);
         match taken.len() <= MAX_PUBLISHED_IN_CELL && jobs.keys().all(fits) {
             true => Ok(()),
-            false => Err(Refusal::invalid(format_args!(
-                "a cell has at most {MAX_PUBLISHED_IN_CELL} published ports, and an owner {MAX_PUBLISHED_OF_OWNER}"
-            ))),
+            false => Err(PortReason::TooMany.into()),
         }
     }
 }
@@ -64,4 +65,33 @@ impl Ledger {
 /// Read directly from the document: parsing all jobs would take too long.
 fn published(document: &Value) -> Vec<Published> {
     items(document, "publish").filter_map(|text| text.as_str()?.parse().ok()).collect()
+}
+
+/// Why the ledger rejects a published port.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum PortReason {
+    Taken { job: JobKey, port: String, other: JobKey },
+    NeededByProxy { job: JobKey, port: u16 },
+    TooMany,
+}
+
+impl PortReason {
+    pub(crate) fn refusal(&self) -> Refusal {
+        match self {
+            Self::Taken { job, port, other } => {
+                let message = format_args!("job {job} cannot publish the port {port}: job {other} has it");
+                let hint = format!("use another port, or stop the other job: covey stop {other}");
+                Refusal::conflict(message, &hint)
+            }
+            Self::NeededByProxy { job, port } => {
+                let message =
+                    format_args!("job {job} publishes the port {port}, which the proxy of domains needs");
+                Refusal::conflict(message, "give that job a `domain` instead, or publish another port")
+            }
+            Self::TooMany => Refusal::invalid(format_args!(
+                "a cell has at most {MAX_PUBLISHED_IN_CELL} published ports, and an owner {MAX_PUBLISHED_OF_OWNER}"
+            )),
+        }
+    }
 }

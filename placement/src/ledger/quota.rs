@@ -15,9 +15,10 @@ use alloc::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Answer, JobRecord, Ledger, Refusal, UnknownFields,
+    Answer, JobRecord, Ledger, Refusal, Rejection, UnknownFields,
     apply::{CHANGED, Context, UNCHANGED},
     bounds::check_owner,
+    refusal::excerpt,
 };
 use crate::{
     ids::{JobKey, Principal, base_name},
@@ -169,8 +170,8 @@ impl Ledger {
     pub(super) fn within_quota(
         &mut self,
         jobs: &[&JobKey],
-        change: impl FnOnce(&mut Ledger) -> Result<Answer, Refusal>,
-    ) -> Result<Answer, Refusal> {
+        change: impl FnOnce(&mut Ledger) -> Result<Answer, Rejection>,
+    ) -> Result<Answer, Rejection> {
         let owners: BTreeSet<&String> = jobs.iter().map(|job| &job.owner).collect();
         self.update_index();
         let before: Vec<_> = owners
@@ -224,7 +225,7 @@ impl Ledger {
 
     /// Checks the records that jobs of one owner have after a rollback. A quota that was set, has shrunk or has expired since the version was
     /// submitted does not prevent it. But an owner cannot give room back, use it for another job, and take it again.
-    pub(super) fn check_rollback(&self, jobs: &[(&JobKey, &JobRecord)]) -> Result<(), Refusal> {
+    pub(super) fn check_rollback(&self, jobs: &[(&JobKey, &JobRecord)]) -> Result<(), Rejection> {
         let Some((job, _)) = jobs.first() else { return Ok(()) };
         if !self.quotas.contains_key(&job.owner) {
             return Ok(());
@@ -250,7 +251,7 @@ impl Ledger {
         before: &BTreeMap<Band, Resources>,
         after: &BTreeMap<Band, Resources>,
         back_to_ms: Option<u64>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), Rejection> {
         let none = Resources::default();
         for (band, quota) in self.quotas.get(owner).into_iter().flatten() {
             let before = before.get(band).unwrap_or(&none);
@@ -269,21 +270,16 @@ impl Ledger {
                 if wants <= was || wants <= most {
                     continue;
                 }
-                let show = |amount| format_amount(name, amount);
-                let more = show(wants - was);
-                let left = match expired {
-                    true => String::from("it has expired"),
-                    false => format!("{} of {} are left", show(limit.saturating_sub(was)), show(*limit)),
-                };
-                let message = format!(
-                    "{}: this asks for {more} more of the {band} quota of `{owner}`, and {left}",
-                    resource_name(name)
-                );
-                let hint = format!(
-                    "an admin can raise it to {}: `covey quota set {owner} {band} …`, with all its limits; `band = \"free\"` needs no quota",
-                    show(wants)
-                );
-                return Err(Refusal::over_quota(message, &hint));
+                return Err(QuotaReason::Exceeded {
+                    owner: excerpt(owner),
+                    band: *band,
+                    name: name.clone(),
+                    limit: *limit,
+                    was,
+                    wants,
+                    expired,
+                }
+                .into());
             }
         }
         Ok(())
@@ -297,28 +293,24 @@ impl Ledger {
         owner: &str,
         band: Band,
         new: &NewQuota,
-    ) -> Result<Answer, Refusal> {
+    ) -> Result<Answer, Rejection> {
         check_owner(owner)?;
         if band == Band::Free {
-            let hint =
-                "free tasks run in what others leave; set the quota of batch, production or monitoring";
-            return Err(Refusal::invalid("the band free needs no quota").with_hint(hint));
+            return Err(QuotaReason::FreeBand.into());
         }
         if new.limits.is_empty() || new.limits.0.len() > MAX_RESOURCES {
-            let message = format_args!("a quota names 1 to {MAX_RESOURCES} resources");
-            return Err(Refusal::invalid(message).with_hint("for instance cpu=20 memory=64GiB"));
+            return Err(QuotaReason::BadResourceCount.into());
         }
         if new.until_ms.is_some_and(|until| until <= self.clock_ms) {
-            return Err(Refusal::invalid("this quota would end in the past"));
+            return Err(QuotaReason::EndsInThePast.into());
         }
         if self.quotas.len() >= MAX_QUOTAS && !self.quotas.contains_key(owner) {
-            return Err(Refusal::invalid(format_args!("a cell has at most {MAX_QUOTAS} owners with quota")));
+            return Err(QuotaReason::TooManyOwners.into());
         }
         let is_unknown =
             |name: &&String| ![CPU, MEMORY, DISK].contains(&name.as_str()) && new.capacity.get(name) == 0;
         if let Some(name) = new.limits.0.keys().find(is_unknown).filter(|_| !new.force) {
-            let message = format_args!("no node has the resource `{}`", name.escape_debug());
-            return Err(Refusal::invalid(message).with_hint("write cpu, memory or disk; or add --force"));
+            return Err(QuotaReason::UnknownResource { name: excerpt(name) }.into());
         }
         let short = band.is_prod().then(|| self.promised_without(owner, band)).and_then(|mut promised| {
             promised.add(&new.limits);
@@ -328,14 +320,12 @@ impl Ledger {
             Some((name.clone(), promised.get(name), new.capacity.get(name)))
         });
         if let Some((name, promised, capacity)) = short.as_ref().filter(|_| !new.force) {
-            let message = format_args!(
-                "{}: with this, {} are promised to production, and the cell has {}",
-                resource_name(name),
-                format_amount(name, *promised),
-                format_amount(name, *capacity)
-            );
-            let hint = "a smaller quota, or --force: then jobs within their quota may have to wait";
-            return Err(Refusal::conflict(message, hint));
+            return Err(QuotaReason::BeyondCapacity {
+                name: excerpt(name),
+                promised: *promised,
+                capacity: *capacity,
+            }
+            .into());
         }
         let mut quota = Quota {
             earlier: None,
@@ -358,11 +348,10 @@ impl Ledger {
         Ok(CHANGED)
     }
 
-    pub(super) fn remove_quota(&mut self, owner: &str, band: Band) -> Result<Answer, Refusal> {
+    pub(super) fn remove_quota(&mut self, owner: &str, band: Band) -> Result<Answer, Rejection> {
         let bands = self.quotas.get_mut(owner);
         if bands.and_then(|bands| bands.remove(&band)).is_none() {
-            let message = format_args!("`{}` has no {band} quota", owner.escape_debug());
-            return Err(Refusal::not_found(message, "`covey quota ls` lists all"));
+            return Err(QuotaReason::NotFound { owner: excerpt(owner), band }.into());
         }
         self.quotas.retain(|_, bands| !bands.is_empty());
         Ok(CHANGED)
@@ -381,5 +370,74 @@ impl Ledger {
             sum.sub(&own.limits);
         }
         sum
+    }
+}
+
+/// Why the ledger rejects a quota, or a job that exceeds one.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum QuotaReason {
+    Exceeded { owner: String, band: Band, name: String, limit: u64, was: u64, wants: u64, expired: bool },
+    FreeBand,
+    BadResourceCount,
+    EndsInThePast,
+    TooManyOwners,
+    UnknownResource { name: String },
+    BeyondCapacity { name: String, promised: u64, capacity: u64 },
+    NotFound { owner: String, band: Band },
+}
+
+impl QuotaReason {
+    pub(crate) fn refusal(&self) -> Refusal {
+        match self {
+            Self::Exceeded { owner, band, name, limit, was, wants, expired } => {
+                let show = |amount| format_amount(name, amount);
+                let more = show(wants.saturating_sub(*was));
+                let left = match expired {
+                    true => String::from("it has expired"),
+                    false => format!("{} of {} are left", show(limit.saturating_sub(*was)), show(*limit)),
+                };
+                let message = format!(
+                    "{}: this asks for {more} more of the {band} quota of `{owner}`, and {left}",
+                    resource_name(name)
+                );
+                let hint = format!(
+                    "an admin can raise it to {}: `covey quota set {owner} {band} …`, with all its limits; `band = \"free\"` needs no quota",
+                    show(*wants)
+                );
+                Refusal::over_quota(message, &hint)
+            }
+            Self::FreeBand => {
+                let hint =
+                    "free tasks run in what others leave; set the quota of batch, production or monitoring";
+                Refusal::invalid("the band free needs no quota").with_hint(hint)
+            }
+            Self::BadResourceCount => {
+                let message = format_args!("a quota names 1 to {MAX_RESOURCES} resources");
+                Refusal::invalid(message).with_hint("for instance cpu=20 memory=64GiB")
+            }
+            Self::EndsInThePast => Refusal::invalid("this quota would end in the past"),
+            Self::TooManyOwners => {
+                Refusal::invalid(format_args!("a cell has at most {MAX_QUOTAS} owners with quota"))
+            }
+            Self::UnknownResource { name } => {
+                let message = format_args!("no node has the resource `{}`", name.escape_debug());
+                Refusal::invalid(message).with_hint("write cpu, memory or disk; or add --force")
+            }
+            Self::BeyondCapacity { name, promised, capacity } => {
+                let message = format_args!(
+                    "{}: with this, {} are promised to production, and the cell has {}",
+                    resource_name(name),
+                    format_amount(name, *promised),
+                    format_amount(name, *capacity)
+                );
+                let hint = "a smaller quota, or --force: then jobs within their quota may have to wait";
+                Refusal::conflict(message, hint)
+            }
+            Self::NotFound { owner, band } => {
+                let message = format_args!("`{}` has no {band} quota", owner.escape_debug());
+                Refusal::not_found(message, "`covey quota ls` lists all")
+            }
+        }
     }
 }

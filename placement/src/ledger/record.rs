@@ -7,16 +7,17 @@
 use alloc::{
     boxed::Box,
     collections::{BTreeMap, BTreeSet},
-    string::String,
+    string::{String, ToString},
     sync::Arc,
     vec::Vec,
 };
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{
-    Asked, Ledger, Origin, ScheduleState, ScheduledRun, StoredDocument, Summary, SystemNodes, UnknownFields,
-    Update,
+    Asked, BatchFailure, Ledger, Origin, ScheduleState, ScheduledRun, StoredDocument, Summary, SystemNodes,
+    UnknownFields, Update, UpdateCause,
 };
 use crate::{
     ids::{JobKey, NodeId, Principal, TaskKey, Uid, Version},
@@ -68,8 +69,8 @@ pub struct JobRecord {
     /// For a batch job under a quota: the highest limits of a task that later versions have lowered, by band.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub earlier_limits: BTreeMap<Band, Resources>,
-    /// Why the placer has failed the indexes that had not ended. A sentence.
-    pub failure: Option<String>,
+    /// Why the placer has failed the indexes that had not ended.
+    pub failure: Option<BatchFailure>,
     pub created_ms: u64,
     pub changed_ms: u64,
     /// The number of its service address in the cell's range (see `service_address`). Later jobs of this name keep it.
@@ -96,7 +97,7 @@ pub struct VersionRecord {
     pub passed: bool,
     /// Why it was taken back.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub went_back: Option<String>,
+    pub went_back: Option<UpdateCause>,
     /// The configuration that its document was rendered from, at the last submission.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<Origin>,
@@ -105,7 +106,7 @@ pub struct VersionRecord {
     pub unknown_fields: UnknownFields,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Completion {
     pub uid: Uid,
     pub index: u32,
@@ -237,7 +238,8 @@ impl JobRecord {
     /// Why a batch job has failed, or will: a sentence.
     pub fn failure_text(&self) -> Option<String> {
         let done = self.first_failure()?;
-        Some(self.failure.clone().unwrap_or_else(|| alloc::format!("index {}: {}", done.index, done.exit)))
+        let failure = self.failure.as_ref().map(ToString::to_string);
+        Some(failure.unwrap_or_else(|| alloc::format!("index {}: {}", done.index, done.exit)))
     }
 
     /// Records the completion of an index. Only the first one counts. Returns false if nothing changed.

@@ -7,9 +7,10 @@ use alloc::{
     sync::Arc,
     vec::Vec,
 };
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Answer, Held, Ledger, Refusal, apply::Context};
+use super::{Answer, Held, Ledger, Refusal, Rejection, apply::Context};
 use crate::ids::{NodeId, Uid};
 
 /// A recovery skips so many indexes for each number of a generation. Nodes remember indexes of lost entries, also of those of a rival
@@ -21,7 +22,7 @@ const MAX_WITH_DIGESTS: usize = 4;
 const MAX_DECISIONS: usize = 10_000;
 
 /// Names a cell generation (PROTOCOL 31). Each has a Raft log of its own.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct CellGeneration {
     pub number: u64,
     /// The node that has recovered the cell. None: the first generation.
@@ -43,7 +44,7 @@ impl Default for CellGeneration {
 }
 
 /// A node's signature of the number of the cell generation that it has begun (PROTOCOL 116). Both parts are in hex.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RecoveryProof {
     pub number: u64,
     pub public_key: String,
@@ -167,10 +168,13 @@ impl Ledger {
         new
     }
 
-    pub(super) fn step_recovery(&mut self, at: &Context<'_>, step: &RecoveryStep) -> Result<Answer, Refusal> {
+    pub(super) fn step_recovery(
+        &mut self,
+        at: &Context<'_>,
+        step: &RecoveryStep,
+    ) -> Result<Answer, Rejection> {
         if self.recoveries.is_empty() {
-            let message = "a majority of the voters answers, and this cell was never recovered";
-            return Err(Refusal::conflict(message, "`covey doctor` shows what is wrong"));
+            return Err(RecoveryReason::NeverRecovered.into());
         }
         let changed = match step {
             RecoveryStep::Returned(node) => Arc::make_mut(&mut self.recoveries).unheard.remove(node),
@@ -196,5 +200,23 @@ impl Ledger {
 fn trim<T: Ord>(decisions: &mut BTreeSet<T>) {
     while decisions.len() > MAX_DECISIONS {
         decisions.pop_first();
+    }
+}
+
+/// Why the ledger rejects a step of a recovery.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum RecoveryReason {
+    NeverRecovered,
+}
+
+impl RecoveryReason {
+    pub(crate) fn refusal(&self) -> Refusal {
+        match self {
+            Self::NeverRecovered => {
+                let message = "a majority of the voters answers, and this cell was never recovered";
+                Refusal::conflict(message, "`covey doctor` shows what is wrong")
+            }
+        }
     }
 }

@@ -1,65 +1,115 @@
-//! Constructors of refusals. Each message says what to do.
+//! Why the ledger rejects an entry.
+//!
+//! The ledger remembers its response to each request, and all voters must store the same state. So it stores a reason with its data, and
+//! the node that responds turns the reason into a [`Refusal`]. A message can then be reworded without a new ledger level. A new reason
+//! belongs to a new rule, and needs that rule's level.
+//!
+//! Each feature declares its reasons and their wording at the end of its own module.
 
 use alloc::{
+    boxed::Box,
     format,
     string::{String, ToString},
 };
 use core::fmt;
 
-use super::Refusal;
+use serde::{Deserialize, Serialize};
+
+use super::{
+    access::AccessReason, alerts::ReceiverReason, alerts::rules::RuleReason, allocs::AllocReason,
+    apply::CellReason, backups::BackupReason, bounds::BoundsReason, change::JobReason, domains::DomainReason,
+    freeze::FreezeReason, grants::GrantReason, held::HeldReason, leases::LeaseReason, level::LevelReason,
+    published::PortReason, quota::QuotaReason, recovery::RecoveryReason, removal::RemovalReason,
+    restore::RestoreReason, roster::RosterReason, rotation::RotationReason, schedule::ScheduleReason,
+    secrets::SecretReason, settings::SettingsReason, several::SubmissionReason, summary::SummaryReason,
+    update::VersionReason, update::verbs::UpdateReason, upgrade::UpgradeReason, volumes::VolumeReason,
+    workers::WorkerReason,
+};
 use crate::{
-    ids::{JobKey, Version},
-    job::DocumentError,
+    error::{MAX_REFUSAL_BYTES, Refusal},
+    ids::Version,
     text::truncate,
 };
 
-/// Refusals are stored with their requests and in snapshots, so long texts are truncated. In bytes.
-const MAX_TEXT_BYTES: usize = 600;
+/// The reason why the ledger has rejected an entry, as the ledger stores it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rejection(Box<Reason>);
 
-impl Refusal {
-    /// `code` is one of the documented error codes.
-    pub fn new(code: &str, message: impl fmt::Display, hint: Option<&str>) -> Self {
-        Refusal {
-            code: code.to_string(),
-            message: truncate(message.to_string(), MAX_TEXT_BYTES),
-            hint: hint.map(|hint| truncate(hint.to_string(), MAX_TEXT_BYTES)),
+/// Combines the reasons of all features, so that `?` and `into` turn each of them into a [`Rejection`].
+macro_rules! reasons {
+    ($($feature:ident($reason:ty),)*) => {
+        #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+        #[serde(rename_all = "snake_case")]
+        enum Reason {
+            $($feature($reason),)*
         }
-    }
 
-    pub fn conflict(message: impl fmt::Display, hint: &str) -> Self {
-        Refusal::new("conflict", message, Some(hint))
-    }
+        impl Rejection {
+            /// Returns the error code, the message and the hint for the user.
+            pub fn refusal(&self) -> Refusal {
+                match &*self.0 {
+                    $(Reason::$feature(reason) => reason.refusal(),)*
+                }
+            }
+        }
 
-    pub fn denied(message: impl fmt::Display, hint: &str) -> Self {
-        Refusal::new("denied", message, Some(hint))
-    }
+        $(impl From<$reason> for Rejection {
+            fn from(reason: $reason) -> Rejection {
+                Rejection(Box::new(Reason::$feature(reason)))
+            }
+        })*
+    };
+}
 
-    pub fn not_found(message: impl fmt::Display, hint: &str) -> Self {
-        Refusal::new("not_found", message, Some(hint))
-    }
+reasons! {
+    Access(AccessReason),
+    Alloc(AllocReason),
+    Backup(BackupReason),
+    Bounds(BoundsReason),
+    Cell(CellReason),
+    Domain(DomainReason),
+    Freeze(FreezeReason),
+    Grant(GrantReason),
+    Held(HeldReason),
+    Job(JobReason),
+    Lease(LeaseReason),
+    Level(LevelReason),
+    Port(PortReason),
+    Quota(QuotaReason),
+    Receiver(ReceiverReason),
+    Recovery(RecoveryReason),
+    Removal(RemovalReason),
+    Restore(RestoreReason),
+    Roster(RosterReason),
+    Rotation(RotationReason),
+    Rule(RuleReason),
+    Schedule(ScheduleReason),
+    Secret(SecretReason),
+    Settings(SettingsReason),
+    Submission(SubmissionReason),
+    Summary(SummaryReason),
+    Update(UpdateReason),
+    Upgrade(UpgradeReason),
+    Version(VersionReason),
+    Volume(VolumeReason),
+    Worker(WorkerReason),
+}
 
-    pub fn over_quota(message: impl fmt::Display, hint: &str) -> Self {
-        Refusal::new("over_quota", message, Some(hint))
-    }
-
-    pub(super) fn invalid(message: impl fmt::Display) -> Self {
-        Refusal::new("invalid", message, None)
-    }
-
-    pub(super) fn with_hint(self, hint: &str) -> Self {
-        Refusal { hint: Some(truncate(hint.to_string(), MAX_TEXT_BYTES)), ..self }
-    }
-
-    /// There is no such job.
-    pub fn no_job(key: &JobKey) -> Self {
-        Refusal::not_found(format_args!("there is no job {key}"), "`covey jobs` lists the jobs")
+impl From<Rejection> for Refusal {
+    fn from(rejection: Rejection) -> Refusal {
+        rejection.refusal()
     }
 }
 
-impl From<DocumentError> for Refusal {
-    fn from(error: DocumentError) -> Self {
-        Refusal::new("invalid", &error.message, error.hint.as_deref())
+impl fmt::Display for Rejection {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.refusal().message)
     }
+}
+
+/// Copies as much of an unchecked input as a message can show. This bounds the size of stored reasons.
+pub(crate) fn excerpt(input: &str) -> String {
+    truncate(input.into(), MAX_REFUSAL_BYTES)
 }
 
 /// Shows a version in a message: its number, and its cell generation if that differs from the other version's.

@@ -6,15 +6,21 @@ use alloc::{
     vec::Vec,
 };
 
+use serde::{Deserialize, Serialize};
+
 use super::{
-    Answer, Ledger, Refusal,
+    Answer, Ledger, Refusal, Rejection, VolumeKey,
     apply::{CHANGED, UNCHANGED},
+    refusal::excerpt,
 };
-use crate::ids::{NodeId, Principal};
+use crate::{
+    ids::{JobKey, NodeId, Principal},
+    job::Band,
+};
 
 impl Ledger {
     /// Ends a login, which is named by the beginning of its key's hash. Not the last one: without any, all keys would be accepted.
-    fn remove_login(&mut self, principal: &Principal, id: &str) -> Result<Answer, Refusal> {
+    fn remove_login(&mut self, principal: &Principal, id: &str) -> Result<Answer, Rejection> {
         let who = &principal.0;
         let logins = &mut self.principals.get_mut(principal).ok_or_else(|| no_user(principal))?.logins;
         let mut named = (0..logins.len()).filter(|at| !id.is_empty() && logins[*at].key.starts_with(id));
@@ -23,14 +29,9 @@ impl Ledger {
                 logins.remove(at);
                 Ok(CHANGED)
             }
-            (Some(_), None) => {
-                let hint = format!("`covey user rm {who}` ends the access of the user");
-                Err(Refusal::conflict(format_args!("this is the only login of `{who}`"), &hint))
-            }
+            (Some(_), None) => Err(RemovalReason::OnlyLogin { who: excerpt(who) }.into()),
             (found, _) => {
-                let number = if found.is_some() { "several logins begin" } else { "no login begins" };
-                let message = format_args!("{number} with `{}`", id.escape_debug());
-                Err(Refusal::not_found(message, "`covey user ls` lists them"))
+                Err(RemovalReason::NoSingleLogin { id: excerpt(id), is_ambiguous: found.is_some() }.into())
             }
         }
     }
@@ -41,7 +42,7 @@ impl Ledger {
         &mut self,
         principal: &Principal,
         login: Option<&str>,
-    ) -> Result<Answer, Refusal> {
+    ) -> Result<Answer, Rejection> {
         if let Some(id) = login {
             return self.remove_login(principal, id);
         }
@@ -53,32 +54,24 @@ impl Ledger {
     }
 
     /// Whoever gets the name of a removed user would get his jobs.
-    pub(super) fn check_removed(&self, name: &str) -> Result<(), Refusal> {
+    pub(super) fn check_removed(&self, name: &str) -> Result<(), Rejection> {
         if !self.removed_users.contains(&Principal(name.into())) {
             return Ok(());
         }
         if self.has_live_jobs(name) {
-            let message =
-                format_args!("the user `{name}` was removed, and his jobs still run: the name is taken");
-            let hint = format!("`covey jobs` lists them; stop them first: covey stop {name}/JOB");
-            return Err(Refusal::conflict(message, &hint));
+            return Err(RemovalReason::JobsStillRun { name: excerpt(name) }.into());
         }
-        if let Some((what, command)) = self.remains(name) {
-            let message =
-                format_args!("the user `{name}` was removed, and still has {what}: the name is taken");
-            return Err(Refusal::conflict(message, &format!("choose another name, or first: {command}")));
+        if let Some(remains) = self.remains(name) {
+            return Err(RemovalReason::NameTaken { name: excerpt(name), remains }.into());
         }
         Ok(())
     }
 
-    pub(super) fn remove_token(&mut self, hash: &str) -> Result<Answer, Refusal> {
+    pub(super) fn remove_token(&mut self, hash: &str) -> Result<Answer, Rejection> {
         match self.tokens.remove(hash) {
             Some(_) => Ok(CHANGED),
             None if !self.nodes_of_token(hash).is_empty() => Ok(UNCHANGED),
-            None => Err(Refusal::not_found(
-                "there is no such token",
-                "`covey token ls` lists all; expired ones are deleted",
-            )),
+            None => Err(RemovalReason::NoToken.into()),
         }
     }
 
@@ -94,19 +87,80 @@ impl Ledger {
         members.map(|(node, _)| *node).collect()
     }
 
-    /// What is left of an owner without running jobs, and the command that removes it.
-    fn remains(&self, owner: &str) -> Option<(&'static str, String)> {
-        let job = self.jobs_of(owner).next().map(|(job, _)| ("ended jobs", format!("covey rm {job}")));
+    /// Returns something that an owner without running jobs still has.
+    fn remains(&self, owner: &str) -> Option<Remains> {
+        let job = self.jobs_of(owner).next().map(|(job, _)| Remains::Job(job.clone()));
         let band = self.quotas.get(owner).and_then(|bands| bands.keys().next());
-        let secret =
-            self.secrets.of(owner).next().map(|(key, _)| ("secrets", format!("covey secret rm {key}")));
-        let volume =
-            self.volumes.of_owner(owner).next().map(|(key, _)| ("volumes", format!("covey volume rm {key}")));
-        job.or(band.map(|band| ("a quota", format!("covey quota rm {owner} {band}")))).or(secret).or(volume)
+        let secret = self.secrets.of(owner).next().map(|(key, _)| Remains::Secret(key));
+        let volume = self.volumes.of_owner(owner).next().map(|(key, _)| Remains::Volume(key.clone()));
+        job.or(band.copied().map(Remains::Quota)).or(secret).or(volume)
     }
 }
 
-fn no_user(principal: &Principal) -> Refusal {
-    let message = format_args!("this cell knows no user `{}`", principal.0.escape_debug());
-    Refusal::not_found(message, "`covey user ls` lists all")
+fn no_user(principal: &Principal) -> Rejection {
+    RemovalReason::NoUser { name: excerpt(&principal.0) }.into()
+}
+
+/// Something of a removed user that keeps their name from being reused.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Remains {
+    Job(JobKey),
+    Quota(Band),
+    Secret(JobKey),
+    Volume(VolumeKey),
+}
+
+/// Why the ledger rejects the removal of a user, a login or a token, or the name of a removed user.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum RemovalReason {
+    OnlyLogin { who: String },
+    NoSingleLogin { id: String, is_ambiguous: bool },
+    JobsStillRun { name: String },
+    NameTaken { name: String, remains: Remains },
+    NoToken,
+    NoUser { name: String },
+}
+
+impl RemovalReason {
+    pub(crate) fn refusal(&self) -> Refusal {
+        match self {
+            Self::OnlyLogin { who } => {
+                let hint = format!("`covey user rm {who}` ends the access of the user");
+                Refusal::conflict(format_args!("this is the only login of `{who}`"), &hint)
+            }
+            Self::NoSingleLogin { id, is_ambiguous } => {
+                let number = if *is_ambiguous { "several logins begin" } else { "no login begins" };
+
+                let message = format_args!("{number} with `{}`", id.escape_debug());
+                Refusal::not_found(message, "`covey user ls` lists them")
+            }
+            Self::JobsStillRun { name } => {
+                let message =
+                    format_args!("the user `{name}` was removed, and his jobs still run: the name is taken");
+                let hint = format!("`covey jobs` lists them; stop them first: covey stop {name}/JOB");
+                Refusal::conflict(message, &hint)
+            }
+            Self::NameTaken { name, remains } => {
+                let (what, command) = match remains {
+                    Remains::Job(job) => ("ended jobs", format!("covey rm {job}")),
+                    Remains::Quota(band) => ("a quota", format!("covey quota rm {name} {band}")),
+                    Remains::Secret(key) => ("secrets", format!("covey secret rm {key}")),
+                    Remains::Volume(key) => ("volumes", format!("covey volume rm {key}")),
+                };
+                let message =
+                    format_args!("the user `{name}` was removed, and still has {what}: the name is taken");
+                Refusal::conflict(message, &format!("choose another name, or first: {command}"))
+            }
+            Self::NoToken => Refusal::not_found(
+                "there is no such token",
+                "`covey token ls` lists all; expired ones are deleted",
+            ),
+            Self::NoUser { name } => {
+                let message = format_args!("this cell knows no user `{}`", name.escape_debug());
+                Refusal::not_found(message, "`covey user ls` lists all")
+            }
+        }
+    }
 }

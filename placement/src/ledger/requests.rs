@@ -17,6 +17,7 @@ impl Ledger {
     }
 
     pub(super) fn remember(&mut self, index: u64, stamp: &RequestStamp, answer: &Answer) {
+        debug_assert!(self.previous_answer(stamp).is_none(), "a request is executed at most once");
         let mine = Arc::make_mut(self.requests.entry(stamp.principal.account()).or_default());
         mine.push_back(Arc::new(AnsweredRequest { id: stamp.id.clone(), index, answer: answer.clone() }));
         if mine.len() > MAX_REQUESTS_PER_PRINCIPAL {

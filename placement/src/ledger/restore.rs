@@ -20,7 +20,7 @@ pub use self::{
 };
 use super::{
     Answer, Completion, Expect, Holder, Lease, Ledger, Member, NewBounds, PrincipalRecord, Quota, Refusal,
-    Role, Settings, Share, Submission, SystemNodes,
+    Rejection, Role, Settings, Share, Submission, SystemNodes,
     apply::{CHANGED, Context},
     bounds::check_owner,
 };
@@ -111,7 +111,7 @@ impl Ledger {
         Ledger { jobs, principals, removed_users, quotas, bounds, roster, leases, ..cell }
     }
 
-    pub(super) fn restore(&mut self, at: &Context<'_>, part: &RestorePart) -> Result<Answer, Refusal> {
+    pub(super) fn restore(&mut self, at: &Context<'_>, part: &RestorePart) -> Result<Answer, Rejection> {
         let mut new = self.clone();
         part.cell.iter().try_for_each(|cell| new.restore_cell(at, cell))?;
         for job in &part.stop {
@@ -121,17 +121,15 @@ impl Ledger {
         let documents = part.jobs.iter().map(|job| (&job.submission.job, &job.submission.document));
         new.check_against_others(&documents.collect::<Vec<_>>(), true)?;
         for (part, job) in (0..).zip(&part.jobs) {
-            new.restore_job(&Context { part, ..*at }, job).map_err(|refusal| Refusal {
-                message: format!("{}: {}", job.submission.job, refusal.message),
-                ..refusal
-            })?;
+            new.restore_job(&Context { part, ..*at }, job)
+                .map_err(|cause| RestoreReason::Job { job: job.submission.job.clone(), cause })?;
             new.await_restored_volumes(at, &job.submission.job);
         }
         *self = new;
         Ok(CHANGED)
     }
 
-    fn restore_cell(&mut self, at: &Context<'_>, cell: &RestoredCell) -> Result<(), Refusal> {
+    fn restore_cell(&mut self, at: &Context<'_>, cell: &RestoredCell) -> Result<(), Rejection> {
         let Settings { lost_after_ms, host_network, node_loss, domains, backups, alerts, .. } =
             &cell.settings;
         (self.settings.node_loss, self.settings.domains) = Default::default();
@@ -165,7 +163,7 @@ impl Ledger {
         at: &Context<'_>,
         name: &Principal,
         user: &RestoredUser,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), Rejection> {
         if self.removed_users.contains(name)
             || self.principals.get(name).is_some_and(|it| it.role != user.role)
         {
@@ -180,7 +178,7 @@ impl Ledger {
         self.grant(name, &user.grants, &BTreeSet::new()).map(drop)
     }
 
-    fn restore_job(&mut self, at: &Context<'_>, job: &RestoredJob) -> Result<(), Refusal> {
+    fn restore_job(&mut self, at: &Context<'_>, job: &RestoredJob) -> Result<(), Rejection> {
         let Submission { job: key, document, images, expect, origin } = &job.submission;
         check_owner(&key.owner)?;
         self.submit(at, key, document, images, expect, true)?;
@@ -202,5 +200,23 @@ impl Ledger {
             record.complete(&Completion { uid, index, exit, success: true, restart_at: 0 });
         }
         Ok(())
+    }
+}
+
+/// Why the ledger rejects a part of a snapshot.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum RestoreReason {
+    Job { job: JobKey, cause: Rejection },
+}
+
+impl RestoreReason {
+    pub(crate) fn refusal(&self) -> Refusal {
+        match self {
+            Self::Job { job, cause } => {
+                let refusal = cause.refusal();
+                Refusal { message: format!("{}: {}", job, refusal.message), ..refusal }
+            }
+        }
     }
 }

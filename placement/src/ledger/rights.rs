@@ -7,9 +7,11 @@ use alloc::{
 };
 
 use super::{
-    Command, Ledger, Refusal, UpdateVerb,
+    Command, Ledger, Refusal,
     access::{ROOT, Role},
+    command::Right,
     grants,
+    identity::check_job_of_task,
 };
 use crate::{
     ids::{JobKey, Principal},
@@ -40,22 +42,11 @@ impl Ledger {
             let Ok(job) = Job::from_document(document) else { continue };
             self.authorize_job(principal, &key.owner, &job)?;
             self.authorize_growth(principal, key, job.count)?;
+            if principal.is_task() {
+                check_job_of_task(key, &job)?;
+            }
         }
-        match command {
-            Command::Scale { job, count, .. } => self.authorize_growth(principal, job, *count),
-            Command::Trigger { job, .. } | Command::ControlUpdate { job, verb: UpdateVerb::Resume }
-                if self.jobs.get(job).is_some_and(|record| record.schedule.is_some()) =>
-            {
-                self.authorize_growth(principal, job, u32::MAX)
-            }
-            Command::Restart { job, index } if self.revives(job, *index) => {
-                self.authorize_growth(principal, job, u32::MAX)
-            }
-            Command::ControlUpdate { job, verb: UpdateVerb::Rollback { to } } => {
-                self.authorize_rollback(principal, job, *to)
-            }
-            _ => Ok(()),
-        }?;
+        self.authorize_new_tasks(principal, command)?;
         self.authorize_identities(principal, command)
     }
 
@@ -82,7 +73,7 @@ impl Ledger {
     }
 
     /// Whether a restart lets stopped or failed tasks run again.
-    fn revives(&self, job: &JobKey, index: Option<u32>) -> bool {
+    pub(super) fn revives(&self, job: &JobKey, index: Option<u32>) -> bool {
         self.jobs.get(job).is_some_and(|record| {
             let mut ended = record.stopped_indexes.iter().copied().chain(record.failed());
             ended.any(|ended| index.is_none_or(|index| index == ended))
@@ -90,14 +81,19 @@ impl Ledger {
     }
 
     /// More tasks need what a new job needs, in each version that they may get: a right may have been taken away.
-    fn authorize_growth(&self, principal: &Principal, key: &JobKey, count: u32) -> Result<(), Refusal> {
+    pub(super) fn authorize_growth(
+        &self,
+        principal: &Principal,
+        key: &JobKey,
+        count: u32,
+    ) -> Result<(), Refusal> {
         let record = self.jobs.get(key).filter(|record| count > record.count() && !record.stopped);
         let Some(record) = record else { return Ok(()) };
         record.versions_in_use().try_for_each(|job| self.authorize_job(principal, &key.owner, &job))
     }
 
     /// A version that does not run any more needs its rights again.
-    fn authorize_rollback(
+    pub(super) fn authorize_rollback(
         &self,
         principal: &Principal,
         key: &JobKey,
@@ -132,30 +128,22 @@ impl Ledger {
     /// propose their own entries without a principal.
     fn may(&self, principal: &Principal, role: Role, command: &Command) -> Result<(), Refusal> {
         let who = principal.name();
-        match command {
+        match command.right() {
             _ if role == Role::Admin => Ok(()),
             _ if role.is_for_nodes() => {
                 let message = format_args!("`{who}` is a node: nodes may not make user requests");
                 Err(Refusal::denied(message, "log in as a user: covey login"))
             }
-            Command::Submit { job, .. }
-            | Command::ControlUpdate { job, .. }
-            | Command::Stop { job, .. }
-            | Command::Delete { job }
-            | Command::Trigger { job, .. }
-            | Command::Restart { job, .. }
-            | Command::SetSecret { secret: job, .. }
-            | Command::RemoveSecret { secret: job }
-            | Command::Scale { job, .. } => self.check_may_change(principal, job),
-            Command::Monitoring(change) if let Some(owner) = change.owner() => {
-                self.check_may_change(principal, &JobKey { owner: owner.clone(), name: "*".into() })
+            Right::ChangeJobs(jobs) => {
+                jobs.into_iter().try_for_each(|job| self.check_may_change(principal, job))
             }
-            Command::Volumes(step) if !step.keys().is_empty() => {
-                step.keys().into_iter().try_for_each(|key| self.check_may_change(principal, &key.job))
+            Right::EndJob(key) | Right::ChangeSecret(key) => self.check_may_change(principal, key),
+            Right::ActForOwner(owner) => {
+                self.check_may_change(principal, &JobKey { owner: owner.into(), name: "*".into() })
             }
             // Each job is checked by the caller.
-            Command::SubmitAll { .. } => Ok(()),
-            _ => {
+            Right::SubmitJobs => Ok(()),
+            Right::Admin => {
                 let message = format_args!("`{who}` is a user: only admins may change the cell");
                 Err(Refusal::denied(message, "ask an admin, or root on any node"))
             }

@@ -4,8 +4,9 @@ use alloc::{collections::BTreeMap, format, string::String};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Answer, Ledger, Refusal, UnknownFields, Worker,
+    Answer, Ledger, Refusal, Rejection, UnknownFields, Worker,
     apply::{CHANGED, Context, UNCHANGED, store},
+    refusal::excerpt,
 };
 use crate::{ids::NodeId, job::name};
 
@@ -61,26 +62,20 @@ impl Ledger {
         node: NodeId,
         name: &str,
         addr: Option<&str>,
-    ) -> Result<(u64, bool), Refusal> {
+    ) -> Result<(u64, bool), Rejection> {
         if !name::is_node(name) {
-            let message = format_args!("`{name}` cannot be the name of a node");
-            let hint = "a letter, then letters, digits or `-`, at most 63: --name NAME";
-            return Err(Refusal::invalid(message).with_hint(hint));
+            return Err(RosterReason::BadName { name: excerpt(name) }.into());
         }
         if let Some(addr) = addr {
             is_address(addr)?;
         }
         if self.removed.contains(&node) {
-            let message = format_args!("the node {node} was removed from this cell");
-            let hint = "give its agent an empty data directory: then it joins as a new node";
-            return Err(Refusal::denied(message, hint));
+            return Err(RosterReason::Removed { node }.into());
         }
         // DNS names are case-insensitive, so `Web1` and `web1` are equal.
         let same = |member: &Member| member.name.eq_ignore_ascii_case(name);
         if let Some((other, member)) = self.roster.iter().find(|(id, member)| same(member) && **id != node) {
-            let message = format_args!("the name `{}` belongs to the node {other}", member.name);
-            let hint = "choose another name with --name, or remove the old node with `covey node rm`";
-            return Err(Refusal::conflict(message, hint));
+            return Err(RosterReason::NameTaken { name: member.name.clone(), other: *other }.into());
         }
         let old = self.roster.get(&node);
         let mut member = old.cloned().unwrap_or(Member { admitted: at.index, ..Member::default() });
@@ -97,7 +92,7 @@ impl Ledger {
         node: NodeId,
         addr: &str,
         key_hash: Option<&str>,
-    ) -> Result<Answer, Refusal> {
+    ) -> Result<Answer, Rejection> {
         is_address(addr)?;
         let member = self.roster.get_mut(&node).ok_or_else(|| no_node(node))?;
         let key_hash = member.key_hash.as_deref().or(key_hash).map(Into::into);
@@ -106,13 +101,12 @@ impl Ledger {
     }
 
     /// Removes a node for good. Its id, and so its key, is refused from now on. Its name becomes free.
-    pub(super) fn remove(&mut self, node: NodeId, proof: Option<&str>) -> Result<Answer, Refusal> {
+    pub(super) fn remove(&mut self, node: NodeId, proof: Option<&str>) -> Result<Answer, Rejection> {
         if self.removed.contains(&node) {
             return Ok(UNCHANGED);
         }
         if self.placer == Some(node) {
-            let message = format_args!("the node {node} is the placer");
-            return Err(Refusal::conflict(message, "stop its agent, and another node takes over"));
+            return Err(RosterReason::IsPlacer { node }.into());
         }
         if self.roster.remove(&node).ok_or_else(|| no_node(node))?.worker.is_some() {
             self.entrusted.insert(node, Default::default());
@@ -126,7 +120,7 @@ impl Ledger {
     }
 
     /// Starts or ends a drain. With `leaves` the node also gives up its vote.
-    pub(super) fn drain(&mut self, node: NodeId, on: bool, leaves: bool) -> Result<Answer, Refusal> {
+    pub(super) fn drain(&mut self, node: NodeId, on: bool, leaves: bool) -> Result<Answer, Rejection> {
         let member = self.roster.get_mut(&node).ok_or_else(|| no_node(node))?;
         let before = (member.draining, member.leaving);
         member.draining = on;
@@ -141,9 +135,9 @@ impl Ledger {
         at: &Context<'_>,
         node: NodeId,
         within_ms: u64,
-    ) -> Result<Answer, Refusal> {
+    ) -> Result<Answer, Rejection> {
         if within_ms > MAX_DRAIN_MS {
-            return Err(Refusal::invalid("the deadline is more than a year away").with_hint("leave it out"));
+            return Err(RosterReason::DeadlineTooFar.into());
         }
         let member = self.roster.get_mut(&node).ok_or_else(|| no_node(node))?;
         member.draining = true;
@@ -156,14 +150,14 @@ impl Ledger {
         &mut self,
         node: NodeId,
         labels: &BTreeMap<String, Option<String>>,
-    ) -> Result<Answer, Refusal> {
+    ) -> Result<Answer, Rejection> {
         let member = self.roster.get_mut(&node).ok_or_else(|| no_node(node))?;
         let fits = |text: &str| text.len() <= MAX_LABEL_BYTES && !text.chars().any(char::is_control);
         for (key, value) in labels {
             let bad_key = key.is_empty() || key.contains(|c: char| c.is_whitespace() || c == '=');
             let is_role = key == crate::node::ROLE && member.worker.is_some();
             if bad_key || is_role || !fits(key) || !value.as_deref().is_none_or(fits) {
-                return Err(Refusal::invalid(format_args!("`{key}` cannot be set as a label")));
+                return Err(RosterReason::BadLabel { key: excerpt(key) }.into());
             }
         }
         let mut new = member.labels.clone();
@@ -174,20 +168,72 @@ impl Ledger {
             }
         }
         if new.len() > MAX_LABELS {
-            return Err(Refusal::invalid(format_args!("a node has at most {MAX_LABELS} labels")));
+            return Err(RosterReason::TooManyLabels.into());
         }
         Ok(store(&mut member.labels, new))
     }
 }
 
-fn is_address(addr: &str) -> Result<(), Refusal> {
+fn is_address(addr: &str) -> Result<(), Rejection> {
     match addr.parse::<core::net::SocketAddr>() {
         Ok(_) => Ok(()),
-        Err(_) => Err(Refusal::invalid(format_args!("`{addr}` is not an address, IP:PORT"))),
+        Err(_) => Err(RosterReason::BadAddress { addr: excerpt(addr) }.into()),
     }
 }
 
-pub(super) fn no_node(node: NodeId) -> Refusal {
-    let hint = "`covey nodes` lists the nodes";
-    Refusal::not_found(format_args!("there is no node {node} in the roster"), hint)
+pub(super) fn no_node(node: NodeId) -> Rejection {
+    RosterReason::NotFound { node }.into()
+}
+
+/// Why the ledger rejects a change of a node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum RosterReason {
+    BadName { name: String },
+    Removed { node: NodeId },
+    NameTaken { name: String, other: NodeId },
+    IsPlacer { node: NodeId },
+    DeadlineTooFar,
+    BadLabel { key: String },
+    TooManyLabels,
+    BadAddress { addr: String },
+    NotFound { node: NodeId },
+}
+
+impl RosterReason {
+    pub(crate) fn refusal(&self) -> Refusal {
+        match self {
+            Self::BadName { name } => {
+                let message = format_args!("`{name}` cannot be the name of a node");
+                let hint = "a letter, then letters, digits or `-`, at most 63: --name NAME";
+                Refusal::invalid(message).with_hint(hint)
+            }
+            Self::Removed { node } => {
+                let message = format_args!("the node {node} was removed from this cell");
+                let hint = "give its agent an empty data directory: then it joins as a new node";
+                Refusal::denied(message, hint)
+            }
+            Self::NameTaken { name, other } => {
+                let message = format_args!("the name `{}` belongs to the node {other}", name);
+                let hint = "choose another name with --name, or remove the old node with `covey node rm`";
+                Refusal::conflict(message, hint)
+            }
+            Self::IsPlacer { node } => {
+                let message = format_args!("the node {node} is the placer");
+                Refusal::conflict(message, "stop its agent, and another node takes over")
+            }
+            Self::DeadlineTooFar => {
+                Refusal::invalid("the deadline is more than a year away").with_hint("leave it out")
+            }
+            Self::BadLabel { key } => Refusal::invalid(format_args!("`{key}` cannot be set as a label")),
+            Self::TooManyLabels => Refusal::invalid(format_args!("a node has at most {MAX_LABELS} labels")),
+            Self::BadAddress { addr } => {
+                Refusal::invalid(format_args!("`{addr}` is not an address, IP:PORT"))
+            }
+            Self::NotFound { node } => {
+                let hint = "`covey nodes` lists the nodes";
+                Refusal::not_found(format_args!("there is no node {node} in the roster"), hint)
+            }
+        }
+    }
 }

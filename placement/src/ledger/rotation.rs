@@ -1,12 +1,17 @@
 //! Rotations: the cell replaces its certificate authority while it runs (PROTOCOL 290 to 297). The ledger has no private key of either
 //! authority.
 
-use alloc::{collections::BTreeSet, string::String, sync::Arc, vec::Vec};
+use alloc::{
+    collections::BTreeSet,
+    string::{String, ToString},
+    sync::Arc,
+    vec::Vec,
+};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Answer, Command, Ledger, Refusal, Sealed,
+    Answer, Command, Ledger, Refusal, Rejection, Sealed,
     apply::{CHANGED, Context, UNCHANGED, store},
 };
 use crate::ids::{CellId, NodeId, Principal};
@@ -116,18 +121,19 @@ impl Ledger {
     }
 
     /// Refuses a value that is sealed to the authority which the last rotation has retired: nobody could open it.
-    pub(super) fn check_sealed(&self, command: &Command) -> Result<(), Refusal> {
+    pub(super) fn check_sealed(&self, command: &Command) -> Result<(), Rejection> {
         let retired = self.rotation.as_ref().filter(|rotation| !rotation.is_running());
         if retired.is_some_and(|rotation| command.sealed().iter().any(|it| it.authority == rotation.old)) {
-            return Err(Refusal::conflict(
-                "the cell's authority was replaced just now",
-                "repeat the command",
-            ));
+            return Err(RotationReason::RetiredAuthority.into());
         }
         Ok(())
     }
 
-    pub(super) fn step_rotation(&mut self, at: &Context<'_>, step: &RotationStep) -> Result<Answer, Refusal> {
+    pub(super) fn step_rotation(
+        &mut self,
+        at: &Context<'_>,
+        step: &RotationStep,
+    ) -> Result<Answer, Rejection> {
         let mut rotation = match (step, self.rotation.as_deref()) {
             (RotationStep::Start { old, grace_ms }, _) => return self.start_rotation(at, old, *grace_ms),
             (_, Some(rotation)) => rotation.clone(),
@@ -176,14 +182,13 @@ impl Ledger {
         Ok(store(&mut self.rotation, Some(Arc::new(rotation))))
     }
 
-    fn start_rotation(&mut self, at: &Context<'_>, old: &CellId, grace_ms: u64) -> Result<Answer, Refusal> {
+    fn start_rotation(&mut self, at: &Context<'_>, old: &CellId, grace_ms: u64) -> Result<Answer, Rejection> {
         if !GRACE_RANGE_MS.contains(&grace_ms) {
-            return Err(Refusal::invalid("the grace period of a rotation is from 1 s to 48 h"));
+            return Err(RotationReason::BadGrace.into());
         }
         if let Some(running) = self.running_rotation() {
             let by = running.by.as_ref().map_or("covey", |by| &by.0);
-            let hint = "`covey cell rotate --finish` waits for its end; then another one can begin";
-            return Err(Refusal::conflict(format_args!("a rotation that {by} has started is running"), hint));
+            return Err(RotationReason::Running { by: by.to_string() }.into());
         }
         let members: BTreeSet<NodeId> = self.roster.keys().copied().collect();
         self.rotation = Some(Arc::new(Rotation {
@@ -200,5 +205,29 @@ impl Ledger {
             missed: self.missed_rotation(),
         }));
         Ok(CHANGED)
+    }
+}
+
+/// Why the ledger rejects a rotation, or a value that a rotation has made unreadable.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum RotationReason {
+    RetiredAuthority,
+    BadGrace,
+    Running { by: String },
+}
+
+impl RotationReason {
+    pub(crate) fn refusal(&self) -> Refusal {
+        match self {
+            Self::RetiredAuthority => {
+                Refusal::conflict("the cell's authority was replaced just now", "repeat the command")
+            }
+            Self::BadGrace => Refusal::invalid("the grace period of a rotation is from 1 s to 48 h"),
+            Self::Running { by } => {
+                let hint = "`covey cell rotate --finish` waits for its end; then another one can begin";
+                Refusal::conflict(format_args!("a rotation that {by} has started is running"), hint)
+            }
+        }
     }
 }

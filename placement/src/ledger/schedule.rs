@@ -3,12 +3,17 @@
 
 use alloc::{collections::BTreeSet, format, string::String, sync::Arc, vec::Vec};
 use core::cmp::Reverse;
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{Answer, Completion, JobRecord, Ledger, Refusal, UnknownFields, apply::Context};
+use super::{
+    Answer, Completion, JobRecord, Ledger, Refusal, Rejection, UnknownFields, apply::Context,
+    refusal::excerpt,
+};
 use crate::{
     ids::{JobKey, Uid},
+    job::quantity::format_duration,
     job::{
         cron::Cron,
         timing::{MAX_OPEN_RUNS, Overlap, RUN_VARIABLES, SCHEDULE_KEYS},
@@ -43,7 +48,54 @@ pub struct ScheduleState {
 pub struct Skipped {
     pub first_ms: u64,
     pub last_ms: u64,
-    pub reason: String,
+    pub reason: SkipCause,
+}
+
+/// Why a time of a schedule got no run.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, Display)]
+#[serde(rename_all = "snake_case")]
+pub enum SkipCause {
+    /// The time passed during a freeze.
+    #[display("missed: the cell was frozen")]
+    Frozen,
+    /// The time was too long ago when a run became possible.
+    #[display("missed: the cell had no placer, or an earlier run had not ended")]
+    Missed,
+    /// The earlier run with this name was still open.
+    #[display("{} had not ended", run)]
+    Overlap { run: String },
+    /// The ledger rejected the run, for example because of a quota.
+    Rejected(Rejection),
+    /// A sentence in a snapshot of covey 1.x.
+    #[serde(untagged)]
+    Legacy(String),
+}
+
+/// Why the placer has failed all remaining tasks of a batch job.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, Display)]
+#[serde(rename_all = "snake_case")]
+pub enum BatchFailure {
+    /// A job in its `after` will never succeed.
+    #[display("not started: {}", _0)]
+    Predecessor(PredecessorEnd),
+    /// The job ran longer than its `deadline`.
+    #[display("it did not end within its deadline of {}", format_duration(*deadline_ms))]
+    Deadline { deadline_ms: u64 },
+    /// A sentence in a snapshot of covey 1.x.
+    #[serde(untagged)]
+    Legacy(String),
+}
+
+/// What has become of a job for which another job waits in vain.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, Display)]
+#[serde(rename_all = "snake_case")]
+pub enum PredecessorEnd {
+    #[display("{name} was removed")]
+    Removed { name: String },
+    #[display("{name} was stopped")]
+    Stopped { name: String },
+    #[display("{name} failed")]
+    Failed { name: String },
 }
 
 /// What a job has that a schedule has created.
@@ -87,7 +139,7 @@ pub enum TimedAction {
     StopRuns,
     /// All indexes that have not ended fail.
     Fail {
-        reason: String,
+        reason: BatchFailure,
     },
 }
 
@@ -135,20 +187,19 @@ impl JobRecord {
     }
 
     /// Refuses what concerns tasks if the job has a schedule.
-    pub fn check_has_tasks(&self, key: &JobKey) -> Result<(), Refusal> {
+    pub fn check_has_tasks(&self, key: &JobKey) -> Result<(), Rejection> {
         let Some(_) = self.schedule else { return Ok(()) };
-        let hint = format!("`covey job {key}` lists its runs, `covey trigger {key}` starts one");
-        Err(Refusal::conflict(format_args!("job {key} has a schedule: only its runs have tasks"), &hint))
+        Err(ScheduleReason::HasNoTasks { key: key.clone() }.into())
     }
 
-    fn fail(&mut self, at: &Context<'_>, reason: &str) {
+    fn fail(&mut self, at: &Context<'_>, reason: &BatchFailure) {
         for index in 0..self.count() {
             let uid = self.uid;
             let restart_at = self.restart_at(index);
             let exit = Exit { code: None, signal: None, cause: Cause::Stopped };
             self.finished.entry(index).or_insert(Completion { uid, index, exit, success: false, restart_at });
         }
-        self.failure = Some(reason.into());
+        self.failure = Some(reason.clone());
         self.changed_ms = at.ms;
     }
 }
@@ -164,22 +215,17 @@ impl Ledger {
         at: &Context<'_>,
         key: &JobKey,
         document: &Value,
-    ) -> Result<Option<ScheduleState>, Refusal> {
+    ) -> Result<Option<ScheduleState>, Rejection> {
         let old = self.jobs.get(key).filter(|record| !record.is_ended());
         let has_schedule = document.get("schedule").is_some();
         if old.is_some_and(|old| old.schedule.is_some() != has_schedule) {
-            let message = format_args!("job {key} cannot get or lose its schedule before it has ended");
-            return Err(Refusal::conflict(message, &format!("`covey stop {key}`, then run it again")));
+            return Err(ScheduleReason::AddedOrRemoved { key: key.clone() }.into());
         }
         let fast = self
             .jobs_of(&key.owner)
             .filter(|(other, job)| *other != key && !job.stopped && is_fast(&job.document));
         if is_fast(document) && fast.count() >= MAX_FAST_SCHEDULES {
-            let message = format_args!(
-                "`{}` has {MAX_FAST_SCHEDULES} schedules with intervals below a minute, which is the maximum",
-                key.owner
-            );
-            return Err(Refusal::over_quota(message, "use a longer interval, or a service with a loop"));
+            return Err(ScheduleReason::TooManyFast { owner: excerpt(&key.owner) }.into());
         }
         Ok(has_schedule.then(|| {
             let mut state = old.and_then(|old| old.schedule.clone()).unwrap_or_default();
@@ -210,9 +256,9 @@ impl Ledger {
                 TimedAction::Skip(times) => self.change_schedule(job, |state| state.skip(times.clone())),
                 TimedAction::Run(time) => match self.start_run(&Context { part, ..*at }, job, time, false) {
                     Ok(_) => self.change_schedule(job, |state| state.until_ms = time.ms),
-                    Err(refusal) => {
-                        let skipped =
-                            Skipped { first_ms: time.ms, last_ms: time.ms, reason: refusal.message };
+                    Err(rejection) => {
+                        let reason = SkipCause::Rejected(rejection);
+                        let skipped = Skipped { first_ms: time.ms, last_ms: time.ms, reason };
                         self.change_schedule(job, |state| state.skip(skipped));
                     }
                 },
@@ -228,7 +274,7 @@ impl Ledger {
         at: &Context<'_>,
         key: &JobKey,
         time: &RunTime,
-    ) -> Result<Answer, Refusal> {
+    ) -> Result<Answer, Rejection> {
         let answer = self.start_run(at, key, time, true)?;
         // A step on its way does not know of this run.
         self.jobs.get_mut(key).into_iter().for_each(|record| Arc::make_mut(record).revision += 1);
@@ -242,28 +288,26 @@ impl Ledger {
         key: &JobKey,
         time: &RunTime,
         manual: bool,
-    ) -> Result<Answer, Refusal> {
-        let parent = self.jobs.get(key).ok_or_else(|| Refusal::no_job(key))?;
+    ) -> Result<Answer, Rejection> {
+        let parent = self.jobs.get(key).ok_or_else(|| Rejection::no_job(key))?;
         let (Some(state), Some(schedule), false) =
             (&parent.schedule, parent.job()?.timing.schedule, parent.stopped)
         else {
-            let (state, hint) = match (parent.stopped, parent.is_ended()) {
-                (true, _) => ("is stopped", "`covey run FILE` starts it again".into()),
-                (_, true) => ("has no schedule", "it has ended, and `covey run FILE` runs it again".into()),
-                _ => ("has no schedule", format!("`covey restart {key}` starts its tasks again")),
-            };
-            return Err(Refusal::conflict(format_args!("job {key} {state}"), &hint));
+            return Err(ScheduleReason::NotScheduled {
+                key: key.clone(),
+                is_stopped: parent.stopped,
+                is_ended: parent.is_ended(),
+            }
+            .into());
         };
         if parent.count() == 0 {
-            let message = format_args!("job {key} has the count 0");
-            return Err(Refusal::conflict(message, "`covey scale` sets another"));
+            return Err(ScheduleReason::CountIsZero { key: key.clone() }.into());
         }
         let open: Vec<_> = self.jobs.range(key.runs()).filter(|(_, run)| !run.is_ended()).collect();
         if let Some((run, _)) =
             open.get(if schedule.overlap == Overlap::Allow { MAX_OPEN_RUNS - 1 } else { 0 })
         {
-            let message = format_args!("{run} has not ended, and the job's `overlap` allows no further run");
-            return Err(Refusal::conflict(message, &format!("wait for it, or `covey stop {run}`")));
+            return Err(ScheduleReason::Overlaps { run: (*run).clone() }.into());
         }
         let number = state.runs + 1;
         let mut run = JobRecord::new(at, run_document(&parent.document), parent.images.clone(), None);
@@ -318,4 +362,57 @@ fn run_document(document: &Value) -> Value {
         keys.entry("after_failure").or_insert("fail".into());
     }
     keys.into()
+}
+
+/// Why the ledger rejects a schedule or one of its runs.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum ScheduleReason {
+    HasNoTasks { key: JobKey },
+    AddedOrRemoved { key: JobKey },
+    TooManyFast { owner: String },
+    NotScheduled { key: JobKey, is_stopped: bool, is_ended: bool },
+    CountIsZero { key: JobKey },
+    Overlaps { run: JobKey },
+}
+
+impl ScheduleReason {
+    pub(crate) fn refusal(&self) -> Refusal {
+        match self {
+            Self::HasNoTasks { key } => {
+                let hint = format!("`covey job {key}` lists its runs, `covey trigger {key}` starts one");
+                Refusal::conflict(format_args!("job {key} has a schedule: only its runs have tasks"), &hint)
+            }
+            Self::AddedOrRemoved { key } => {
+                let message = format_args!("job {key} cannot get or lose its schedule before it has ended");
+                Refusal::conflict(message, &format!("`covey stop {key}`, then run it again"))
+            }
+            Self::TooManyFast { owner } => {
+                let message = format_args!(
+                    "`{}` has {MAX_FAST_SCHEDULES} schedules with intervals below a minute, which is the maximum",
+                    owner
+                );
+                Refusal::over_quota(message, "use a longer interval, or a service with a loop")
+            }
+            Self::NotScheduled { key, is_stopped, is_ended } => {
+                let (state, hint) = match (is_stopped, is_ended) {
+                    (true, _) => ("is stopped", "`covey run FILE` starts it again".into()),
+                    (_, true) => {
+                        ("has no schedule", "it has ended, and `covey run FILE` runs it again".into())
+                    }
+                    _ => ("has no schedule", format!("`covey restart {key}` starts its tasks again")),
+                };
+                Refusal::conflict(format_args!("job {key} {state}"), &hint)
+            }
+            Self::CountIsZero { key } => {
+                let message = format_args!("job {key} has the count 0");
+                Refusal::conflict(message, "`covey scale` sets another")
+            }
+            Self::Overlaps { run } => {
+                let message =
+                    format_args!("{run} has not ended, and the job's `overlap` allows no further run");
+                Refusal::conflict(message, &format!("wait for it, or `covey stop {run}`"))
+            }
+        }
+    }
 }

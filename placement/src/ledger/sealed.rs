@@ -2,10 +2,7 @@
 
 use alloc::{collections::BTreeMap, string::String, sync::Arc, vec::Vec};
 
-use super::{
-    BackupStep, Command, DomainRecord, DomainStep, Held, Item, Ledger, Monitoring, Sealed, SecretRecord,
-    Settings,
-};
+use super::{DomainRecord, Held, Item, Ledger, Sealed, SecretRecord, Settings};
 use crate::ids::CellId;
 
 /// So many characters at the end of a file of age contain its last tag, which is random.
@@ -23,21 +20,6 @@ impl Sealed {
     /// Stands for a value that no authority can open.
     pub fn lost() -> Sealed {
         Sealed { authority: CellId(String::new()), text: String::new() }
-    }
-}
-
-impl Command {
-    /// The values that it sets.
-    pub(super) fn sealed(&self) -> Vec<&Sealed> {
-        match self {
-            Command::SetSecret { sealed, .. } => [sealed].into(),
-            Command::Domain(_, DomainStep::Issued(certificate)) => [&certificate.key].into(),
-            Command::Backup(BackupStep::Store(Some(store))) => [&store.sealed].into(),
-            Command::Monitoring(Monitoring::Set { receivers, .. }) => {
-                receivers.values().map(|it| &it.url).collect()
-            }
-            _ => Vec::new(),
-        }
     }
 }
 

@@ -3,7 +3,7 @@
 //! `covey run` sets the secrets of a Compose file first, and submits its jobs afterwards. The first entry keeps the replaced value, and the
 //! second one records which versions of jobs have come with the new value.
 
-use alloc::{format, vec::Vec};
+use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
 use super::{Command, Ledger, Sealed, SecretKey, SecretRecord, Submission, UpdateStep, apply::Context};
@@ -13,8 +13,8 @@ use crate::ids::{JobKey, Uid, Version};
 const MAX_EARLIER_VALUES: usize = 5;
 /// The most bytes in the earlier values of one owner.
 const MAX_EARLIER_BYTES: u64 = 16 << 20;
-/// The reason of a rollback gets no further notes about secrets once it is this long.
-const MAX_NOTED_REASON_BYTES: usize = 600;
+/// The most restored secrets that an update records. Its explanation has no room for more.
+const MAX_NOTED_SECRETS: usize = 16;
 
 /// A value that `covey run` has replaced.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -130,9 +130,11 @@ impl Ledger {
         );
         self.restart_for(at, key);
         // Users read the reason in `covey run --wait` and in `covey history`.
-        let reason = self.job_mut(&job).and_then(|job| job.update.as_mut()?.reason.as_mut());
-        if let Some(reason) = reason.filter(|reason| reason.len() < MAX_NOTED_REASON_BYTES) {
-            *reason += &format!("; the secret {} has its earlier value again", key.name);
+        if let Some(update) = self.job_mut(&job).and_then(|job| job.update.as_mut())
+            && update.reason.is_some()
+            && update.restored_secrets.len() < MAX_NOTED_SECRETS
+        {
+            update.restored_secrets.push(key.name.clone());
         }
     }
 }

@@ -6,7 +6,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    AlertSettings, Answer, BackupSettings, DomainSettings, Ledger, Refusal, UnknownFields, apply::store,
+    AlertSettings, Answer, BackupSettings, DomainSettings, Ledger, Refusal, Rejection, UnknownFields,
+    apply::store,
 };
 
 /// Allowed values of `lost_after_ms`. Shorter ones would move tasks after each short network failure; longer ones are
@@ -117,27 +118,24 @@ impl Ledger {
         host_network: Option<HostNetwork>,
         node_loss: NodeLossSettings,
         domains: &DomainSettings,
-    ) -> Result<Answer, Refusal> {
+    ) -> Result<Answer, Rejection> {
         let mut new = self.settings.clone();
         new.domains.change(domains)?;
         if let Some(ms) = lost_after_ms {
             if !LOST_AFTER_RANGE_MS.contains(&ms) {
-                let message = format_args!("lost_after is from 100 ms to 24 h, not {ms} ms");
-                return Err(Refusal::invalid(message));
+                return Err(SettingsReason::BadLostAfter { ms }.into());
             }
             new.lost_after_ms = ms;
         }
         new.host_network = host_network.unwrap_or(new.host_network);
         if node_loss.brake_rate == Some(0) {
-            return Err(Refusal::invalid(
-                "brake-rate must be at least 1: the brake never stops replacements",
-            ));
+            return Err(SettingsReason::BadBrakeRate.into());
         }
         if node_loss.brake_nodes.is_some_and(|nodes| nodes < 2) {
-            return Err(Refusal::invalid("brake-nodes must be at least 2"));
+            return Err(SettingsReason::BadBrakeNodes.into());
         }
         if node_loss.recover_after_ms().is_some_and(|ms| ms < MIN_RECOVER_AFTER_MS) {
-            return Err(Refusal::invalid("recover-after must be at least 5 s, or `never`"));
+            return Err(SettingsReason::BadRecoverAfter.into());
         }
         new.node_loss = NodeLossSettings {
             recover_after_ms: node_loss.recover_after_ms.or(new.node_loss.recover_after_ms),
@@ -146,5 +144,31 @@ impl Ledger {
             rebalance_after_ms: node_loss.rebalance_after_ms.or(new.node_loss.rebalance_after_ms),
         };
         Ok(store(&mut self.settings, new))
+    }
+}
+
+/// Why the ledger rejects a setting of the cell.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum SettingsReason {
+    BadLostAfter { ms: u64 },
+    BadBrakeRate,
+    BadBrakeNodes,
+    BadRecoverAfter,
+}
+
+impl SettingsReason {
+    pub(crate) fn refusal(&self) -> Refusal {
+        match self {
+            Self::BadLostAfter { ms } => {
+                let message = format_args!("lost_after is from 100 ms to 24 h, not {ms} ms");
+                Refusal::invalid(message)
+            }
+            Self::BadBrakeRate => {
+                Refusal::invalid("brake-rate must be at least 1: the brake never stops replacements")
+            }
+            Self::BadBrakeNodes => Refusal::invalid("brake-nodes must be at least 2"),
+            Self::BadRecoverAfter => Refusal::invalid("recover-after must be at least 5 s, or `never`"),
+        }
     }
 }

@@ -11,7 +11,10 @@ use alloc::{
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{Answer, Expect, JobRecord, Ledger, Origin, Refusal, UpdateState, apply::Context};
+use super::{
+    Answer, Expect, JobRecord, Ledger, Origin, Refusal, Rejection, UpdateCause, UpdateState, apply::Context,
+    refusal::excerpt,
+};
 use crate::{ids::JobKey, job::document::items};
 
 /// One of several jobs that are submitted together. The fields are those of `Command::Submit`.
@@ -32,7 +35,7 @@ impl Ledger {
         &self,
         jobs: &[(&JobKey, &Value)],
         force: bool,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), Rejection> {
         self.check_domains(jobs)?;
         if !force {
             check_contracts(self, jobs)?;
@@ -45,10 +48,10 @@ impl Ledger {
         at: &Context<'_>,
         jobs: &[Submission],
         again: bool,
-    ) -> Result<Answer, Refusal> {
+    ) -> Result<Answer, Rejection> {
         let names: BTreeSet<&JobKey> = jobs.iter().map(|submission| &submission.job).collect();
         if names.len() < jobs.len() {
-            return Err(Refusal::invalid("two of the documents are for the same job"));
+            return Err(SubmissionReason::SameJobTwice.into());
         }
         let before = self.jobs.clone();
         let address = self.last_service_address;
@@ -64,11 +67,10 @@ impl Ledger {
             }
             match self.submit(at, job, document, images, expect, again) {
                 Ok(Answer::Done { changed: news, .. }) => changed |= news,
-                Ok(Answer::Refused(refusal)) | Err(refusal) => {
+                Ok(Answer::Refused(cause)) | Err(cause) => {
                     self.jobs = before;
                     self.last_service_address = address;
-                    let message = format!("{}: {}", job.name, refusal.message);
-                    return Err(Refusal { message, ..refusal });
+                    return Err(SubmissionReason::Job { name: excerpt(&job.name), cause }.into());
                 }
             }
             if let Some(record) = self.jobs.get_mut(job) {
@@ -101,7 +103,10 @@ impl Ledger {
     }
 
     /// Checks that the jobs after which these start exist, and do not wait for them. No job is named twice.
-    pub(super) fn check_order<'a>(&self, jobs: impl IntoIterator<Item = &'a JobKey>) -> Result<(), Refusal> {
+    pub(super) fn check_order<'a>(
+        &self,
+        jobs: impl IntoIterator<Item = &'a JobKey>,
+    ) -> Result<(), Rejection> {
         // The jobs get numbers first: the search may follow 100,000 edges for each of 1,000 jobs.
         let mut keys: Vec<JobKey> = jobs.into_iter().cloned().collect();
         let mut numbers: BTreeMap<JobKey, usize> = keys.iter().cloned().zip(0..).collect();
@@ -126,15 +131,16 @@ impl Ledger {
                     let key = &keys[from];
                     let other = &keys[to];
                     if to == start {
-                        let message =
-                            format_args!("job {job} would wait for itself: {key} is to start after it");
-                        return Err(Refusal::invalid(message).with_hint("remove one of them from `after`"));
+                        return Err(
+                            SubmissionReason::WaitsForItself { job: job.clone(), key: key.clone() }.into()
+                        );
                     }
                     if from == start && !self.jobs.contains_key(other) {
-                        let message =
-                            format_args!("job {job} is to start after {other}, which does not exist");
-                        let hint = "submit both together: covey run FILE FILE";
-                        return Err(Refusal::invalid(message).with_hint(hint));
+                        return Err(SubmissionReason::UnknownPredecessor {
+                            job: job.clone(),
+                            other: other.clone(),
+                        }
+                        .into());
                     }
                     if !core::mem::replace(&mut seen[to], true) {
                         next.push(to);
@@ -159,7 +165,7 @@ impl Ledger {
         if group == 0 {
             return;
         }
-        let reason = format!("{job}, which was submitted with it, went back");
+        let reason = UpdateCause::OtherJob { job: job.into() };
         let mut complete = Vec::new();
         for (key, record) in &self.jobs.clone() {
             if record.update.as_ref().is_some_and(|update| update.group == group) && !record.is_ended() {
@@ -185,7 +191,7 @@ pub(super) fn after(job: &JobKey, record: &JobRecord) -> Vec<JobKey> {
 }
 
 /// What a job may rely on, and what others need: a refusal names a job that would be left without it.
-fn check_contracts(ledger: &Ledger, jobs: &[(&JobKey, &Value)]) -> Result<(), Refusal> {
+fn check_contracts(ledger: &Ledger, jobs: &[(&JobKey, &Value)]) -> Result<(), Rejection> {
     let mut index = None;
     for &(job, document) in jobs {
         let Some(now) = ledger.jobs.get(job).filter(|record| !record.is_ended()) else { continue };
@@ -204,10 +210,11 @@ fn check_contracts(ledger: &Ledger, jobs: &[(&JobKey, &Value)]) -> Result<(), Re
                 Some((users.get(contract)?.iter().find(|other| **other != job)?, contract))
             });
         if let Some((other, contract)) = broken.min() {
-            let message = format_args!("job {other} needs {contract}, which no job would provide any more");
-            let hint =
-                "provide both for a while: provides = [\"NAME/2\", \"NAME/3\"]; or `covey run FILE --force`";
-            return Err(Refusal::conflict(message, hint));
+            return Err(SubmissionReason::BreaksContract {
+                other: (*other).clone(),
+                contract: excerpt(contract),
+            }
+            .into());
         }
     }
     Ok(())
@@ -235,4 +242,42 @@ fn contracts(document: &Value, key: &str) -> BTreeSet<String> {
 /// Whether an update waits for other jobs when it begins.
 pub(super) fn first_state(document: &Value) -> UpdateState {
     if items(document, "after").next().is_some() { UpdateState::Queued } else { UpdateState::Moving }
+}
+
+/// Why the ledger rejects jobs that are submitted together or depend on each other.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum SubmissionReason {
+    Job { name: String, cause: Rejection },
+    SameJobTwice,
+    WaitsForItself { job: JobKey, key: JobKey },
+    UnknownPredecessor { job: JobKey, other: JobKey },
+    BreaksContract { other: JobKey, contract: String },
+}
+
+impl SubmissionReason {
+    pub(crate) fn refusal(&self) -> Refusal {
+        match self {
+            Self::Job { name, cause } => {
+                let refusal = cause.refusal();
+                Refusal { message: format!("{}: {}", name, refusal.message), ..refusal }
+            }
+            Self::SameJobTwice => Refusal::invalid("two of the documents are for the same job"),
+            Self::WaitsForItself { job, key } => {
+                let message = format_args!("job {job} would wait for itself: {key} is to start after it");
+                Refusal::invalid(message).with_hint("remove one of them from `after`")
+            }
+            Self::UnknownPredecessor { job, other } => {
+                let message = format_args!("job {job} is to start after {other}, which does not exist");
+                let hint = "submit both together: covey run FILE FILE";
+                Refusal::invalid(message).with_hint(hint)
+            }
+            Self::BreaksContract { other, contract } => {
+                let message =
+                    format_args!("job {other} needs {contract}, which no job would provide any more");
+                let hint = "provide both for a while: provides = [\"NAME/2\", \"NAME/3\"]; or `covey run FILE --force`";
+                Refusal::conflict(message, hint)
+            }
+        }
+    }
 }

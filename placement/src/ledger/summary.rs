@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
-use super::{JobRecord, Ledger, Refusal, index::Age};
+use super::{JobRecord, Ledger, Refusal, Rejection, index::Age};
 use crate::{
     ids::JobKey,
     image::has_same_images,
@@ -59,10 +59,9 @@ impl JobRecord {
     }
 
     /// Refuses what needs the job's document if only its summary is left.
-    pub(super) fn check_complete(&self, key: &JobKey) -> Result<(), Refusal> {
+    pub(super) fn check_complete(&self, key: &JobKey) -> Result<(), Rejection> {
         let Some(_) = self.summary else { return Ok(()) };
-        let message = format_args!("job {key} has ended, and only its result is kept");
-        Err(Refusal::conflict(message, "`covey run FILE` starts it again"))
+        Err(SummaryReason::OnlyResultKept { key: key.clone() }.into())
     }
 
     fn shrink(&mut self) {
@@ -120,6 +119,24 @@ impl Ledger {
             let is_needed = |record: &Arc<JobRecord>| super::domains::has_routes(&record.document);
             if !awaited.contains_key(&key) && !self.jobs.get(&key).is_some_and(is_needed) {
                 self.jobs.remove(&key);
+            }
+        }
+    }
+}
+
+/// Why the ledger rejects a change of a job that has shrunk to its summary.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum SummaryReason {
+    OnlyResultKept { key: JobKey },
+}
+
+impl SummaryReason {
+    pub(crate) fn refusal(&self) -> Refusal {
+        match self {
+            Self::OnlyResultKept { key } => {
+                let message = format_args!("job {key} has ended, and only its result is kept");
+                Refusal::conflict(message, "`covey run FILE` starts it again")
             }
         }
     }

@@ -3,8 +3,9 @@
 //! An update is a list of indexes that have the new version; all others have the old one, wherever they start. The placer adds to
 //! the list step by step (`crate::update`), and to go back is to drop it: one entry, which nothing can hold up.
 
+mod cause;
 mod deadlines;
-mod verbs;
+pub(crate) mod verbs;
 
 use alloc::{
     collections::{BTreeMap, BTreeSet},
@@ -19,20 +20,18 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{
-    Answer, JobRecord, Ledger, NodeUse, Refusal, UnknownFields, VersionRecord,
+    Answer, JobRecord, Ledger, NodeUse, Refusal, Rejection, UnknownFields, VersionRecord,
     apply::{CHANGED, Context, UNCHANGED},
     several::first_state,
 };
 use crate::{
     ids::{Generation, JobKey, NodeId, Uid, Version},
     image::has_same_images,
-    job::document::{is_equivalent, is_same_version, with_job_settings},
-    text::truncate,
+    job::document::{VersionContent, is_equivalent, with_job_settings},
 };
 
+pub use cause::{StuckTask, UpdateCause};
 pub use verbs::UpdateVerb;
-
-const MAX_REASON_BYTES: usize = 400;
 
 /// An update that is open, or the last one.
 #[serde_with::skip_serializing_none]
@@ -44,8 +43,11 @@ pub struct Update {
     pub from: Version,
     pub to: Version,
     pub state: UpdateState,
-    /// Why it was halted or went back. A sentence.
-    pub reason: Option<String>,
+    /// Why it was halted or went back.
+    pub reason: Option<UpdateCause>,
+    /// The names of the first secrets that got their earlier values back with the rollback.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub restored_secrets: Vec<String>,
     /// The index that had failed when it was halted or went back.
     pub failed: Option<u32>,
     /// The indexes that are to have the new version.
@@ -143,12 +145,12 @@ pub enum UpdateStep {
     NextStage,
     Finish,
     GoBack {
-        reason: String,
+        reason: UpdateCause,
         /// The index that has failed.
         index: Option<u32>,
     },
     Halt {
-        reason: String,
+        reason: UpdateCause,
         /// The index that has failed.
         index: Option<u32>,
     },
@@ -224,7 +226,7 @@ impl Ledger {
             UpdateStep::Halt { reason, index } => {
                 update.failed = *index;
                 update.state = UpdateState::Halted;
-                update.reason = Some(truncate(reason.clone(), MAX_REASON_BYTES));
+                update.set_reason(Some(reason));
             }
         }
         CHANGED
@@ -246,9 +248,9 @@ impl Update {
         self.extensions = 0;
     }
 
-    fn end(&mut self, state: UpdateState, now_ms: u64, reason: Option<String>) {
+    fn end(&mut self, state: UpdateState, now_ms: u64, reason: Option<&UpdateCause>) {
         self.state = state;
-        self.reason = reason.map(|reason| truncate(reason, MAX_REASON_BYTES));
+        self.set_reason(reason);
         self.ended_ms = Some(now_ms);
         self.released.clear();
         self.given_up.clear();
@@ -303,20 +305,20 @@ impl JobRecord {
     }
 
     /// Gives all tasks the old version again, also if the update is complete. The settings of the job stay as they are now.
-    pub(super) fn go_back(&mut self, now_ms: u64, reason: &str) {
+    pub(super) fn go_back(&mut self, now_ms: u64, reason: &UpdateCause) {
         let Some(update) = self.update.as_mut().filter(|update| update.state != UpdateState::Back) else {
             return;
         };
         let from = update.from;
         let to = update.to;
-        update.end(UpdateState::Back, now_ms, Some(reason.to_string()));
+        update.end(UpdateState::Back, now_ms, Some(reason));
         self.set_version(from, to, reason);
     }
 
     /// Makes `version` the present one, instead of `left`.
-    fn set_version(&mut self, version: Version, left: Version, reason: &str) {
+    fn set_version(&mut self, version: Version, left: Version, reason: &UpdateCause) {
         if let Some(record) = self.versions.iter_mut().find(|record| record.version == left) {
-            record.went_back = Some(truncate(reason.to_string(), MAX_REASON_BYTES));
+            record.went_back = Some(reason.bounded());
         }
         let Some(record) = self.version_record(version) else { return };
         let document = with_job_settings(&record.document.value(), &self.document);
@@ -334,16 +336,15 @@ impl JobRecord {
         document: &Value,
         images: BTreeMap<String, String>,
         again: bool,
-    ) -> Result<Answer, Refusal> {
+    ) -> Result<Answer, Rejection> {
         let mut settings = document.clone();
         if let (false, None, Some(map)) = (self.is_system(), document.get("count"), settings.as_object_mut())
         {
             map.insert("count".to_string(), Value::from(self.count()));
         }
+        let submitted = VersionContent::of(document);
         let same = |other: &Value, theirs: &BTreeMap<String, String>| {
-            theirs.len() == images.len()
-                && has_same_images(theirs, &images)
-                && is_same_version(other, document)
+            theirs.len() == images.len() && has_same_images(theirs, &images) && submitted.is_same_as(other)
         };
         if same(&self.document, &self.images) {
             let changed = !is_equivalent(&self.document, &settings);
@@ -359,7 +360,7 @@ impl JobRecord {
         if let Some((from, ..)) = open
             && self.version_record(from).is_some_and(|old| same(&old.document.value(), &old.images))
         {
-            self.go_back(at.ms, &format!("{by} submitted the old version again"));
+            self.go_back(at.ms, &UpdateCause::Resubmitted { by: by.into() });
             self.document = with_job_settings(&self.document, &settings);
             self.changed(at.ms);
             return Ok(self.answer(true));
@@ -367,11 +368,11 @@ impl JobRecord {
         let failed = self.versions.iter().rev().find(|old| {
             old.went_back.is_some() && old.version != self.version && same(&old.document.value(), &old.images)
         });
-        if let (false, Some(failed)) = (again, failed) {
+        if let (false, Some(failed)) = (again, failed)
+            && let Some(cause) = &failed.went_back
+        {
             let number = failed.version.number;
-            let why = failed.went_back.as_deref().unwrap_or_default();
-            let message = format!("this is version {number} of job {key}, which was taken back: {why}");
-            return Err(Refusal::conflict(message, "`covey run FILE --again` tries it again"));
+            return Err(VersionReason::RolledBack { key: key.clone(), number, cause: cause.clone() }.into());
         }
         let (from, mut given_up) = match open {
             Some((from, _, earlier)) => (Some(from), earlier),
@@ -402,5 +403,24 @@ impl JobRecord {
         let update = self.update.iter().flat_map(|update| [update.from, update.to]);
         let passed = self.versions.iter().rev().find(|record| record.passed).map(|record| record.version);
         update.chain(passed).chain([self.version]).collect()
+    }
+}
+
+/// Why the ledger rejects a new version of a job.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum VersionReason {
+    RolledBack { key: JobKey, number: u64, cause: UpdateCause },
+}
+
+impl VersionReason {
+    pub(crate) fn refusal(&self) -> Refusal {
+        match self {
+            Self::RolledBack { key, number, cause } => {
+                let why = cause.text();
+                let message = format!("this is version {number} of job {key}, which was taken back: {why}");
+                Refusal::conflict(message, "`covey run FILE --again` tries it again")
+            }
+        }
     }
 }

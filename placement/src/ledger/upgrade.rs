@@ -2,16 +2,19 @@
 //! So a new placer goes on with it, and no node runs a binary only because another node asks for that (PROTOCOL 260).
 
 use alloc::{collections::BTreeSet, string::String, sync::Arc, vec::Vec};
+use core::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Answer, Ledger, Refusal, UnknownFields,
+    Answer, Ledger, Refusal, Rejection, UnknownFields,
     apply::{CHANGED, Context, UNCHANGED},
+    refusal::excerpt,
     truncate,
 };
 use crate::{
     ids::{NodeId, Principal},
     image::Architecture,
+    text::list,
 };
 
 const MAX_REASON_BYTES: usize = 600;
@@ -57,12 +60,46 @@ pub struct Upgrade {
     pub state: UpgradeState,
     /// Why it has failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub reason: Option<String>,
+    pub reason: Option<UpgradeFailure>,
     pub turn: Turn,
     /// The nodes that run the release, and have passed their watch.
     pub done: BTreeSet<NodeId>,
     #[serde(flatten)]
     pub unknown_fields: UnknownFields,
+}
+
+/// Why an upgrade has failed. Nodes are given by their names.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum UpgradeFailure {
+    /// The new agents on these nodes did not pass their watch in time.
+    TimedOut { open: Vec<String>, timeout_ms: u64 },
+    /// A node could not switch to the new binary. `why` quotes its report.
+    NodeFailed { node: String, why: String },
+    /// These nodes neither report to the placer nor are known to be gone.
+    NoReport { unsure: Vec<String> },
+    /// Restarting the voter `next` would break the quorum, because other voters are away.
+    NoMajority { next: String, away: Vec<String> },
+}
+
+impl fmt::Display for UpgradeFailure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::TimedOut { open, timeout_ms } => {
+                let open = list(open);
+                write!(f, "{open}: no agent got well within {} minutes", timeout_ms / 60_000)
+            }
+            Self::NodeFailed { node, why } => write!(f, "{node}: {why}"),
+            Self::NoReport { unsure } => {
+                let unsure = list(unsure);
+                write!(f, "{unsure}: no report has reached the placer")
+            }
+            Self::NoMajority { next, away } => {
+                let away = list(away);
+                write!(f, "while {} restarts, the voters would have no majority without {away}", next)
+            }
+        }
+    }
 }
 
 /// The nodes that change their binary now.
@@ -92,7 +129,7 @@ pub enum UpgradeStep {
     /// The placer names the next nodes.
     Turn { id: u64, well: BTreeSet<NodeId>, next: Turn },
     /// The placer ends it.
-    End { id: u64, well: BTreeSet<NodeId>, failure: Option<String> },
+    End { id: u64, well: BTreeSet<NodeId>, failure: Option<UpgradeFailure> },
     /// An admin ends it, or gives up one that has failed.
     Abort,
 }
@@ -112,13 +149,14 @@ impl Ledger {
     ///
     /// # Errors
     /// `conflict`: an upgrade to another release runs, or the release does not know the ledger's level.
-    pub fn check_release(&self, release: &Release) -> Result<(), Refusal> {
+    pub fn check_release(&self, release: &Release) -> Result<(), Rejection> {
         if release.level < self.level {
-            let message = format_args!(
-                "covey {} knows ledger level {}, and the cell has level {}: it could not read the ledger",
-                release.version, release.level, self.level
-            );
-            return Err(Refusal::conflict(message, "a finished upgrade cannot be taken back"));
+            return Err(UpgradeReason::ReleaseTooOld {
+                version: excerpt(&release.version),
+                known: release.level,
+                present: self.level,
+            }
+            .into());
         }
         match self.running_upgrade() {
             Some(other) if other.release != *release => Err(other.in_the_way()),
@@ -127,14 +165,14 @@ impl Ledger {
     }
 
     /// Raises the level, but not while an upgrade runs: that may be a downgrade.
-    pub(super) fn finish_upgrade(&mut self, level: u32) -> Result<Answer, Refusal> {
+    pub(super) fn finish_upgrade(&mut self, level: u32) -> Result<Answer, Rejection> {
         match self.running_upgrade() {
             Some(upgrade) => Err(upgrade.in_the_way()),
             None => Ok(self.raise_level(level)),
         }
     }
 
-    pub(super) fn step_upgrade(&mut self, at: &Context<'_>, step: &UpgradeStep) -> Result<Answer, Refusal> {
+    pub(super) fn step_upgrade(&mut self, at: &Context<'_>, step: &UpgradeStep) -> Result<Answer, Rejection> {
         if let UpgradeStep::Start { release, source } = step {
             self.check_release(release)?;
             if self.running_upgrade().is_some() {
@@ -163,7 +201,10 @@ impl Ledger {
             (UpgradeStep::End { id, well, failure }, UpgradeState::Running) if *id == upgrade.id => {
                 upgrade.done.extend(well);
                 upgrade.state = if failure.is_some() { UpgradeState::Failed } else { UpgradeState::Done };
-                upgrade.reason = failure.clone().map(|why| truncate(why, MAX_REASON_BYTES));
+                upgrade.reason = failure.clone();
+                if let Some(UpgradeFailure::NodeFailed { why, .. }) = &mut upgrade.reason {
+                    *why = truncate(core::mem::take(why), MAX_REASON_BYTES);
+                }
             }
             (UpgradeStep::Abort, UpgradeState::Running | UpgradeState::Failed) => {
                 upgrade.state = UpgradeState::Aborted;
@@ -175,16 +216,44 @@ impl Ledger {
 }
 
 impl Upgrade {
-    fn in_the_way(&self) -> Refusal {
-        let message = format_args!("the upgrade to covey {} has not ended", self.release.version);
-        Refusal::conflict(message, "`covey upgrade --status` shows it, `covey upgrade --abort` ends it")
+    fn in_the_way(&self) -> Rejection {
+        UpgradeReason::Running { version: excerpt(&self.release.version) }.into()
+    }
+}
+
+/// Why the ledger rejects an upgrade.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum UpgradeReason {
+    ReleaseTooOld { version: String, known: u32, present: u32 },
+    Running { version: String },
+}
+
+impl UpgradeReason {
+    pub(crate) fn refusal(&self) -> Refusal {
+        match self {
+            Self::ReleaseTooOld { version, known, present } => {
+                let message = format_args!(
+                    "covey {} knows ledger level {}, and the cell has level {}: it could not read the ledger",
+                    version, known, present
+                );
+                Refusal::conflict(message, "a finished upgrade cannot be taken back")
+            }
+            Self::Running { version } => {
+                let message = format_args!("the upgrade to covey {} has not ended", version);
+                Refusal::conflict(
+                    message,
+                    "`covey upgrade --status` shows it, `covey upgrade --abort` ends it",
+                )
+            }
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use alloc::format;
+    use alloc::{format, string::ToString};
 
     use super::*;
 
@@ -199,7 +268,7 @@ mod tests {
             let entry = super::super::Entry::new(None, 1, serde_json::from_str(command).unwrap());
             match ledger.apply(ledger.applied + 1, &entry) {
                 Answer::Done { changed, .. } => format!("{changed}"),
-                Answer::Refused(refusal) => refusal.code,
+                Answer::Refused(refusal) => refusal.refusal().code.to_string(),
             }
         };
         let start =
@@ -216,7 +285,7 @@ mod tests {
             (r#"{"raise_level":{"level":9}}"#, "conflict"),
             (&turn.replace("\"id\":5", "\"id\":4"), "false"),
             (turn, "true"),
-            (r#"{"upgrade":{"end":{"id":5,"well":[],"failure":"why"}}}"#, "true"),
+            (r#"{"upgrade":{"end":{"id":5,"well":[],"failure":{"no_report":{"unsure":["a"]}}}}}"#, "true"),
             (turn, "false"),
             (r#"{"upgrade":"abort"}"#, "true"),
             (r#"{"raise_level":{"level":9}}"#, "true"),
@@ -224,7 +293,7 @@ mod tests {
             assert_eq!(apply(command), answer, "{command}");
         }
         let stored = format!(
-            r#"{{"id":5,"release":{RELEASE},"source":"0000000000000001","by":null,"started_ms":1,"state":"aborted","reason":"why","turn":{{"nodes":["0000000000000002"],"watch_ms":3}},"done":["0000000000000001"]}}"#
+            r#"{{"id":5,"release":{RELEASE},"source":"0000000000000001","by":null,"started_ms":1,"state":"aborted","reason":{{"no_report":{{"unsure":["a"]}}}},"turn":{{"nodes":["0000000000000002"],"watch_ms":3}},"done":["0000000000000001"]}}"#
         );
         assert_eq!(serde_json::to_string(&ledger.upgrade).unwrap(), stored);
     }

@@ -15,10 +15,11 @@ use alloc::{
 };
 
 use derive_more::Display;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Answer, JobRecord, Ledger, Refusal,
+    Answer, JobRecord, Ledger, Refusal, Rejection,
     apply::{CHANGED, Context, UNCHANGED},
     pairs,
 };
@@ -35,7 +36,9 @@ const MAX_STEM_BYTES: usize = 50;
 const MAX_AWAITED_INDEXES: usize = 1_000;
 
 /// Identifies the named volumes of one task. They are always on the same node.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize, Display)]
+#[derive(
+    Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize, JsonSchema, Display,
+)]
 #[display("{job}/{index}")]
 pub struct VolumeKey {
     pub job: JobKey,
@@ -284,7 +287,7 @@ impl Ledger {
         self.jobs.get(&key.job).is_some_and(should_run) && !self.mounted_volumes(key).is_empty()
     }
 
-    pub(super) fn step_volumes(&mut self, at: &Context<'_>, step: &VolumeStep) -> Result<Answer, Refusal> {
+    pub(super) fn step_volumes(&mut self, at: &Context<'_>, step: &VolumeStep) -> Result<Answer, Rejection> {
         match step {
             VolumeStep::Update(updates) => {
                 let applied = updates.iter().filter(|update| self.update_volumes(at, update)).count();
@@ -301,10 +304,8 @@ impl Ledger {
         }
     }
 
-    fn volume_record(&self, key: &VolumeKey) -> Result<VolumeRecord, Refusal> {
-        let missing = || {
-            Refusal::not_found(format_args!("{key} has no volumes"), "`covey volume ls` lists all volumes")
-        };
+    fn volume_record(&self, key: &VolumeKey) -> Result<VolumeRecord, Rejection> {
+        let missing = || VolumeReason::NotFound { key: key.clone() }.into();
         self.volumes.get(key).cloned().ok_or_else(missing)
     }
 
@@ -405,26 +406,22 @@ impl Ledger {
         at: &Context<'_>,
         from: &VolumeKey,
         to: &VolumeKey,
-    ) -> Result<Answer, Refusal> {
+    ) -> Result<Answer, Rejection> {
         let record = self.volume_record(from)?;
         if from.job.owner != to.job.owner || !is_label(&to.job.name) {
-            return Err(Refusal::invalid(format_args!("{to} is not a task of {}", from.job.owner)));
+            return Err(VolumeReason::BadTarget { to: to.clone(), owner: from.job.owner.clone() }.into());
         }
         // The jobs of a Compose file are called STACK-SERVICE.
         let stack = record.stack.clone().filter(|stack| to.job.name.starts_with(&format!("{stack}-")));
         // Services that share the volumes of a stack find them again, as long as the volumes stay in the stack.
         if let Some(user) = self.user_of_volumes(from).filter(|user| user == from || stack.is_none()) {
-            let message = format_args!("{user} uses these volumes, and would start again with empty ones");
-            return Err(Refusal::conflict(message, &format!("stop it first: covey stop {user}")));
+            return Err(VolumeReason::InUse { user }.into());
         }
         if self.volumes.get(to).is_some_and(|record| record.copy.node != VolumeCopy::NOT_RESTORED) {
-            let hint = format!("set them aside first: covey stop {to} && covey volume start-empty {to}");
-            return Err(Refusal::conflict(format_args!("{to} has volumes already"), &hint));
+            return Err(VolumeReason::TargetHasVolumes { to: to.clone() }.into());
         }
         if let Some(node) = self.volumes.renaming_nodes(to).find(|node| *node == record.copy.node) {
-            let message =
-                format_args!("{} has not set aside the earlier volumes of {to} yet", self.member_name(node));
-            return Err(Refusal::conflict(message, "repeat the command when that node is running"));
+            return Err(VolumeReason::StillRenaming { to: to.clone(), node: self.member_name(node) }.into());
         }
         self.volumes.records.remove(from);
         let record = VolumeRecord { stack, set_aside_from: None, revision: at.index, ..record };
@@ -498,5 +495,43 @@ impl Ledger {
     /// The tasks that have volumes on a node, as `OWNER/JOB/INDEX`.
     pub fn tasks_with_volumes_on(&self, node: NodeId) -> Vec<String> {
         self.volumes.on_node(node).iter().map(|(key, _)| key.to_string()).collect()
+    }
+}
+
+/// Why the ledger rejects a change of volumes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum VolumeReason {
+    NotFound { key: VolumeKey },
+    BadTarget { to: VolumeKey, owner: String },
+    InUse { user: VolumeKey },
+    TargetHasVolumes { to: VolumeKey },
+    StillRenaming { to: VolumeKey, node: String },
+}
+
+impl VolumeReason {
+    pub(crate) fn refusal(&self) -> Refusal {
+        match self {
+            Self::NotFound { key } => Refusal::not_found(
+                format_args!("{key} has no volumes"),
+                "`covey volume ls` lists all volumes",
+            ),
+            Self::BadTarget { to, owner } => {
+                Refusal::invalid(format_args!("{to} is not a task of {}", owner))
+            }
+            Self::InUse { user } => {
+                let message =
+                    format_args!("{user} uses these volumes, and would start again with empty ones");
+                Refusal::conflict(message, &format!("stop it first: covey stop {user}"))
+            }
+            Self::TargetHasVolumes { to } => {
+                let hint = format!("set them aside first: covey stop {to} && covey volume start-empty {to}");
+                Refusal::conflict(format_args!("{to} has volumes already"), &hint)
+            }
+            Self::StillRenaming { to, node } => {
+                let message = format_args!("{} has not set aside the earlier volumes of {to} yet", node);
+                Refusal::conflict(message, "repeat the command when that node is running")
+            }
+        }
     }
 }

@@ -12,7 +12,7 @@ use alloc::{
 
 use serde::{Deserialize, Serialize};
 
-use super::{Answer, Ledger, Member, Refusal, apply::UNCHANGED, roster::no_node};
+use super::{Answer, Ledger, Member, Refusal, Rejection, apply::UNCHANGED, roster::no_node};
 use crate::{
     ids::{Generation, JobKey, NodeId, TaskKey, Version},
     job::Band,
@@ -186,7 +186,7 @@ impl Ledger {
         self.entrusted.get(&node).cloned().unwrap_or_default()
     }
 
-    pub(super) fn step_worker(&mut self, node: NodeId, step: &WorkerStep) -> Result<Answer, Refusal> {
+    pub(super) fn step_worker(&mut self, node: NodeId, step: &WorkerStep) -> Result<Answer, Rejection> {
         let old = self.roster.get(&node).ok_or_else(|| no_node(node))?.clone();
         let mut member = old.clone();
         let mut entrusted = self.entrusted_to(node);
@@ -196,8 +196,7 @@ impl Ledger {
                 member.leaving = true;
             }
             (WorkerStep::Demote { .. }, None) if self.placer == Some(node) => {
-                let message = format_args!("{} is the placer", old.name);
-                return Err(Refusal::conflict(message, "repeat the command"));
+                return Err(WorkerReason::IsPlacer { name: old.name }.into());
             }
             (WorkerStep::Demote { worker, entrusted: kept }, None) => {
                 self.check_other_full_node(node)?;
@@ -212,17 +211,11 @@ impl Ledger {
             (WorkerStep::SetCapacity(changes), Some(Worker { capacity: Some(capacity), .. })) => {
                 capacity.0.extend(changes.0.clone());
                 if capacity.0.len() > MAX_WORKER_RESOURCES {
-                    return Err(Refusal::invalid(format_args!(
-                        "a worker has at most {MAX_WORKER_RESOURCES} resources"
-                    )));
+                    return Err(WorkerReason::TooManyResources.into());
                 }
             }
             (WorkerStep::SetCapacity(_), _) => {
-                let message = format_args!("{} is no worker, or has not reported its capacity yet", old.name);
-                return Err(Refusal::conflict(
-                    message,
-                    "a full node has what its agent says: covey agent --capacity",
-                ));
+                return Err(WorkerReason::NoCapacity { name: old.name }.into());
             }
             (WorkerStep::Entrust(tasks), Some(_)) => {
                 let entrusted = Arc::make_mut(&mut entrusted);
@@ -250,11 +243,42 @@ impl Ledger {
         Ok(Answer::done(!is_same))
     }
 
-    fn check_other_full_node(&self, node: NodeId) -> Result<(), Refusal> {
+    fn check_other_full_node(&self, node: NodeId) -> Result<(), Rejection> {
         if self.full_nodes().any(|(id, member)| *id != node && !member.leaving) {
             return Ok(());
         }
-        let hint = "first add a node with `covey token`, or run `covey node promote NODE`";
-        Err(Refusal::conflict("the cell would be left without a full node", hint))
+        Err(WorkerReason::LastFullNode.into())
+    }
+}
+
+/// Why the ledger rejects a change of a worker.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum WorkerReason {
+    IsPlacer { name: String },
+    TooManyResources,
+    NoCapacity { name: String },
+    LastFullNode,
+}
+
+impl WorkerReason {
+    pub(crate) fn refusal(&self) -> Refusal {
+        match self {
+            Self::IsPlacer { name } => {
+                let message = format_args!("{} is the placer", name);
+                Refusal::conflict(message, "repeat the command")
+            }
+            Self::TooManyResources => {
+                Refusal::invalid(format_args!("a worker has at most {MAX_WORKER_RESOURCES} resources"))
+            }
+            Self::NoCapacity { name } => {
+                let message = format_args!("{} is no worker, or has not reported its capacity yet", name);
+                Refusal::conflict(message, "a full node has what its agent says: covey agent --capacity")
+            }
+            Self::LastFullNode => {
+                let hint = "first add a node with `covey token`, or run `covey node promote NODE`";
+                Refusal::conflict("the cell would be left without a full node", hint)
+            }
+        }
     }
 }

@@ -109,6 +109,18 @@ impl Planner {
             }
         }
         update_step::update_steps(&jobs, &node_changes, cell, &mut plan);
+        debug_assert!(
+            plan.offers.iter().all(|offer| view.nodes.contains_key(&offer.node)),
+            "tasks are offered only to known nodes"
+        );
+        debug_assert!(
+            plan.offers.iter().all(|offer| intent.jobs.contains_key(&offer.spec.job)),
+            "only tasks of existing jobs are offered"
+        );
+        debug_assert!(
+            plan.stops.iter().all(|stop| view.nodes.contains_key(&stop.node)),
+            "stops are sent only to known nodes"
+        );
         plan
     }
 

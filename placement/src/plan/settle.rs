@@ -134,8 +134,8 @@ fn end_unwanted(
         Verdict::Wanted | Verdict::Unmanaged(_) => {}
         Verdict::Unwanted(why) => end(key, here, why, plan),
         Verdict::Finished => {
-            let failure = wanted.and_then(|wanted| wanted.record.failure.as_deref());
-            end(key, here, failure.unwrap_or("its completion is recorded"), plan);
+            let failure = wanted.and_then(|wanted| wanted.record.failure.as_ref()).map(ToString::to_string);
+            end(key, here, failure.as_deref().unwrap_or("its completion is recorded"), plan);
         }
     }
     for copy in here.copies.iter().filter(|copy| copy.is_connected() && copy.report.gate.is_some()) {

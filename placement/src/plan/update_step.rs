@@ -6,7 +6,7 @@
 use alloc::{
     collections::{BTreeMap, BTreeSet},
     format,
-    string::String,
+    string::ToString,
     vec::Vec,
 };
 
@@ -24,8 +24,8 @@ use crate::{
     change::Change,
     ids::NodeId,
     intent::{DesiredJob, Verdict},
-    job::{Job, Kind, quantity::format_duration, timing::AfterFailure, update::Stage},
-    ledger::{Update, UpdateState, UpdateStep},
+    job::{Job, Kind, timing::AfterFailure, update::Stage},
+    ledger::{StuckTask, Update, UpdateCause, UpdateState, UpdateStep},
     obstacle::{Infeasible, Obstacle},
     task::{GateVerdict, State},
 };
@@ -165,7 +165,7 @@ pub(super) fn waits_for(cell: Cell<'_>, waiting: &DesiredJob) -> Option<Infeasib
     for name in &job.after {
         match cell.intent.awaited(waiting, name) {
             Err(_) if job.timing.after_failure == AfterFailure::Start => {}
-            Err(why) => return Some(Infeasible::AfterFailed { why }),
+            Err(why) => return Some(Infeasible::AfterFailed { why: why.to_string() }),
             Ok(other) if first.is_some() || other.is_some_and(|other| is_ready(cell, other)) => {}
             Ok(_) => first = Some(Infeasible::After { job: name.clone() }),
         }
@@ -226,7 +226,7 @@ fn next_step(input: &StepInput<'_>) -> Next {
         return Next::Nothing;
     }
     let view = cell.view;
-    let give_up = |index: Option<u32>, reason: String| {
+    let give_up = |index: Option<u32>, reason: UpdateCause| {
         Next::Step(match job.update.rollback {
             true => UpdateStep::GoBack { reason, index },
             false => UpdateStep::Halt { reason, index },
@@ -244,12 +244,8 @@ fn next_step(input: &StepInput<'_>) -> Next {
     }
     if update.losses >= MAX_LOST_NODES {
         let name = |id: &NodeId| view.nodes.get(id).map_or_else(|| format!("{id}"), |node| node.name.clone());
-        let names: Vec<String> = update.lost_nodes.keys().map(name).collect();
-        let names = names.join(", ");
-        return give_up(
-            None,
-            format!("nodes were lost soon after the new version had started on them: {names}"),
-        );
+        let nodes = update.lost_nodes.keys().map(name).collect();
+        return give_up(None, UpdateCause::NodesLost { nodes });
     }
     let stage = job.update.stages.get(update.stage as usize);
     let ends_ms = match stage {
@@ -268,15 +264,15 @@ fn next_step(input: &StepInput<'_>) -> Next {
     if view.wall_ms < ends_ms {
         return Next::At(ends_ms);
     }
-    let for_ms = format_duration(job.update.deadline_ms);
     let open = seen.iter().find(|task| task.is_released && !task.is_watched);
     let open = open.or_else(|| seen.iter().find(|task| task.copy.is_none()));
-    let why = open.map_or(String::new(), |task| format!(": {}", what_keeps(wanted, task, plan)));
-    give_up(open.map(|task| task.index), format!("no progress for {for_ms}{why}"))
+    let task = open.map(|task| what_keeps(wanted, task, plan));
+    let cause = UpdateCause::NoProgress { deadline_ms: job.update.deadline_ms, task };
+    give_up(open.map(|task| task.index), cause)
 }
 
 /// Goes on within the stage, or to the next one. None: it waits for tasks.
-fn stage_step(input: &StepInput<'_>, failed: &BTreeMap<u32, String>) -> Option<UpdateStep> {
+fn stage_step(input: &StepInput<'_>, failed: &BTreeMap<u32, UpdateCause>) -> Option<UpdateStep> {
     let StepInput { wanted, job, update, seen, plan, .. } = *input;
     // As many tasks as the job allows may fail. Nobody waits for them, and they prove nothing: others take their places in the stage.
     let has_failed = |task: &Seen<'_>| failed.contains_key(&task.index);
@@ -311,11 +307,8 @@ fn stage_step(input: &StepInput<'_>, failed: &BTreeMap<u32, String>) -> Option<U
     if let (Some(stage @ Stage::Label { .. }), true) = (stage, concerned.is_empty()) {
         // Its only task may be moving.
         let moving = staged().any(|task| task.is_released && task.copy.is_none());
-        let name = &wanted.key.name;
-        let reason = format!(
-            "no task of {name} runs on a node with {stage}: stage {} would try nothing. \"covey promote {name}\" skips it",
-            update.stage + 1
-        );
+        let name = wanted.key.name.clone();
+        let reason = UpdateCause::EmptyStage { name, stage: stage.to_string(), number: update.stage + 1 };
         return (!moving).then_some(UpdateStep::Halt { reason, index: None });
     }
     let wanted_tasks = match stage {
@@ -358,13 +351,17 @@ fn is_up(task: &Seen<'_>) -> bool {
 
 /// The released indexes that have failed in the new version, with the reasons. What was before the last requested restart does not
 /// count.
-fn failed_tasks(&StepInput { wanted, job, update, seen, cell, .. }: &StepInput<'_>) -> BTreeMap<u32, String> {
-    let failed = |task: &Seen<'_>| -> Option<String> {
+fn failed_tasks(
+    &StepInput { wanted, job, update, seen, cell, .. }: &StepInput<'_>,
+) -> BTreeMap<u32, UpdateCause> {
+    let failed = |task: &Seen<'_>| -> Option<UpdateCause> {
         let key = wanted.task(task.index);
         let name = &wanted.key.name;
-        let text = |times: u32, why: &str| match times {
-            0 | 1 => format!("{name}/{} failed: {why}", key.index),
-            _ => format!("{name}/{} failed {times} times: {why}", key.index),
+        let cause = |times: u32, why: &str| UpdateCause::TaskFailed {
+            name: name.clone(),
+            index: key.index,
+            times,
+            why: why.into(),
         };
         let restart_at = wanted.restart_at(task.index);
         let retries = job.update.retries;
@@ -378,33 +375,33 @@ fn failed_tasks(&StepInput { wanted, job, update, seen, cell, .. }: &StepInput<'
         if let Some(record) =
             records.find(|record| record.everywhere || !record.external && record.count > retries)
         {
-            return Some(text(record.count, &record.reason));
+            return Some(cause(record.count, &record.reason));
         }
         let copy = task.copy?;
         let refused = copy.node.needs_restart(key, update.to, restart_at);
         if let Some(refused) = refused.filter(|refused| refused.failed) {
-            return Some(text(1, &refused.why));
+            return Some(cause(1, &refused.why));
         }
         let report = copy.report;
         if let Some(next) = report.successor.as_ref().filter(|next| is_new(next.version, next.restart_at))
             && next.failures > retries
         {
-            return Some(text(next.failures, next.reason.as_deref().unwrap_or("it ended")));
+            return Some(cause(next.failures, next.reason.as_deref().unwrap_or("it ended")));
         }
         if let Some(gate) = report.gate.as_ref().filter(|gate| gate.verdict == GateVerdict::Failed)
             && is_new(report.version, report.restart_at)
         {
-            return Some(text(1, &gate.text));
+            return Some(cause(1, &gate.text));
         }
         let tries = report.failures;
         (is_new(report.version, report.restart_at) && tries > retries)
-            .then(|| text(tries, report.reason.as_deref().unwrap_or("it ended")))
+            .then(|| cause(tries, report.reason.as_deref().unwrap_or("it ended")))
     };
     seen.iter().filter(|task| task.is_released).filter_map(|task| Some((task.index, failed(task)?))).collect()
 }
 
 /// What a task of the new version waits for.
-fn what_keeps(wanted: &DesiredJob, task: &Seen<'_>, plan: &Plan) -> String {
+fn what_keeps(wanted: &DesiredJob, task: &Seen<'_>, plan: &Plan) -> StuckTask {
     let reason = plan.obstacles_of(wanted.task(task.index)).first().map(Obstacle::text);
     let report = task.copy.map(|copy| copy.report);
     let reason = reason.or_else(|| start_first::on_trial(task.copy.as_ref()?)?.reason.clone());
@@ -412,6 +409,5 @@ fn what_keeps(wanted: &DesiredJob, task: &Seen<'_>, plan: &Plan) -> String {
     // Its gate has no figure before it is ready.
     let gate = report.and_then(|report| report.gate.as_ref()).filter(|_| task.is_ready);
     let reason = reason.or_else(|| gate.map(|gate| gate.text.clone()));
-    let reason = reason.unwrap_or_else(|| String::from("it is not ready"));
-    format!("{}/{}: {reason}", wanted.key.name, task.index)
+    StuckTask { name: wanted.key.name.clone(), index: task.index, reason }
 }

@@ -1,12 +1,13 @@
 //! The link from a task to its alloc.
 
 use alloc::string::String;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{Generation, TaskKey, Uid};
 
 /// The alloc in which a task runs. The task's limits count against the alloc, not against the node (PROTOCOL 101).
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct InAlloc {
     /// The name of the alloc set. It has the task's owner.
     pub set: String,

@@ -1,6 +1,7 @@
 //! OOM kills of processes while their task kept running.
 
 use alloc::{format, string::String};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -10,7 +11,7 @@ use crate::{
 };
 
 /// The OOM kills of one run since its start.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct OomKills {
     pub count: u64,
     /// Cause of the last one: [`Cause::OomLimit`], or [`Cause::OomHost`] if the machine was out of memory.

@@ -7,7 +7,8 @@ use crate::golden;
 use placement::{
     ids::{CellId, JobKey, NodeId, Principal, RequestId, Uid, Version},
     ledger::{
-        Answer, Command, Completion, Entry, Expect, Ledger, RequestStamp, Role, UpdateStep, UpdateVerb,
+        Answer, Command, Completion, Entry, Expect, Ledger, RequestStamp, Role, UpdateCause, UpdateStep,
+        UpdateVerb,
     },
     task::{Cause, Exit},
 };
@@ -170,7 +171,13 @@ fn entries_of_updates_and_the_record_that_they_lead_to() {
         step(1, UpdateStep::NextStage),
         Command::ControlUpdate { job: job(), verb: UpdateVerb::Pause },
         Command::ControlUpdate { job: job(), verb: UpdateVerb::Resume },
-        step(4, UpdateStep::Halt { reason: "web/0 failed".into(), index: Some(0) }),
+        step(
+            4,
+            UpdateStep::Halt {
+                reason: UpdateCause::TaskFailed { name: "web".into(), index: 0, times: 1, why: "oom".into() },
+                index: Some(0),
+            },
+        ),
         submit("hello:3"),
     ];
     let entries: Vec<Entry> = commands.into_iter().map(|command| Entry::new(None, 1_000, command)).collect();

@@ -172,7 +172,7 @@ fn the_times_of_a_schedule_count_as_missed() {
         }
         let state = world.ledger.jobs[&job("me", "tick")].schedule.clone().unwrap();
         assert_eq!((state.runs - 1, state.until_ms), (runs, 40_000), "{missed}");
-        assert!(state.skipped.iter().all(|times| times.reason == "missed: the cell was frozen"));
+        assert!(state.skipped.iter().all(|times| times.reason.to_string() == "missed: the cell was frozen"));
     }
 }
 

@@ -79,7 +79,7 @@ fn without_a_figure_the_deadline_names_the_reason() {
     let mut world = updating();
     world.view.wall_ms = 600_000;
     world.settle();
-    let reason = record(&world).update.clone().unwrap().reason.unwrap();
+    let reason = record(&world).update.clone().unwrap().reason_text().unwrap();
     assert_eq!(reason, "no progress for 10m: web/0: no series matches errors_total");
     assert_eq!((update(&world).0, versions(&world)), (UpdateState::Back, vec![1; 3]));
 }
@@ -93,7 +93,7 @@ fn a_task_above_the_limit_takes_the_version_back_even_during_an_approval() {
     judge(&mut world, 0, GateVerdict::Failed, "errors_total is 9, above 3");
     world.settle();
     let update = record(&world).update.clone().unwrap();
-    assert_eq!(update.reason.unwrap(), "web/0 failed: errors_total is 9, above 3");
+    assert_eq!(update.reason_text().unwrap(), "web/0 failed: errors_total is 9, above 3");
     assert_eq!((update.state, update.failed, versions(&world)), (UpdateState::Back, Some(0), vec![1; 3]));
 }
 

@@ -22,7 +22,7 @@ use crate::golden;
 use placement::{
     ids::{CellId, JobKey, NodeId, Principal, RequestId, Version},
     intent::Intent,
-    ledger::{Access, Answer, Command, Completion, Entry, Expect, JobRecord, Ledger, RequestStamp},
+    ledger::{Access, Answer, Command, Completion, Entry, Expect, JobRecord, Ledger, Refusal, RequestStamp},
     task::{Cause, Exit},
 };
 use serde_json::{Value, json};
@@ -97,7 +97,7 @@ impl Run {
                 let rest = self.command(rest, line);
                 return match self.ledger.authorize(&Principal(who.to_string()), &rest) {
                     Ok(()) => "  yes\n".to_string(),
-                    Err(refusal) => format!("  {}\n", show(&Answer::Refused(refusal))),
+                    Err(refusal) => format!("  {}\n", show_refusal(&refusal)),
                 };
             }
             ["skip", n] => {
@@ -379,10 +379,7 @@ fn show(answer: &Answer) -> String {
             format!("{} {uid} v{}", if *changed { "done" } else { "unchanged" }, version.number)
         }
         Answer::Done { changed, .. } => (if *changed { "done" } else { "unchanged" }).to_string(),
-        Answer::Refused(refusal) => {
-            let hint = refusal.hint.as_ref().map(|hint| format!(" ({hint})")).unwrap_or_default();
-            format!("{}: {refusal}{hint}", refusal.code)
-        }
+        Answer::Refused(rejection) => show_refusal(&rejection.refusal()),
     }
 }
 
@@ -443,4 +440,9 @@ fn an_index_applied_before_changes_nothing() {
     let node = NodeId(2);
     let answer = run.ledger.apply(2, &entry(Command::Admit { node, name: "h2".into() }));
     assert_eq!((answer, &run.ledger), (Answer::Done { job: None, access: None, changed: false }, &before));
+}
+
+fn show_refusal(refusal: &Refusal) -> String {
+    let hint = refusal.hint.as_ref().map(|hint| format!(" ({hint})")).unwrap_or_default();
+    format!("{}: {refusal}{hint}", refusal.code)
 }

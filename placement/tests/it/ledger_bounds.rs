@@ -1,8 +1,11 @@
 //! The ledger stays small, whatever clients send.
 
 use crate::ledger::{Run, key};
-use placement::ids::{Principal, RequestId};
 use placement::ledger::{Answer, Command, Entry, Expect, Ledger};
+use placement::{
+    ids::{Principal, RequestId},
+    ledger::{BatchFailure, Refusal, SkipCause, UpdateCause},
+};
 use serde_json::{Map, Value, json};
 
 #[test]
@@ -57,7 +60,8 @@ fn what_a_refusal_quotes_is_cut() {
     };
     let answer = run.ledger.apply(2, &Entry::new(None, 0, command));
     let Answer::Refused(refusal) = answer else { panic!("{answer:?}") };
-    assert!(refusal.message.len() < 700, "{}", refusal.message.len());
+    assert!(serde_json::to_string(&refusal).unwrap().len() < 1_400);
+    assert!(refusal.to_string().len() < 700, "{}", refusal.to_string().len());
 }
 
 /// Earlier builds committed ids of any length.
@@ -72,7 +76,7 @@ fn a_ledger_with_long_request_ids_shrinks_when_it_is_read() {
     run.line("found lab");
     // As written by a build without a limit.
     let mut poisoned = serde_json::to_value(&run.ledger).unwrap();
-    let refused = json!({"refused": {"code": "not_found", "message": "there is no job", "hint": null}});
+    let refused = json!({"refused": {"job": {"not_found": {"key": key("root/first")}}}});
     let remembered = |n| json!({"id": long(n), "index": 1, "answer": refused});
     poisoned["requests"] = json!({"root": (0..10).map(remembered).collect::<Vec<_>>()});
     let mut ledger: Ledger = serde_json::from_value(poisoned).unwrap();
@@ -83,10 +87,10 @@ fn a_ledger_with_long_request_ids_shrinks_when_it_is_read() {
     // A repeated request is recognised on every voter, whether it has read the old or the new form.
     let again: Entry = serde_json::from_value(entry(&long(3))).unwrap();
     let Answer::Refused(refusal) = ledger.apply(2, &again) else { panic!("not refused") };
-    assert_eq!(refusal.message, "there is no job");
+    assert_eq!(refusal.to_string(), "there is no job root/first");
     let other: Entry = serde_json::from_value(entry(&long(11))).unwrap();
     let Answer::Refused(refusal) = ledger.apply(3, &other) else { panic!("not refused") };
-    assert_eq!(refusal.message, "there is no job root/nosuch");
+    assert_eq!(refusal.to_string(), "there is no job root/nosuch");
     assert!(
         ledger
             .requests
@@ -98,4 +102,24 @@ fn a_ledger_with_long_request_ids_shrinks_when_it_is_read() {
     let id = "a".repeat(RequestId::MAX_BYTES);
     let today: Entry = serde_json::from_value(entry(&id)).unwrap();
     assert_eq!(today.request.unwrap().id.0, id);
+}
+
+#[test]
+fn a_stored_rejection_has_data_and_is_worded_when_it_is_read() {
+    let mut run = Run::default();
+    run.line("found lab");
+    let answer = run.ledger.apply(2, &Entry::new(None, 0, Command::Delete { job: key("ann/web") }));
+    let stored = json!({"refused": {"job": {"not_found": {"key": {"owner": "ann", "name": "web"}}}}});
+    assert_eq!(json!(answer), stored);
+    let Answer::Refused(rejection) = serde_json::from_value(stored).unwrap() else { panic!("not refused") };
+    assert_eq!(rejection.refusal(), Refusal::no_job(&key("ann/web")));
+}
+
+#[test]
+fn the_sentences_in_snapshots_of_version_1_stay_readable() {
+    let text = "any sentence";
+    assert_eq!(serde_json::from_value::<UpdateCause>(json!(text)).unwrap().to_string(), text);
+    assert_eq!(serde_json::from_value::<BatchFailure>(json!(text)).unwrap().to_string(), text);
+    assert_eq!(serde_json::from_value::<SkipCause>(json!(text)).unwrap().to_string(), text);
+    assert_eq!(serde_json::from_value::<SkipCause>(json!(SkipCause::Frozen)).unwrap(), SkipCause::Frozen);
 }

@@ -33,7 +33,7 @@ fn cell() -> World {
 fn apply(ledger: &mut Ledger, command: Monitoring) -> String {
     match ledger.apply(ledger.applied + 1, &Entry::new(None, 0, Command::Monitoring(command))) {
         Answer::Done { changed, .. } => if changed { "changed" } else { "same" }.into(),
-        Answer::Refused(refusal) => refusal.message,
+        Answer::Refused(rejection) => rejection.to_string(),
     }
 }
 

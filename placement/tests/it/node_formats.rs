@@ -1,6 +1,7 @@
 //! The serialized formats of what nodes are given and report. The rules of `formats.rs` apply.
 
 use placement::{
+    error::ErrorCode,
     ids::{Activation, CellId, Generation, NodeId, TaskKey, Uid, Version},
     job::{Band, Job, Kind},
     ledger::Refusal,
@@ -131,7 +132,7 @@ fn names_and_amounts() {
         findings: Vec::new(),
         shutting_down: false,
     };
-    let refusal = Refusal::new("conflict", "web is at version 2, not at 1", Some("look again"));
+    let refusal = Refusal::new(ErrorCode::Conflict, "web is at version 2, not at 1", Some("look again"));
     let all = json!({
         "node_id": NodeId(0xA1), "cell_id": CellId("c0ffee".into()), "uid": Uid { cell: 1, index: 4, part: 0 },
         "task_key": TaskKey { uid: Uid { cell: 1, index: 4, part: 0 }, index: 2 }, "job": key(),

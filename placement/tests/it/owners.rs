@@ -1,6 +1,7 @@
 //! Bounds of owners, summaries of ended jobs, and the end of credentials.
 
 use placement::{
+    error::ErrorCode,
     ids::{NodeId, Principal},
     ledger::{Answer, Command, Completion, Entry, Expect, NewBounds, Refusal, Role, Submission},
 };
@@ -17,7 +18,7 @@ fn cell() -> World {
 fn apply(world: &mut World, at_ms: u64, command: Command) -> Result<bool, Refusal> {
     match world.ledger.apply(world.ledger.applied + 1, &Entry::new(None, at_ms, command)) {
         Answer::Done { changed, .. } => Ok(changed),
-        Answer::Refused(refusal) => Err(refusal),
+        Answer::Refused(rejection) => Err(rejection.refusal()),
     }
 }
 
@@ -62,7 +63,7 @@ fn an_owner_never_has_more_bytes_than_his_bound() {
     }
     assert!(world.ledger.jobs[&job("ann", "j18")].summary.is_none());
     let codes = ["a", "b", "c"].map(|name| apply(&mut world, 1, large(name)).map_err(|refusal| refusal.code));
-    assert_eq!(codes, [Ok(true), Ok(true), Err("over_quota".into())]);
+    assert_eq!(codes, [Ok(true), Ok(true), Err(ErrorCode::OverQuota)]);
     world.entry(bounds(NewBounds { ledger_bytes: Some(1 << 20), jobs: Some(3), tasks: None }));
     apply(&mut world, 1, large("c")).unwrap();
     assert!(apply(&mut world, 1, large("d")).unwrap_err().message.contains("has 3 jobs"));
@@ -101,7 +102,7 @@ fn after_and_repeated_submissions_go_by_the_summary_of_an_ended_job() {
             (usize::from(success), 0)
         );
         let scale = Command::Scale { job: key, count: 60, expect: Expect::Any };
-        assert_eq!(apply(&mut world, 12 * DAY, scale).unwrap_err().code, "conflict");
+        assert_eq!(apply(&mut world, 12 * DAY, scale).unwrap_err().code, ErrorCode::Conflict);
         assert_eq!(apply(&mut world, 12 * DAY, migration("s3cret")), Ok(!success));
         assert_eq!(apply(&mut world, 12 * DAY, migration("other")), Ok(true));
     }
@@ -145,7 +146,7 @@ fn a_used_token_brings_no_login_back_and_an_ended_job_keeps_the_name() {
     for command in [submit("web", json!({})), stop("web"), remove(None)] {
         apply(&mut world, DAY, command).unwrap();
     }
-    assert_eq!(apply(&mut world, DAY, token("b", Some("ann"))).unwrap_err().code, "conflict");
+    assert_eq!(apply(&mut world, DAY, token("b", Some("ann"))).unwrap_err().code, ErrorCode::Conflict);
     world.entry(Command::Delete { job: job("ann", "web") });
     apply(&mut world, DAY, token("b", Some("ann"))).unwrap();
 }

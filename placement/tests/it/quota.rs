@@ -1,6 +1,7 @@
 //! Quota, and the rights of users and teams.
 
 use placement::{
+    error::ErrorCode,
     ids::Principal,
     job::Band,
     ledger::{Answer, Command, Entry, Expect, NewQuota, Refusal, Role, Submission, UpdateVerb},
@@ -15,7 +16,7 @@ fn apply(world: &mut World, at_ms: u64, command: Command) -> Result<bool, Refusa
     let index = world.ledger.applied + 1;
     match world.ledger.apply(index, &Entry::new(None, at_ms, command)) {
         Answer::Done { changed, .. } => Ok(changed),
-        Answer::Refused(refusal) => Err(refusal),
+        Answer::Refused(rejection) => Err(rejection.refusal()),
     }
 }
 
@@ -50,7 +51,7 @@ fn of_five_submissions_of_thirty_percent_each_three_are_accepted() {
         (0..5).filter(|n| submit(&mut world, 2_000, &format!("j{n}"), json!({"count": 3})).is_ok());
     assert_eq!(accepted.count(), 3);
     let refusal = submit(&mut world, 2_000, "more", json!({"count": 2})).unwrap_err();
-    assert_eq!(refusal.code, "over_quota");
+    assert_eq!(refusal.code, ErrorCode::OverQuota);
     assert_eq!(
         refusal.message,
         "cpu: this asks for 2 more of the production quota of `ann`, and 1 of 10 are left"
@@ -68,7 +69,7 @@ fn a_smaller_version_of_a_batch_job_gives_no_quota_back() {
         set(&mut world, "ann", Band::Production, quota(4)).unwrap();
         submit(&mut world, 2_000, "etl", json!({"kind": "batch", "task.cpu": "4"})).unwrap();
         submit(&mut world, 2_000, "etl", smaller).unwrap();
-        assert_eq!(submit(&mut world, 2_000, "web", json!({})).unwrap_err().code, "over_quota");
+        assert_eq!(submit(&mut world, 2_000, "web", json!({})).unwrap_err().code, ErrorCode::OverQuota);
         apply(&mut world, 2_000, Command::Stop { job: job("ann", "etl"), index: None }).unwrap();
         submit(&mut world, 2_000, "etl", json!({"kind": "batch"})).unwrap();
         submit(&mut world, 2_000, "web", json!({})).unwrap();
@@ -84,7 +85,7 @@ fn a_service_gives_quota_back_only_when_its_old_tasks_are_replaced() {
     world.run(1, "ann", "web", 0);
     submit(&mut world, 2_000, "web", json!({"task.env": {"A": "b"}, "require": ["a=b"]})).unwrap();
     world.settle();
-    assert_eq!(submit(&mut world, 2_000, "more", json!({})).unwrap_err().code, "over_quota");
+    assert_eq!(submit(&mut world, 2_000, "more", json!({})).unwrap_err().code, ErrorCode::OverQuota);
     world.label(1, "a", "b");
     world.settle();
     submit(&mut world, 2_000, "more", json!({})).unwrap();
@@ -102,7 +103,7 @@ fn several_jobs_are_accepted_together_or_not_at_all() {
         origin: None,
     };
     let both = Command::SubmitAll { jobs: vec![new("a"), new("b")], again: false, force: false };
-    assert_eq!(apply(&mut world, 2_000, both).unwrap_err().code, "over_quota");
+    assert_eq!(apply(&mut world, 2_000, both).unwrap_err().code, ErrorCode::OverQuota);
     assert!(world.ledger.jobs.is_empty());
 }
 
@@ -114,7 +115,7 @@ fn a_quota_that_shrinks_or_expires_ends_nothing_and_admits_no_growth() {
     submit(&mut world, 2_000, "web", json!({"count": 6})).unwrap();
     set(&mut world, "ann", Band::Production, NewQuota { until_ms, ..quota(2) }).unwrap();
     let scale = |count| Command::Scale { job: job("ann", "web"), count, expect: Expect::Any };
-    assert_eq!(apply(&mut world, 3_000, scale(7)).unwrap_err().code, "over_quota");
+    assert_eq!(apply(&mut world, 3_000, scale(7)).unwrap_err().code, ErrorCode::OverQuota);
     assert!(apply(&mut world, 3_000, scale(5)).unwrap());
     // A version that asks for no more.
     submit(&mut world, 3_000, "web", json!({"count": 5, "task.command": ["/hello"]})).unwrap();
@@ -135,7 +136,10 @@ fn while_a_version_rolls_out_nobody_takes_what_it_gives_back() {
     submit(&mut world, 2_000, "web", json!({"count": 3, "task.cpu": "1", "task.command": ["/hello"]}))
         .unwrap();
     assert!(world.ledger.jobs[&job("ann", "web")].open_update().is_some());
-    assert_eq!(submit(&mut world, 2_000, "other", json!({"count": 1})).unwrap_err().code, "over_quota");
+    assert_eq!(
+        submit(&mut world, 2_000, "other", json!({"count": 1})).unwrap_err().code,
+        ErrorCode::OverQuota
+    );
     let verb = UpdateVerb::Abort;
     assert!(apply(&mut world, 2_000, Command::ControlUpdate { job: job("ann", "web"), verb }).unwrap());
 }
@@ -152,10 +156,10 @@ fn production_is_promised_no_more_than_the_cell_has_unless_forced() {
     set(&mut world, "bob", Band::Production, NewQuota { force: true, ..quota(7) }).unwrap();
     assert!(world.ledger.quotas["bob"][&Band::Production].forced);
     assert_eq!(world.ledger.promised().get(CPU), 23_000);
-    assert_eq!(set(&mut world, "bob", Band::Free, quota(1)).unwrap_err().code, "invalid");
+    assert_eq!(set(&mut world, "bob", Band::Free, quota(1)).unwrap_err().code, ErrorCode::Invalid);
     let remove = |band| Command::RemoveQuota { owner: "bob".into(), band };
     assert!(apply(&mut world, 2_000, remove(Band::Production)).unwrap());
-    assert_eq!(apply(&mut world, 2_000, remove(Band::Production)).unwrap_err().code, "not_found");
+    assert_eq!(apply(&mut world, 2_000, remove(Band::Production)).unwrap_err().code, ErrorCode::NotFound);
 }
 
 fn user(world: &mut World, name: &str) -> Principal {
@@ -208,7 +212,7 @@ fn a_removed_user_is_refused_and_their_name_is_taken_while_they_have_jobs() {
     let ann = user(&mut world, "ann");
     submit(&mut world, 2_000, "web", json!({})).unwrap();
     apply(&mut world, 2_000, Command::RemoveUser { principal: ann.clone(), login: None }).unwrap();
-    assert_eq!(world.ledger.authorize(&ann, &submission("ann", "free")).unwrap_err().code, "denied");
+    assert_eq!(world.ledger.authorize(&ann, &submission("ann", "free")).unwrap_err().code, ErrorCode::Denied);
     let token = Command::Token {
         hash: "a".repeat(64),
         role: Role::User,
@@ -216,9 +220,9 @@ fn a_removed_user_is_refused_and_their_name_is_taken_while_they_have_jobs() {
         uses: 1,
         ttl_ms: 1_000,
     };
-    assert_eq!(apply(&mut world, 2_000, token.clone()).unwrap_err().code, "conflict");
+    assert_eq!(apply(&mut world, 2_000, token.clone()).unwrap_err().code, ErrorCode::Conflict);
     apply(&mut world, 2_000, Command::Stop { job: job("ann", "web"), index: None }).unwrap();
-    assert_eq!(apply(&mut world, 2_000, token.clone()).unwrap_err().code, "conflict");
+    assert_eq!(apply(&mut world, 2_000, token.clone()).unwrap_err().code, ErrorCode::Conflict);
     apply(&mut world, 2_000, Command::Delete { job: job("ann", "web") }).unwrap();
     apply(&mut world, 2_000, token).unwrap();
 }
@@ -274,7 +278,7 @@ fn a_login_ends_alone() {
     apply(&mut world, 2_000, Command::Login { key_hash: key.clone(), token_hash: hash }).unwrap();
     assert!(world.ledger.has_login(&ann, &old) && world.ledger.has_login(&ann, &key));
     // Without any login, every key would be accepted.
-    assert_eq!(end(&mut world, "").unwrap_err().code, "not_found");
+    assert_eq!(end(&mut world, "").unwrap_err().code, ErrorCode::NotFound);
     end(&mut world, &old).unwrap();
     assert!(!world.ledger.has_login(&ann, &old) && world.ledger.has_login(&ann, &key));
 }
@@ -299,7 +303,7 @@ fn a_rollback_passes_a_quota_that_has_shrunk_but_does_not_use_room_twice() {
     assert_eq!(apply(&mut shrunk, 3_000, rollback.clone()), Ok(true));
     submit(&mut world, 2_000, "other", json!({"task.cpu": 3})).unwrap();
     let before = world.ledger.jobs.clone();
-    assert_eq!(apply(&mut world, 3_000, rollback).unwrap_err().code, "over_quota");
+    assert_eq!(apply(&mut world, 3_000, rollback).unwrap_err().code, ErrorCode::OverQuota);
     assert_eq!(world.ledger.jobs, before);
 }
 
@@ -336,7 +340,7 @@ fn a_stopped_task_needs_its_rights_to_run_again() {
     let restart = Command::Restart { job: job("ann", "web"), index: None };
     world.ledger.authorize(&ann, &restart).unwrap();
     apply(&mut world, 2_000, Command::Stop { job: job("ann", "web"), index: Some(0) }).unwrap();
-    assert_eq!(world.ledger.authorize(&ann, &restart).unwrap_err().code, "denied");
+    assert_eq!(world.ledger.authorize(&ann, &restart).unwrap_err().code, ErrorCode::Denied);
 }
 
 #[test]

@@ -114,7 +114,7 @@ fn a_ledger_that_has_lost_entries_reports_only_what_it_got_afterwards() {
     let names: BTreeSet<String> = new.recoveries.held.keys().cloned().collect();
     assert_eq!(names, ["ann/late".to_owned()].into());
     let answer = step(&mut new, RecoveryStep::Decide { names, adopt: true, jobs: BTreeSet::new() });
-    assert!(matches!(&answer, Answer::Refused(no) if no.message.contains("has its uid")), "{answer:?}");
+    assert!(matches!(&answer, Answer::Refused(no) if no.to_string().contains("has its uid")), "{answer:?}");
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use placement::{
+    error::ErrorCode,
     ids::{CellId, Generation, JobKey, NodeId, Principal, TaskKey},
     job::{Job, backup::BackupSchedule},
     ledger::{
@@ -133,7 +134,7 @@ fn many_jobs_come_in_parts_and_a_conflict_is_found_before_the_first() {
     apply(&mut present, submission("other", published));
     assert_eq!(
         RestorePlan::new(&saved, &present, true, &job("ann", "own"), &[]).unwrap_err().code,
-        "conflict"
+        ErrorCode::Conflict
     );
     assert_eq!(names(&plan(&saved, &present).stop), "other");
 }

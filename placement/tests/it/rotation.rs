@@ -29,7 +29,7 @@ fn sealed(authority: &str, text: &str) -> Sealed {
 fn apply(ledger: &mut Ledger, command: Command) -> String {
     match ledger.apply(ledger.applied + 1, &Entry::new(None, 0, command)) {
         Answer::Done { changed, .. } => if changed { "changed" } else { "same" }.into(),
-        Answer::Refused(refusal) => refusal.message,
+        Answer::Refused(rejection) => rejection.to_string(),
     }
 }
 

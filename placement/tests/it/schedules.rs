@@ -1,6 +1,7 @@
 //! Scheduled runs, deadlines, and jobs after one that fails.
 
 use placement::{
+    error::ErrorCode,
     ids::Principal,
     job::Band,
     ledger::{Answer, Command, Completion, Entry, Expect, JobRecord, NewQuota, Role, RunTime, UpdateVerb},
@@ -22,7 +23,7 @@ const HOUR: u64 = 60 * MINUTE;
 fn apply(world: &mut World, command: Command) -> Result<(), String> {
     match world.ledger.apply(world.ledger.applied + 1, &Entry::new(None, world.view.wall_ms, command)) {
         Answer::Done { .. } => Ok(()),
-        Answer::Refused(refusal) => Err(refusal.message),
+        Answer::Refused(rejection) => Err(rejection.to_string()),
     }
 }
 
@@ -221,7 +222,7 @@ fn a_run_by_hand_needs_the_rights_of_the_job() {
     });
     world.entry(Command::Login { key_hash: hash.clone(), token_hash: hash });
     for command in [trigger(), control(UpdateVerb::Resume), Command::StepTimed { steps: Vec::new() }] {
-        assert_eq!(world.ledger.authorize(&ann, &command).unwrap_err().code, "denied");
+        assert_eq!(world.ledger.authorize(&ann, &command).unwrap_err().code, ErrorCode::Denied);
     }
     world.ledger.authorize(&ann, &control(UpdateVerb::Pause)).unwrap();
 }

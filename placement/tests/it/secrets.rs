@@ -10,7 +10,8 @@ use placement::{
         document::{difference, hide_env},
     },
     ledger::{
-        Answer, Command, Entry, Expect, Ledger, RecoveryStep, Sealed, Submission, UpdateStep, UpdateVerb,
+        Answer, Command, Entry, Expect, Ledger, RecoveryStep, Sealed, Submission, UpdateCause, UpdateStep,
+        UpdateVerb,
     },
     task::TaskSpec,
 };
@@ -34,7 +35,7 @@ fn remove(name: &str) -> Command {
 fn apply(ledger: &mut Ledger, command: Command) -> String {
     match ledger.apply(ledger.applied + 1, &Entry::new(None, 0, command)) {
         Answer::Done { changed, .. } => if changed { "changed" } else { "same" }.into(),
-        Answer::Refused(refusal) => refusal.message,
+        Answer::Refused(rejection) => rejection.to_string(),
     }
 }
 
@@ -258,12 +259,13 @@ fn a_failed_update_restores_the_secret_and_restarts_the_tasks_that_have_it_as_a_
     let mut stack = Stack::new();
     stack.run(2, "two");
     stack.run(3, "three");
-    stack.step(UpdateStep::GoBack { reason: "it failed".into(), index: None });
+    let reason = UpdateCause::TaskFailed { name: "app".into(), index: 0, times: 1, why: "oom".into() };
+    stack.step(UpdateStep::GoBack { reason, index: None });
     assert_eq!(stack.value(), "one");
     let app = &stack.0.jobs[&job("ann", "app")];
     assert_eq!(app.restart_at(0), stack.0.applied);
-    let reason = app.update.as_ref().unwrap().reason.as_deref();
-    assert_eq!(reason, Some("it failed; the secret pw has its earlier value again"));
+    let reason = app.update.as_ref().unwrap().reason_text();
+    assert_eq!(reason.as_deref(), Some("app/0 failed: oom; the secret pw has its earlier value again"));
 }
 
 #[test]

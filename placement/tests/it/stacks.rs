@@ -20,7 +20,7 @@ fn document(name: &str, publish: &[&str]) -> Value {
 /// The message of the refusal, or nothing.
 fn apply(ledger: &mut Ledger, command: Command) -> String {
     match ledger.apply(ledger.applied + 1, &Entry::new(None, 1_000, command)) {
-        Answer::Refused(refusal) => refusal.message,
+        Answer::Refused(rejection) => rejection.to_string(),
         Answer::Done { .. } => String::new(),
     }
 }

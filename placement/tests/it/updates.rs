@@ -56,7 +56,7 @@ pub(crate) fn control(world: &mut World, verb: UpdateVerb) -> Result<bool, Refus
         .apply(index, &Entry::new(None, 0, Command::ControlUpdate { job: job("me", "web"), verb }))
     {
         Answer::Done { changed, .. } => Ok(changed),
-        Answer::Refused(refusal) => Err(refusal),
+        Answer::Refused(rejection) => Err(rejection.refusal()),
     }
 }
 
@@ -68,7 +68,7 @@ pub(crate) fn submit(world: &mut World, keys: Value, again: bool) -> Result<bool
     let command = Command::Submit { job: job("me", "web"), document, images, expect, again, force: false };
     match world.ledger.apply(index, &Entry::new(None::<RequestStamp>, 0, command)) {
         Answer::Done { changed, .. } => Ok(changed),
-        Answer::Refused(refusal) => Err(refusal),
+        Answer::Refused(rejection) => Err(rejection.refusal()),
     }
 }
 
@@ -109,7 +109,7 @@ fn a_version_that_fails_goes_back_and_does_not_begin_again_by_itself() {
     copy.failures = 3;
     world.settle();
     assert_eq!((update(&world).0, versions(&world)), (UpdateState::Back, vec![1; 4]));
-    let reason = record(&world).update.as_ref().unwrap().reason.clone().unwrap();
+    let reason = record(&world).update.as_ref().unwrap().reason_text().unwrap();
     assert_eq!(reason, "web/0 failed 3 times: exited with code 1");
     assert_eq!(record(&world).version, Version { cell: 1, number: 1 });
 
@@ -277,7 +277,7 @@ fn a_stage_for_a_label_updates_only_the_nodes_that_have_it() {
     world.settle();
     let update = record(&world).update.clone().unwrap();
     assert_eq!(update.state, UpdateState::Halted);
-    assert!(update.reason.unwrap().starts_with("no task of web runs on a node with zone=c"));
+    assert!(update.reason_text().unwrap().starts_with("no task of web runs on a node with zone=c"));
 }
 
 #[test]
@@ -290,7 +290,7 @@ fn without_progress_it_ends_at_its_deadline() {
     world.settle();
     let update = record(&world).update.clone().unwrap();
     assert_eq!(update.state, UpdateState::Back);
-    assert_eq!(update.reason.unwrap(), "no progress for 10m: web/0: it is not ready");
+    assert_eq!(update.reason_text().unwrap(), "no progress for 10m: web/0: it is not ready");
 }
 
 #[test]
@@ -377,7 +377,7 @@ fn an_update_ends_when_two_nodes_were_lost_soon_after_it_reached_them() {
     }
     world.settle();
     assert_eq!((update(&world).0, node_of_version(&world, 2)), (UpdateState::Back, None));
-    let reason = record(&world).update.as_ref().unwrap().reason.clone().unwrap();
+    let reason = record(&world).update.as_ref().unwrap().reason_text().unwrap();
     assert!(
         reason.starts_with("nodes were lost soon after the new version had started on them: n"),
         "{reason}"

@@ -243,6 +243,6 @@ fn a_version_with_less_memory_than_its_tasks_use_is_taken_back_and_ends_none() {
     assert!(plan.stops.is_empty() && plan.updates.is_empty(), "{plan:#?}");
     world.settle();
     assert_eq!((update(&world).0, versions(&world)), (UpdateState::Back, vec![1; 3]));
-    let reason = record(&world).update.as_ref().unwrap().reason.as_deref();
-    assert_eq!(reason, Some("web/0 failed: it uses 300 MiB"));
+    let reason = record(&world).update.as_ref().unwrap().reason_text();
+    assert_eq!(reason.as_deref(), Some("web/0 failed: it uses 300 MiB"));
 }

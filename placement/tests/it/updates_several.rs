@@ -26,7 +26,7 @@ fn submit_all(world: &mut World, jobs: &[(&str, Value)]) -> Result<bool, Refusal
         Command::SubmitAll { jobs: jobs.iter().map(submission).collect(), again: false, force: false };
     match world.ledger.apply(world.ledger.applied + 1, &Entry::new(None, 0, command)) {
         Answer::Done { changed, .. } => Ok(changed),
-        Answer::Refused(refusal) => Err(refusal),
+        Answer::Refused(rejection) => Err(rejection.refusal()),
     }
 }
 
@@ -61,7 +61,7 @@ fn several_jobs_start_and_are_updated_one_after_the_other_and_go_back_together()
     control(&mut world, UpdateVerb::Abort).unwrap();
     world.settle();
     assert_eq!((newest(&world, "db"), newest(&world, "web")), (1, 1));
-    let reason = world.ledger.jobs[&job("me", "db")].update.clone().unwrap().reason.unwrap();
+    let reason = world.ledger.jobs[&job("me", "db")].update.clone().unwrap().reason_text().unwrap();
     assert_eq!(reason, "web, which was submitted with it, went back");
 }
 

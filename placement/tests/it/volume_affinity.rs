@@ -223,7 +223,7 @@ fn a_rename_replaces_no_volumes_and_leaves_no_task_without_them() {
     record(&mut world, "db", 2, &["data"], None);
     record(&mut world, "other", 3, &["data"], None);
     let mut refusal = |from, to| match step(&mut world, VolumeStep::Rename { from: key(from), to: key(to) }) {
-        Answer::Refused(refusal) => refusal.message,
+        Answer::Refused(rejection) => rejection.to_string(),
         Answer::Done { .. } => String::new(),
     };
     assert_eq!(refusal("other", "db"), "me/db/0 has volumes already");
@@ -285,7 +285,7 @@ fn a_rename_takes_no_volumes_from_a_task_that_shares_them() {
     world.entry(Command::Stop { job: job("me", "db"), index: None });
     let answer = step(&mut world, VolumeStep::Rename { from: key("db"), to: key("new") });
     let Answer::Refused(refusal) = answer else { panic!("{answer:?}") };
-    assert!(refusal.message.starts_with("me/reader/0 uses these volumes"), "{refusal:?}");
+    assert!(refusal.to_string().starts_with("me/reader/0 uses these volumes"), "{refusal:?}");
 }
 
 #[test]

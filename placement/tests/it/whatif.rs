@@ -1,6 +1,7 @@
 //! Answers to changes that are not made, and the largest tasks that fit.
 
 use placement::{
+    error::ErrorCode,
     ids::NodeId,
     job::Band,
     ledger::{Command, Expect},
@@ -45,7 +46,7 @@ fn the_tasks_of_a_crashed_node_evict_lower_ones() {
     assert_eq!(shown(&cell(), &crash), ["you/low/0 Pending n1 - by me/web/0", "me/web/0 Move n2 n1"]);
     let answer = whatif(cell().forecast(), &crash, &|| true).unwrap();
     assert_eq!((answer.pending_before, answer.pending), (0, 1));
-    assert_eq!(whatif(cell().forecast(), &crash, &|| false).unwrap_err().code, "busy");
+    assert_eq!(whatif(cell().forecast(), &crash, &|| false).unwrap_err().code, ErrorCode::Busy);
 }
 
 #[test]

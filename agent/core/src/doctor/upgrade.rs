@@ -18,7 +18,7 @@ pub(super) fn unfinished(facts: &CellFacts) -> Option<Finding> {
 
 pub(super) fn failed(upgrade: Option<&Upgrade>) -> Option<Finding> {
     let upgrade = upgrade.filter(|upgrade| upgrade.state == UpgradeState::Failed)?;
-    let why = upgrade.reason.as_deref().unwrap_or_default();
+    let why = upgrade.reason.as_ref().map(ToString::to_string).unwrap_or_default();
     let text = format!("the upgrade to covey {} has failed: {why}", upgrade.release.version);
     let means = "nodes that had their turn before run the new version, the others their previous one";
     let hint = "read the agent's log on that node; then upgrade again, or give it up: covey upgrade --abort";

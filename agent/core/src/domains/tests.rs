@@ -77,11 +77,11 @@ fn configuration(domains: &Domains) -> Value {
 #[test]
 fn a_server_that_refuses_for_a_day_is_asked_eleven_times_and_the_old_certificate_stays() {
     let mut domains = with(vec![route("web", "a.org"), route("api", "a.org/api")]);
-    assert_eq!(run(&mut domains, (START, MINUTE), true), [0]);
+    assert_eq!(run(&mut domains, START, MINUTE, true), [0]);
     let before = configuration(&domains);
     let due = START + 60 * DAY;
     assert_eq!(orders::next(&domains, due - 1), None);
-    assert_eq!(run(&mut domains, (due, DAY), false), [0, 2, 6, 14, 30, 62, 126, 254, 510, 870, 1230]);
+    assert_eq!(run(&mut domains, due, DAY, false), [0, 2, 6, 14, 30, 62, 126, 254, 510, 870, 1230]);
     assert_eq!(configuration(&domains), before);
 
     let found = diagnose(&CellFacts { domains: domains.clone(), now_ms: due + DAY, ..CellFacts::default() });
@@ -89,18 +89,18 @@ fn a_server_that_refuses_for_a_day_is_asked_eleven_times_and_the_old_certificate
     assert_eq!(found.text, "a.org of ann/api gets no certificate; order 11 has failed: busy");
     assert_eq!(found.means, "its old certificate stays, and is valid for 29 days");
     assert!(found.severity.is_problem() && found.hint.contains("due in 2 h"), "{found:?}");
-    assert_eq!(run(&mut domains, (due + DAY, DAY), true), [150]);
+    assert_eq!(run(&mut domains, due + DAY, DAY, true), [150]);
 }
 
 #[test]
 fn a_restart_of_the_job_or_another_server_shortens_the_pause() {
     let mut domains = with(vec![route("web", "a.org")]);
-    assert_eq!(run(&mut domains, (START, 31 * MINUTE), false).last(), Some(&30));
+    assert_eq!(run(&mut domains, START, 31 * MINUTE, false).last(), Some(&30));
     domains.routes[0].changed_ms = START + 31 * MINUTE;
-    assert_eq!(run(&mut domains, (START + 31 * MINUTE, 30 * MINUTE), false), [1]);
+    assert_eq!(run(&mut domains, START + 31 * MINUTE, 30 * MINUTE, false), [1]);
     for server in ["https://staging", "https://real"] {
         domains.settings.acme = Some(server.into());
-        assert_eq!(run(&mut domains, (START + 61 * MINUTE, MINUTE), true), [0]);
+        assert_eq!(run(&mut domains, START + 61 * MINUTE, MINUTE, true), [0]);
     }
 }
 
@@ -120,7 +120,7 @@ fn orders_wait_for_the_proxies() {
     let mut domains = with(vec![route("web", "a.org")]);
     Arc::make_mut(domains.proxy.as_mut().unwrap()).nodes.list.push((NodeId(2), NodeUse::Active));
     assert_eq!(orders::next(&Domains { ready_proxies: 0, ..domains.clone() }, START + DAY), None);
-    assert_eq!(run(&mut domains, (START, 9 * MINUTE), true), [2]);
+    assert_eq!(run(&mut domains, START, 9 * MINUTE, true), [2]);
 }
 
 #[test]
@@ -149,7 +149,7 @@ fn an_owner_who_changes_his_names_all_the_time_gets_fifty_orders_an_hour() {
         orders += run(&mut domains, START + minute * MINUTE, MINUTE, false).len();
     }
     assert_eq!(orders, 50);
-    assert_eq!(run(&mut domains, (START + 60 * MINUTE, MINUTE), false).len(), 5);
+    assert_eq!(run(&mut domains, START + 60 * MINUTE, MINUTE, false).len(), 5);
     assert_eq!(domains.records.len(), 50);
 }
 
@@ -170,7 +170,7 @@ fn unused_certificates_are_bounded() {
     let mut domains = with(vec![route("web", "a.org")]);
     for hour in 0..6 {
         domains.routes = (0..50).map(|n| route("web", &format!("n{hour}-{n}.org"))).collect();
-        assert_eq!(run(&mut domains, (START + hour * 60 * MINUTE, MINUTE), true).len(), 50);
+        assert_eq!(run(&mut domains, START + hour * 60 * MINUTE, MINUTE, true).len(), 50);
     }
     assert_eq!(domains.records.len(), 2 * MAX_CELL_ROUTES);
     assert!(!domains.records.contains_key("n1-0.org") && domains.records.contains_key("n2-0.org"));
@@ -183,7 +183,7 @@ fn a_name_without_a_certificate_does_not_reach_the_proxy() {
     run(&mut domains, START, MINUTE, true);
     let before = configuration(&domains);
     domains.routes.push(route("bad", "xn--0.org"));
-    assert_eq!(run(&mut domains, (START, MINUTE), false), [0]);
+    assert_eq!(run(&mut domains, START, MINUTE, false), [0]);
     assert_eq!(configuration(&domains), before);
 }
 
@@ -210,7 +210,7 @@ fn the_largest_configuration_fits_into_a_secret() {
         JobRoute { job, ..route("", &(name + &path)) }
     };
     let mut domains = with((0..MAX_CELL_ROUTES).map(longest).collect());
-    assert_eq!(run(&mut domains, (START, MINUTE), true).len(), MAX_CELL_ROUTES);
+    assert_eq!(run(&mut domains, START, MINUTE, true).len(), MAX_CELL_ROUTES);
     let bytes = configuration(&domains).to_string().len();
     assert!(bytes <= placement::ledger::MAX_SECRET_BYTES, "{bytes}");
 }

@@ -42,6 +42,8 @@ impl NodeCore {
                 return self.refuse(copy, refused);
             }
         };
+        debug_assert!(generation.placer() >= self.promise, "a node accepts no offer of a superseded placer");
+        debug_assert!(!self.is_shutting_down(), "a node that shuts down accepts no task");
         let mut task = Task::new(TaskRecord {
             key,
             generation,
@@ -85,11 +87,8 @@ impl NodeCore {
             self.record_event(copy, "volume_lost", remark);
         }
         if let Some(moved) = moved {
-            let detail = vec![
-                ("from", moved.split([' ', ',', ':']).nth(1).into()),
-                ("to", self.config.node.name.clone().into()),
-            ];
-            self.record(copy, of_cell("moved", format!("moved {moved}")).with_detail(detail));
+            let detail = vec![("from", moved.from.into()), ("to", self.config.node.name.clone().into())];
+            self.record(copy, of_cell("moved", format!("moved {}", moved.text)).with_detail(detail));
         }
     }
 

@@ -13,6 +13,7 @@ impl NodeCore {
     pub(crate) fn start_run(&self, copy: CopyId) -> Option<Action> {
         let task = self.tasks.get(&copy)?;
         let run = task.run_id()?;
+        debug_assert!(!task.unsaved, "the record of a task is written before its run starts");
         let spec = &task.record.spec;
         let default_hostname = || format!("{}-{}", spec.job.name.replace('.', "-"), copy.key.index);
         Some(Action::Start(Box::new(StartRun {

@@ -11,7 +11,7 @@ use placement::{
     time::Now,
     view::{NodeStatus, NodeView, OpenUpdate, SentStep},
 };
-use wire::{Offer, PlacerCommand, ToAgent};
+use wire::{Offer, PlacerCommand, TaskMove, ToAgent};
 
 use super::{Active, Completing, PlacerAction, timeouts::PROPOSAL_RETRY_INTERVAL_MS};
 
@@ -108,7 +108,13 @@ impl Active {
         self.seq += 1;
         let open = planned.open(generation);
         self.view.destinations.remove(&planned.key);
-        self.update_view(planned.node, |node| node.offers.insert(planned.key, open));
+        self.update_view(planned.node, |node| {
+            let earlier = node.offers.insert(planned.key, open);
+            debug_assert!(
+                earlier.is_none_or(|earlier| earlier.generation < generation),
+                "the generations of a task only grow"
+            );
+        });
         if let Some(link) = self.links.get_mut(&planned.node) {
             link.offered_ms.get_or_insert(now.mono_ms);
         }
@@ -122,21 +128,23 @@ impl Active {
     }
 
     /// From where a task moves to this node, and why. None if it was nowhere else before.
-    fn moved(&mut self, key: TaskKey, to: NodeId) -> Option<String> {
+    fn moved(&mut self, key: TaskKey, to: NodeId) -> Option<TaskMove> {
         let planned = self.move_reasons.remove(&key);
         let (from, report) = self.last.get(key, &self.view).filter(|(from, _)| *from != to)?;
         let Some(node) = self.view.nodes.get(&from) else {
-            return Some(format!("from {from}, which was removed from the cell"));
+            let text = format!("from {from}, which was removed from the cell");
+            return Some(TaskMove { from: from.to_string(), text });
         };
         let name = &node.name;
         let ended = || report.reason.clone().or_else(|| report.exit.as_ref().map(ToString::to_string));
-        Some(match (node.status, planned.or_else(ended)) {
+        let text = match (node.status, planned.or_else(ended)) {
             _ if node.is_shutting_down() => format!("from {name}, which was shut down"),
             (NodeStatus::Gone, _) => format!("from {name}, which was gone"),
             _ if node.draining => format!("from {name}, which is being drained"),
             (_, Some(why)) => format!("from {name}: {}", why.trim_start_matches(STOPPING_PREFIX)),
             (_, None) => format!("from {name}"),
-        })
+        };
+        Some(TaskMove { from: name.clone(), text })
     }
 
     /// Repeats in each new session the stops that no report has confirmed (PROTOCOL 16).

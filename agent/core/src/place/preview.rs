@@ -36,7 +36,7 @@ pub fn preview_jobs(
     let command = Command::SubmitAll { jobs, again: false, force: false };
     let entry = Entry::new(None, cell.view.wall_ms, command);
     if let Answer::Refused(refusal) = ledger.apply(ledger.applied + 1, &entry) {
-        return Err(refusal);
+        return Err(refusal.into());
     }
     Ok(names.into_iter().map(move |job| preview_job(cell, &ledger, &job)))
 }

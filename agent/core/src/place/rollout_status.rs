@@ -63,7 +63,7 @@ impl Active {
         if let (AfterFailure::Wait, Some(why)) =
             (job.timing.after_failure, self.intent.failed_predecessor(wanted))
         {
-            return RolloutStatus::Failed(why);
+            return RolloutStatus::Failed(why.to_string());
         }
         if let Some(index) = record.stopped_tasks().next() {
             let name = &wanted.key.name;

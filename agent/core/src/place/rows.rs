@@ -276,7 +276,7 @@ impl Active {
             if done.success {
                 row.reason = None;
             } else if done.exit.cause == Cause::Stopped {
-                row.reason.clone_from(&wanted.record.failure);
+                row.reason = wanted.record.failure.as_ref().map(ToString::to_string);
             }
             return TaskRow { exit, ..row };
         }

@@ -102,7 +102,7 @@ impl PlacerCore {
         let skipped = |times: &Skipped| SkippedTimes {
             first: calendar.format(times.first_ms),
             last: calendar.format(times.last_ms),
-            reason: times.reason.clone(),
+            reason: times.reason.to_string(),
         };
         Some(JobSchedule {
             cron: schedule.text.clone(),

@@ -46,7 +46,7 @@ impl Active {
             to: update.to.number,
             state: update.state.into(),
             text: self.update_text(wanted, job, update, rows),
-            why: update.reason.clone(),
+            why: update.reason_text(),
             failed: update.failed,
             stage: update.stage + 1,
             stages: job.update.stages.iter().map(ToString::to_string).collect(),
@@ -66,7 +66,7 @@ impl Active {
         let name = &wanted.key.name;
         let from = update.from.number;
         let to = update.to.number;
-        let why = update.reason.as_deref().unwrap_or("it failed");
+        let why = update.reason_text().unwrap_or_else(|| "it failed".into());
         let new = rows.iter().filter(|row| row.state == State::Running && row.version == update.to).count();
         let stage = update.stage as usize;
         let stages = job.update.stages.len();

@@ -79,7 +79,7 @@ fn the_placer_waits_for_a_turn_and_stops_at_a_failure() {
     let step =
         |text, answer, waited_ms| next_step(&upgrade, &cell(text), &[(NodeId(1), answer)].into(), waited_ms);
     let failure = |step| match step {
-        Some(UpgradeStep::End { failure: Some(why), .. }) => why,
+        Some(UpgradeStep::End { failure: Some(why), .. }) => why.to_string(),
         other => panic!("{other:?}"),
     };
     assert_eq!(step("a1:p a2", Switch::Working, 0), None);

@@ -2,6 +2,7 @@
 
 use std::{error::Error, io, path::PathBuf, time::Duration};
 
+use placement::error::ErrorCode;
 use serde::Deserialize;
 
 use super::credentials::CredentialsError;
@@ -63,12 +64,12 @@ fn denied(registry: &str, image: &str, user: &Option<String>) -> String {
 
 impl RegistryError {
     /// The code of the refusal that a user gets.
-    pub fn code(&self) -> &'static str {
+    pub fn code(&self) -> ErrorCode {
         match self {
-            RegistryError::NotFound { .. } | RegistryError::NoRegistry { .. } => "not_found",
-            RegistryError::Denied { .. } => "denied",
-            RegistryError::UnusableImage { .. } => "invalid",
-            _ => "unreachable",
+            RegistryError::NotFound { .. } | RegistryError::NoRegistry { .. } => ErrorCode::NotFound,
+            RegistryError::Denied { .. } => ErrorCode::Denied,
+            RegistryError::UnusableImage { .. } => ErrorCode::Invalid,
+            _ => ErrorCode::Unreachable,
         }
     }
 }

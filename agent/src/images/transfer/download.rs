@@ -7,7 +7,7 @@ use oci::{
     content::{self, ImageBlob, IncomingBlob},
     reference::Reference,
 };
-use placement::ids::NodeId;
+use placement::{error::ErrorCode, ids::NodeId};
 use tokio::{
     sync::watch,
     time::{Instant, timeout, timeout_at},
@@ -20,7 +20,6 @@ use wire::{
 use super::{
     super::{
         FetchError, Images, Timing,
-        serve::BUSY,
         shared_fetch::{FetchPhase, FetchProgress},
     },
     BlobLock, Source, Transfer, TransferEnd,
@@ -143,7 +142,7 @@ impl Transfer<'_> {
         let from = self.received();
         let request = PeerRequest::Image(ImageRequest::Blob { digest, from });
         let failed = |error: AskError| match error {
-            AskError::Refused { refusal, .. } if refusal.code == BUSY => TransferEnd::Busy,
+            AskError::Refused { refusal, .. } if refusal.code == ErrorCode::Busy => TransferEnd::Busy,
             AskError::Refused { refusal, .. } => TransferEnd::Invalid(refusal.message),
             other => TransferEnd::Interrupted(other.of_it()),
         };

@@ -8,7 +8,7 @@ use std::{
     sync::Mutex,
 };
 
-use placement::ledger::Refusal;
+use placement::{error::ErrorCode, ledger::Refusal};
 use ring::rand::{SecureRandom as _, SystemRandom};
 
 use crate::sync::locked;
@@ -60,7 +60,7 @@ impl Credential {
         }
         let message = "the request has no credential of this task, or one that has expired";
         let hint = "read the file $COVEY_CREDENTIAL for each request, and send `Authorization: Bearer TEXT`";
-        Err(Refusal::new("unauthenticated", message, Some(hint)))
+        Err(Refusal::new(ErrorCode::Unauthenticated, message, Some(hint)))
     }
 }
 

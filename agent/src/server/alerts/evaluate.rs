@@ -17,6 +17,7 @@ use agent_core::{
 };
 use host::{clock, ticks::tick};
 use placement::{
+    error::ErrorCode,
     ids::{Activation, JobKey, NodeId},
     ledger::{ActiveRule, Alert, AlertState, Command, Ledger, Refusal, RuleSource, Subject},
 };
@@ -51,7 +52,8 @@ pub(crate) struct HandOver(Mutex<Option<BTreeMap<String, Alert>>>);
 impl HandOver {
     pub(super) fn take(&self, alerts: BTreeMap<String, Alert>) -> Result<(), Refusal> {
         let mut taken = locked(&self.0);
-        let taken = taken.as_mut().ok_or_else(|| Refusal::new("conflict", "it is not the placer", None))?;
+        let taken =
+            taken.as_mut().ok_or_else(|| Refusal::new(ErrorCode::Conflict, "it is not the placer", None))?;
         let room = MAX_HANDED_OVER.saturating_sub(taken.len());
         taken.extend(alerts.into_iter().take(room));
         Ok(())

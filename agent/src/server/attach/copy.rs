@@ -7,7 +7,7 @@ use oci::{
     copy::{self, CopyResult, CopyStats, Destination},
     exec::{CommandIo, RunningCommand},
 };
-use placement::ledger::Refusal;
+use placement::{error::ErrorCode, ledger::Refusal};
 use serde_json::json;
 use tokio::{io::AsyncReadExt as _, task::JoinSet, time::timeout};
 use wire::documents::attach::{Copied, CopyStarted};
@@ -101,9 +101,9 @@ async fn carry(
             }
             (Ok(CopyResult::Failed { failure, not_found }), _) => {
                 let hint = Some(failure.hint.clone()).filter(|hint| !hint.is_empty());
-                let code = if not_found { "not_found" } else { "failed" };
+                let code = if not_found { ErrorCode::NotFound } else { ErrorCode::Failed };
                 let message = format!("{}/{}: {failure}", here.about.job, here.about.index);
-                Part::Failed(Refusal { code: code.into(), message, hint })
+                Part::Failed(Refusal { code, message, hint })
             }
             // The copy process was killed, by its task or together with it.
             (Err(_), status) => {
@@ -113,7 +113,7 @@ async fn carry(
                     Err(_) => "nobody waited for it".to_string(),
                 };
                 let message = format!("the process that copies was interrupted: {why}");
-                Part::Failed(Refusal::new("failed", message, Some("does the task still run?")))
+                Part::Failed(Refusal::new(ErrorCode::Failed, message, Some("does the task still run?")))
             }
         };
         let _ = say.send(last).await;

@@ -5,7 +5,10 @@ use std::io::ErrorKind;
 use gossip::parts::Part;
 use oci::{container::LiveRun, dial::dial};
 use oci_spec::runtime::LinuxNamespaceType;
-use placement::ledger::{Refusal, grants::HOST_NETWORK};
+use placement::{
+    error::ErrorCode,
+    ledger::{Refusal, grants::HOST_NETWORK},
+};
 use serde_json::json;
 use tokio::{net::TcpStream, task::spawn_blocking};
 use wire::documents::attach::PortForwarded;
@@ -45,7 +48,7 @@ pub(super) async fn forward(here: &Here<'_>, port: &str, read: Incoming<'_>, out
             _ => format!("cannot connect to port {number} of {task}: {error}"),
         };
         let hint = format!("covey task {task} shows its ports, covey logs {task} whether it is up");
-        Refusal::new("failed", message, Some(&hint))
+        Refusal::new(ErrorCode::Failed, message, Some(&hint))
     })?;
     here.note("port_forward", format!("connects to port {number}"));
     out.item(json!(PortForwarded { node: here.node.clone(), port: number })).await?;
@@ -98,6 +101,6 @@ async fn number(here: &Here<'_>, port: &str) -> Result<u16, Refusal> {
         let names: Vec<&str> = known.keys().map(String::as_str).collect();
         let has = if names.is_empty() { "none with a name".into() } else { names.join(", ") };
         let message = format!("{job}/{index} has no port called `{port}`: it has {has}");
-        Refusal { code: "not_found".into(), message, hint: Some("a port's number does as well".into()) }
+        Refusal { code: ErrorCode::NotFound, message, hint: Some("a port's number does as well".into()) }
     })
 }

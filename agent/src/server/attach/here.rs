@@ -8,7 +8,7 @@ use oci::{
     bundle::{Bundle, ExitRecord},
     exec,
 };
-use placement::{ids::TaskKey, ledger::Refusal};
+use placement::{error::ErrorCode, ids::TaskKey, ledger::Refusal};
 use wire::documents::task::Task;
 
 use super::{About, exec::broke_off};
@@ -39,7 +39,7 @@ impl<'a> Here<'a> {
             }
             Some((None, Some(report))) if report.kind == placement::job::Kind::Alloc => {
                 let message = format!("{job}/{index} is an alloc, and has no container");
-                Err(Refusal::new("invalid", message, Some("name a task of a job that runs in it")))
+                Err(Refusal::new(ErrorCode::Invalid, message, Some("name a task of a job that runs in it")))
             }
             Some((None, Some(report))) => {
                 let task = Task {
@@ -63,7 +63,7 @@ impl<'a> Here<'a> {
         let node = cx.services.name();
         let Some(bundle) = cx.services.storage.retained.bundle(run) else {
             let message = format!("the files that {}/{} has left on {node} are gone", about.job, about.index);
-            return Err(Refusal::new("not_found", message, None));
+            return Err(Refusal::new(ErrorCode::NotFound, message, None));
         };
         Ok(Here { cx, about, run, bundle, over: true, node })
     }
@@ -87,20 +87,24 @@ impl<'a> Here<'a> {
         let (code, message, hint) = match in_own_thread(move || start(&exe, &bundle)).await {
             Ok(Ok(running)) => return Ok(running),
             Ok(Err(exec::Error::NotRunning(record))) => (
-                "not_found",
+                ErrorCode::NotFound,
                 format!("{job}/{index} does not run (any more){}", ended(record.as_ref())),
                 format!("covey task {job}/{index} shows what becomes of it, covey logs what it said"),
             ),
-            Ok(Err(exec::Error::Failed(why))) => ("invalid", format!("{job}/{index}: {why}"), why.hint),
+            Ok(Err(exec::Error::Failed(why))) => {
+                (ErrorCode::Invalid, format!("{job}/{index}: {why}"), why.hint)
+            }
             Ok(Err(error @ exec::Error::TooLong)) => {
-                ("invalid", error.to_string(), "put it into a file and copy that: covey cp".into())
+                (ErrorCode::Invalid, error.to_string(), "put it into a file and copy that: covey cp".into())
             }
-            Ok(Err(error)) => {
-                ("failed", format!("{} cannot {what} in {job}/{index}: {error}", self.node), String::new())
-            }
+            Ok(Err(error)) => (
+                ErrorCode::Failed,
+                format!("{} cannot {what} in {job}/{index}: {error}", self.node),
+                String::new(),
+            ),
             Err(_) => return Err(broke_off()),
         };
-        Err(Refusal { code: code.into(), message, hint: Some(hint).filter(|hint| !hint.is_empty()) })
+        Err(Refusal { code, message, hint: Some(hint).filter(|hint| !hint.is_empty()) })
     }
 }
 

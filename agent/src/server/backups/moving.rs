@@ -12,6 +12,7 @@ use std::{sync::Arc, time::Duration};
 use backup::transfer::Pass;
 use host::clock;
 use placement::{
+    error::ErrorCode,
     ids::{NodeId, Principal, RequestId},
     ledger::Refusal,
 };
@@ -65,7 +66,7 @@ pub(super) async fn request(
                 "the current volumes of {job}/{index} are on {}, not on {name}",
                 cx.cell.name(source)
             );
-            return Err(Refusal::new("not_found", message, None));
+            return Err(Refusal::new(ErrorCode::NotFound, message, None));
         }
     };
     let request = BackupRequest::Move { job, index, to, by: cx.stamp.principal.clone() };
@@ -74,7 +75,7 @@ pub(super) async fn request(
         _ = transfer::gone(cx.services, source) => {
             let source = cx.cell.name(source);
             let hint = format!("no data is lost; {source} finishes or cancels the move when it is back, and starts the task again");
-            return Err(Refusal::new("unreachable", format!("{source} has failed during the move"), Some(&hint)));
+            return Err(Refusal::new(ErrorCode::Unreachable, format!("{source} has failed during the move"), Some(&hint)));
         }
     };
     match response {
@@ -135,7 +136,7 @@ async fn move_volumes(
                 "no data is lost, and {} starts the task as soon as a placer answers",
                 services.name()
             );
-            return Err(Refusal::new("no_quorum", message, Some(&hint)));
+            return Err(Refusal::new(ErrorCode::NoQuorum, message, Some(&hint)));
         }
     };
     let Ending::Moved { accepted_at, warning } = ending else {

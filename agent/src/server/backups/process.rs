@@ -17,7 +17,7 @@ use oci::{
     bundle::Bundle,
     cgroup::{Band, Placement, Tree, UNIFIED},
 };
-use placement::{ids::Principal, ledger::Refusal};
+use placement::{error::ErrorCode, ids::Principal, ledger::Refusal};
 use serde::Serialize;
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader},
@@ -103,17 +103,19 @@ pub(super) async fn run(
         ),
     };
     let (code, hint) = match fault {
-        Fault::Store => {
-            ("unreachable", Some("earlier backups are unchanged; repair the store, and repeat the command"))
-        }
+        Fault::Store => (
+            ErrorCode::Unreachable,
+            Some("earlier backups are unchanged; repair the store, and repeat the command"),
+        ),
         Fault::Settings => (
-            "invalid",
+            ErrorCode::Invalid,
             Some("a directory must exist on all nodes; `covey volume store set --help` has the details"),
         ),
-        Fault::NoBackup => {
-            ("not_found", Some("`covey volume backups JOB/INDEX` and `covey snapshot ls` list what it has"))
-        }
-        Fault::Local => ("failed", None),
+        Fault::NoBackup => (
+            ErrorCode::NotFound,
+            Some("`covey volume backups JOB/INDEX` and `covey snapshot ls` list what it has"),
+        ),
+        Fault::Local => (ErrorCode::Failed, None),
     };
     Err(Refusal::new(code, format_args!("on {node}: {text}"), hint))
 }

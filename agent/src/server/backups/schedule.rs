@@ -9,6 +9,7 @@ use std::{
 
 use host::clock;
 use placement::{
+    error::ErrorCode,
     ids::JobKey,
     job::cron::Calendar,
     ledger::{Ledger, Refusal},
@@ -177,7 +178,11 @@ fn schedules(ledger: &Ledger, volumes: &Volumes, is_placer: bool) -> BTreeMap<Ta
 async fn attempt(services: Arc<Services>, target: Target) {
     let made = match &target {
         Some(index) => back_up(&services, index).await,
-        None => snapshots::save(&services, None).await.map(|_| true),
+        None => match services.backups.claim(backup::FIRST_REPOSITORY) {
+            Ok(claim) => snapshots::save_claimed(&services, claim, None).await.map(|_| true),
+            // A command is saving a snapshot right now, which is not a failure of the schedule.
+            Err(_) => Ok(true),
+        },
     };
     let statuses = &services.backups.statuses;
     let now_ms = clock::now().wall_ms;
@@ -186,11 +191,9 @@ async fn attempt(services: Arc<Services>, target: Target) {
         Ok(false) => {
             statuses.change(&target, |status| *status = Status { since_ms: now_ms, ..Status::default() })
         }
-        // A command works on the same volumes.
-        Err(why) if why.code == "conflict" => {}
         Err(why) => {
             // All users read it. These errors may name files in a volume, or quote a task.
-            let is_private = why.code == "failed" && target.is_some();
+            let is_private = why.code == ErrorCode::Failed && target.is_some();
             let why = if is_private { "the volumes could not be copied".into() } else { why.message };
             statuses.change(&target, |status| status.failure = Some((now_ms, why)));
         }
@@ -205,8 +208,9 @@ async fn back_up(services: &Services, index: &Index) -> Result<bool, Refusal> {
         Err(_) if step::is_in_use(services, index).await? => true,
         Err(why) => return Err(why),
     };
-    if is_newest {
-        step::run(services, index.clone(), Step::Save, None).await?;
+    // If a command has claimed the same volumes, this attempt is skipped and does not count as a failure.
+    if is_newest && let Ok(claim) = services.backups.claim(&step::repository(index)) {
+        step::run_claimed(services, claim, index.clone(), Step::Save, None).await?;
     }
     Ok(is_newest)
 }

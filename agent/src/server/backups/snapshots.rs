@@ -16,7 +16,7 @@ use wire::{
 };
 
 use super::{
-    Cancel, ask_authority, blocking, detached, document, process, step::empty_dir, store, unexpected,
+    Cancel, Claim, ask_authority, blocking, detached, document, process, step::empty_dir, store, unexpected,
 };
 use crate::{
     domains::is_own_secret,
@@ -88,8 +88,18 @@ pub(super) async fn secrets(
 
 /// Saves a snapshot to the store. `by`: none for a scheduled one.
 pub(super) async fn save(services: &Services, by: Option<Principal>) -> Result<Backup, Refusal> {
+    let claim = services.backups.claim(FIRST_REPOSITORY)?;
+    save_claimed(services, claim, by).await
+}
+
+/// Saves a snapshot to the repository of snapshots, which the caller has claimed.
+pub(super) async fn save_claimed(
+    services: &Services,
+    claim: Claim,
+    by: Option<Principal>,
+) -> Result<Backup, Refusal> {
     detached(services, |services, cancel| async move {
-        let _claim = services.backups.claim(FIRST_REPOSITORY)?;
+        let _claim = claim;
         let work = services.storage.volumes.work_dir(FIRST_REPOSITORY);
         let saved = write(&services, by.as_ref(), &work, &cancel).await;
         let _ = blocking(move || delete_tree(&work)).await;

@@ -6,6 +6,7 @@ use backup::{Outcome, Request, Restore, Save, Work};
 use host::private_files;
 use oci::container::delete_tree;
 use placement::{
+    error::ErrorCode,
     ids::{Generation, Principal, TaskKey},
     job::backup::BackupPolicy,
     ledger::Refusal,
@@ -17,7 +18,9 @@ use wire::{
     backup::{BackupResponse, FilesRequest, Step},
 };
 
-use super::{Cancel, Index, blocking, contents, detached, document, failed, process, store, unexpected};
+use super::{
+    Cancel, Claim, Index, blocking, contents, detached, document, failed, process, store, unexpected,
+};
 use crate::{journal::of_job, machine, probe, server::Services, volumes::relative_path};
 
 /// Of `before_backup`.
@@ -44,8 +47,20 @@ pub(super) async fn run(
     if matches!(step, Step::Look | Step::CheckRoom { .. }) {
         return is_in_use(services, &index).await.map(BackupResponse::InUse);
     }
+    let claim = services.backups.claim(&repository(&index))?;
+    run_claimed(services, claim, index, step, by).await
+}
+
+/// Runs a step that uses the index's repository, which the caller has claimed.
+pub(super) async fn run_claimed(
+    services: &Services,
+    claim: Claim,
+    index: Index,
+    step: Step,
+    by: Option<Principal>,
+) -> Result<BackupResponse, Refusal> {
     detached(services, |services, cancel| async move {
-        let _claim = services.backups.claim(&repository(&index))?;
+        let _claim = claim;
         let here = Here { services, index, by, cancel };
         if let Step::Files(request) = step {
             return here.files(request).await;
@@ -158,8 +173,8 @@ impl Here {
             })
         });
         done.await?.map(BackupResponse::Files).map_err(|why| match why.kind() {
-            ErrorKind::NotFound => Refusal::new("not_found", why, None),
-            ErrorKind::InvalidInput | ErrorKind::NotADirectory => Refusal::new("invalid", why, None),
+            ErrorKind::NotFound => Refusal::new(ErrorCode::NotFound, why, None),
+            ErrorKind::InvalidInput | ErrorKind::NotADirectory => Refusal::new(ErrorCode::Invalid, why, None),
             _ => failed(format_args!("on {}: {why}", self.services.name())),
         })
     }
@@ -182,7 +197,8 @@ impl Here {
         let services = &*self.services;
         let (job, index) = &self.index;
         let host = services.name();
-        let nothing = || Refusal::new("not_found", format!("{job}/{index} has no volumes on {host}"), None);
+        let nothing =
+            || Refusal::new(ErrorCode::NotFound, format!("{job}/{index} has no volumes on {host}"), None);
         let origin = self.origin().await?.ok_or_else(nothing)?;
         let store = store::open(services).await?;
         let record = services.cell.state().jobs.get(job).cloned();

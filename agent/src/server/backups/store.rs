@@ -1,7 +1,10 @@
 //! The cell's store, and the changes of admins. The ledger has the password and the keys only sealed; a node gets them for each
 //! backup, and never writes them to its disk.
 
-use placement::ledger::{BackupStep, BackupStore, Command, Entry, Refusal};
+use placement::{
+    error::ErrorCode,
+    ledger::{BackupStep, BackupStore, Command, Entry, Refusal},
+};
 use serde_json::json;
 use wire::{
     backup::{BackupChange, BackupRequest, BackupResponse, NewStore},
@@ -33,7 +36,7 @@ pub(super) fn unseal(services: &Services) -> Result<NewStore, Refusal> {
     let sealed = stored(services)?.sealed;
     if secrets::is_value_lost(&services.identity, &sealed) {
         return Err(Refusal::new(
-            "invalid",
+            ErrorCode::Invalid,
             "the store's password was lost with the cell's earlier authority",
             Some(SET_HINT),
         ));
@@ -60,7 +63,7 @@ pub(in crate::server) async fn try_new(cx: &Context<'_>, new: &NewStore, out: &m
     let ledger = cx.ledger();
     let command = Command::Backup(BackupStep::Store(None));
     ledger.authorize(&cx.stamp.principal, &command)?;
-    ledger.supports(&Entry::new(None, 0, command))?;
+    ledger.supports(&Entry::new(None, 0, command)).map_err(Refusal::from)?;
     if new.password.0.len() < MIN_PASSWORD_BYTES {
         return Err(
             invalid(format!("the password must have at least {MIN_PASSWORD_BYTES} characters")).into()

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use placement::{
+    error::ErrorCode,
     ids::{Generation, NodeId},
     job::Job,
     ledger::{Ledger, Refusal, VolumeKey},
@@ -106,14 +107,18 @@ pub(super) async fn home(services: &Services, of: &Index) -> Result<NodeId, Refu
                 services.cell.name(holder.node)
             );
             Err(Refusal::new(
-                "unreachable",
+                ErrorCode::Unreachable,
                 message,
                 Some("`covey volume restore` puts their last backup on another node"),
             ))
         }
         None => {
             let hint = Some("covey volume ls shows which there are");
-            Err(Refusal::new("not_found", format_args!("{job}/{index} has no volumes on any node"), hint))
+            Err(Refusal::new(
+                ErrorCode::NotFound,
+                format_args!("{job}/{index} has no volumes on any node"),
+                hint,
+            ))
         }
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use placement::{
+    error::ErrorCode,
     ids::JobKey,
     image::Pinned,
     job::{
@@ -107,14 +108,14 @@ fn review(ledger: &Ledger, key: &JobKey, job: &Job, volume: &ImageVolume) -> Res
             "{declares}, which a batch task keeps only until it ends; to keep the data, mount a named volume there"
         ))),
         Storage::ImpossibleInAlloc => Err(Refusal::new(
-            "invalid",
+            ErrorCode::Invalid,
             format_args!("{declares}, but a task in an alloc cannot keep data"),
             Some(
                 "remove `alloc`; if you do not need the data, mount a `shared` volume or a tmpfs at that path",
             ),
         )),
         Storage::ImpossibleWhenShared => Err(Refusal::new(
-            "invalid",
+            ErrorCode::Invalid,
             format_args!("{declares}, but its tasks share their volumes and cannot each have their own"),
             Some("mount a named volume at that path to share it too, or a tmpfs if you do not need the data"),
         )),
@@ -124,7 +125,7 @@ fn review(ledger: &Ledger, key: &JobKey, job: &Job, volume: &ImageVolume) -> Res
 fn hidden_data(holder: &JobKey, path: &str, name: &str) -> Refusal {
     let job = &holder.name;
     Refusal::new(
-        "invalid",
+        ErrorCode::Invalid,
         format_args!(
             "{job} keeps the data of {path} in the volume `{name}`, and would get an empty volume instead"
         ),

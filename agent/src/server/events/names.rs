@@ -1,6 +1,6 @@
 //! Tells a misspelt name from a selection without events. A name exists if the cell has it now, or its history does.
 
-use placement::{ids::JobKey, ledger::Refusal, text::nearest};
+use placement::{error::ErrorCode, ids::JobKey, ledger::Refusal, text::nearest};
 use wire::EventsCall;
 
 use super::EventFilter;
@@ -45,7 +45,7 @@ pub(super) async fn check(cx: &Context<'_>, filter: &EventFilter) -> Result<(), 
     // A follower may wait for a job that is submitted later.
     if let Some(job) = call.job.as_ref().filter(|_| !call.follow) {
         let job = JobKey { owner: job.owner.clone().unwrap_or_default(), name: job.name.clone() };
-        let refusal = exists(cx, &job).await.err().filter(|why| why.code == "not_found");
+        let refusal = exists(cx, &job).await.err().filter(|why| why.code == ErrorCode::NotFound);
         unknown.extend(refusal.map(|refusal| (refusal, EventsCall { job: call.job.clone(), ..any })));
     }
     for (refusal, call) in unknown {

@@ -13,6 +13,7 @@ use gossip::{
 };
 use ledger::LedgerHandle;
 use placement::{
+    error::ErrorCode,
     ids::{Activation, CellId, Principal, RequestId},
     ledger::{Command, Entry},
 };
@@ -28,7 +29,7 @@ use crate::{cell::Acting, peers::Peers};
 #[derive(Clone)]
 enum Does {
     Answers(Value),
-    Refuses(&'static str),
+    Refuses(ErrorCode),
     /// It is not the placer, and names the placer.
     Names(Option<NodeId>),
     /// Accepts the request, and does not answer.
@@ -122,7 +123,7 @@ async fn play(
         let replies = match does {
             Does::Answers(document) => vec![Reply::Item(document), Reply::End],
             Does::Refuses(code) => {
-                let refusal = Refusal { code: code.into(), message: "no".into(), hint: None };
+                let refusal = Refusal { code, message: "no".into(), hint: None };
                 vec![Reply::Error(refusal)]
             }
             Does::Names(placer) => vec![Reply::NotPlacer { placer }],
@@ -165,8 +166,8 @@ async fn the_placer_decides() {
     assert_eq!(scene.insist().await.unwrap().unwrap(), done());
     assert_eq!(a.asked().await.0, "7");
 
-    a.now(Does::Refuses("conflict"));
-    assert_eq!(scene.insist().await.unwrap().unwrap_err().code, "conflict");
+    a.now(Does::Refuses(ErrorCode::Conflict));
+    assert_eq!(scene.insist().await.unwrap().unwrap_err().code, ErrorCode::Conflict);
     a.asked().await;
     // A refusal is a decision, so the request is not retried.
     assert!(a.came.try_recv().is_err());
@@ -192,7 +193,7 @@ async fn who_breaks_off_is_asked_again() {
     scene.acts(a.id);
     let insisting = scene.insist();
     a.asked().await;
-    a.now(Does::Refuses("no_quorum"));
+    a.now(Does::Refuses(ErrorCode::NoQuorum));
     // `no_quorum` is not a decision, so the request is retried.
     while a.asked().await.0.is_empty() {}
     a.now(Does::Answers(done()));
@@ -208,7 +209,7 @@ async fn who_does_not_place_names_who_does() {
     assert_eq!((a.asked().await.0, b.asked().await.0), ("7".into(), "7".into()));
     // A node without a known address cannot be reached.
     scene.members.send_replace(BTreeMap::new());
-    b.now(Does::Refuses("gone"));
+    b.now(Does::Refuses(ErrorCode::Unknown("gone".into())));
     assert!(matches!(
         pass(&scene.cell, NodeId(1), &stop()).await.map(drop),
         Err(ForwardError::Broken(why)) if why.contains("nobody knows its address")
@@ -252,7 +253,7 @@ async fn a_node_that_comes_to_lead_decides_itself() {
 
 #[tokio::test]
 async fn without_a_placer_it_is_said_what_to_do() {
-    let (mut scene, [mut a]) = Scene::new([Does::Refuses("no_quorum")]).await;
+    let (mut scene, [mut a]) = Scene::new([Does::Refuses(ErrorCode::NoQuorum)]).await;
     let forwarded = stop();
     let insist = |scene: &Scene| {
         let cell = scene.cell.clone();
@@ -263,7 +264,7 @@ async fn without_a_placer_it_is_said_what_to_do() {
         }
     };
     let refusal = insist(&scene).await;
-    assert_eq!(refusal.code, "no_quorum");
+    assert_eq!(refusal.code, ErrorCode::NoQuorum);
     assert!(refusal.message.contains("no placer is known"), "{refusal}");
     assert!(!refusal.message.contains("may still take effect"), "{refusal}");
     assert!(refusal.hint.unwrap().contains("repeat the command"));

@@ -11,6 +11,7 @@ use std::{
 use agent_core::recovery::gives_way;
 use host::ticks::next_tick;
 use placement::{
+    error::ErrorCode,
     ids::NodeId,
     ledger::{Refusal, Surplus},
 };
@@ -73,7 +74,7 @@ async fn follow(services: &Services, path: &Path) {
         if let Some((node, is_promised)) = other {
             match give_way(services, node, is_promised, path).await {
                 Ok(has_changed) => (other, must_report) = (None, must_report || has_changed),
-                Err(why) if why.code == "no_quorum" => {
+                Err(why) if why.code == ErrorCode::NoQuorum => {
                     tracing::debug!("the cell generation of another node: {why}")
                 }
                 Err(why) => {

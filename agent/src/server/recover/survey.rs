@@ -8,6 +8,7 @@ use std::{
 
 use agent_core::recovery::{Survey, recovered_by};
 use placement::{
+    error::ErrorCode,
     ids::NodeId,
     ledger::{CellGeneration, Ledger, Refusal},
 };
@@ -201,5 +202,5 @@ pub(super) async fn fetch(cell: &Cell, node: NodeId) -> Result<Arc<Ledger>, Refu
 }
 
 fn no_answer(cell: &Cell, node: NodeId, why: String) -> Refusal {
-    Refusal::new("no_quorum", format_args!("{}: {why}", cell.name(node)), Some("repeat the command"))
+    Refusal::new(ErrorCode::NoQuorum, format_args!("{}: {why}", cell.name(node)), Some("repeat the command"))
 }

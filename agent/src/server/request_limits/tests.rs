@@ -1,7 +1,10 @@
 #![allow(clippy::unwrap_used)]
 use std::io::Cursor;
 
-use placement::ids::{NodeId, RequestId};
+use placement::{
+    error::ErrorCode,
+    ids::{NodeId, RequestId},
+};
 use tokio::io::{AsyncWriteExt, duplex};
 use wire::{Call, ChangeCall, JobName, ReadCall};
 
@@ -52,7 +55,7 @@ async fn a_request_of_seven_megabytes_is_refused_with_its_length_and_the_bound()
     let (sent, read) = tokio::join!(client.write_all(&bytes), intake.read(&mut server, &ann));
     sent.unwrap();
     let Err(Stopped::Refused(refusal)) = read else { panic!("it was read") };
-    assert_eq!(refusal.code, "invalid");
+    assert_eq!(refusal.code, ErrorCode::Invalid);
     let length = bytes.len() - 4;
     let wanted = format!("the request has {length} bytes of JSON, and at most 2097152 are allowed");
     assert_eq!(refusal.message, wanted);
@@ -62,7 +65,7 @@ async fn a_request_of_seven_megabytes_is_refused_with_its_length_and_the_bound()
 async fn a_text_that_is_too_long_is_refused_by_name_and_not_kept() {
     let long = Request { id: RequestId("a".repeat(1_000_000)), ..request(Call::Read(ReadCall::Jobs)) };
     let refusal = admit(&long, NodeId(1)).unwrap_err();
-    assert_eq!(refusal.code, "invalid");
+    assert_eq!(refusal.code, ErrorCode::Invalid);
     assert_eq!(refusal.message, "the request's `id` has 1000000 bytes, and at most 128 are allowed");
     let other = Request { protocol: "a".repeat(1_000_000), ..request(Call::Read(ReadCall::Jobs)) };
     assert!(admit(&other, NodeId(1)).unwrap_err().message.len() < 1_000);
@@ -74,7 +77,7 @@ async fn a_text_that_is_too_long_is_refused_by_name_and_not_kept() {
 async fn a_request_of_very_many_small_values_is_refused_before_they_are_made() {
     let many = serde_json::Value::Array(vec![serde_json::json!({}); 100_000]);
     let refusal = read(&impatient(), "ann", run(many)).await.err().unwrap();
-    assert_eq!(refusal.code, "invalid");
+    assert_eq!(refusal.code, ErrorCode::Invalid);
     assert!(refusal.message.contains("bytes in memory"), "{}", refusal.message);
     // Within a string, the same characters are not values.
     let text = serde_json::json!({"env": "{\"}{[,".repeat(10_000)});
@@ -91,7 +94,7 @@ async fn requests_under_way_take_no_more_than_their_share() {
             match read(&intake, by, document()).await {
                 Ok((_, one)) => held.push(one),
                 Err(refusal) => {
-                    assert_eq!(refusal.code, "over_quota", "{refusal}");
+                    assert_eq!(refusal.code, ErrorCode::OverQuota, "{refusal}");
                     return (held, refusal.message);
                 }
             }
@@ -152,7 +155,7 @@ async fn a_user_gets_only_a_few_lists_at_a_time() {
     for _ in 0..MAX_OPEN_LISTS {
         open.push(read(&intake, "ann", list()).await.unwrap());
     }
-    assert_eq!(read(&intake, "ann", list()).await.err().unwrap().code, "over_quota");
+    assert_eq!(read(&intake, "ann", list()).await.err().unwrap().code, ErrorCode::OverQuota);
     read(&intake, "bob", list()).await.unwrap();
     open.pop();
     read(&intake, "ann", list()).await.unwrap();

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, os::unix::process::ExitStatusExt, process::Stdio};
 
-use placement::ledger::Refusal;
+use placement::{error::ErrorCode, ledger::Refusal};
 use query::{
     child::SUBCOMMAND,
     message::{FromChild, LESS_HINT, NextPage, Start, out_of_memory},
@@ -34,7 +34,7 @@ pub(super) struct Statement<'a> {
 
 fn failed(why: impl std::fmt::Display) -> Refusal {
     Refusal::new(
-        "failed",
+        ErrorCode::Failed,
         format_args!("the process of the statement {why}"),
         Some("try again, or ask another node: --node"),
     )
@@ -81,7 +81,7 @@ impl<'a> Statement<'a> {
             match self.receive().await? {
                 FromChild::Open(..) if self.scans.len() == MAX_OPEN_SCANS => {
                     let message = format!("the statement reads more than {MAX_OPEN_SCANS} tables at a time");
-                    return Err(Refusal::new("too_large", message, Some("join fewer tables")));
+                    return Err(Refusal::new(ErrorCode::TooLarge, message, Some("join fewer tables")));
                 }
                 FromChild::Open(number, scan) => {
                     let scan =
@@ -95,7 +95,7 @@ impl<'a> Statement<'a> {
                 }
                 FromChild::Close(number) => drop(self.scans.remove(&number)),
                 FromChild::Failed(Refusal { code, message, hint }) => {
-                    return Err(Refusal::new(&code, message, hint.as_deref()));
+                    return Err(Refusal::new(code, message, hint.as_deref()));
                 }
                 part => return Ok(part),
             }
@@ -121,7 +121,7 @@ impl<'a> Statement<'a> {
                 .map_err(|error| failed(format_args!("sends an invalid message: {error}")))
         } else if line.len() as u64 == MAX_LINE_BYTES {
             let message = format!("a row of the result has more than {} MiB", MAX_LINE_BYTES >> 20);
-            Err(Refusal::new("too_large", message, Some("select fewer or shorter values")))
+            Err(Refusal::new(ErrorCode::TooLarge, message, Some("select fewer or shorter values")))
         } else {
             Err(self.ended().await)
         }
@@ -134,7 +134,7 @@ impl<'a> Statement<'a> {
             Ok(status) if status.signal() == Some(libc::SIGABRT) => out_of_memory(self.memory_bytes),
             Ok(status) if status.signal() == Some(libc::SIGKILL) => {
                 let message = "the process of the statement was killed; the node may be short of memory";
-                Refusal::new("failed", message, Some(LESS_HINT))
+                Refusal::new(ErrorCode::Failed, message, Some(LESS_HINT))
             }
             Ok(status) => failed(format_args!("has ended: {status}")),
             Err(error) => failed(format_args!("is lost: {error}")),

@@ -3,6 +3,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use placement::{
+    error::ErrorCode,
     ids::{JobKey, NodeId},
     ledger::{Command, Refusal, VolumeKey, VolumeStep},
     view::NodeStatus,
@@ -96,7 +97,7 @@ async fn forget(cx: &Context<'_>, key: VolumeKey, node: NodeId, names: &BTreeSet
     while !is_known_deleted(cx, key.clone(), node, names.clone()).await {
         if Instant::now() >= deadline {
             let message = format!("{} has not reported that the volumes are deleted", cx.cell.name(node));
-            return Err(Refusal::new("unreachable", message, Some("repeat the command")).into());
+            return Err(Refusal::new(ErrorCode::Unreachable, message, Some("repeat the command")).into());
         }
         sleep(POLL_INTERVAL).await;
     }

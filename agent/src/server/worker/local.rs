@@ -4,15 +4,14 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use agent_core::{doctor::workers::WITHOUT_FULL_NODE, place::PlacerCore};
 use gossip::transport::Stream;
-use placement::ledger::{Ledger, Refusal};
+use placement::{
+    error::ErrorCode,
+    ledger::{Ledger, Refusal},
+};
 use serde::Serialize;
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
-use wire::{
-    Call, ChangeCall, ReadCall,
-    peer_request::PeerRequest,
-    worker::{IS_WORKER, WorkerRequest},
-};
+use wire::{Call, ChangeCall, ReadCall, peer_request::PeerRequest, worker::WorkerRequest};
 
 use crate::{
     cell::Cell,
@@ -43,12 +42,12 @@ fn refusal(services: &Services) -> Refusal {
         let message = format_args!(
             "{name} is a worker, and no full node is alive: its tasks go on, but nothing can be asked or changed"
         );
-        return Refusal::new(IS_WORKER, message, Some(way_back(&services.cell)));
+        return Refusal::new(ErrorCode::Worker, message, Some(way_back(&services.cell)));
     };
     let hint =
         format!("give the command on a full node, or log in: covey login --node {address} --token TOKEN");
     Refusal::new(
-        IS_WORKER,
+        ErrorCode::Worker,
         format_args!("{name} is a worker: it answers only about itself, and its root is no admin"),
         Some(&hint),
     )
@@ -106,7 +105,9 @@ pub(in crate::server) async fn ask_placer(services: &Services, change: &ChangeCa
             None => "no placer is known".to_owned(),
             Some(placer) => match services.cell.peers.ask(placer, &request).await {
                 Ok(_) => return Ok(()),
-                Err(AskError::Refused { refusal, .. }) if refusal.code != "no_quorum" => return Err(refusal),
+                Err(AskError::Refused { refusal, .. }) if refusal.code != ErrorCode::NoQuorum => {
+                    return Err(refusal);
+                }
                 Err(error) => error.to_string(),
             },
         };

@@ -2,6 +2,7 @@
 //! compare-and-set.
 
 use placement::{
+    error::ErrorCode,
     job::{Job, document::merge},
     ledger::Refusal,
 };
@@ -92,8 +93,9 @@ pub(super) fn routes() -> Vec<Route> {
 }
 
 async fn details(context: &Context, job: JobName) -> Result<JobDetails, Refusal> {
-    serde_json::from_value(context.ask(Call::Read(ReadCall::Job { job })).await?)
-        .map_err(|why| Refusal::new("internal", format!("cannot read the agent's answer: {why}"), None))
+    serde_json::from_value(context.ask(Call::Read(ReadCall::Job { job })).await?).map_err(|why| {
+        Refusal::new(ErrorCode::Internal, format!("cannot read the agent's answer: {why}"), None)
+    })
 }
 
 /// The present version of the job that `document` describes. None: it does not exist, or is stopped.
@@ -105,7 +107,7 @@ async fn version(
     let name = Job::from_submission(document)?.name;
     match details(context, JobName { owner: owner.clone(), name }).await {
         Ok(there) => Ok(there.read.filter(|_| !there.job.state.is(JobState::Stopped))),
-        Err(refusal) if refusal.code == "not_found" => Ok(None),
+        Err(refusal) if refusal.code == ErrorCode::NotFound => Ok(None),
         Err(refusal) => Err(refusal),
     }
 }
@@ -126,7 +128,7 @@ async fn set(
     let new = Job::from_submission(&document)?;
     if new.name != job.name {
         let hint = "submit a job with the new name, and stop this one";
-        return Err(Refusal::new("invalid", "the name of a job cannot change", Some(hint)));
+        return Err(Refusal::new(ErrorCode::Invalid, "the name of a job cannot change", Some(hint)));
     }
     // A tag may stand for another image by now.
     let keep_images = !names_image && old.is_some_and(|old| new.images().is_subset(&old.images()));

@@ -10,6 +10,7 @@ use std::{
 use futures_util::{StreamExt as _, future::select_all, stream::FuturesUnordered};
 use gossip::client::StreamHalves;
 use gossip::parts::{Part, Parts};
+use placement::error::ErrorCode;
 use serde_json::json;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -76,7 +77,7 @@ pub(in crate::commands) async fn listen(port: u16) -> Result<(TcpListener, Socke
             ErrorKind::PermissionDenied => format!("only root may listen on port {port}"),
             _ => format!("cannot listen on port {port}: {why}"),
         };
-        Failure::new("io", message, Some("0 as the local port selects a free one"))
+        Failure::new(ErrorCode::Io, message, Some("0 as the local port selects a free one"))
     })
 }
 

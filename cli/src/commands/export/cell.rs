@@ -8,6 +8,7 @@ use std::{
 };
 
 use placement::{
+    error::ErrorCode,
     job::Band,
     node::TAINT,
     resources::{CPU, DISK, MEMORY},
@@ -41,7 +42,7 @@ pub(super) async fn export(
     if nodes.is_empty() {
         let time = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(at_s));
         let hint = "give --at a moment of the last week at which the cell ran, at least 15 s ago";
-        return Err(Failure::new("not_found", format!("no node has recorded {time}"), Some(hint)));
+        return Err(Failure::new(ErrorCode::NotFound, format!("no node has recorded {time}"), Some(hint)));
     }
     let tasks = tasks(download, at_s, &then, args.reservations).await?;
     fs::create_dir_all(directory).map_err(Failure::file("write", directory))?;

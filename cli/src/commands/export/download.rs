@@ -7,6 +7,7 @@ use std::{
     path::Path,
 };
 
+use placement::error::ErrorCode;
 use query::{
     export::{Encoder, Format},
     tables::Table,
@@ -43,7 +44,7 @@ impl<'a> Download<'a> {
             // After a broken connection the statement begins again, and its rows may have another order.
             if part.offset != rows {
                 let message = format!("the connection broke after {rows} rows");
-                return Err(Failure::new("failed", message, Some("repeat the command")));
+                return Err(Failure::new(ErrorCode::Failed, message, Some("repeat the command")));
             }
             rows += part.rows.len() as u64;
             self.missing.extend(part.missing.iter().cloned());

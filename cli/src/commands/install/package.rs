@@ -7,7 +7,7 @@ use ::agent::{
     daemon::{AgentError, offline},
     dir::DataDir,
 };
-use placement::ledger::Refusal;
+use placement::{error::ErrorCode, ledger::Refusal};
 
 use super::{DATA, MARK, io_error, manuals, service::Service};
 use crate::{failure::Failure, output::counted};
@@ -34,7 +34,7 @@ fn remove() -> Result<(), Failure> {
     // If the agent still runs after this, it has the lock of the directory.
     let _ = service.stop();
     let dir = DataDir::open(data).map_err(|why| Box::new(AgentError::from(why)))?;
-    let ended = offline::end_tasks(&dir).map_err(|why| Refusal::new("io", why, None))?;
+    let ended = offline::end_tasks(&dir).map_err(|why| Refusal::new(ErrorCode::Io, why, None))?;
     service.stop_tasks_unit();
     let ended = counted(ended, "container");
     say!("covey: ended the agent and {ended}; {DATA} stays until `apt purge covey`");

@@ -13,7 +13,7 @@ use nix::{
     sys::signal::{Signal, kill},
     unistd::{Pid, setsid},
 };
-use placement::ledger::Refusal;
+use placement::{error::ErrorCode, ledger::Refusal};
 
 use super::{CONFIG, DATA, conflict, io_error};
 use crate::{commands::agent, failure::Failure};
@@ -159,5 +159,5 @@ fn systemctl(args: &[&str]) -> Result<String, Failure> {
     }
     let message =
         format!("`systemctl {}` failed: {}", args.join(" "), String::from_utf8_lossy(&output.stderr).trim());
-    Err(Refusal::new("io", message, Some("`journalctl -u covey` says more")).into())
+    Err(Refusal::new(ErrorCode::Io, message, Some("`journalctl -u covey` says more")).into())
 }

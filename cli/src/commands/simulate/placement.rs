@@ -2,7 +2,10 @@
 
 use std::time::Instant;
 
-use placement::simulate::{compact, place};
+use placement::{
+    error::ErrorCode,
+    simulate::{compact, place},
+};
 use serde_json::json;
 
 use crate::{
@@ -21,7 +24,7 @@ pub(in crate::commands) fn placement(args: &Placement, out: &Output) -> Result<(
     if args.snapshot.is_some() && (nodes.is_empty() || tasks.is_empty()) {
         let message = "the snapshot has no nodes, or no tasks that should run";
         let hint = "save it without secrets; or --nodes and --tasks take them from CSV files";
-        return Err(Failure::new("invalid", message, Some(hint)));
+        return Err(Failure::new(ErrorCode::Invalid, message, Some(hint)));
     }
     let progress = output::bar("{bar:30} {pos}/{len} {msg}").with_message("places");
     progress.set_length(tasks.len() as u64);

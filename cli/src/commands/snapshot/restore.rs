@@ -2,6 +2,7 @@
 
 use ::agent::secrets::saved::{self, Opened, Opener};
 use placement::{
+    error::ErrorCode,
     ids::JobKey,
     ledger::{KEY_CHANGES, KeyChange, KeyChangeKind, RestorePlan},
 };
@@ -113,7 +114,7 @@ fn open_secrets(args: &Restore, snapshot: &CellSnapshot) -> Result<Opened, Failu
         (None, None) => {
             let option = if sealed.key.is_some() { "--password-file" } else { "--key-file" };
             let hint = format!("{option} FILE opens them; --without-secrets leaves them out");
-            return Err(Failure::new("invalid", "the snapshot has sealed secrets", Some(&hint)));
+            return Err(Failure::new(ErrorCode::Invalid, "the snapshot has sealed secrets", Some(&hint)));
         }
     };
     Ok(saved::open(sealed, &opener)?)

@@ -21,6 +21,7 @@ use gossip::{
 };
 use nix::sys::signal::Signal;
 use placement::{
+    error::ErrorCode,
     ids::{CellId, Principal, RequestId},
     ledger::Sealed,
 };
@@ -112,7 +113,7 @@ async fn the_old_key_alone_is_worth_nothing_afterwards() {
         JoinCredentials::Returning,
     ] {
         let answer = request_join(at, &new, &key, whom).await.unwrap();
-        assert!(matches!(&answer, JoinResponse::Refused(why) if why.code == "denied"), "{answer:?}");
+        assert!(matches!(&answer, JoinResponse::Refused(why) if why.code == ErrorCode::Denied), "{answer:?}");
     }
     // Neither a user nor a holder of a new token believes him.
     let token = done(node.command(&["token"])).parse().unwrap();

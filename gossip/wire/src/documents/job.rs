@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use placement::{
+    error::ErrorCode,
     ids::{Principal, Uid},
     job::{Band, Kind},
     ledger::{Origin, Refusal, UpdateState},
@@ -243,21 +244,29 @@ impl JobDetails {
         let base = placement::ids::base_name(name);
         if base != name {
             let hint = format!("`covey set {base}` changes later runs, `covey stop {name}` ends this one");
-            return Err(Refusal::new("conflict", format_args!("{name} is a run of a schedule"), Some(&hint)));
+            return Err(Refusal::new(
+                ErrorCode::Conflict,
+                format_args!("{name} is a run of a schedule"),
+                Some(&hint),
+            ));
         }
         if self.summary.is_some() {
             let message = format_args!("{name} has ended, and the cell keeps only a summary of it");
-            return Err(Refusal::new("conflict", message, Some("`covey run FILE` creates it again")));
+            return Err(Refusal::new(
+                ErrorCode::Conflict,
+                message,
+                Some("`covey run FILE` creates it again"),
+            ));
         }
         if !self.document.is_object() {
             let owner = &self.job.owner;
             let hint = format!("an admin can grant it: covey grant {user} jobs:{owner}");
             let message = format_args!("you may not change the jobs of `{owner}`");
-            return Err(Refusal::new("denied", message, Some(&hint)));
+            return Err(Refusal::new(ErrorCode::Denied, message, Some(&hint)));
         }
         if self.job.has_ended() && !again {
             let hint = "with --again it is created anew with these values, and all its tasks run again";
-            return Err(Refusal::new("conflict", format_args!("{name} has ended"), Some(hint)));
+            return Err(Refusal::new(ErrorCode::Conflict, format_args!("{name} has ended"), Some(hint)));
         }
         Ok(())
     }

@@ -1,6 +1,6 @@
 //! The keys above the first table of a job file, and those of `[backup]`.
 
-use super::{Form, Keys, OVERRIDE, RULE, TASK, TEXTS, UPDATE, key, required};
+use super::{Form, Keys, OVERRIDE, RULE, TASK, TEXTS, UPDATE, job_setting, key, required};
 
 pub static JOB: Keys = Keys {
     known: &[
@@ -24,7 +24,7 @@ pub static JOB: Keys = Keys {
             Form::Whole,
             "Within the band: free 0 to 99, batch 100 to 199, production 200 to 299, monitoring 300 to 399. Default: the middle.",
         ),
-        key("count", Form::Whole, "Number of tasks. Default 1, or what `covey scale` has set."),
+        job_setting("count", Form::Whole, "Number of tasks. Default 1, or what `covey scale` has set."),
         key(
             "retries",
             Form::Whole,
@@ -81,7 +81,7 @@ pub static JOB: Keys = Keys {
             Form::Map(&Form::Whole),
             "The most tasks for each value of a label: `{ rack = 2 }`. `{ node = 1 }` puts them on distinct nodes.",
         ),
-        key(
+        job_setting(
             "labels",
             Form::Map(&Form::Text),
             "For selectors, as in `covey jobs -l team=shop`. All users see them.",
@@ -91,14 +91,14 @@ pub static JOB: Keys = Keys {
             TEXTS,
             "Labels over whose values the tasks are spread; `node` is the node itself. Default: `node`, `zone` and `rack`.",
         ),
-        key(
+        job_setting(
             "max_unavailable",
             Form::Amount,
             "How many tasks covey may take down at a time, for updates, restarts and drains together: `2` or `\"20%\"`. Default `\"10%\"`, at least 1.",
         ),
-        key("update", Form::Table(&UPDATE), "How a new version is released."),
-        key("alert", Form::List(&Form::Table(&RULE)), "Rules that fire alerts about this job."),
-        key(
+        job_setting("update", Form::Table(&UPDATE), "How a new version is released."),
+        job_setting("alert", Form::List(&Form::Table(&RULE)), "Rules that fire alerts about this job."),
+        job_setting(
             "after",
             TEXTS,
             "Names of jobs of the same owner: this one starts, and is updated, once they are ready.",
@@ -108,7 +108,7 @@ pub static JOB: Keys = Keys {
             Form::Text,
             "The name of an alloc set of the same owner: each task runs in the alloc with its index.",
         ),
-        key(
+        job_setting(
             "rebalance",
             Form::Flag,
             "`false`: its tasks are not moved to restore the spread after a node has returned, or away from a slow node. Default `true`.",
@@ -133,18 +133,22 @@ pub static JOB: Keys = Keys {
             Form::FlagOrTexts,
             "`true`: its tasks may submit and watch jobs in the name of its owner, as a plain user. A list gives them these of the owner's rights too: `[\"band.production\"]`. Default `false`.",
         ),
-        key(
+        job_setting(
             "domain",
             Form::Texts,
             "Names at which the job answers HTTPS: `\"app.example.org\"`. With a path: `\"example.org/api\"`. With another port than `http`: `\"example.org=web\"`.",
         ),
-        key(
+        job_setting(
             "public",
             Form::Flag,
             "The ports of its tasks answer everybody. Default `false`: only the cell's nodes and the networks in their `trusted`.",
         ),
-        key("backup", Form::Table(&BACKUP), "When the named volumes of each task are copied to the store."),
-        key(
+        job_setting(
+            "backup",
+            Form::Table(&BACKUP),
+            "When the named volumes of each task are copied to the store.",
+        ),
+        job_setting(
             "before_backup",
             TEXTS,
             "A command that runs in the task before each backup, and may write a dump into a volume. If it fails, the backup does.",
@@ -154,8 +158,12 @@ pub static JOB: Keys = Keys {
             Form::Text,
             "A DNS label. `covey stack` handles an owner's jobs with the same one together.",
         ),
-        key("aliases", TEXTS, "Further names by which the tasks of its stack find it: `[\"my_db\"]`."),
-        key(
+        job_setting(
+            "aliases",
+            TEXTS,
+            "Further names by which the tasks of its stack find it: `[\"my_db\"]`.",
+        ),
+        job_setting(
             "publish",
             TEXTS,
             "Ports of every node that lead to a number of `task.ports`: `\"8080:80\"`, `\"127.0.0.1:5432:5432\"`, `\"53:53/udp\"`. Below 1024 they need the right `host.low_ports`.",

@@ -18,7 +18,7 @@ use crate::{
         monitoring::{Condition, MAX_JOB_RULES, Rule},
         name::is_label,
     },
-    ledger::{Ledger, ROOT, Refusal},
+    ledger::{Ledger, ROOT, Refusal, Rejection, refusal::excerpt},
     text::nearest,
 };
 
@@ -120,22 +120,19 @@ impl Ledger {
     ///
     /// # Errors
     /// Its job does not exist, or has no metrics.
-    pub fn check_rule(&self, owner: &str, rule: &Rule) -> Result<(), Refusal> {
+    pub fn check_rule(&self, owner: &str, rule: &Rule) -> Result<(), Rejection> {
         let Some(name) = &rule.job else { return Ok(()) };
         let job = JobKey { owner: owner.into(), name: name.clone() };
-        let about = |why| format!("the rule `{}` is about the job {job}, which {why}", rule.name);
         match self.jobs.get(&job) {
             None => {
                 let names: Vec<&str> = self.jobs_of(owner).map(|(key, _)| key.name.as_str()).collect();
-                let hint = nearest(name, &names).map(|near| format!("did you mean `{near}`?"));
-                let hint = hint.as_deref().unwrap_or("run the job first, or put the rule into its file");
-                Err(Refusal::not_found(about("does not exist"), hint))
+                let near = nearest(name, &names).map(String::from);
+                Err(RuleReason::NoJob { rule: rule.name.clone(), job, near }.into())
             }
             Some(record)
                 if rule.is_about_metric() && !record.is_ended() && !has_metrics(&record.document) =>
             {
-                let hint = "add this below its [task]: metrics = { http = \"/metrics\", port = \"http\" }";
-                Err(Refusal::invalid(about("has no metrics")).with_hint(hint))
+                Err(RuleReason::NoMetrics { rule: rule.name.clone(), job }.into())
             }
             Some(_) => Ok(()),
         }
@@ -146,12 +143,12 @@ impl Ledger {
         to: &mut AlertSettings,
         owner: &str,
         rules: &[Rule],
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), Rejection> {
         if rules.is_empty() {
             return Ok(());
         }
         if !is_label(owner) {
-            return Err(Refusal::invalid(format_args!("`{}` cannot own a rule", owner.escape_debug())));
+            return Err(RuleReason::BadOwner { owner: excerpt(owner) }.into());
         }
         let before: usize = to.rules.values().map(BTreeMap::len).sum();
         let own = to.rules.entry(owner.into()).or_default();
@@ -163,27 +160,80 @@ impl Ledger {
         let about = |job: &Option<String>| {
             own.values().flatten().filter(|rule| rule.is_about_metric() && rule.job == *job).count()
         };
-        let message = if own.len() > MAX_OWNER_RULES {
-            format!("`{owner}` may have at most {MAX_OWNER_RULES} rules")
+        let reason = if own.len() > MAX_OWNER_RULES {
+            RuleReason::TooManyOfOwner { owner: excerpt(owner) }
         } else if owner != ROOT && others + own.len() > MAX_RULES.max(before) {
-            format!("a cell has at most {MAX_RULES} rules beside those in jobs")
+            RuleReason::TooManyInCell
         } else if rules.iter().any(|rule| about(&rule.job) > MAX_JOB_RULES) {
-            format!("at most {MAX_JOB_RULES} rules may be set about the metrics of one job")
+            RuleReason::TooManyAboutJob
         } else {
             return Ok(());
         };
-        Err(Refusal::over_quota(message, "`covey alert rm NAME` deletes one"))
+        Err(reason.into())
     }
 }
 
-pub(super) fn remove(from: &mut AlertSettings, owner: &str, name: &str) -> Result<(), Refusal> {
+pub(super) fn remove(from: &mut AlertSettings, owner: &str, name: &str) -> Result<(), Rejection> {
     let own = from.rules.entry(owner.into()).or_default();
     if is_default(owner, name) {
         own.insert(name.into(), None);
     } else if own.remove(name).is_none() {
-        let hint = "`covey alert ls` lists the rules; one in a job is removed from the job's file";
-        return Err(Refusal::not_found(format_args!("`{owner}` has set no rule `{name}`"), hint));
+        return Err(RuleReason::NotFound { owner: excerpt(owner), name: excerpt(name) }.into());
     }
     from.rules.retain(|_, own| !own.is_empty());
     Ok(())
+}
+
+const REMOVE_HINT: &str = "`covey alert rm NAME` deletes one";
+
+fn about_job(rule: &str, job: &JobKey, why: &str) -> String {
+    format!("the rule `{}` is about the job {job}, which {why}", rule)
+}
+
+/// Why the ledger rejects a change of the rules of alerts.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum RuleReason {
+    NoJob { rule: String, job: JobKey, near: Option<String> },
+    NoMetrics { rule: String, job: JobKey },
+    BadOwner { owner: String },
+    TooManyOfOwner { owner: String },
+    TooManyInCell,
+    TooManyAboutJob,
+    NotFound { owner: String, name: String },
+}
+
+impl RuleReason {
+    pub(crate) fn refusal(&self) -> Refusal {
+        match self {
+            Self::NoJob { rule, job, near } => {
+                let hint = near.as_ref().map(|near| format!("did you mean `{near}`?"));
+                let hint = hint.as_deref().unwrap_or("run the job first, or put the rule into its file");
+                Refusal::not_found(about_job(rule, job, "does not exist"), hint)
+            }
+            Self::NoMetrics { rule, job } => {
+                let hint = "add this below its [task]: metrics = { http = \"/metrics\", port = \"http\" }";
+                Refusal::invalid(about_job(rule, job, "has no metrics")).with_hint(hint)
+            }
+            Self::BadOwner { owner } => {
+                Refusal::invalid(format_args!("`{}` cannot own a rule", owner.escape_debug()))
+            }
+            Self::TooManyOfOwner { owner } => Refusal::over_quota(
+                format!("`{owner}` may have at most {MAX_OWNER_RULES} rules"),
+                REMOVE_HINT,
+            ),
+            Self::TooManyInCell => Refusal::over_quota(
+                format!("a cell has at most {MAX_RULES} rules beside those in jobs"),
+                REMOVE_HINT,
+            ),
+            Self::TooManyAboutJob => Refusal::over_quota(
+                format!("at most {MAX_JOB_RULES} rules may be set about the metrics of one job"),
+                REMOVE_HINT,
+            ),
+            Self::NotFound { owner, name } => {
+                let hint = "`covey alert ls` lists the rules; one in a job is removed from the job's file";
+                Refusal::not_found(format_args!("`{owner}` has set no rule `{name}`"), hint)
+            }
+        }
+    }
 }

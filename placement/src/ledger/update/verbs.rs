@@ -3,10 +3,10 @@
 use alloc::{collections::BTreeSet, format, sync::Arc};
 use serde::{Deserialize, Serialize};
 
-use super::{Update, UpdateState};
+use super::{Update, UpdateCause, UpdateState};
 use crate::{
     ids::{JobKey, Version},
-    ledger::{Answer, JobRecord, Ledger, Refusal, apply::Context, several::first_state},
+    ledger::{Answer, JobRecord, Ledger, Refusal, Rejection, apply::Context, several::first_state},
 };
 
 /// What a user does with an update.
@@ -33,13 +33,12 @@ impl Ledger {
         at: &Context<'_>,
         key: &JobKey,
         verb: UpdateVerb,
-    ) -> Result<Answer, Refusal> {
+    ) -> Result<Answer, Rejection> {
         let group = self.open_group(key);
         // A copy, so that a refusal changes nothing.
-        let mut record = JobRecord::clone(self.jobs.get(key).ok_or_else(|| Refusal::no_job(key))?);
+        let mut record = JobRecord::clone(self.jobs.get(key).ok_or_else(|| Rejection::no_job(key))?);
         if record.is_ended() {
-            let hint = "`covey run FILE` starts it again";
-            return Err(Refusal::conflict(format_args!("job {key} has ended"), hint));
+            return Err(UpdateReason::JobEnded { key: key.clone() }.into());
         }
         let by = at.by.map_or("covey", |by| by.0.as_str());
         let changed = match (verb, record.open_update().map(|update| update.state)) {
@@ -48,17 +47,16 @@ impl Ledger {
             }
             (UpdateVerb::Rollback { to }, None) => record.roll_back(at, key, to, by)?,
             (UpdateVerb::Abort | UpdateVerb::Rollback { to: None }, Some(_)) => {
-                record.go_back(at.ms, &format!("{by} aborted the update"));
+                record.go_back(at.ms, &UpdateCause::Aborted { by: by.into() });
                 true
             }
             (UpdateVerb::Rollback { to: Some(to) }, Some(_)) => {
-                record.go_back(at.ms, &format!("{by} aborted the update"));
+                record.go_back(at.ms, &UpdateCause::Aborted { by: by.into() });
                 record.roll_back(at, key, Some(to), by)?;
                 true
             }
             (_, None) => {
-                let hint = format!("`covey history {key}` lists its versions and updates");
-                return Err(Refusal::conflict(format_args!("job {key} is not being updated"), &hint));
+                return Err(UpdateReason::NotUpdating { key: key.clone() }.into());
             }
             (verb, Some(state)) => record.steer(at, key, verb, state)?,
         };
@@ -82,10 +80,9 @@ impl JobRecord {
         &self,
         key: &JobKey,
         to: Option<u64>,
-    ) -> Result<Version, Refusal> {
+    ) -> Result<Version, Rejection> {
         if self.document["kind"] == "alloc" {
-            let message = format_args!("{key} is an alloc set, which has no rollback");
-            return Err(Refusal::conflict(message, "run its earlier file, or change it with `covey set`"));
+            return Err(UpdateReason::AllocSet { key: key.clone() }.into());
         }
         let mut newest_first = self.versions.iter().rev();
         // The version with the next lower number may have been taken back before this update.
@@ -97,16 +94,13 @@ impl JobRecord {
             None => newest_first.find(|record| record.version < self.version && record.passed),
         };
         let is_there = |version| version == self.version && self.open_update().is_none();
-        let message = match (found, to) {
+        let reason = match (found, to) {
             (Some(record), _) if record.passed || is_there(record.version) => return Ok(record.version),
-            (Some(record), _) => {
-                format!("no task of version {} of job {key} was ever ready", record.version.number)
-            }
-            (None, Some(number)) => format!("job {key} has no version {number}"),
-            (None, None) => format!("job {key} has no earlier version of which a task was ready"),
+            (Some(record), _) => UpdateReason::NeverReady { key: key.clone(), number: record.version.number },
+            (None, Some(number)) => UpdateReason::NoVersion { key: key.clone(), number },
+            (None, None) => UpdateReason::NoEarlierVersion { key: key.clone() },
         };
-        let hint = format!("`covey history {key}` lists the versions that it can go back to");
-        Err(Refusal::conflict(message, &hint))
+        Err(reason.into())
     }
 
     /// Back to an earlier version, without stages. Returns false if the job has it already.
@@ -116,16 +110,17 @@ impl JobRecord {
         key: &JobKey,
         to: Option<u64>,
         by: &str,
-    ) -> Result<bool, Refusal> {
+    ) -> Result<bool, Rejection> {
         let version = self.version_that_ran(key, to)?;
         let present = self.version;
         if version == present {
             return Ok(false);
         }
-        self.set_version(version, present, &format!("{by} rolled back to version {}", version.number));
+        let cause = UpdateCause::RolledBackTo { by: by.into(), number: version.number };
+        self.set_version(version, present, &cause);
         self.update = Some(Update {
             state: UpdateState::Back,
-            reason: Some(format!("{by} rolled back")),
+            reason: Some(UpdateCause::RolledBack { by: by.into() }),
             ended_ms: Some(at.ms),
             ..Update::new(at, version, present, BTreeSet::new())
         });
@@ -138,7 +133,7 @@ impl JobRecord {
         key: &JobKey,
         verb: UpdateVerb,
         state: UpdateState,
-    ) -> Result<bool, Refusal> {
+    ) -> Result<bool, Rejection> {
         let stages = self.job().map_or(0, |job| job.update.stages.len()) as u32;
         let Some(update) = self.update.as_mut() else { return Ok(false) };
         match (verb, state) {
@@ -149,15 +144,14 @@ impl JobRecord {
             (UpdateVerb::Resume, UpdateState::Paused | UpdateState::Halted) => {}
             (UpdateVerb::Promote, _) if update.stage < stages => update.stage += 1,
             (UpdateVerb::Promote, _) => {
-                let message = format_args!("the update of job {key} has no stage left to pass");
-                return Err(Refusal::conflict(message, "the remaining tasks follow by themselves"));
+                return Err(UpdateReason::NoStageLeft { key: key.clone() }.into());
             }
             _ => return Ok(false),
         }
         if verb != UpdateVerb::Pause {
             let waits = verb == UpdateVerb::Resume && update.stage == 0 && update.released.is_empty();
             update.state = if waits { first_state(&self.document) } else { UpdateState::Moving };
-            update.reason = None;
+            update.set_reason(None);
             update.losses = 0;
             update.progressed(at.ms);
         }
@@ -167,5 +161,55 @@ impl JobRecord {
         // Steps of the placer that were computed before do not count any more.
         update.seq = update.seq.saturating_add(1);
         Ok(true)
+    }
+}
+
+fn no_rollback(key: &JobKey, message: &str) -> Refusal {
+    let hint = format!("`covey history {key}` lists the versions that it can go back to");
+    Refusal::conflict(message, &hint)
+}
+
+/// Why the ledger rejects an update, a rollback or a command that controls one.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum UpdateReason {
+    JobEnded { key: JobKey },
+    NotUpdating { key: JobKey },
+    AllocSet { key: JobKey },
+    NeverReady { key: JobKey, number: u64 },
+    NoVersion { key: JobKey, number: u64 },
+    NoEarlierVersion { key: JobKey },
+    NoStageLeft { key: JobKey },
+}
+
+impl UpdateReason {
+    pub(crate) fn refusal(&self) -> Refusal {
+        match self {
+            Self::JobEnded { key } => {
+                let hint = "`covey run FILE` starts it again";
+                Refusal::conflict(format_args!("job {key} has ended"), hint)
+            }
+            Self::NotUpdating { key } => {
+                let hint = format!("`covey history {key}` lists its versions and updates");
+                Refusal::conflict(format_args!("job {key} is not being updated"), &hint)
+            }
+            Self::AllocSet { key } => {
+                let message = format_args!("{key} is an alloc set, which has no rollback");
+                Refusal::conflict(message, "run its earlier file, or change it with `covey set`")
+            }
+            Self::NeverReady { key, number } => {
+                no_rollback(key, &format!("no task of version {} of job {key} was ever ready", number))
+            }
+            Self::NoVersion { key, number } => {
+                no_rollback(key, &format!("job {key} has no version {number}"))
+            }
+            Self::NoEarlierVersion { key } => {
+                no_rollback(key, &format!("job {key} has no earlier version of which a task was ready"))
+            }
+            Self::NoStageLeft { key } => {
+                let message = format_args!("the update of job {key} has no stage left to pass");
+                Refusal::conflict(message, "the remaining tasks follow by themselves")
+            }
+        }
     }
 }

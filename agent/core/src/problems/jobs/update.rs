@@ -71,7 +71,7 @@ impl Job<'_> {
         let to = update.to.number;
         let since_ms = update.ended_ms.unwrap_or(update.progress_ms);
         let is_recent = self.now.wall_ms.saturating_sub(since_ms) < MAX_TAKEN_BACK_AGE_MS;
-        let why = update.reason.as_deref().unwrap_or("it failed");
+        let why = update.reason_text().unwrap_or_else(|| "it failed".into());
         let (state, command, text) = match (update.state, update.failed) {
             (UpdateState::Halted, _) => (format!("is halted: {why}"), format!("resume {key}"), "tries again"),
             (UpdateState::Back, Some(index)) if is_recent => {

@@ -14,7 +14,8 @@ impl Script {
         assert_eq!(open, Some(order.session), "{name} is told something on another session");
         let text = match order.command {
             PlacerCommand::Offer(offer) => {
-                let moved = offer.moved.as_ref().map_or(String::new(), |moved| format!(", moved {moved}"));
+                let moved =
+                    offer.moved.as_ref().map_or(String::new(), |moved| format!(", moved {}", moved.text));
                 let victims: String =
                     offer.victims.iter().map(|v| format!(", preempts {}", self.task(v.key))).collect();
                 let text = format!(

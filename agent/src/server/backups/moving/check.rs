@@ -4,6 +4,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use host::clock;
 use placement::{
+    error::ErrorCode,
     ids::{JobKey, NodeId, Principal},
     job::Job,
     ledger::{Answer, Command, Entry, JobRecord, Ledger, Refusal},
@@ -79,7 +80,7 @@ pub(super) fn movable_tasks(ledger: &Ledger, of: &Index, by: &Principal) -> Resu
             let entry = Entry::new(None, clock::now().wall_ms, command);
             if let Answer::Refused(refusal) = tried.apply(tried.applied + 1, &entry) {
                 let message = format!("{key}/{index} could not be started again: {refusal}");
-                return Err(Refusal { message, ..refusal });
+                return Err(Refusal { message, ..refusal.into() });
             }
         }
     }
@@ -137,7 +138,7 @@ pub(super) async fn choose_target(
 
 fn does_not_answer(services: &Services, node: NodeId) -> Refusal {
     let message = format_args!("{} does not answer", services.cell.name(node));
-    Refusal::new("unreachable", message, Some("`covey nodes` shows whether it is alive"))
+    Refusal::new(ErrorCode::Unreachable, message, Some("`covey nodes` shows whether it is alive"))
 }
 
 /// What a move needs of its target.
@@ -157,7 +158,7 @@ impl Needs<'_> {
             |key: &str| node.labels.get(key).map(String::as_str).or((key == "node").then_some(name.as_str()));
         if node.id == self.services.cell.me() {
             return Err(Refusal::new(
-                "conflict",
+                ErrorCode::Conflict,
                 format!("the volumes of {job}/{index} are on {name} already"),
                 None,
             ));

@@ -9,6 +9,7 @@ use std::{
 };
 
 use placement::{
+    error::ErrorCode,
     ids::{Generation, JobKey, NodeId, Principal, Uid},
     ledger::{JobRecord, Refusal, VolumeKey},
 };
@@ -112,7 +113,11 @@ impl Ending {
                 let message = format!(
                     "the cell has lost contact with {source} during the move, and has set its volumes aside"
                 );
-                Refusal::new("unreachable", message, Some("`covey volume ls` shows where the data is"))
+                Refusal::new(
+                    ErrorCode::Unreachable,
+                    message,
+                    Some("`covey volume ls` shows where the data is"),
+                )
             }
             Ending::TargetLost(why) => {
                 let message = format!(
@@ -120,7 +125,7 @@ impl Ending {
                      {source} keeps the volumes as they were when the task stopped"
                 );
                 Refusal::new(
-                    "unreachable",
+                    ErrorCode::Unreachable,
                     message,
                     Some(&format!("`covey why {job}` shows where the task is")),
                 )
@@ -393,7 +398,7 @@ impl Switch {
             return Err(failed("the placer does not report the new ones"));
         }
         let all = VolumeSelector { job: self.job.clone(), index: self.index, name: None };
-        volume::here(services, &all, true).await.map(drop)
+        volume::here(services, &all, true).await.map(drop).map_err(volume::for_client)
     }
 
     /// Makes the source's copy the current one again, also if the target reports its copy later.
@@ -444,7 +449,7 @@ impl Switch {
                 .submit(services, ChangeCall::Restart { job: task.name(), index: Some(task.index) })
                 .await
             {
-                Err(why) if why.code == "no_quorum" => return Err(why),
+                Err(why) if why.code == ErrorCode::NoQuorum => return Err(why),
                 restarted => refused = restarted.err().or(refused),
             }
         }

@@ -6,6 +6,7 @@ use backup::transfer::{COPY_DIR, Flushed, Pass, RECEIVE_SUBCOMMAND, SEND_SUBCOMM
 use gossip::{frame, transport::Stream};
 use oci::{cgroup::Placement, container::delete_tree};
 use placement::{
+    error::ErrorCode,
     ids::{Generation, NodeId},
     ledger::Refusal,
 };
@@ -94,7 +95,7 @@ pub(super) async fn gone(services: &Services, node: NodeId) -> Refusal {
 fn lost(services: &Services, node: NodeId, why: impl std::fmt::Display) -> Refusal {
     let message = format!("the connection to {} was lost during the copy: {why}", services.cell.name(node));
     Refusal::new(
-        "unreachable",
+        ErrorCode::Unreachable,
         message,
         Some("repeat the command when `covey nodes` shows that the node is alive"),
     )

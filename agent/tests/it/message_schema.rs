@@ -1,0 +1,63 @@
+//! The schema of the messages between nodes, generated from their types and compared with `golden/messages.schema.json`.
+//!
+//! Two kinds of content are opaque here. Forwarded requests and their replies belong to the protocol of clients. Entries and records of
+//! the ledger are governed by ledger levels. Both have golden files of their own.
+
+use std::{env, fs, path::Path};
+
+use gossip::membership::StateSync;
+use ledger::{RaftCall, RaftReply};
+use schemars::JsonSchema;
+use serde_json::Value;
+use wire::{
+    FromAgent, ToAgent, Welcome,
+    join::{JoinRequest, JoinResponse},
+    peer_request::{ForwardedRequest, PeerRequest, PeerResponse},
+    standby::{FirstReport, Greeting},
+};
+
+use crate::schema_changes::{Changes, schema_of};
+
+/// The types that nodes write to their streams.
+#[derive(JsonSchema)]
+#[allow(dead_code, reason = "only its schema is used")]
+enum Message {
+    ForwardedRequest(Box<ForwardedRequest>),
+    PeerRequest(Box<PeerRequest>),
+    PeerResponse(Box<PeerResponse>),
+    Greeting(Box<Greeting>),
+    Welcome(Box<Welcome>),
+    FirstReport(Box<FirstReport>),
+    ToAgent(Box<ToAgent>),
+    FromAgent(Box<FromAgent>),
+    JoinRequest(Box<JoinRequest>),
+    JoinResponse(Box<JoinResponse>),
+    StateSync(Box<StateSync>),
+    RaftCall(Box<RaftCall>),
+    RaftReply(Box<RaftReply>),
+}
+
+#[test]
+fn messages_between_nodes_stay_compatible() {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/messages.schema.json");
+    let current = schema_of::<Message>();
+    let is_updating = env::var_os("UPDATE").is_some();
+    if path.exists() || !is_updating {
+        let text = fs::read_to_string(&path).expect("UPDATE=1 creates the golden file");
+        let golden: Value = serde_json::from_str(&text).unwrap();
+        let Changes { breaking, compatible } = Changes::between(&golden, &current);
+        assert!(
+            breaking.is_empty(),
+            "these changes break a rolling upgrade: {breaking:#?}\n\
+             If no release has the old format, delete {} and run this test with UPDATE=1.",
+            path.display()
+        );
+        assert!(
+            is_updating || compatible.is_empty(),
+            "record these compatible changes with UPDATE=1: {compatible:#?}"
+        );
+    }
+    if is_updating {
+        fs::write(&path, format!("{current:#}\n")).unwrap();
+    }
+}
