@@ -57,4 +57,4 @@ pub mod upgrade;
 mod volumes;
 
 pub use agent_core::domains::proxy::key as proxy_job;
-pub use server::snapshot::{is_unchanged_snapshot, whatif_on_snapshot};
+pub use server::snapshot::{is_unchanged_snapshot, more_on_snapshot, whatif_on_snapshot};

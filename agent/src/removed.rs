@@ -15,7 +15,6 @@ use agent_core::{
     record::{Stopping, TaskRecord},
 };
 use placement::{error::ErrorCode, ledger::Refusal};
-use serde_json::Value;
 use wire::Call;
 
 use crate::{identity::IdentityHandle, journal::Journal, node_handle::NodeHandle};
@@ -66,42 +65,14 @@ fn stop(record: &mut TaskRecord) {
     }
 }
 
-/// Marks an answer of a removed node: it contains only what the node itself knows.
-pub(crate) fn noted(held: &IdentityHandle, mut document: Value) -> Value {
-    if let (true, Some(fields)) = (held.identity().removed.is_some(), document.as_object_mut()) {
-        fields.insert("removed".into(), true.into());
-    }
-    document
-}
-
 /// Checks whether a removed node still answers a request. It answers those about its own state, and `covey
 /// leave`. All others need a decision of the cell.
 ///
 /// # Errors
 /// `removed`, with a hint.
 pub(crate) fn admits(held: &IdentityHandle, call: &Call) -> Result<(), Refusal> {
-    let reads = matches!(
-        call,
-        Call::Read(_)
-            | Call::Usage { .. }
-            | Call::Top
-            | Call::Audit { .. }
-            | Call::Events(_)
-            | Call::Series(_)
-            | Call::UsageSince(_)
-            | Call::Sql(_)
-            | Call::Export(_)
-            | Call::SqlCatalog
-            | Call::Logs { .. }
-            | Call::ImageLs
-            | Call::Doctor
-            | Call::EndHttpKeys
-            | Call::NodePrune { .. }
-            | Call::NodeShutdown
-            | Call::Leave { .. }
-    );
     let identity = held.identity();
-    if reads || identity.removed.is_none() {
+    if call.rules().on_removed_node() || identity.removed.is_none() {
         return Ok(());
     }
     let message = format!("this node ({}) was removed from the cell {}", identity.name, identity.cell_name);

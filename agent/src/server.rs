@@ -13,6 +13,7 @@ mod change;
 mod compute;
 mod context;
 mod doctor;
+mod encoded;
 mod endpoints;
 mod events;
 mod follow;
@@ -20,6 +21,8 @@ mod forward;
 mod forwarded;
 mod freeze;
 mod gather;
+mod handler;
+mod handlers;
 mod http;
 mod image;
 mod leave;
@@ -43,6 +46,7 @@ mod route;
 mod secret;
 pub(crate) mod self_check;
 mod shutdown;
+mod sink;
 pub(crate) mod snapshot;
 mod sql;
 mod stop_here;
@@ -56,7 +60,6 @@ pub(crate) mod worker;
 
 use std::{
     fmt::Display,
-    io::ErrorKind,
     net::SocketAddr,
     sync::{Arc, OnceLock},
     time::Duration,
@@ -71,26 +74,21 @@ use gossip::{
 use placement::{
     error::ErrorCode,
     ids::{NodeId, Principal},
-    ledger::{ROOT, Refusal},
+    ledger::{ROOT, Refusal, RequestStamp},
 };
-use serde_json::Value;
+use serde::{Serialize, de::IgnoredAny};
+use serde_json::json;
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
     net::{UnixStream, unix::OwnedReadHalf},
     sync::{Notify, watch::Receiver},
     time::timeout,
 };
+use tracing::{Instrument, info_span};
 use web::Caller;
-use wire::{Call, Reply, access::Action};
+use wire::{Call, Reply, Request, calls::route::Kind};
 
-pub(crate) use self::{
-    audit::record_join,
-    http::serve_https,
-    listen::{ServerError, listen, serve},
-    request_limits::Intake,
-    task_socket::serve_tasks,
-};
-use self::{context::Context, forward::ForwardError, request_limits::admit};
+use self::{context::Context, forward::ForwardError, request_limits::admit, route::Dispatch};
 use crate::{
     audit::Audit,
     cell::Cell,
@@ -100,6 +98,14 @@ use crate::{
     placer_handle::PlacerHandle,
     removed,
     runner::{Containers, Storage},
+};
+
+pub(crate) use self::{
+    audit::record_join,
+    http::serve_https,
+    listen::{ServerError, listen, serve},
+    request_limits::Intake,
+    task_socket::serve_tasks,
 };
 pub(crate) use forwarded::{answer_forwarded, answer_peer_request};
 
@@ -168,13 +174,11 @@ pub(crate) struct Out {
     has_replied: bool,
     /// A write was begun and not completed. If it was cancelled, the client cannot read anything after it.
     is_writing: bool,
-    /// It is added to the documents that have a `Coverage`.
-    frozen: Option<Box<wire::documents::freeze::Frozen>>,
 }
 
 impl Out {
     pub(crate) fn new(write: impl AsyncWrite + Send + Unpin + 'static) -> Out {
-        Out { write: Box::new(write), has_replied: false, is_writing: false, frozen: None }
+        Out { write: Box::new(write), has_replied: false, is_writing: false }
     }
 
     pub(crate) async fn send(&mut self, reply: &Reply) -> Answered {
@@ -197,10 +201,17 @@ impl Out {
         written.map_err(Stopped::Frame)
     }
 
-    pub(crate) async fn item(&mut self, document: Value) -> Answered {
-        let frozen = self.frozen.as_deref().filter(|_| document.get("stale").is_some());
-        let document = freeze::noted(document, frozen);
-        self.send(&Reply::Item(document)).await
+    /// Serializes a document and sends it. Handlers return their response or use a `Sink` instead, so that its type is checked.
+    async fn item(&mut self, document: impl Serialize) -> Answered {
+        let reply = Reply::Item(json!(document));
+        // A slow client must not keep a large document in memory twice.
+        drop(document);
+        self.send(&reply).await
+    }
+
+    /// Tells the client to start sending its file.
+    async fn request_upload(&mut self) -> Answered {
+        self.item(json!({})).await
     }
 
     async fn progress(&mut self, what: &str, done: u64, total: u64) -> Answered {
@@ -233,7 +244,7 @@ fn too_large(bytes: usize) -> Refusal {
 /// How the answer to a call has ended.
 type Answered = Result<(), Stopped>;
 /// The placer's answer to a change.
-type Decided = Result<Value, ForwardError>;
+type Decided<T> = Result<T, ForwardError>;
 /// The answer to another node's query.
 type PeerAnswer = Result<wire::peer_request::PeerResponse, Refusal>;
 
@@ -292,7 +303,14 @@ pub(crate) async fn remote(
     client(&mut incoming, Out::new(outgoing), Caller { user: principal, login: Some(key) }, services).await
 }
 
-async fn client(
+async fn client(read: Incoming<'_>, out: Out, client: Caller, services: &Services) -> Result<(), FrameError> {
+    client_with(None, read, out, client, services).await
+}
+
+/// Serves one request. If it comes from this process, `original` is its call, whose jobs are already parsed. The request is still
+/// read from the stream, so that the same limits apply.
+async fn client_with(
+    original: Option<Call>,
     mut read: Incoming<'_>,
     mut out: Out,
     client: Caller,
@@ -304,6 +322,7 @@ async fn client(
         Err(Stopped::Frame(error)) => return Err(error),
         Err(refused) => return finish(&mut out, Err(refused)).await,
     };
+    let request = Request { call: original.unwrap_or(request.call), ..request };
     let admitted = worker::admits(services, &client, &request.call)
         .and_then(|()| admit(&request, services.cell.me()))
         .and_then(|stamp| removed::admits(&services.identity, &request.call).map(|()| stamp));
@@ -311,22 +330,35 @@ async fn client(
         Ok(stamp) => stamp,
         Err(refusal) => return finish(&mut out, Err(refusal.into())).await,
     };
-    let action = Action::of(&request.call, client.user.owner());
-    let is_stream = matches!(request.call, Call::Attach(_));
+    let span = info_span!("request", id = ?stamp.id.0, user = client.user.name(), call = request.call.metadata().name);
+    execute(request, stamp, client, read, out, services).instrument(span).await
+}
+
+/// Checks the client's rights, runs the handler, and writes the audit log.
+async fn execute(
+    request: Request,
+    stamp: RequestStamp,
+    client: Caller,
+    read: Incoming<'_>,
+    mut out: Out,
+    services: &Services,
+) -> Result<(), FrameError> {
+    let action = request.call.action(client.user.owner());
+    let is_stream = request.call.metadata().route == Kind::Attach;
     let access = access::Access::new(services, &client, &request.call, &action);
     let checked = access.check().await;
     let mut entry = audit::PendingEntry::new(&services.audit, &client, &action);
-    let job = misspelt::job_of(&request.call).map(|job| change::key(&stamp, job));
+    let cx = Context::new(services, request, stamp);
     let mut result = match checked.and_then(|()| entry.begin()) {
         Ok(()) => tokio::select! {
             biased;
             refusal = access.ended() => Err(refusal.into()),
-            result = execute(Context::new(services, request, stamp), &client, read, &mut out) => result,
+            result = Dispatch { cx, client: Some(&client), read, out: &mut out }.run() => result,
         },
         Err(refusal) => Err(refusal.into()),
     };
     entry.end(&result);
-    if let (Err(Stopped::Refused(refusal)), Some(job)) = (&mut result, &job) {
+    if let (Err(Stopped::Refused(refusal)), Some(job)) = (&mut result, &action.job) {
         misspelt::add_hint(refusal, &services.cell.state(), job, client.user.owner());
     }
     match result {
@@ -340,24 +372,6 @@ async fn client(
     }
 }
 
-/// Answers a request that the client may make.
-async fn execute(cx: Context<'_>, client: &Caller, read: Incoming<'_>, out: &mut Out) -> Answered {
-    match &cx.forwarded.request.call {
-        Call::Attach(call) => {
-            let call = call.clone();
-            attach::client(cx, call, read, out).await
-        }
-        Call::UpgradeUpload { digest, bytes } => {
-            upgrade::upload(cx.services, digest, *bytes, read, out).await
-        }
-        Call::ImageUpload { name, bytes } => image::upload(&cx, name, *bytes, read, out).await,
-        _ => tokio::select! {
-            result = route::route(cx, client, out) => result,
-            () = gone(read) => Err(Stopped::Frame(FrameError::Broken(ErrorKind::ConnectionAborted.into()))),
-        },
-    }
-}
-
 /// Returns when the client disconnects. A client sends one frame, so any later data, usually the end of the
 /// stream, means that it has disconnected.
 async fn gone(read: Incoming<'_>) {
@@ -368,7 +382,7 @@ async fn gone(read: Incoming<'_>) {
 /// first, so that the client receives the reason. The limits on its size and time protect the agent.
 async fn refuse(uid: u32, read: &mut OwnedReadHalf, out: &mut Out) -> Result<(), FrameError> {
     let asked = &mut read.take(MAX_REFUSED_BYTES);
-    let _ = timeout(REFUSED_REQUEST_TIMEOUT, frame::read::<Value>(asked)).await;
+    let _ = timeout(REFUSED_REQUEST_TIMEOUT, frame::read::<IgnoredAny>(asked)).await;
     finish(out, Err(not_root(uid).into())).await
 }
 

@@ -44,7 +44,7 @@ use std::{env, path::PathBuf};
 use ::agent::config::SOCKET;
 use placement::ledger::UpdateVerb;
 use tokio::task::yield_now;
-use wire::{ChangeCall, ReadCall};
+use wire::calls;
 
 use crate::{
     args::{self, Cli, Global, Verb},
@@ -159,7 +159,7 @@ async fn request(verb: Verb, session: &Session) -> Result<(), Failure> {
         Verb::Nodes(wide) => show::nodes(wide.is_wide(), session).await,
         Verb::Why { target: Some(target), .. } => show::why(target, session).await,
         Verb::Why { target: None, fit: false } => show::problems(session).await,
-        Verb::Why { target: None, fit: true } => session.show(ReadCall::Fit, output::fit).await,
+        Verb::Why { target: None, fit: true } => session.show(calls::ListFits {}, output::fit).await,
         Verb::Whatif { snapshot, change } => whatif::whatif(change, snapshot, session).await,
         Verb::Snapshot(args) => snapshot::snapshot(args, session).await,
         Verb::Set(args) => set::set(args, session).await,
@@ -190,10 +190,10 @@ async fn request(verb: Verb, session: &Session) -> Result<(), Failure> {
         Verb::Top(args) => top::top(&args, session).await,
         Verb::Cell(args) => cell::cell(args.verb, session).await,
         Verb::Freeze(args) => {
-            let call = ChangeCall::Freeze { for_ms: args.length.map(|it| it.millis()) };
+            let call = calls::Freeze { for_ms: args.length.map(|it| it.millis()) };
             session.show(call, output::freeze_changed).await
         }
-        Verb::Thaw => session.show(ChangeCall::Thaw, output::freeze_changed).await,
+        Verb::Thaw => session.show(calls::Thaw {}, output::freeze_changed).await,
         Verb::Grant(args) => access::grant(args, session).await,
         Verb::Audit(args) => events::audit(args, session).await,
         Verb::User(verb) => access::user(verb, session).await,

@@ -20,7 +20,7 @@ use placement::{
 };
 use serde_json::Value;
 use wire::{
-    Call, JobName, ReadCall,
+    JobName, calls,
     documents::{
         List,
         image::ImagePorts,
@@ -205,8 +205,8 @@ fn input(request: &Request<'_>) -> Result<(Input, PathBuf), Failure> {
 
 /// The owner's jobs, and their volumes.
 async fn ask_cell(owner: &str, session: &Session) -> Result<(Vec<JobSummary>, Vec<HeldVolume>), Failure> {
-    let jobs: List<JobSummary> = session.read(ReadCall::Jobs).await?;
-    let held: List<Volumes> = session.read(Call::VolumeLs).await?;
+    let jobs: List<JobSummary> = session.read(calls::ListJobs {}).await?;
+    let held: List<Volumes> = session.read(calls::ListVolumes {}).await?;
     let held =
         held.items.into_iter().filter(|item| item.volumes.owner == owner && item.set_aside_from.is_none());
     let volumes = held.flat_map(|Volumes { volumes, stack, .. }| {
@@ -228,7 +228,7 @@ async fn jobs_of_other_stacks(
             continue;
         };
         let name = JobName { owner: Some(job.owner.clone()), name: job.name.clone() };
-        let details: JobDetails = session.read(ReadCall::Job { job: name }).await?;
+        let details: JobDetails = session.read(calls::ShowJob { job: name }).await?;
         others.push(OtherJob {
             name: job.name.clone(),
             stack: of_stack.clone(),
@@ -265,7 +265,7 @@ async fn pull_images(stack: &Stack, purpose: Purpose, session: &Session) -> Resu
             continue;
         }
         say!("pulling {}", printable(image));
-        let pulled = session.ask_with_bar(Call::ImagePull { reference: image.clone() }).await;
+        let pulled = session.ask_with_bar(calls::PullImage { reference: image.clone() }).await;
         if let Err(Failure::Refused(why)) = pulled {
             let message = format!("`pull_policy` is `always`: {}", why.message);
             return Err(at(job.place_of_image(), message, why.hint).into());
@@ -279,7 +279,7 @@ async fn pull_images(stack: &Stack, purpose: Purpose, session: &Session) -> Resu
 async fn send_image(archive: &Path, name: &str, session: &Session) -> Result<(), Failure> {
     let call = |bytes: u64| {
         say!("sending the image {} ({} MiB)", printable(name), bytes.div_ceil(1 << 20));
-        Call::ImageUpload { name: name.into(), bytes }
+        calls::UploadImage { name: name.into(), bytes }
     };
     crate::upload::send(archive, call, session).await.map(drop)
 }
@@ -294,7 +294,7 @@ async fn describe_images(
     let ask = |(image, job): (&String, &compose::Job)| {
         let image = image.clone();
         let place = job.place_of_image().clone();
-        async move { (image.clone(), place, session.ask(Call::ImagePorts { reference: image }).await) }
+        async move { (image.clone(), place, session.ask(calls::InspectImage { reference: image }).await) }
     };
     let answers: Vec<_> = stream::iter(images.into_iter().map(ask)).buffered(PARALLEL_IMAGES).collect().await;
     let mut all = BTreeMap::new();

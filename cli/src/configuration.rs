@@ -13,7 +13,7 @@ use render::{CellFacts, Failed, Found, Problem};
 use serde_json::Value;
 use tokio::{sync::mpsc::unbounded_channel, task::spawn_blocking};
 use wire::{
-    ReadCall,
+    calls,
     documents::{
         List,
         cell::Cell,
@@ -189,8 +189,8 @@ fn read_facts(path: &Path) -> Result<CellFacts, Failure> {
 
 /// The cell's name, and for each label its values with the number of nodes.
 async fn ask_cell(session: &Session) -> Result<CellFacts, Failure> {
-    let cell: Cell = session.read(ReadCall::Cell).await?;
-    let nodes: List<Node> = session.read(ReadCall::Nodes).await?;
+    let cell: Cell = session.read(calls::ShowCell {}).await?.document;
+    let nodes: List<Node> = session.read(calls::ListNodes {}).await?;
     let mut facts = CellFacts { name: cell.name.unwrap_or_default(), ..CellFacts::default() };
     for node in nodes.items.into_iter().filter(|node| !node.state.is(NodeState::Gone)) {
         for (label, value) in node.labels {

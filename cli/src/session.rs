@@ -17,7 +17,7 @@ use placement::ids::RequestId;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout};
-use wire::{Call, PROTOCOL, Reply, Request, documents::freeze::Frozen};
+use wire::{Call, PROTOCOL, Reply, Request, calls::Declaration, documents::freeze::Frozen};
 
 use crate::{
     document,
@@ -63,22 +63,22 @@ impl Session {
 
     /// Sends a request that is answered by one document.
     pub(crate) async fn ask(&self, call: impl Into<Call>) -> Result<Value, Failure> {
-        self.ask_with_progress(call.into(), |_, _, _| ()).await
+        self.ask_with_progress(call, |_, _, _| ()).await
     }
 
     /// The answer to a request, by its type.
-    pub(crate) async fn read<T: DeserializeOwned + Default>(
+    pub(crate) async fn read<C: Declaration<Response: DeserializeOwned + Default>>(
         &self,
-        call: impl Into<Call>,
-    ) -> Result<T, Failure> {
+        call: C,
+    ) -> Result<C::Response, Failure> {
         document::read(&self.ask(call).await?)
     }
 
     /// Prints the answer to a request, as [`Output::print`] does.
-    pub(crate) async fn show<T: DeserializeOwned + Default>(
+    pub(crate) async fn show<C: Declaration<Response: DeserializeOwned + Default>>(
         &self,
-        call: impl Into<Call>,
-        text: impl FnOnce(&T) -> String,
+        call: C,
+        text: impl FnOnce(&C::Response) -> String,
     ) -> Result<(), Failure> {
         self.out.print(&self.ask(call).await?, text)
     }
@@ -87,7 +87,7 @@ impl Session {
     /// repeated with the same id, so that it takes effect only once.
     pub(crate) async fn ask_with_progress(
         &self,
-        call: Call,
+        call: impl Into<Call>,
         mut progress: impl FnMut(&str, u64, u64),
     ) -> Result<Value, Failure> {
         let request = self.request(call);
@@ -106,7 +106,7 @@ impl Session {
     }
 
     /// The same with a progress bar of bytes.
-    pub(crate) async fn ask_with_bar(&self, call: Call) -> Result<Value, Failure> {
+    pub(crate) async fn ask_with_bar(&self, call: impl Into<Call>) -> Result<Value, Failure> {
         let bar = output::bar("{bar:30} {bytes}/{total_bytes} {msg}");
         let show = |what: &str, done, total| {
             bar.set_length(total);
@@ -148,7 +148,7 @@ impl Session {
 
     /// Opens a stream to a task (exec, cp, port-forward). Returns the node's first document, and the two directions of the stream.
     /// It is never repeated: it is unknown what a command did before the connection broke.
-    pub(crate) async fn open_stream(&self, call: Call) -> Result<(Value, StreamHalves), Failure> {
+    pub(crate) async fn open_stream(&self, call: impl Into<Call>) -> Result<(Value, StreamHalves), Failure> {
         let failed = |why: SendError| Failure::from_send_error(&self.endpoint, why);
         let mut answer = self.endpoint.send(&self.request(call)).await.map_err(failed)?;
         match self.next_reply(&mut answer).await.map_err(failed)? {
@@ -161,9 +161,10 @@ impl Session {
     /// `read` can change it, so that it continues where the answer stopped.
     pub(crate) async fn follow(
         &self,
-        mut call: Call,
+        call: impl Into<Call>,
         mut read: impl FnMut(Reply, &mut Call) -> Result<ControlFlow<()>, Failure>,
     ) -> Result<(), Failure> {
+        let mut call = call.into();
         let mut outage = Outage::default();
         loop {
             let why = match self.endpoint.send(&self.request(call.clone())).await {
@@ -189,7 +190,7 @@ impl Session {
     /// Calls `take` with each document of an answer, until that breaks. After a broken connection the answer begins again.
     pub(crate) async fn each_item(
         &self,
-        call: Call,
+        call: impl Into<Call>,
         mut take: impl FnMut(Value) -> Result<ControlFlow<()>, Failure>,
     ) -> Result<(), Failure> {
         let read = |part, _: &mut Call| match part {
@@ -199,10 +200,15 @@ impl Session {
         self.follow(call, read).await
     }
 
-    fn request(&self, call: Call) -> Request {
+    fn request(&self, call: impl Into<Call>) -> Request {
         let id = self.next_id.get();
         self.next_id.set(id.wrapping_add(1));
-        Request { protocol: PROTOCOL.to_owned(), principal: None, id: RequestId(format!("{id:032x}")), call }
+        Request {
+            protocol: PROTOCOL.to_owned(),
+            principal: None,
+            id: RequestId(format!("{id:032x}")),
+            call: call.into(),
+        }
     }
 }
 

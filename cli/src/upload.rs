@@ -15,9 +15,9 @@ use crate::{failure::Failure, session::Session};
 const BUFFER_BYTES: usize = 256 << 10;
 
 /// `call` gets the file's size in bytes. Returns the node's last document.
-pub(crate) async fn send(
+pub(crate) async fn send<C: Into<Call>>(
     path: &Path,
-    call: impl FnOnce(u64) -> Call,
+    call: impl FnOnce(u64) -> C,
     session: &Session,
 ) -> Result<Value, Failure> {
     let unreadable = Failure::system("read the file to send");

@@ -1,4 +1,4 @@
-//! What goes both ways after a request that opens a way into a task (`Call::Attach(AttachCall::Exec)`, `Forward`, `CopyOut`, `CopyIn`): once the
+//! What goes both ways after a request that opens a way into a task (`calls::Exec`, `PortForward`, `CopyOut`, `CopyIn`): once the
 //! node has answered with an `Item`, both sides send parts until the node has sent `End` or `Failed`.
 //!
 //! A part consists of its kind (one byte), a big-endian length of four bytes, and this number of bytes: raw data, or

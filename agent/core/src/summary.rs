@@ -142,7 +142,7 @@ impl Survey {
         problems.take(MAX_PROBLEMS).map(show).collect()
     }
 
-    /// The answer to `ReadCall::Problems`.
+    /// The answer to `calls::ListProblems`.
     pub fn problems(&self, may_read: MayRead<'_>) -> Problems {
         let as_of = self.summary.as_of.clone();
         let coverage = self.summary.coverage.clone();
@@ -169,7 +169,7 @@ impl Survey {
         self.problems.iter().map(affected).collect()
     }
 
-    /// The answer to `ReadCall::Summary`.
+    /// The answer to `calls::SummarizeCell`.
     pub fn summary(&self, may_read: MayRead<'_>) -> CellSummary {
         let mut summary = self.summary.clone();
         summary.problems = self.shown(self.problems.iter().take(MAX_SUMMARY_ITEMS), may_read);
@@ -177,7 +177,7 @@ impl Survey {
         summary
     }
 
-    /// The answer to `ReadCall::FindJobs`. The sums of resources are from the present state.
+    /// The answer to `calls::FindJobs`. The sums of resources are from the present state.
     pub fn find_jobs(&self, core: &PlacerCore, filter: &JobFilter) -> FoundJobs {
         let search = filter.search.as_ref().map(|text| text.to_lowercase());
         let matches = |Tally { row, troubled, .. }: &&Tally| {
@@ -196,7 +196,7 @@ impl Survey {
         }
     }
 
-    /// The answer to `ReadCall::JobOverview`, from the present state. Only problems of nodes and runs come from the survey. None: the
+    /// The answer to `calls::SummarizeJob`, from the present state. Only problems of nodes and runs come from the survey. None: the
     /// core or the ledger has no such job.
     pub fn job(
         &self,
@@ -245,7 +245,7 @@ impl Survey {
         Some(overview)
     }
 
-    /// The answer to `ReadCall::NodeOverview`. Only its problems come from the survey. None: the core has no such node.
+    /// The answer to `calls::SummarizeNode`. Only its problems come from the survey. None: the core has no such node.
     pub fn node(
         &self,
         core: &PlacerCore,

@@ -11,8 +11,8 @@ use placement::{
     time::Now,
 };
 use wire::{
-    access::Verb,
     audit::{AuditEntry, Outcome},
+    calls,
 };
 
 /// For how long repetitions are counted in one entry.
@@ -121,7 +121,9 @@ impl Recorder {
                 seq: 0,
             };
             // `port-forward` makes a request for each connection, and a login can be repeated.
-            if is_refusal || verb == Verb::PortForward.name() || [Report::LOGIN, Report::JOIN].contains(&verb)
+            if is_refusal
+                || verb == calls::PortForward::VERB.name()
+                || [Report::LOGIN, Report::JOIN].contains(&verb)
             {
                 repeated.insert(key, (entry.clone(), 1));
             }

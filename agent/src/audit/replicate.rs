@@ -10,8 +10,8 @@ use tokio::{
     time::{sleep, timeout},
 };
 use wire::{
-    access::Verb,
     audit::{AuditEntry, Outcome},
+    calls,
     peer_request::{PeerRequest, PeerResponse},
 };
 
@@ -37,7 +37,7 @@ pub(crate) fn keepers(cell: &Cell) -> Vec<NodeId> {
 /// Whether the copy can wait for [`COPY_INTERVAL`]. The ledger already says who has submitted a version, and its tasks need the keepers'
 /// disks now. Other requests may be the last thing that this node does.
 pub(super) fn can_wait(entry: &AuditEntry) -> bool {
-    entry.verb == Verb::Run.name() && entry.outcome.is(Outcome::Done)
+    entry.verb == calls::Run::VERB.name() && entry.outcome.is(Outcome::Done)
 }
 
 /// Runs as long as the agent.

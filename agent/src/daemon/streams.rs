@@ -6,6 +6,7 @@ use gossip::transport::{Event, Refused, Stream, StreamKind};
 use ledger::NewerCopy;
 use placement::{ids::NodeId, ledger::Refusal};
 use tokio::sync::mpsc;
+use tracing::{Instrument, info_span};
 use wire::{
     Reply,
     join::JoinResponse,
@@ -136,7 +137,8 @@ async fn asked(from: NodeId, mut stream: Stream, services: &Services) {
     if let Err(refusal) = worker::check(services, from, request.passage(), || worker::name_of(&request)) {
         return tell(stream, PeerResponse::Refused(refusal)).await;
     }
-    dispatch(from, request, stream, services).await
+    let span = info_span!("peer_request", %from, call = <&str>::from(&request));
+    dispatch(from, request, stream, services).instrument(span).await
 }
 
 async fn dispatch(from: NodeId, request: PeerRequest, stream: Stream, services: &Services) {

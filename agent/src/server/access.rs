@@ -1,4 +1,4 @@
-//! Decides who may make which request, by the table in `wire::access`. What a job's document needs, such as a band or a device, is
+//! Decides who may make which request, by the declarations in `wire::calls`. What a job's document needs, such as a band or a device, is
 //! decided when its entry is proposed (`Ledger::authorize`).
 
 use std::{future::pending, time::Duration};
@@ -10,16 +10,15 @@ use placement::{
         grants::{JOBS, READ_JOBS},
     },
 };
-use serde_json::Value;
 use tokio::time::timeout;
 use wire::{
     Call,
-    access::{Action, Need, Verb},
-    backup::BackupCall,
+    access::{Action, Need},
+    calls::{self, route::Kind},
     documents::job::JobDetails,
 };
 
-use super::{Caller, Services, no_quorum};
+use super::{Caller, Services, encoded::Encoded, no_quorum};
 
 /// How far a node's ledger may be behind.
 const MAX_LEDGER_DELAY: Duration = Duration::from_secs(1);
@@ -40,14 +39,8 @@ pub(super) struct Access<'a> {
 
 impl<'a> Access<'a> {
     pub(super) fn new(services: &'a Services, client: &'a Caller, call: &Call, action: &'a Action) -> Self {
-        let job = match call {
-            Call::Attach(call) => Some(call.task().0),
-            Call::VolumeRm { job, .. } | Call::Backup(BackupCall::Volumes { job, .. }) => Some(job),
-            _ => None,
-        };
-        let job = job.filter(|_| action.verb.need() == Need::Change);
-        let entered = job.map(|job| JobKey { owner: action.owner.clone(), name: job.name.clone() });
-        Access { services, client, action, is_change: matches!(call, Call::Change(_)), entered }
+        let entered = action.job.clone().filter(|_| action.enters_job);
+        Access { services, client, action, is_change: call.metadata().route == Kind::Change, entered }
     }
 
     /// Checks whether the client may make the request. Waits a moment for this node's ledger if it does not know the login: that
@@ -92,7 +85,8 @@ impl<'a> Access<'a> {
         }
         let mut applied = cell.ledger.applied_index();
         // Events are filtered by the rights that the reader had at first.
-        let has_events = matches!(self.action.verb, Verb::Events | Verb::Sql | Verb::Export);
+        let has_events =
+            [calls::ListEvents::VERB, calls::Sql::VERB, calls::Export::VERB].contains(&self.action.verb);
         let readable = || has_events.then(|| cell.state().readable_owners(principal));
         let at_first = readable();
         // `check_entry` reads all versions of a job, so it is repeated only for other rights.
@@ -134,10 +128,10 @@ fn check_client(ledger: &Ledger, client: &Caller, action: &Action) -> Result<(),
         Err(ledger.unknown_principal(principal))
     } else if !ledger.has_login(principal, key) {
         Err(Refusal::denied(format!("this login of `{}` was ended", principal.0), LOGIN_HINT))
-    } else if action.verb == Verb::StopHere {
+    } else if action.verb == calls::StopHere::VERB {
         let message = "only a command on the node itself may stop its copy of a task";
         Err(Refusal::denied(message, "run the command there as root, or leave out --here"))
-    } else if action.verb == Verb::NodeShutdown {
+    } else if action.verb == calls::ShutDownNode::VERB {
         let message = "only a command on the node itself may prepare its shutdown";
         Err(Refusal::denied(message, "run the command there as root, or use `covey drain`"))
     } else if action.verb.need() == Need::Local {
@@ -197,19 +191,14 @@ pub(super) fn check_rights(ledger: &Ledger, principal: &Principal, action: &Acti
     }
 }
 
-/// Leaves out of a job's description what only those see who may read it.
-pub(super) fn redact(ledger: &Ledger, principal: &Principal, owner: &str, document: Value) -> Value {
-    if ledger.may_read(principal, owner) {
-        return document;
-    }
-    let Value::Object(mut fields) = document else { return Value::Null };
-    let empty = serde_json::to_value(JobDetails::default()).unwrap_or_default();
-    for name in ["document", "versions"] {
-        fields.insert(name.into(), empty.get(name).cloned().unwrap_or_default());
-    }
-    // A short password could be guessed from the hash.
-    fields.remove("summary");
-    Value::Object(fields)
+/// Returns the whole job to a principal who may read it, and its public view to anyone else.
+pub(super) fn visible_job(
+    ledger: &Ledger,
+    principal: &Principal,
+    owner: &str,
+    job: Encoded<JobDetails>,
+) -> Result<Encoded<JobDetails>, Refusal> {
+    if ledger.may_read(principal, owner) { Ok(job) } else { job.map(JobDetails::public_view) }
 }
 
 #[cfg(test)]
@@ -251,7 +240,8 @@ mod tests {
     fn a_certificate_is_worth_nothing_without_a_record_of_its_user() {
         let client =
             |name: &str| Caller { user: Principal(name.into()), login: Some(format!("{:064x}", 100)) };
-        let check = |ledger, name| check_client(&ledger, &client(name), &Action::of(&Call::Top, name));
+        let check =
+            |ledger, name| check_client(&ledger, &client(name), &Call::from(calls::ShowTop {}).action(name));
         check(ledger(), "ann").unwrap();
         assert_eq!(check(ledger(), "root").unwrap_err().code, ErrorCode::Denied);
         assert_eq!(check(Ledger::default(), "ann").unwrap_err().code, ErrorCode::NoQuorum);
@@ -262,9 +252,12 @@ mod tests {
         let ledger = ledger();
         let document =
             serde_json::json!({"name": "web", "document": {"env": 1}, "versions": [{"version": 1}]});
-        let seen = |who: &str| redact(&ledger, &Principal(who.into()), "ann", document.clone());
+        let document = Encoded::received(document);
+        let seen = |who: &str| visible_job(&ledger, &Principal(who.into()), "ann", document.clone()).unwrap();
         assert_eq!(seen("ann"), document);
         assert_eq!(seen("bob"), document);
-        assert_eq!(seen("eve"), serde_json::json!({"name": "web", "document": null, "versions": []}));
+        let mut public = JobDetails::default();
+        public.job.name = "web".into();
+        assert_eq!(seen("eve").decode().unwrap(), public);
     }
 }

@@ -45,7 +45,7 @@ pub(super) async fn advise(
     services: &Services,
     only: Option<JobKey>,
     wish: AdviceOptions,
-) -> Result<Value, Refusal> {
+) -> Result<Advice, Refusal> {
     let cell = &services.cell;
     let ledger = services.cell.state();
     let placer = cell.placer();
@@ -71,7 +71,7 @@ pub(super) async fn advise(
         .collect();
     let coverage = Coverage { stale, missing: missing.into_iter().collect(), ..Coverage::default() };
     let list = api::list(now.wall_ms, coverage, items);
-    Ok(json!(Advice { list, risk: wish.max_risk, enough_s: wish.min_history_ms / 1000 }))
+    Ok(Advice { list, risk: wish.max_risk, enough_s: wish.min_history_ms / 1000 })
 }
 
 fn merge(jobs: &mut BTreeMap<JobKey, JobProfile>, more: BTreeMap<String, Value>) {

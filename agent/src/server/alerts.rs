@@ -11,18 +11,23 @@ use placement::{
     job::monitoring::{AlertFile, NewReceiver},
     ledger::{Command, Monitoring, Receiver, Refusal},
 };
-use serde_json::{Value, json};
 use wire::{
     EventRecord,
+    calls::AlertDocument,
     monitoring::{AlertsChanged, MonitoringRequest, MonitoringResponse},
 };
 
-pub(crate) use self::evaluate::{HandOver, run};
 use super::{Context, Decided, Services, change::owner_of, invalid};
 use crate::{journal::of_cell, secrets};
 
-pub(super) async fn set(cx: &Context<'_>, owner: Option<&String>, document: &Value) -> Decided {
-    let AlertFile { rules, receivers } = AlertFile::from_document(document).map_err(Refusal::from)?;
+pub(crate) use self::evaluate::{HandOver, run};
+
+pub(super) async fn set(
+    cx: &Context<'_>,
+    owner: Option<&String>,
+    document: &AlertDocument,
+) -> Decided<AlertsChanged> {
+    let AlertFile { rules, receivers } = AlertFile::from_document(&document.0).map_err(Refusal::from)?;
     check_rules(&rules)?;
     let sealed = receivers.into_iter().map(|new| Ok((new.name.clone(), seal(cx.services, new)?)));
     let receivers: BTreeMap<String, Receiver> = sealed.collect::<Result<_, Refusal>>()?;
@@ -59,12 +64,12 @@ fn seal(
     Ok(Receiver { kind, url, origin: parsed.origin().ascii_serialization(), owners, index: 0 })
 }
 
-pub(super) async fn remove_rule(cx: &Context<'_>, JobKey { owner, name }: JobKey) -> Decided {
+pub(super) async fn remove_rule(cx: &Context<'_>, JobKey { owner, name }: JobKey) -> Decided<AlertsChanged> {
     let names = (vec![name.clone()], Vec::new());
     change(cx, Monitoring::RemoveRule { owner, name }, names).await
 }
 
-pub(super) async fn remove_receiver(cx: &Context<'_>, name: &str) -> Decided {
+pub(super) async fn remove_receiver(cx: &Context<'_>, name: &str) -> Decided<AlertsChanged> {
     change(cx, Monitoring::RemoveReceiver { name: name.into() }, (Vec::new(), vec![name.into()])).await
 }
 
@@ -73,7 +78,7 @@ async fn change(
     cx: &Context<'_>,
     command: Monitoring,
     (rules, receivers): (Vec<String>, Vec<String>),
-) -> Decided {
+) -> Decided<AlertsChanged> {
     let is_set = matches!(command, Monitoring::Set { .. });
     let (kind, verb) = if is_set { ("alerts_set", "set") } else { ("alerts_removed", "removed") };
     let named = rules.iter().map(|name| format!("the rule {name}"));
@@ -83,7 +88,7 @@ async fn change(
     let event = EventRecord { owner: command.owner().cloned(), ..of_cell(kind, text) };
     let changed = cx.commit(Command::Monitoring(command), event).await?;
     let has_receiver = !cx.ledger().settings.alerts.receivers.is_empty();
-    Ok(json!(AlertsChanged { rules, receivers, changed, has_receiver }))
+    Ok(AlertsChanged { rules, receivers, changed, has_receiver })
 }
 
 /// Answers another node.

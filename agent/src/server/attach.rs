@@ -8,9 +8,11 @@ mod forward;
 mod here;
 pub(super) mod left;
 
-use gossip::parts::{Part, Parts};
-use gossip::{frame, transport::Stream};
-use here::Here;
+use gossip::{
+    frame,
+    parts::{Part, Parts},
+    transport::Stream,
+};
 use oci::exec::Exec;
 use placement::{
     error::ErrorCode,
@@ -18,14 +20,49 @@ use placement::{
     ledger::Refusal,
 };
 use tokio::io::{AsyncWrite, copy as pass_bytes};
-use wire::{AttachCall, Call, Reply, access::Action, documents::task::Task, peer_request::ForwardTarget};
+use wire::{
+    JobName, Reply,
+    calls::{self, Declaration, route},
+    documents::task::Task,
+    peer_request::ForwardTarget,
+};
 
 use super::{
     Answered, Context, Incoming, Out, access,
     forward::pass,
     locate::{Located, locate},
     read::task_key,
+    sink::Sink,
 };
+use here::Here;
+
+/// Handles a call that opens a stream into a task.
+pub(super) trait AttachHandler: Declaration<Route = route::Attach> {
+    fn target(&self) -> Target<'_>;
+
+    /// Runs on the task's node, until the stream has ended.
+    fn attach(
+        self,
+        here: &Here<'_>,
+        read: Incoming<'_>,
+        out: &mut Sink<'_, Self::Response>,
+    ) -> impl Future<Output = Answered> + Send;
+}
+
+/// What a call attaches to.
+pub(super) struct Target<'a> {
+    job: &'a JobName,
+    index: u32,
+    run: Run,
+}
+
+/// Which run of a task a call needs. Only the files remain of a run that has ended.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Run {
+    Current,
+    CurrentOrLast,
+    Previous,
+}
 
 /// One index of a job.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -40,18 +77,19 @@ struct About {
 /// The stream was not started.
 pub(super) async fn client(
     mut cx: Context<'_>,
-    call: AttachCall,
+    call: impl AttachHandler,
     read: Incoming<'_>,
     out: &mut Out,
 ) -> Answered {
-    let about = admitted(&cx, &call)?;
+    let about = admitted(&cx, call.target())?;
+    let wanted = call.target().run;
     let located = locate(&cx, &about.job, about.index).await?;
     let task = located.task;
-    let previous = matches!(call, AttachCall::CopyOut { previous: true, .. });
+    let previous = wanted == Run::Previous;
     let earlier = previous.then(|| about.job.clone());
-    let node = match (&call, running(&about, located)) {
-        (AttachCall::CopyOut { previous: true, .. }, _) => Err(no_earlier_run(&about)),
-        (AttachCall::CopyOut { .. }, Err(why)) => {
+    let node = match (wanted, running(&about, located)) {
+        (Run::Previous, _) => Err(no_earlier_run(&about)),
+        (Run::CurrentOrLast, Err(why)) => {
             Err(Refusal { message: format!("{}; and no files of it are left", why.message), ..why })
         }
         (_, found) => Ok(found?),
@@ -69,7 +107,7 @@ pub(super) async fn client(
     if node != cx.cell.me() {
         return relay(&cx, node, read, out).await;
     }
-    begin(&find(&cx, &call, about).await?, call, read, out).await
+    begin(&find(&cx, wanted, about).await?, call, read, out).await
 }
 
 /// Serves a request that was forwarded by another node.
@@ -78,17 +116,17 @@ pub(super) async fn client(
 /// The stream was not started.
 pub(super) async fn passed_on(
     cx: &Context<'_>,
-    call: AttachCall,
+    call: impl AttachHandler,
     read: Incoming<'_>,
     out: &mut Out,
 ) -> Answered {
-    begin(&find(cx, &call, admitted(cx, &call)?).await?, call, read, out).await
+    begin(&find(cx, call.target().run, admitted(cx, call.target())?).await?, call, read, out).await
 }
 
 /// The task on this node. To copy files out, also the retained files of its last run.
-async fn find<'a>(cx: &'a Context<'a>, call: &AttachCall, about: About) -> Result<Here<'a>, Refusal> {
+async fn find<'a>(cx: &'a Context<'a>, wanted: Run, about: About) -> Result<Here<'a>, Refusal> {
     let task = task_key(cx, &about.job, about.index)?;
-    let of_files = matches!(call, AttachCall::CopyOut { .. });
+    let of_files = wanted != Run::Current;
     if let (true, Some(run)) = (of_files, cx.forwarded.run.as_ref().and_then(|run| run.parse().ok())) {
         return Here::left(cx, about, run);
     }
@@ -103,17 +141,16 @@ async fn find<'a>(cx: &'a Context<'a>, call: &AttachCall, about: About) -> Resul
 
 /// The task of a request. The node that the client has asked has checked the rights; the task's node does it again, since the other's
 /// ledger may be behind.
-fn admitted(cx: &Context<'_>, call: &AttachCall) -> Result<About, Refusal> {
-    let action = Action::of(&Call::Attach(call.clone()), cx.stamp.principal.owner());
+fn admitted(cx: &Context<'_>, target: Target<'_>) -> Result<About, Refusal> {
+    let action = cx.forwarded.request.call.action(cx.stamp.principal.owner());
     // A worker knows no users, and takes such a request only from a full node.
     if !cx.cell.peers.is_worker_here() {
         access::check_rights(&cx.ledger(), &cx.stamp.principal, &action)?;
     }
-    let (job, index) = call.task();
-    Ok(About { job: cx.key(job), index })
+    Ok(About { job: cx.key(target.job), index: target.index })
 }
 
-async fn begin(here: &Here<'_>, call: AttachCall, read: Incoming<'_>, out: &mut Out) -> Answered {
+async fn begin(here: &Here<'_>, call: impl AttachHandler, read: Incoming<'_>, out: &mut Out) -> Answered {
     let Context { services, stamp, .. } = here.cx;
     let job = &here.about.job;
     // A worker knows no rights. The full node that has asked it has checked the versions in its ledger.
@@ -124,18 +161,78 @@ async fn begin(here: &Here<'_>, call: AttachCall, read: Incoming<'_>, out: &mut 
         let gone = || Refusal::new(ErrorCode::NotFound, format_args!("{job} does not run any more"), None);
         services.cell.state().authorize_container(&stamp.principal, job, &container.ok_or_else(gone)?)?;
     }
-    match call {
-        AttachCall::Exec { command, env, user, workdir, terminal, .. } => {
-            let env = env.into_iter().map(|(name, value)| format!("{name}={value}")).collect();
-            let cwd = workdir.map(Into::into);
-            let terminal = terminal.map(exec::size);
-            let exec = Exec { args: command, env, cwd, user, terminal, kill_children_first: false };
-            exec::exec(here, exec, read, out).await
+    call.attach(here, read, &mut Sink::new(out, None)).await
+}
+
+impl AttachHandler for calls::Exec {
+    fn target(&self) -> Target<'_> {
+        Target { job: &self.job, index: self.index, run: Run::Current }
+    }
+
+    async fn attach(
+        self,
+        here: &Here<'_>,
+        read: Incoming<'_>,
+        out: &mut Sink<'_, Self::Response>,
+    ) -> Answered {
+        let calls::Exec { command, env, user, workdir, terminal, .. } = self;
+        let env = env.into_iter().map(|(name, value)| format!("{name}={value}")).collect();
+        let cwd = workdir.map(Into::into);
+        let terminal = terminal.map(exec::size);
+        let exec = Exec { args: command, env, cwd, user, terminal, kill_children_first: false };
+        exec::exec(here, exec, read, out).await
+    }
+}
+
+impl AttachHandler for calls::PortForward {
+    fn target(&self) -> Target<'_> {
+        Target { job: &self.job, index: self.index, run: Run::Current }
+    }
+
+    async fn attach(
+        self,
+        here: &Here<'_>,
+        read: Incoming<'_>,
+        out: &mut Sink<'_, Self::Response>,
+    ) -> Answered {
+        match self.check {
+            true => forward::check(here, &self.port, out).await,
+            false => forward::forward(here, &self.port, read, out).await,
         }
-        AttachCall::Forward { port, check: true, .. } => forward::check(here, &port, out).await,
-        AttachCall::Forward { port, .. } => forward::forward(here, &port, read, out).await,
-        AttachCall::CopyOut { path, .. } => copy::out(here, &path, read, out).await,
-        AttachCall::CopyIn { path, all, .. } => copy::inside(here, &path, all, read, out).await,
+    }
+}
+
+impl AttachHandler for calls::CopyOut {
+    fn target(&self) -> Target<'_> {
+        Target {
+            job: &self.job,
+            index: self.index,
+            run: if self.previous { Run::Previous } else { Run::CurrentOrLast },
+        }
+    }
+
+    async fn attach(
+        self,
+        here: &Here<'_>,
+        read: Incoming<'_>,
+        out: &mut Sink<'_, Self::Response>,
+    ) -> Answered {
+        copy::out(here, &self.path, read, out).await
+    }
+}
+
+impl AttachHandler for calls::CopyIn {
+    fn target(&self) -> Target<'_> {
+        Target { job: &self.job, index: self.index, run: Run::Current }
+    }
+
+    async fn attach(
+        self,
+        here: &Here<'_>,
+        read: Incoming<'_>,
+        out: &mut Sink<'_, Self::Response>,
+    ) -> Answered {
+        copy::inside(here, &self.path, self.all, read, out).await
     }
 }
 
@@ -190,7 +287,7 @@ async fn relay(cx: &Context<'_>, node: NodeId, read: Incoming<'_>, out: &mut Out
     let passed = pass(cx.cell, node, &cx.forwarded).await.map_err(|error| unreachable(error.to_string()))?;
     let Stream { mut outgoing, mut incoming } = passed.stream;
     match frame::read::<Reply>(&mut incoming).await {
-        Ok(Some(Reply::Item(document))) => out.item(document).await?,
+        Ok(Some(response @ Reply::Item(_))) => out.send(&response).await?,
         Ok(Some(Reply::Error(refusal))) => return Err(refusal.into()),
         Ok(_) => return Err(unreachable("it closed the stream before it had answered".into()).into()),
         Err(error) => return Err(unreachable(error.to_string()).into()),

@@ -5,17 +5,16 @@ use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 use gossip::{tls::Verify, token::Token};
 use host::clock;
 use placement::{error::ErrorCode, ids::NodeId, ledger::Refusal};
-use serde_json::json;
 use tokio::{task::JoinSet, time::sleep};
 use wire::{
     access::{Action, Audited},
     audit::{AuditEntry, AuditFilter, MAX_ENTRIES, Outcome, Positions},
-    documents::Coverage,
+    documents::{Coverage, List},
     join::{CertificateRequest, JoinCredentials, JoinResponse},
     peer_request::{PeerRequest, PeerResponse},
 };
 
-use super::{Answered, Caller, Out, Services, Stopped, quota::short};
+use super::{Answered, Caller, Services, Stopped, quota::short, sink::Sink};
 use crate::{
     api,
     audit::{Audit, Report, keepers, newest},
@@ -117,17 +116,22 @@ pub(crate) fn record_join(
 }
 
 /// `covey audit`. All nodes are asked first, since the newest entries may not have been copied yet.
-pub(super) async fn show(services: &Services, filter: AuditFilter, follow: bool, out: &mut Out) -> Answered {
+pub(super) async fn show(
+    services: &Services,
+    filter: AuditFilter,
+    follow: bool,
+    out: &mut Sink<'_, List<AuditEntry>, AuditEntry>,
+) -> Answered {
     let mut nodes: BTreeSet<NodeId> = services.cell.state().full_nodes().map(|(node, _)| *node).collect();
     let mut after = Positions::new();
     let (mut entries, missing) = gather(services, nodes, &filter, &mut after).await;
     if !follow {
-        return out.item(json!(api::list(clock::now().wall_ms, Coverage::without(missing), entries))).await;
+        return out.respond(api::list(clock::now().wall_ms, Coverage::without(missing), entries)).await;
     }
     let filter = AuditFilter { limit: MAX_ENTRIES, ..filter };
     loop {
         for entry in entries {
-            out.item(json!(entry)).await?;
+            out.item(entry).await?;
         }
         sleep(FOLLOW_INTERVAL).await;
         nodes = keepers(&services.cell).into_iter().collect();

@@ -5,6 +5,7 @@
 //! copies volumes to another node, without the store.
 
 mod contents;
+mod handlers;
 mod moving;
 mod process;
 pub(crate) mod schedule;
@@ -28,19 +29,14 @@ use placement::{
     job::container::STAY_VOLUME,
     ledger::Refusal,
 };
-use serde_json::json;
 use tokio::{sync::watch, time::timeout};
 use wire::{
-    backup::{BackupCall, BackupRequest, BackupResponse, VolumeVerb},
+    backup::{BackupRequest, BackupResponse},
     documents::{Coverage, List, backup::Backup},
     peer_request::{PeerRequest, PeerResponse},
 };
 
-use self::moving::Destination;
-use super::{
-    Answered, Context, Out, Services, Stopped, blocking, failed,
-    snapshot::{self, Extra},
-};
+use super::{Out, Services, Stopped, blocking, failed};
 use crate::{api, peers::AskError, sync::locked};
 
 /// Work that takes long says so often that it goes on, and counts as lost after so long without a word.
@@ -158,58 +154,6 @@ async fn with_progress<T>(
     work: impl Future<Output = Result<T, Refusal>>,
 ) -> Result<T, Stopped> {
     Ok(out.during("copying", WORKING_INTERVAL, Box::pin(work)).await??)
-}
-
-/// Answers a client of this node.
-pub(super) async fn answer(cx: &Context<'_>, call: BackupCall, out: &mut Out) -> Answered {
-    let services = cx.services;
-    if !matches!(call, BackupCall::SaveSnapshot { .. }) {
-        // The store may have been set, or the task stopped, through another node just now.
-        cx.cell.catch_up().await;
-    }
-    let by = &cx.stamp.principal;
-    let document = match call {
-        BackupCall::Store => json!(store::describe(services, false)),
-        BackupCall::Volumes { job, index, verb } => {
-            let index = (cx.key(&job).base(), index);
-            let copied = match verb {
-                VolumeVerb::List => {
-                    let listed = with_progress(out, list(services, step::repository(&index))).await?;
-                    return out.item(json!(listed)).await;
-                }
-                VolumeVerb::Files(request) => {
-                    let files = with_progress(out, volumes::files(cx, &index, request)).await?;
-                    return out.item(json!(files)).await;
-                }
-                VolumeVerb::Backup => with_progress(out, volumes::save(cx, &index)).await,
-                VolumeVerb::Restore { backup, on, replace } => {
-                    with_progress(out, volumes::restore(cx, &index, backup, on, replace)).await
-                }
-                VolumeVerb::Move { to } => {
-                    with_progress(out, moving::request(cx, index, Destination::Node(to))).await
-                }
-                VolumeVerb::MoveOff { from } => {
-                    with_progress(out, moving::request(cx, index, Destination::AwayFrom(from))).await
-                }
-            };
-            json!(copied?)
-        }
-        BackupCall::SaveSnapshot { recipient, key } => {
-            let secrets = snapshots::secrets(services, by, recipient, key).await?;
-            return snapshot::save(cx, Extra::Secrets(secrets), out).await;
-        }
-        BackupCall::StoreSnapshot => {
-            json!(with_progress(out, snapshots::save(services, Some(by.clone()))).await?)
-        }
-        BackupCall::ListSnapshots => {
-            json!(with_progress(out, list(services, backup::FIRST_REPOSITORY.into())).await?)
-        }
-        BackupCall::FetchSnapshot { id } => {
-            let text = with_progress(out, snapshots::fetch(services, id)).await?;
-            return snapshot::send(&text, out).await;
-        }
-    };
-    out.item(document).await
 }
 
 /// Sends a request to a node, which may be this one.

@@ -54,7 +54,7 @@ pub(super) async fn grant(
     whom: &Principal,
     give: &BTreeSet<String>,
     take: &BTreeSet<String>,
-) -> Decided {
+) -> Decided<User> {
     let command = Command::Grant { principal: whom.clone(), give: give.clone(), take: take.clone() };
     let given = give.iter().map(|right| format!("+{right}"));
     let signed: Vec<String> = given.chain(take.iter().map(|right| format!("-{right}"))).collect();
@@ -62,7 +62,7 @@ pub(super) async fn grant(
     let changed = cx.commit(command, of_cell("granted", text)).await?;
     let ledger = cx.ledger();
     let rights = ledger.principals.get(whom).map(rights);
-    Ok(json!(User { name: whom.0.clone(), rights, changed: Some(changed) }))
+    Ok(User { name: whom.0.clone(), rights, changed: Some(changed) })
 }
 
 fn settings(ledger: &Ledger) -> CellSettings {
@@ -78,7 +78,7 @@ fn settings(ledger: &Ledger) -> CellSettings {
 }
 
 /// `covey cell set lost-after=1s`.
-pub(super) async fn set(cx: &Context<'_>, command: Command) -> Decided {
+pub(super) async fn set(cx: &Context<'_>, command: Command) -> Decided<Cell> {
     let by = cx.by();
     let (_, changed) = cx.propose(command).await?;
     if changed {
@@ -86,7 +86,7 @@ pub(super) async fn set(cx: &Context<'_>, command: Command) -> Decided {
         cx.record(of_cell("cell_set", format!("{by} changed the cell's settings to {now}")));
     }
     let cell = cell(&cx.ledger(), &cx.cell.ledger.voters());
-    Ok(json!(Cell { changed: Some(changed), ..cell }))
+    Ok(Cell { changed: Some(changed), ..cell })
 }
 
 /// When a token ends that was made just now. This node's copy of the ledger may not contain it yet.
@@ -103,7 +103,7 @@ pub(super) async fn token(
     name: Option<String>,
     uses: u32,
     ttl_ms: u64,
-) -> Decided {
+) -> Decided<Token> {
     if let Some(name) = &name {
         quota::check_volumes(cx.services, name).await?;
     }
@@ -122,7 +122,7 @@ pub(super) async fn token(
     // This node may switch a moment after its ledger.
     let switched = ledger.running_rotation().filter(|rotation| rotation.stage == RotationStage::Switch);
     let switched = switched.and_then(|rotation| rotation.new_fingerprint().cloned());
-    Ok(json!(Token {
+    Ok(Token {
         // After a rotation, or a recovery with a new authority, this is not the cell's id any more.
         cell: switched.or_else(|| Some(cx.services.identity.identity().cell)),
         cell_name: cell.map(|cell| cell.name.clone()),
@@ -131,5 +131,5 @@ pub(super) async fn token(
         name,
         uses,
         expires,
-    }))
+    })
 }

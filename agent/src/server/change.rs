@@ -6,36 +6,35 @@ mod image_volumes;
 
 use std::{sync::Arc, time::Duration};
 
+use futures_util::future::BoxFuture;
 use host::clock;
 use ledger::Role;
 use placement::{
     error::ErrorCode,
     ids::JobKey,
     image::Pinned,
-    job::{Job, document::MAX_JOB_TASKS, name::is_label},
+    job::{document::MAX_JOB_TASKS, name::is_label},
     ledger::{
         Command, Expect, JobRecord, Ledger, Origin, Refusal, RequestStamp, RunTime, Submission, UpdateVerb,
-        VolumeKey,
     },
 };
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::time::timeout;
 use wire::{
-    ChangeCall, EventRecord, JobName, ReadVersion, RunJob,
-    access::Action,
+    Envelope, EventRecord, JobDocument, JobName, ReadVersion,
+    calls::{self, Declaration, RunJob, route},
     documents::change::{Changed, Submitted, SubmittedAll},
 };
 
-pub(super) use self::{
-    digests::{digests_of, images},
-    image_volumes::add_image_volumes,
-};
 use super::{
-    Context, Decided, Services, access, alerts, cell,
+    Context, Decided, Out, Services, Stopped, access, alerts,
+    encoded::Encoded,
     forward::{ForwardError, forward_with_retry},
-    freeze, invalid, member, metrics, quota, recover, secret,
+    invalid, registries,
 };
 use crate::journal::of_job;
+
+pub(super) use self::digests::digests_of;
 
 pub(super) fn check_count(count: u32) -> Result<(), Refusal> {
     if count <= MAX_JOB_TASKS {
@@ -45,91 +44,69 @@ pub(super) fn check_count(count: u32) -> Result<(), Refusal> {
     Err(Refusal::new(ErrorCode::Invalid, message, Some("split the work into several jobs")))
 }
 
-/// Has the placer make the change that is the request's call.
-pub(super) async fn submit(cx: &Context<'_>, call: &ChangeCall) -> Result<Value, Refusal> {
-    forward_with_retry(cx.cell, &cx.forwarded, || decide(cx, call)).await
+/// Handles a call that changes the ledger.
+pub(super) trait ChangeHandler: Declaration<Route = route::Change> {
+    /// Commits the change. Runs on the placer, which has already checked the right that the call declares.
+    ///
+    /// A change that may reuse a ciphertext of the ledger must hold `IdentityHandle::sealing` until it is committed.
+    fn decide(&self, cx: &Context<'_>) -> impl Future<Output = Decided<Self::Response>> + Send;
+
+    /// Runs on the node that receives the call. Override it to do something before or after [`submit`].
+    fn receive(
+        self,
+        cx: Context<'_>,
+        _: &mut Out,
+    ) -> impl Future<Output = Result<Encoded<Self::Response>, Stopped>> + Send {
+        async move { Ok(submit(cx, self).await?) }
+    }
 }
 
-/// Decides about a change if this node is the leader. The change is committed when this function returns.
-pub(super) async fn decide(cx: &Context<'_>, call: &ChangeCall) -> Decided {
-    leads(cx.services).await?;
-    let action = Action::of_change(call, cx.stamp.principal.owner());
-    access::check_rights(&cx.ledger(), &cx.stamp.principal, &action)?;
-    let _sealing = match call {
-        ChangeCall::SetSecret { .. } | ChangeCall::SetAlerts { .. } | ChangeCall::Backup(_) => {
-            Some(cx.services.identity.sealing().read().await)
-        }
-        _ => None,
-    };
-    let answer = execute(cx, call).await?;
-    Ok(freeze::noted(answer, crate::api::frozen(&cx.ledger()).as_deref()))
+/// Forwards the change to the placer, which may be this node. The request keeps the id and the user of `cx`.
+pub(super) async fn submit<C: ChangeHandler>(
+    mut cx: Context<'_>,
+    call: C,
+) -> Result<Encoded<C::Response>, Refusal> {
+    cx.forwarded.request.call = call.clone().into();
+    let here = || decide(&cx, &call);
+    // As a trait object, so that the retry loop is compiled once instead of once for each call.
+    let here: &(dyn Fn() -> _ + Sync) = &here;
+    forward_with_retry(cx.cell, &cx.forwarded, here).await.map(Encoded::cast)
 }
 
-async fn execute(cx: &Context<'_>, call: &ChangeCall) -> Decided {
-    let key = |name| cx.key(name);
-    match call {
-        ChangeCall::Run { document, owner, create, read, keep_images, keep_origin, again, force } => {
-            let keep_images = *keep_images;
-            let keep_origin = *keep_origin;
-            let again = *again;
-            let force = *force;
-            let expect = read.filter(|_| !create).map_or(Expect::Absent, as_read);
-            let wish = Wish { owner: owner.as_ref(), expect, keep_images, keep_origin, again, force };
-            run(cx, document, wish).await
+/// Commits the change if this node is the leader. `call` must be the call of the request in `cx`.
+pub(super) fn decide<'a>(
+    cx: &'a Context<'a>,
+    call: &'a impl ChangeHandler,
+) -> BoxFuture<'a, Decided<Encoded>> {
+    Box::pin(async move {
+        leads(cx.services).await?;
+        let action = cx.forwarded.request.call.action(cx.stamp.principal.owner());
+        access::check_rights(&cx.ledger(), &cx.stamp.principal, &action)?;
+        let document = call.decide(cx).await?;
+        let frozen = crate::api::frozen(&cx.ledger());
+        Ok(Encoded::new(Envelope { document, removed: false, frozen }).cast())
+    })
+}
+
+/// The jobs that a call submits, or asks about.
+pub(super) struct NewJobs<'a> {
+    pub(super) documents: Vec<&'a mut JobDocument>,
+    pub(super) owner: Option<&'a String>,
+    /// The jobs keep the digests of their current versions, so no name is resolved.
+    pub(super) keep_images: bool,
+}
+
+impl NewJobs<'_> {
+    /// Resolves the jobs' images and adds the volumes that those declare, on the node that receives the call. Returns notes for
+    /// the user.
+    pub(super) async fn prepare(self, cx: &mut Context<'_>) -> Result<Vec<String>, Refusal> {
+        if !self.keep_images {
+            for document in &self.documents {
+                registries::check_job(cx, document).await?;
+            }
+            cx.forwarded.images = Some(digests::images(cx, &self.documents).await?);
         }
-        ChangeCall::RunAll { jobs, owner, again, force } => {
-            run_all(cx, jobs, owner_of(&cx.stamp, owner.as_ref())?, *again, *force).await
-        }
-        ChangeCall::Update { job, verb } => update(cx, key(job), *verb).await,
-        ChangeCall::Stop { job, index } => {
-            let command = Command::Stop { job: key(job), index: *index };
-            change(cx, command, key(job), "stopped", &which("stopped", *index)).await
-        }
-        ChangeCall::Trigger { job } => trigger(cx, key(job)).await,
-        ChangeCall::Delete { job } => {
-            change(cx, Command::Delete { job: key(job) }, key(job), "deleted", "deleted it").await
-        }
-        ChangeCall::Restart { job, index } => {
-            let command = Command::Restart { job: key(job), index: *index };
-            change(cx, command, key(job), "restarted", &which("restarted", *index)).await
-        }
-        ChangeCall::Scale { job, count, read } => scale(cx, key(job), *count, *read).await,
-        &ChangeCall::CellSet { lost_after_ms, host_network, node_loss, ref domains } => {
-            let domains = domains.clone();
-            cell::set(cx, Command::Set { lost_after_ms, host_network, node_loss, domains }).await
-        }
-        &ChangeCall::Freeze { for_ms } => freeze::change(cx, Command::Freeze { for_ms }).await,
-        ChangeCall::Thaw => freeze::change(cx, Command::Thaw { until_ms: None }).await,
-        ChangeCall::Rotate(call) => super::rotation::change(cx, *call).await,
-        ChangeCall::SetSecret { secret, value, by_run } => secret::set(cx, key(secret), value, *by_run).await,
-        ChangeCall::RemoveSecret { secret } => secret::remove(cx, key(secret)).await,
-        ChangeCall::Volume { job, index, change } => {
-            super::volume::change(cx, VolumeKey { job: key(job), index: *index }, change).await
-        }
-        ChangeCall::Backup(change) => super::backups::store::change(cx, change).await,
-        ChangeCall::SetAlerts { owner, document } => alerts::set(cx, owner.as_ref(), document).await,
-        ChangeCall::RemoveRule { rule } => alerts::remove_rule(cx, key(rule)).await,
-        ChangeCall::RemoveReceiver { name } => alerts::remove_receiver(cx, name).await,
-        ChangeCall::MetricsToken { hash, ttl_ms } => metrics::token(cx, hash, *ttl_ms).await,
-        ChangeCall::Token { hash, role, name, uses, ttl_ms } => {
-            cell::token(cx, hash, *role, name.clone(), *uses, *ttl_ms).await
-        }
-        ChangeCall::Grant { principal, give, take } => cell::grant(cx, principal, give, take).await,
-        ChangeCall::SetQuota { owner, band, limits, until_ms, force } => {
-            quota::set(cx, owner, *band, limits.clone(), *until_ms, *force).await
-        }
-        ChangeCall::RemoveQuota { owner, band } => quota::remove(cx, (owner, *band)).await,
-        ChangeCall::SetBounds { owner, bounds } => quota::set_bounds(cx, owner, *bounds).await,
-        ChangeCall::RemoveUser { principal, login } => quota::remove_user(cx, principal, login.clone()).await,
-        ChangeCall::RemoveToken { id } => quota::remove_token(cx, id).await,
-        ChangeCall::Label { node, labels } => member::label(cx, node, labels.clone()).await,
-        ChangeCall::Worker { node, change } => super::worker::change(cx, node, change).await,
-        ChangeCall::Upgrade(call) => super::upgrade::decide(cx, call).await,
-        ChangeCall::Resolve { verb, names, all } => recover::resolve(cx, *verb, names, *all).await,
-        ChangeCall::NodeRemove { node, leaves, force } => member::remove(cx, node, *leaves, *force).await,
-        ChangeCall::Drain { node, on, leaves, deadline_ms } => {
-            member::drain(cx, node, *on, *leaves, *deadline_ms).await
-        }
+        image_volumes::add_image_volumes(cx, self.documents, self.owner).await
     }
 }
 
@@ -151,34 +128,25 @@ async fn leads(services: &Services) -> Result<(), ForwardError> {
     Ok(())
 }
 
-/// How a `Run` treats an existing job of the same name.
-struct Wish<'a> {
-    owner: Option<&'a String>,
-    expect: Expect,
-    keep_images: bool,
-    keep_origin: bool,
-    again: bool,
-    force: bool,
-}
-
-async fn run(cx: &Context<'_>, document: &Value, wish: Wish<'_>) -> Decided {
-    let job = Job::from_submission(document).map_err(Refusal::from)?;
+pub(super) async fn run(cx: &Context<'_>, call: &calls::Run) -> Decided<Submitted> {
+    let job = call.document.job()?;
     check_count(job.count)?;
     alerts::check_rules(&job.alerts)?;
-    let key = JobKey { owner: owner_of(&cx.stamp, wish.owner)?, name: job.name.clone() };
+    let key = JobKey { owner: owner_of(&cx.stamp, call.owner.as_ref())?, name: job.name.clone() };
     let ledger = cx.ledger();
     let there = ledger.jobs.get(&key).filter(|r| !r.stopped);
     let images = match ledger.jobs.get(&key) {
-        Some(record) if wish.keep_images => record.images.clone(),
+        Some(record) if call.keep_images => record.images.clone(),
         _ => cx.forwarded.images.clone().unwrap_or_default(),
     };
     let was = there.map(|r| (r.uid, r.version));
     let by = cx.stamp.principal.name();
     // Only `SubmitAll` stores an origin, but it would not run a finished job again.
-    let kept = ledger.jobs.get(&key).filter(|record| wish.keep_origin && !record.is_finished());
+    let kept = ledger.jobs.get(&key).filter(|record| call.keep_origin && !record.is_finished());
     let job = key.clone();
-    let document = document.clone();
-    let Wish { expect, again, force, .. } = wish;
+    let document = call.document.json().clone();
+    let expect = call.read.filter(|_| !call.create).map_or(Expect::Absent, as_read);
+    let calls::Run { again, force, .. } = *call;
     let command = match kept.and_then(|record| record.origin().cloned()) {
         None => Command::Submit { job, document, images, expect, again, force },
         origin => Command::SubmitAll {
@@ -201,25 +169,17 @@ async fn run(cx: &Context<'_>, document: &Value, wish: Wish<'_>) -> Decided {
             Some(was) => format!("{by} changed it from version {was} to {}", version.number),
             None => format!("{by} created it"),
         };
-        record_submission(cx, &key, text + &remark);
+        record_submission(cx, &key, &call.document, text + &remark);
     }
     let JobKey { owner, name } = key;
-    Ok(json!(Submitted {
-        name,
-        owner,
-        uid: Some(uid),
-        version: version.number,
-        was,
-        changed,
-        notes: Vec::new()
-    }))
+    Ok(Submitted { name, owner, uid: Some(uid), version: version.number, was, changed, notes: Vec::new() })
 }
 
 /// Records what was submitted. The environment and the command are left out: they may contain passwords.
-fn record_submission(cx: &Context<'_>, key: &JobKey, text: String) {
+fn record_submission(cx: &Context<'_>, key: &JobKey, document: &JobDocument, text: String) {
     let mut event = of_job("submitted", key, text);
     if let Some(record) = cx.ledger().jobs.get(key)
-        && let Ok(job) = record.job()
+        && let Ok(job) = document.job()
     {
         let detail = [
             ("version", json!(record.version.number)),
@@ -248,25 +208,32 @@ pub(super) fn owner_of(stamp: &RequestStamp, named: Option<&String>) -> Result<S
 }
 
 /// Submits several jobs in one entry.
-async fn run_all(cx: &Context<'_>, jobs: &[RunJob], owner: String, again: bool, force: bool) -> Decided {
+pub(super) async fn run_all(
+    cx: &Context<'_>,
+    jobs: &[RunJob],
+    owner: String,
+    again: bool,
+    force: bool,
+) -> Decided<SubmittedAll> {
     let images = cx.forwarded.images.clone().unwrap_or_default();
     let submission = |RunJob { document, read, origin }: &RunJob| -> Result<Submission, Refusal> {
-        let job = Job::from_document(document)?;
+        let job = document.job()?;
         check_count(job.count)?;
         alerts::check_rules(&job.alerts)?;
         let expect = read.map_or(Expect::Absent, as_read);
-        let document = document.clone();
+        let document = document.json().clone();
         let images = digests_of(&job, &images);
         let origin = origin.clone();
-        let job = JobKey { owner: owner.clone(), name: job.name };
+        let job = JobKey { owner: owner.clone(), name: job.name.clone() };
         Ok(Submission { job, document, images, expect, origin })
     };
+    let documents = jobs.iter().map(|job| &job.document).collect::<Vec<_>>();
     let jobs = jobs.iter().map(submission).collect::<Result<Vec<_>, Refusal>>()?;
     let before = cx.ledger();
     let command = Command::SubmitAll { jobs: jobs.clone(), again, force };
     cx.propose(command).await?;
     let now = cx.ledger();
-    let submitted = |Submission { job, .. }: &Submission| {
+    let submitted = |job: &JobKey, document: &JobDocument| {
         let record = now.jobs.get(job);
         let was = before.jobs.get(job).filter(|was| record.is_some_and(|now| now.uid == was.uid));
         let version = record.map_or(0, |now| now.version.number);
@@ -275,7 +242,7 @@ async fn run_all(cx: &Context<'_>, jobs: &[RunJob], owner: String, again: bool, 
             let by = cx.stamp.principal.name();
             let others = if jobs.len() > 1 { " together with other jobs" } else { "" };
             let text = format!("{by} submitted version {version}{others}");
-            record_submission(cx, job, text);
+            record_submission(cx, job, document, text);
         }
         Submitted {
             name: job.name.clone(),
@@ -287,8 +254,8 @@ async fn run_all(cx: &Context<'_>, jobs: &[RunJob], owner: String, again: bool, 
             notes: Vec::new(),
         }
     };
-    let submitted = jobs.iter().map(submitted).collect();
-    Ok(json!(SubmittedAll { jobs: submitted, dropped: dropped(&now, &jobs), notes: Vec::new() }))
+    let submitted = jobs.iter().zip(documents).map(|(new, document)| submitted(&new.job, document)).collect();
+    Ok(SubmittedAll { jobs: submitted, dropped: dropped(&now, &jobs), notes: Vec::new() })
 }
 
 /// The jobs that earlier runs of the same configurations have submitted, and this one has not.
@@ -305,11 +272,10 @@ fn dropped(ledger: &Ledger, jobs: &[Submission]) -> Vec<String> {
 
 /// The full key of a job. A name without an owner is a job of the requesting principal.
 pub(super) fn key(stamp: &RequestStamp, job: &JobName) -> JobKey {
-    let owner = job.owner.clone().unwrap_or_else(|| stamp.principal.owner().into());
-    JobKey { owner, name: job.name.clone() }
+    job.key(stamp.principal.owner())
 }
 
-async fn update(cx: &Context<'_>, job: JobKey, verb: UpdateVerb) -> Decided {
+pub(super) async fn update(cx: &Context<'_>, job: JobKey, verb: UpdateVerb) -> Decided<Changed> {
     let has_schedule = has_schedule(cx.services, &job);
     let (kind, text) = match verb {
         UpdateVerb::Pause if has_schedule => ("schedule_paused", "paused its schedule".to_string()),
@@ -325,14 +291,20 @@ async fn update(cx: &Context<'_>, job: JobKey, verb: UpdateVerb) -> Decided {
     change(cx, Command::ControlUpdate { job: job.clone(), verb }, job, kind, &text).await
 }
 
-fn which(done: &str, index: Option<u32>) -> String {
+pub(super) fn which(done: &str, index: Option<u32>) -> String {
     match index {
         Some(index) => format!("{done} index {index}"),
         None => format!("{done} it"),
     }
 }
 
-async fn change(cx: &Context<'_>, command: Command, key: JobKey, kind: &str, text: &str) -> Decided {
+pub(super) async fn change(
+    cx: &Context<'_>,
+    command: Command,
+    key: JobKey,
+    kind: &str,
+    text: &str,
+) -> Decided<Changed> {
     let by = cx.stamp.principal.name();
     let index = match &command {
         Command::Stop { index, .. } | Command::Restart { index, .. } => *index,
@@ -348,10 +320,15 @@ async fn change(cx: &Context<'_>, command: Command, key: JobKey, kind: &str, tex
     let scheduled = has_schedule(cx.services, &key);
     let keeps_volumes =
         ends_job && cx.ledger().volumes.of_job(&key).any(|(_, record)| !record.copy.names.is_empty());
-    Ok(json!(Changed { name: key.name, owner: key.owner, version, scheduled, keeps_volumes, changed }))
+    Ok(Changed { name: key.name, owner: key.owner, version, scheduled, keeps_volumes, changed })
 }
 
-async fn scale(cx: &Context<'_>, job: JobKey, count: u32, read: Option<ReadVersion>) -> Decided {
+pub(super) async fn scale(
+    cx: &Context<'_>,
+    job: JobKey,
+    count: u32,
+    read: Option<ReadVersion>,
+) -> Decided<Changed> {
     check_count(count)?;
     let command = Command::Scale { job: job.clone(), count, expect: read.map_or(Expect::Any, as_read) };
     change(cx, command, job, "scaled", &format!("scaled it to {count}")).await
@@ -366,7 +343,7 @@ fn has_schedule(services: &Services, job: &JobKey) -> bool {
     services.cell.state().jobs.get(job).is_some_and(|record| record.schedule.is_some())
 }
 
-async fn trigger(cx: &Context<'_>, job: JobKey) -> Decided {
+pub(super) async fn trigger(cx: &Context<'_>, job: JobKey) -> Decided<Changed> {
     let calendar = || cx.ledger().jobs.get(&job)?.job().ok()?.timing.schedule?.calendar();
     let ms = clock::now().wall_ms;
     let time = RunTime { ms, local: calendar().map_or_else(|| clock::rfc3339(ms), |zone| zone.format(ms)) };
@@ -375,7 +352,7 @@ async fn trigger(cx: &Context<'_>, job: JobKey) -> Decided {
     let run = run.unwrap_or(job);
     cx.record(of_job("triggered", &run, format!("{} started it", cx.stamp.principal.name())));
     let version = done.map(|(_, version)| version.number);
-    Ok(json!(Changed { name: run.name, owner: run.owner, version, changed, ..Changed::default() }))
+    Ok(Changed { name: run.name, owner: run.owner, version, changed, ..Changed::default() })
 }
 
 #[cfg(test)]

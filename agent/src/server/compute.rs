@@ -12,29 +12,29 @@ use placement::{
     error::ErrorCode,
     forecast::{Forecast, HasTime},
     ids::{JobKey, NodeId, Principal},
-    job::{
-        Job,
-        document::{MAX_JOB_TASKS, set_count},
-    },
+    job::document::{MAX_JOB_TASKS, set_count},
     ledger::{Command, Expect, Refusal, RequestStamp, RunTime, Submission},
     plan::system,
-    whatif::{self, Scenario, WhatIf, out_of_time},
+    whatif::{self, More, Scenario, WhatIf, out_of_time},
     why,
 };
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::time::timeout;
 use wire::{
-    JobVerb, WhatIfCall,
+    JobDocument, JobVerb, MoreOf, WhatIfCall,
+    calls::DiffJobs,
     documents::{
         Coverage,
         diff::{Diff, JobDiff},
+        why::{Why, WhyJob},
     },
 };
 
 use super::{
+    Context,
     change::{check_count, digests_of, key, owner_of},
     member,
-    read::{Seen, list, no_such_task, one},
+    read::{Seen, list},
     request_limits::{FairTurns, Turn},
 };
 use crate::api;
@@ -56,84 +56,82 @@ impl Turns {
     }
 }
 
-/// A question, who asks it, and the digests of the images that it names.
+/// Who asks a question, and the digests of the images that it names.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Question {
-    pub(super) topic: Topic,
     pub(super) stamp: RequestStamp,
     pub(super) images: Option<BTreeMap<String, String>>,
 }
 
-#[derive(Debug, Clone, PartialEq)]
-pub(super) enum Topic {
-    Why { job: JobKey, index: Option<u32> },
-    Fit,
-    Diff { documents: Vec<Value>, owner: Option<String> },
-    WhatIf(WhatIfCall),
+/// Starts the clock of a computation. The result says whether there is time left.
+pub(super) fn time_limit() -> impl Fn() -> bool {
+    let begun = Instant::now();
+    move || begun.elapsed() < COMPUTE_TIMEOUT
 }
 
+/// The methods that take a `Forecast` block while they run the planner.
 impl Question {
-    /// Blocks. `rows`: for `why`, the tasks of the job.
-    pub(super) fn answer(
+    pub(super) fn of(cx: &Context<'_>) -> Question {
+        Question { stamp: cx.stamp.clone(), images: cx.forwarded.images.clone() }
+    }
+
+    /// Explains the tasks in `rows`.
+    pub(super) fn why_each(
         &self,
-        cell: Forecast,
-        mut rows: Vec<TaskRow>,
+        job: &JobKey,
+        cell: &Forecast,
+        rows: &[TaskRow],
+        is_whole_job: bool,
+    ) -> Vec<Why> {
+        let asked = (rows.iter().map(|row| row.key.index), is_whole_job);
+        let whys = why::why_each(cell, job, asked, &self.stamp.principal.0, &time_limit());
+        rows.iter().zip(&whys).map(|(row, why)| api::why(row, why)).collect()
+    }
+
+    /// Explains a job, whose tasks are `rows`. The receiving node adds the problems with the job's name.
+    pub(super) fn why_job(
+        &self,
+        job: &JobKey,
+        cell: &Forecast,
+        rows: &[TaskRow],
         seen: &Seen,
         coverage: Coverage,
-    ) -> Result<Value, Refusal> {
-        let begun = Instant::now();
-        let has_time = &|| begun.elapsed() < COMPUTE_TIMEOUT;
-        match &self.topic {
-            Topic::Why { job, index } => {
-                rows.retain(|row| index.is_none_or(|index| index == row.key.index));
-                let asked = (rows.iter().map(|row| row.key.index), index.is_none());
-                let whys = why::why_each(&cell, job, asked, &self.stamp.principal.0, has_time);
-                let mut items = rows.iter().zip(&whys).map(|(row, why)| api::why(row, why));
-                if let Some(index) = index {
-                    let why = items.next().ok_or_else(|| no_such_task(&seen.ledger, job, *index))?;
-                    return Ok(one(coverage, why));
-                }
-                if rows.is_empty() && !seen.ledger.jobs.contains_key(job) {
-                    return Err(Refusal::no_job(job));
-                }
-                let mut document = list(seen, coverage, items.collect());
-                if let Some(wanted) = cell.intent.jobs.get(job).filter(|wanted| wanted.is_system()) {
-                    document["excluded"] =
-                        system::excluded(wanted, &cell.view).iter().map(ToString::to_string).collect();
-                }
-                Ok(document)
-            }
-            Topic::Fit => Ok(list(seen, coverage, why::fits(&cell.view))),
-            Topic::Diff { documents, owner } => {
-                let jobs = documents.iter().map(|document| self.submission(&cell, document, owner.as_ref()));
-                let jobs = jobs.collect::<Result<Vec<_>, _>>()?;
-                // Who may only read the jobs can still compare them with a file.
-                if jobs.iter().any(|new| cell.ledger.may_change(&self.stamp.principal, &new.job.owner)) {
-                    self.submit(&cell, jobs.clone())?;
-                }
-                let mut bytes = 0;
-                let diff = |preview: Result<_, Refusal>| {
-                    has_time().then_some(()).ok_or_else(out_of_time)?;
-                    let diff: JobDiff = preview?;
-                    bytes += diff.tasks.iter().map(|task| TASK_DIFF_BYTES + task.text.len()).sum::<usize>();
-                    (bytes <= MAX_FRAME_BYTES).then_some(diff).ok_or_else(too_many_tasks)
-                };
-                Ok(json!(Diff {
-                    jobs: preview_jobs(&cell, jobs)?.map(diff).collect::<Result<_, Refusal>>()?
-                }))
-            }
-            Topic::WhatIf(call) => Ok(one(coverage, self.whatif(call, cell, seen, has_time)?)),
+    ) -> Result<WhyJob, Refusal> {
+        if rows.is_empty() && !seen.ledger.jobs.contains_key(job) {
+            return Err(Refusal::no_job(job));
         }
+        let system_job = cell.intent.jobs.get(job).filter(|wanted| wanted.is_system());
+        let excluded = system_job
+            .map(|wanted| system::excluded(wanted, &cell.view).iter().map(ToString::to_string).collect());
+        Ok(WhyJob { list: list(seen, coverage, self.why_each(job, cell, rows, true)), names: None, excluded })
+    }
+
+    pub(super) fn diff(&self, call: &DiffJobs, cell: Forecast) -> Result<Diff, Refusal> {
+        let DiffJobs { documents, owner, .. } = call;
+        let has_time = time_limit();
+        let jobs = documents.iter().map(|document| self.submission(&cell, document, owner.as_ref()));
+        let jobs = jobs.collect::<Result<Vec<_>, _>>()?;
+        // Who may only read the jobs can still compare them with a file.
+        if jobs.iter().any(|new| cell.ledger.may_change(&self.stamp.principal, &new.job.owner)) {
+            self.submit(&cell, jobs.clone())?;
+        }
+        let mut bytes = 0;
+        let diff = |preview: Result<_, Refusal>| {
+            has_time().then_some(()).ok_or_else(out_of_time)?;
+            let diff: JobDiff = preview?;
+            bytes += diff.tasks.iter().map(|task| TASK_DIFF_BYTES + task.text.len()).sum::<usize>();
+            (bytes <= MAX_FRAME_BYTES).then_some(diff).ok_or_else(too_many_tasks)
+        };
+        Ok(Diff { jobs: preview_jobs(&cell, jobs)?.map(diff).collect::<Result<_, Refusal>>()? })
     }
 
     pub(super) fn whatif(
         &self,
         call: &WhatIfCall,
-        mut cell: Forecast,
+        cell: Forecast,
         seen: &Seen,
         has_time: HasTime<'_>,
-    ) -> Result<Value, Refusal> {
-        let more = |cell, job: &JobKey| Ok(json!(whatif::more(cell, job, MAX_JOB_TASKS, has_time)?));
+    ) -> Result<WhatIf, Refusal> {
         let scenario = match call {
             WhatIfCall::Crash { nodes } => Scenario::Crash(select(&cell, nodes)?),
             WhatIfCall::Drain { nodes } => Scenario::Drain(select(&cell, nodes)?),
@@ -157,8 +155,20 @@ impl Question {
                 member::check_labels(labels)?;
                 Scenario::Commands(vec![Command::Label { node, labels: labels.clone() }])
             }
-            WhatIfCall::More { job } => return more(cell, &key(&self.stamp, job)),
-            WhatIfCall::MoreOf { document, owner } => {
+        };
+        let loses_quorum = matches!(&scenario, Scenario::Crash(lost) if !has_majority(seen, lost));
+        Ok(WhatIf { loses_quorum, ..whatif::whatif(cell, &scenario, has_time)? })
+    }
+
+    pub(super) fn more(
+        &self,
+        of: &MoreOf,
+        mut cell: Forecast,
+        has_time: HasTime<'_>,
+    ) -> Result<More, Refusal> {
+        let job = match of {
+            MoreOf::Existing { job } => key(&self.stamp, job),
+            MoreOf::New { document, owner } => {
                 let mut new = self.submission(&cell, document, owner.as_ref())?;
                 // A job of this name goes on beside it.
                 for number in 1.. {
@@ -171,27 +181,26 @@ impl Question {
                 set_count(&mut new.document, 0);
                 let job = new.job.clone();
                 cell.apply(self.submit(&cell, vec![new])?)?;
-                return more(cell, &job);
+                job
             }
         };
-        let loses_quorum = matches!(&scenario, Scenario::Crash(lost) if !has_majority(seen, lost));
-        Ok(json!(WhatIf { loses_quorum, ..whatif::whatif(cell, &scenario, has_time)? }))
+        whatif::more(cell, &job, MAX_JOB_TASKS, has_time)
     }
 
     /// Without digests in the question, the job keeps those that it has.
     fn submission(
         &self,
         cell: &Forecast,
-        document: &Value,
+        document: &JobDocument,
         owner: Option<&String>,
     ) -> Result<Submission, Refusal> {
-        let new = Job::from_submission(document)?;
+        let new = document.job()?;
         check_count(new.count)?;
         super::alerts::check_rules(&new.alerts)?;
         let job = JobKey { owner: owner_of(&self.stamp, owner)?, name: new.name.clone() };
         let images = self.images.as_ref().or_else(|| Some(&cell.ledger.jobs.get(&job)?.images));
         let images = images.map(|all| digests_of(&new, all)).unwrap_or_default();
-        Ok(Submission { job, document: document.clone(), images, expect: Expect::Any, origin: None })
+        Ok(Submission { job, document: document.json().clone(), images, expect: Expect::Any, origin: None })
     }
 
     /// The command of `covey run`, if the asker may give it.

@@ -11,7 +11,6 @@ use host::clock;
 use ledger::Role;
 use nix::sys::statvfs::statvfs;
 use placement::{ids::NodeId, view::NodeStatus};
-use serde_json::{Value, json};
 use tokio::{
     task::{JoinSet, spawn_blocking},
     time::Instant,
@@ -19,8 +18,8 @@ use tokio::{
 use wire::{
     diagnosis::{BlockingFirewall, DiskState, NodeDiagnosis, Reachability},
     documents::{
-        Coverage,
-        doctor::{self as document, Connection, Doctor, ExaminedNode, Finding, Warning},
+        Coverage, doctor as document,
+        doctor::{Connection, Doctor, ExaminedNode, Finding, Warning},
     },
     peer_request::{PeerRequest, PeerResponse},
 };
@@ -46,7 +45,7 @@ const MAX_HELD_JOBS: usize = 1_000;
 const MAX_UNAVAILABLE_VOLUMES: usize = 10;
 
 /// The findings of all nodes, as a `Doctor` document.
-pub(super) async fn doctor(services: &Services) -> Value {
+pub(super) async fn doctor(services: &Services) -> Doctor {
     let cell = &services.cell;
     let ledger = cell.state();
     let mut asked = JoinSet::new();
@@ -110,7 +109,7 @@ pub(super) async fn doctor(services: &Services) -> Value {
     facts.trust_command = cell.has_new_authority().then(|| super::recover::trust_command(services));
     facts.alive = cell.peers.alive();
     facts.now_ms = clock::now().wall_ms;
-    json!(Doctor { tolerance, ..document(&facts) })
+    Doctor { tolerance, ..document(&facts) }
 }
 
 /// Examines this node and its connections to other nodes.

@@ -5,13 +5,12 @@ use std::{collections::BTreeMap, sync::Arc};
 use agent_core::services::LocalServices;
 use host::clock;
 use placement::ids::JobKey;
-use serde_json::json;
 use wire::{
-    documents::{Coverage, endpoint},
+    documents::{Coverage, List, endpoint},
     service::Service,
 };
 
-use super::{Answered, Out, Services};
+use super::{Answered, Services, sink::Sink};
 use crate::api;
 
 /// Sends the endpoints of one job or of all; with `follow` the whole list of a job after each change, without end.
@@ -19,7 +18,7 @@ pub(super) async fn endpoints(
     services: &Services,
     job: Option<JobKey>,
     follow: bool,
-    out: &mut Out,
+    out: &mut Sink<'_, List<endpoint::Endpoint>, endpoint::Service>,
 ) -> Answered {
     let mut list = services.local_services.clone();
     let selected = |local: &LocalServices| {
@@ -30,21 +29,21 @@ pub(super) async fn endpoints(
     if !follow {
         let items = now.values().flat_map(|service| document(services, service).endpoints).collect();
         let coverage = Coverage { stale: services.cell.placer().is_none(), ..Coverage::default() };
-        return out.item(json!(api::list(clock::now().wall_ms, coverage, items))).await;
+        return out.respond(api::list(clock::now().wall_ms, coverage, items)).await;
     }
     for service in now.values() {
-        out.item(json!(document(services, service))).await?;
+        out.item(document(services, service)).await?;
     }
     while list.changed().await.is_ok() {
         let before = std::mem::replace(&mut now, selected(&list.borrow_and_update()));
         for (job, service) in &now {
             if before.get(job).is_none_or(|before| before.endpoints != service.endpoints) {
-                out.item(json!(document(services, service))).await?;
+                out.item(document(services, service)).await?;
             }
         }
         for (_, gone) in before.into_iter().filter(|(job, _)| !now.contains_key(job)) {
             let gone = Service { endpoints: BTreeMap::new(), ..(*gone).clone() };
-            out.item(json!(document(services, &gone))).await?;
+            out.item(document(services, &gone)).await?;
         }
     }
     Ok(())

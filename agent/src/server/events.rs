@@ -15,7 +15,6 @@ use placement::{
     ids::{NodeId, Principal},
     ledger::Refusal,
 };
-use serde_json::json;
 use tokio::{
     sync::{
         broadcast::{Receiver, error::RecvError},
@@ -25,7 +24,8 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 use wire::{
-    Call, EventRecord, EventsCall, Reply,
+    Call, EventRecord, EventsCall, Reply, calls,
+    documents::List,
     history::Query,
     peer_request::{ForwardTarget, ForwardedRequest},
 };
@@ -34,6 +34,7 @@ use super::{
     Answered, Context, Out, Services,
     forward::{ForwardError, pass},
     past::{self, Found},
+    sink::Sink,
 };
 use crate::{api, journal::Journal};
 
@@ -112,17 +113,21 @@ async fn next(
 pub(super) async fn here(cx: &Context<'_>, call: EventsCall, out: &mut Out) -> Answered {
     let filter = EventFilter::of(cx, call)?;
     let (past, mut live) = filter.read(&cx.services.journal).await;
-    out.item(json!(past)).await?;
+    out.item(past).await?;
     while filter.call.follow
         && let Some(event) = next(&mut live, &filter).await?
     {
-        out.item(json!(*event)).await?;
+        out.item(&*event).await?;
     }
     Ok(())
 }
 
 /// Sends the past events as one list. With `follow`, sends each event as an item and does not end.
-pub(super) async fn all(cx: &Context<'_>, call: EventsCall, out: &mut Out) -> Answered {
+pub(super) async fn all(
+    cx: &Context<'_>,
+    call: EventsCall,
+    out: &mut Sink<'_, List<EventRecord>, EventRecord>,
+) -> Answered {
     let mut filter = EventFilter::of(cx, call)?;
     let found = filter.gather(cx.services).await?;
     let Found { answer, coverage, as_of_ms } = Arc::unwrap_or_clone(found);
@@ -134,7 +139,7 @@ pub(super) async fn all(cx: &Context<'_>, call: EventsCall, out: &mut Out) -> An
         if filter.call.index.is_some() && filter.call.kind.is_none() {
             explain_moves(cx.services, &filter, &mut events).await?;
         }
-        return out.item(json!(api::list(as_of_ms, coverage, events))).await;
+        return out.respond(api::list(as_of_ms, coverage, events)).await;
     }
     // Each node sends its past events again, so that none is missed in between; but not those that the limit has left out.
     if events.len() == filter.call.limit() as usize {
@@ -145,7 +150,7 @@ pub(super) async fn all(cx: &Context<'_>, call: EventsCall, out: &mut Out) -> An
     let mut passed_on = PassedOn::default();
     for event in events {
         passed_on.is_news(&event);
-        out.item(json!(event)).await?;
+        out.item(event).await?;
     }
     follow(cx, &filter, passed_on, out).await
 }
@@ -220,8 +225,13 @@ impl PassedOn {
 }
 
 /// Sends the new events of all live nodes.
-async fn follow(cx: &Context<'_>, filter: &EventFilter, mut passed_on: PassedOn, out: &mut Out) -> Answered {
-    let mut question = cx.with_call(Call::Events(filter.call.clone())).forwarded;
+async fn follow(
+    cx: &Context<'_>,
+    filter: &EventFilter,
+    mut passed_on: PassedOn,
+    out: &mut Sink<'_, List<EventRecord>, EventRecord>,
+) -> Answered {
+    let mut question = cx.with_call(Call::from(calls::ListEvents { filter: filter.call.clone() })).forwarded;
     question.to = ForwardTarget::Node;
     let cell = cx.cell;
     let (tell, mut told) = mpsc::channel(MAX_BUFFERED_EVENTS);
@@ -266,7 +276,7 @@ async fn follow(cx: &Context<'_>, filter: &EventFilter, mut passed_on: PassedOn,
             events.sort_by_key(|event| event.seq);
             events.retain(|event| passed_on.is_news(event));
             for event in events {
-                out.item(json!(event)).await?;
+                out.item(event).await?;
             }
         }
     }

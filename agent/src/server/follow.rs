@@ -13,7 +13,7 @@ use placement::{
 };
 use tokio::time::sleep;
 use wire::{
-    Call, LogPosition, Reply,
+    LogPosition, Reply, calls,
     peer_request::{ForwardTarget, PeerResponse},
 };
 
@@ -114,7 +114,7 @@ async fn from_node(
     question.to = ForwardTarget::Node;
     question.task = Some(task);
     question.run = wanted.run.map(|run| run.to_string());
-    if let Call::Logs { tail, from, .. } = &mut question.request.call {
+    if let Some(calls::Logs { tail, from, .. }) = question.request.call.downcast_mut() {
         *tail = wanted.tail;
         *from = wanted.from.clone();
     }

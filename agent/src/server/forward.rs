@@ -12,6 +12,7 @@ use serde_json::Value;
 use tokio::time::{Instant, sleep_until, timeout};
 use wire::{Reply, peer_request::ForwardedRequest};
 
+use super::encoded::Encoded;
 use crate::cell::Cell;
 
 /// Timeout for a change, including all retries with other placers.
@@ -67,14 +68,14 @@ impl ForwardedResponse {
     }
 
     /// Reads the whole response and returns its document.
-    pub(super) async fn document(&mut self) -> Result<Value, ForwardError> {
+    pub(super) async fn document(&mut self) -> Result<Encoded, ForwardError> {
         let mut document = Value::Null;
         while let Some(reply) = self.next().await? {
             if let Reply::Item(item) = reply {
                 document = item;
             }
         }
-        Ok(document)
+        Ok(Encoded::received(document))
     }
 }
 
@@ -83,20 +84,20 @@ impl ForwardedResponse {
 ///
 /// # Errors
 /// The placer's refusal; `no_quorum` if no placer has decided before the timeout.
-pub(super) async fn forward_with_retry<F: Future<Output = Result<Value, ForwardError>>>(
+pub(super) async fn forward_with_retry<F: Future<Output = Result<Encoded, ForwardError>>>(
     cell: &Cell,
     forwarded: &ForwardedRequest,
     here: impl Fn() -> F,
-) -> Result<Value, Refusal> {
+) -> Result<Encoded, Refusal> {
     forward_with_retry_for(CHANGE_TIMEOUT, cell, forwarded, here).await
 }
 
-async fn forward_with_retry_for<F: Future<Output = Result<Value, ForwardError>>>(
+async fn forward_with_retry_for<F: Future<Output = Result<Encoded, ForwardError>>>(
     patience: Duration,
     cell: &Cell,
     forwarded: &ForwardedRequest,
     here: impl Fn() -> F,
-) -> Result<Value, Refusal> {
+) -> Result<Encoded, Refusal> {
     let deadline = Instant::now() + patience;
     let mut tried = Tried::default();
     // The placer that was named by the last node, if that node is not the placer.

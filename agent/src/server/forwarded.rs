@@ -6,16 +6,15 @@ use gossip::{
 };
 use host::clock;
 use placement::{ids::NodeId, ledger::Refusal};
+use tracing::{Instrument, info_span};
 use wire::{
-    Call,
-    peer_request::{ForwardTarget, ForwardedRequest, PeerRequest, PeerResponse},
+    calls::route::Kind,
+    peer_request::{ForwardedRequest, PeerRequest, PeerResponse},
 };
 
 use super::{
-    Answered, Context, Out, PeerAnswer, Services, admit, advise, attach, change, doctor, end_of_way, events,
-    failed, finish, follow, gather, gone, invalid, log, orphans, past,
-    read::{self, Read},
-    tolerance, volume, watch,
+    Context, Out, PeerAnswer, Services, admit, advise, doctor, end_of_way, failed, finish, follow, gather,
+    invalid, log, orphans, past, route::Dispatch, tolerance, volume,
 };
 
 /// Serves a client's request that was forwarded by the node `from`. That node has authenticated the client.
@@ -34,18 +33,20 @@ pub(crate) async fn answer_forwarded(
         Err(error) => return finish(&mut out, Err(invalid(error).into())).await,
     };
     let admitted = member(services, from).and_then(|()| admit(&forwarded.request, from));
-    let result = match admitted.map(|stamp| Context { services, cell: &services.cell, forwarded, stamp }) {
-        Ok(ref cx) if let Call::Attach(call) = &cx.forwarded.request.call => {
-            let result = attach::passed_on(cx, call.clone(), &mut incoming, &mut out).await;
-            return end_of_way(&mut out, result).await;
-        }
-        Ok(cx) => tokio::select! {
-            result = answer(&cx, &mut out) => result,
-            () = gone(&mut incoming) => return Ok(()),
-        },
-        Err(refusal) => Err(refusal.into()),
+    let stamp = match admitted {
+        Ok(stamp) => stamp,
+        Err(refusal) => return finish(&mut out, Err(refusal.into())).await,
     };
-    finish(&mut out, result).await
+    let call = forwarded.request.call.metadata();
+    let span =
+        info_span!("forwarded", id = ?stamp.id.0, user = stamp.principal.name(), call = call.name, %from);
+    let cx = Context { services, cell: &services.cell, forwarded, stamp };
+    let dispatch = Dispatch { cx, client: None, read: &mut incoming, out: &mut out };
+    let result = dispatch.run().instrument(span).await;
+    match call.route {
+        Kind::Attach => end_of_way(&mut out, result).await,
+        _ => finish(&mut out, result).await,
+    }
 }
 
 /// Refuses a removed node: its certificate remains valid for some time after the removal.
@@ -55,41 +56,6 @@ fn member(services: &Services, from: NodeId) -> Result<(), Refusal> {
     }
     let hint = "it joins again with an empty data directory and a new token: covey token";
     Err(Refusal::denied(format!("node {from} was removed from this cell"), hint))
-}
-
-async fn answer(cx: &Context<'_>, out: &mut Out) -> Answered {
-    if cx.forwarded.to == ForwardTarget::Node {
-        return as_node(cx, out).await;
-    }
-    match &cx.forwarded.request.call {
-        Call::Read(call) => out.item(gather::as_placer(cx.services, &Read::of(cx, call)).await?).await,
-        Call::Change(call) => out.item(change::decide(cx, call).await?).await,
-        Call::Watch { job } => {
-            let mut watching = watch::Watching::new(cx.services, &cx.key(job));
-            loop {
-                let document = watching.next(cx.services).await?;
-                let settled = watch::settled(&document);
-                out.item(document).await?;
-                if settled {
-                    return Ok(());
-                }
-            }
-        }
-        _ => Err(invalid("the placer does not answer this request").into()),
-    }
-}
-
-async fn as_node(cx: &Context<'_>, out: &mut Out) -> Answered {
-    match cx.forwarded.request.call.clone() {
-        Call::Events(call) => events::here(cx, call, out).await,
-        Call::Logs { job, index, follow, previous, tail, from, since_ms } => {
-            let task = read::task_key(cx, &cx.key(&job), index)?;
-            let run = cx.forwarded.run.as_ref().and_then(|run| run.parse().ok());
-            let wanted = log::Wanted { follow, previous, tail, from, since_ms, run };
-            log::here(cx.services, task, &wanted, &mut None, out).await
-        }
-        _ => Err(invalid("this is not asked of a node itself").into()),
-    }
 }
 
 /// Answers another node's query about this node. Returns `None` if the query is of another kind.

@@ -20,16 +20,17 @@ use tokio::{
     time::{sleep, timeout},
 };
 use wire::{
-    Call, ReadCall, Reply,
+    Call, Reply, calls,
     peer_request::{NodeSnapshot, PeerRequest, PeerResponse},
 };
 
 use super::{
     Context, Services,
     compute::COMPUTE_TIMEOUT,
+    encoded::Encoded,
     forward::{ForwardError, another, pass, redirect},
     invalid,
-    read::{Read, Rows, Seen},
+    read::{Query, Read, ReadHandler, Rows, Seen},
     request_limits::Turn,
     survey,
 };
@@ -46,7 +47,15 @@ pub(super) const SNAPSHOT_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// Answers a read by a client of this node. A client that has made a change sees that change in its next
 /// read.
-pub(super) async fn gather(cx: &Context<'_>, read: &Read) -> Result<Value, Refusal> {
+pub(super) async fn read<C: ReadHandler>(cx: &Context<'_>, call: C) -> Result<Encoded<C::Response>, Refusal> {
+    let cx = cx.with_call(call.clone().into());
+    gather(&cx, &Read::of(&cx, call)).await.map(Encoded::cast)
+}
+
+async fn gather(cx: &Context<'_>, read: &Read) -> Result<Encoded, Refusal> {
+    if cx.cell.peers.is_worker_here() {
+        return super::worker::read(cx.services, read).await;
+    }
     let mut fresh = pin!(of_placer(cx, read));
     tokio::select! {
         answer = &mut fresh => return answer,
@@ -62,28 +71,28 @@ pub(super) async fn gather(cx: &Context<'_>, read: &Read) -> Result<Value, Refus
 
 /// Returns when the placer should have answered. A computation gets its time if the placer answers a simple read at once.
 async fn patience(cx: &Context<'_>, read: &Read) {
-    match read {
-        Read::Computed(_) => {}
+    match read.query {
+        Query::Computed(_) => {}
         // Most surveys are faster, and need no probe.
-        Read::Survey(..) => sleep(PLACER_TIMEOUT).await,
+        Query::Survey(_) => sleep(PLACER_TIMEOUT).await,
         _ => return sleep(PLACER_TIMEOUT).await,
     }
-    let probe = cx.with_call(Call::Read(ReadCall::Cell));
-    if timeout(PROBE_TIMEOUT, of_placer(&probe, &Read::Cell)).await.is_ok() {
+    let probe = cx.with_call(Call::from(calls::ShowCell {}));
+    if timeout(PROBE_TIMEOUT, of_placer(&probe, &Read::of(cx, calls::ShowCell {}))).await.is_ok() {
         sleep(2 * COMPUTE_TIMEOUT).await;
     }
 }
 
 /// For a computation: waits for its turn. That comes before the copy of the state, which takes memory.
 async fn turn(services: &Services, read: &Read) -> Result<Option<Turn>, Refusal> {
-    match read {
-        Read::Computed(question) => services.computations.take(&question.stamp.principal).await.map(Some),
+    match read.query {
+        Query::Computed(_) => services.computations.take(&read.reader).await.map(Some),
         _ => Ok(None),
     }
 }
 
 /// Makes the answer; that of a computation in another thread, which keeps the turn also if the client has gone.
-async fn show(rows: Rows, seen: Seen, turn: Option<Turn>) -> Result<Value, Refusal> {
+async fn show(rows: Rows, seen: Seen, turn: Option<Turn>) -> Result<Encoded, Refusal> {
     let Some(turn) = turn else { return rows.show(&seen) };
     let answer = spawn_blocking(move || {
         let _turn = turn;
@@ -93,7 +102,7 @@ async fn show(rows: Rows, seen: Seen, turn: Option<Turn>) -> Result<Value, Refus
 }
 
 /// The placer's answer. Waits until there is a placer.
-async fn of_placer(cx: &Context<'_>, read: &Read) -> Result<Value, Refusal> {
+async fn of_placer(cx: &Context<'_>, read: &Read) -> Result<Encoded, Refusal> {
     let cell = cx.cell;
     let mut named = None;
     loop {
@@ -103,7 +112,7 @@ async fn of_placer(cx: &Context<'_>, read: &Read) -> Result<Value, Refusal> {
             match node {
                 Some(node) if node == cell.me() => as_placer(cx.services, read).await,
                 Some(node) => match pass(cell, node, &cx.forwarded).await?.next().await? {
-                    Some(Reply::Item(document)) => Ok(document),
+                    Some(Reply::Item(document)) => Ok(Encoded::received(document)),
                     _ => Err(ForwardError::Broken("it ended its answer before it was whole".into())),
                 },
                 None => std::future::pending().await,
@@ -154,7 +163,7 @@ async fn awaits_own_report(services: &Services) -> bool {
 }
 
 /// This node's answer, if it is the placer. It contains all changes that were acknowledged before (PROTOCOL 140).
-pub(super) async fn as_placer(services: &Services, read: &Read) -> Result<Value, ForwardError> {
+pub(super) async fn as_placer(services: &Services, read: &Read) -> Result<Encoded, ForwardError> {
     let cell = &services.cell;
     let not_placer = || ForwardError::NotPlacer(cell.placer().filter(|node| *node != cell.me()));
     if !cell.has_quorum() {
@@ -166,17 +175,19 @@ pub(super) async fn as_placer(services: &Services, read: &Read) -> Result<Value,
         // The caller falls back to the nodes' snapshots, which show this node's tasks as they are instead of as unknown.
         return Err(not_placer());
     }
-    if let Read::Survey(part, reader) = read {
-        let answer = survey::as_placer(services, part.clone(), reader.clone()).await;
-        return Ok(answer.ok_or_else(not_placer)??);
-    }
+    let look = match &read.query {
+        Query::State(look) | Query::Computed(look) => look.clone(),
+        Query::Survey(part) => {
+            let answer = survey::as_placer(services, part.clone(), read.reader.clone()).await;
+            return Ok(answer.ok_or_else(not_placer)??);
+        }
+    };
     let turn = turn(services, read).await?;
-    let question = read.clone();
     // The turn goes with the read: a client that disconnects must not be able to queue further copies.
     let seen = services.placer.read(move |core| {
         // The answer is made of one ledger: this node's may have further entries by now.
         let ledger = core.ledger().filter(|ledger| ledger.applied >= applied)?;
-        Some((question.look(core), ledger, turn))
+        Some((Rows::copy(&look, core), ledger, turn))
     });
     let seen = seen.await.ok_or_else(|| invalid("the agent is ending"))?;
     let Some((rows, ledger, turn)) = seen else { return Err(not_placer()) };
@@ -228,19 +239,31 @@ pub(super) async fn usage(services: &Services) -> Result<usage_summary::Seen, Re
 }
 
 /// An answer that is merged from the snapshots of all nodes.
-async fn of_all(services: &Services, read: &Read) -> Result<Value, Refusal> {
+async fn of_all(services: &Services, read: &Read) -> Result<Encoded, Refusal> {
     let ledger = services.cell.state();
     let parts = parts(services, SNAPSHOT_TIMEOUT).await?;
     let ledger = newest(services, ledger, &parts, SNAPSHOT_TIMEOUT).await;
-    let mut seen = view_of(services, ledger.clone(), true);
+    let mut seen = view_of(services, ledger, true);
     seen.voters.extend(parts.iter().filter(|part| part.voter).map(|part| part.node.id));
+    of_reports(services, read, parts, seen).await
+}
+
+/// Builds the response from the reports of nodes instead of the placer's view.
+pub(super) async fn of_reports(
+    services: &Services,
+    read: &Read,
+    parts: Vec<NodeSnapshot>,
+    seen: Seen,
+) -> Result<Encoded, Refusal> {
     let turn = turn(services, read).await?;
-    let core = PlacerCore::from_node_reports(ledger, parts, seen.now);
-    if let Read::Survey(part, reader) = read {
-        return survey::without_placer(services, (part, reader), core, seen).await;
+    let core = PlacerCore::from_node_reports(seen.ledger.clone(), parts, seen.now);
+    match &read.query {
+        Query::State(look) | Query::Computed(look) => {
+            let rows = Rows::copy(look, &core);
+            show(rows, seen, turn).await
+        }
+        Query::Survey(part) => survey::without_placer(services, part, &read.reader, core, seen).await,
     }
-    let rows = read.clone().look(&core);
-    show(rows, seen, turn).await
 }
 
 /// The newest ledger among the nodes. It contains changes that were acknowledged by a placer that is dead

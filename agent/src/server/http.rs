@@ -11,7 +11,7 @@ use gossip::{frame, tls::PRINCIPAL_CERTIFICATE_LIFETIME};
 use host::clock;
 use nix::sys::socket::{MsgFlags, recv};
 use placement::{error::ErrorCode, ledger::Refusal};
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt, Interest, duplex, split},
     net::UnixStream,
@@ -22,7 +22,7 @@ use wire::{
     http::{KeysEnded, Link, NewKey},
 };
 
-use super::{MAX_REFUSED_BYTES, Out, Services, client, invalid};
+use super::{MAX_REFUSED_BYTES, Out, Services, client_with, invalid};
 use crate::https::Port;
 
 /// Between the agent and the HTTP server, for each request.
@@ -32,15 +32,17 @@ pub(super) struct Agent(pub(super) Arc<Services>);
 
 impl Backend for Agent {
     fn call(&self, caller: &Caller, request: Request) -> BoxStream<'static, Reply> {
-        let request = match frame::encode(&request) {
-            Ok(request) => Cursor::new(request),
+        let encoded = match frame::encode(&request) {
+            Ok(encoded) => Cursor::new(encoded),
             Err(why) => return stream::iter([Reply::Error(invalid(why))]).boxed(),
         };
         let services = self.0.clone();
         let (replies, ours) = duplex(BUFFER_BYTES);
         let from = caller.clone();
         let (read, write) = split(ours);
-        tokio::spawn(async move { client(&mut request.chain(read), Out::new(write), from, &services).await });
+        tokio::spawn(async move {
+            client_with(Some(request.call), &mut encoded.chain(read), Out::new(write), from, &services).await
+        });
         stream::unfold(replies, |mut replies| async {
             Some((frame::read(&mut replies).await.ok()??, replies))
         })
@@ -85,7 +87,7 @@ pub(super) async fn refuse_with(mut stream: UnixStream, status: &str, error: Ref
 }
 
 /// Makes a key with the rights of the client's login.
-pub(super) fn new_key(services: &Services, client: &Caller, options: NewKey) -> Result<Value, Refusal> {
+pub(super) fn new_key(services: &Services, client: &Caller, options: NewKey) -> Result<Link, Refusal> {
     let Some(site) = &services.https else {
         let message = format!("the node {} does not serve HTTPS", services.name());
         let hint =
@@ -94,7 +96,7 @@ pub(super) fn new_key(services: &Services, client: &Caller, options: NewKey) -> 
     };
     check_lifetime(services, client, options.ttl_ms)?;
     let secret = site.keys.create(client.clone(), options)?;
-    Ok(json!(Link::new(&format!("https://{}", site.address), options, secret)))
+    Ok(Link::new(&format!("https://{}", site.address), options, secret))
 }
 
 /// A user must not extend his login by a key.
@@ -110,7 +112,7 @@ fn check_lifetime(services: &Services, client: &Caller, ttl_ms: u64) -> Result<(
     Err(Refusal::new(ErrorCode::Invalid, message, Some("give a shorter --ttl, or log in again")))
 }
 
-pub(super) fn end_keys(services: &Services, client: &Caller) -> Result<Value, Refusal> {
+pub(super) fn end_keys(services: &Services, client: &Caller) -> Result<KeysEnded, Refusal> {
     let keys = services.https.as_ref().map_or(Ok(0), |site| site.keys.end_all(&client.user))?;
-    Ok(json!(KeysEnded { keys }))
+    Ok(KeysEnded { keys })
 }

@@ -16,7 +16,6 @@ use placement::{
     job::Job,
     ledger::{Refusal, Role},
 };
-use serde_json::{Value, json};
 use tokio::{
     io::AsyncReadExt as _,
     sync::{OwnedSemaphorePermit, mpsc},
@@ -24,13 +23,13 @@ use tokio::{
 };
 use wire::{
     documents::{
-        Coverage,
-        image::{Image, ImagePorts, ImagesPruned},
+        Coverage, List,
+        image::{Image, ImagePorts, ImageRemoved, ImagesPruned},
     },
     image::ImageName,
 };
 
-use super::{Answered, Context, Incoming, Out, Services, Stopped, invalid};
+use super::{Context, Incoming, Out, Services, Stopped, invalid};
 use crate::{api, images::own_manifest};
 
 /// Interval at which progress is sent at least: a client that receives nothing for a longer time treats this
@@ -42,7 +41,12 @@ const UPLOAD_CHUNK_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// `covey image load`: reads the archive on this node, then replicates the image to other nodes. Sends the
 /// progress of both steps.
-pub(super) async fn load(services: &Services, path: String, name: Option<String>, out: &mut Out) -> Answered {
+pub(super) async fn load(
+    services: &Services,
+    path: String,
+    name: Option<String>,
+    out: &mut Out,
+) -> Result<List<Image>, Stopped> {
     let path = PathBuf::from(path);
     if !path.is_absolute() {
         return Err(
@@ -61,12 +65,12 @@ pub(super) async fn upload(
     bytes: u64,
     read: Incoming<'_>,
     out: &mut Out,
-) -> Answered {
+) -> Result<List<Image>, Stopped> {
     let images = &cx.services.storage.images;
     let reference = images.name_of_upload(name, namespace(cx))?;
     let failed = |why: io::Error| invalid(format!("cannot receive the image {name}: {why}"));
     let mut archive = Upload::new(images.store(), bytes).map_err(failed)?;
-    out.item(json!({})).await?;
+    out.request_upload().await?;
     while archive.missing() > 0 {
         let mut chunk = vec![0; archive.missing().min(UPLOAD_CHUNK_BYTES) as usize];
         let received = timeout(UPLOAD_CHUNK_TIMEOUT, read.read_exact(&mut chunk)).await;
@@ -88,7 +92,7 @@ async fn load_file(
     turn: Option<OwnedSemaphorePermit>,
     what: String,
     out: &mut Out,
-) -> Answered {
+) -> Result<List<Image>, Stopped> {
     let store = services.storage.images.store().clone();
     let (tell, mut told) = mpsc::channel(1);
     let work = tokio::task::spawn_blocking(move || {
@@ -111,7 +115,7 @@ async fn load_file(
             name.ok_or_else(|| invalid(format!("{} was removed while it was loaded", image.reference)))?;
         items.push(keep_copies(services, name, out).await?);
     }
-    out.item(json!(api::list(clock::now().wall_ms, Coverage::default(), items))).await
+    Ok(api::list(clock::now().wall_ms, Coverage::default(), items))
 }
 
 /// The user for whom alone the names count that this client pulls. None: an admin's count for all.
@@ -121,7 +125,7 @@ fn namespace<'a>(cx: &'a Context<'_>) -> Option<&'a str> {
 
 /// `covey image pull`: fetches the image from the registry, or from other nodes the parts that they have.
 /// Then replicates it.
-pub(super) async fn pull(cx: &Context<'_>, reference: String, out: &mut Out) -> Answered {
+pub(super) async fn pull(cx: &Context<'_>, reference: String, out: &mut Out) -> Result<List<Image>, Stopped> {
     let (tell, mut told) = mpsc::channel(1);
     let mut pulling = std::pin::pin!(cx.services.storage.images.pull_image(&reference, namespace(cx), tell));
     let mut last = (format!("pulling {reference}"), 0, 0);
@@ -146,7 +150,7 @@ pub(super) async fn pull(cx: &Context<'_>, reference: String, out: &mut Out) -> 
     let pulled_bytes = Some(pulled.fetched.bytes);
     let from = Some(pulled.fetched.sources);
     let items = vec![Image { pulled_bytes, from, ..image }];
-    out.item(json!(api::list(clock::now().wall_ms, Coverage::default(), items))).await
+    Ok(api::list(clock::now().wall_ms, Coverage::default(), items))
 }
 
 /// Replicates the image to other nodes, and sends the progress.
@@ -170,7 +174,7 @@ async fn keep_copies(services: &Services, name: ImageName, out: &mut Out) -> Res
 }
 
 /// `covey image ls`: lists the images of all nodes.
-pub(super) async fn list(services: &Services) -> Result<Value, Refusal> {
+pub(super) async fn list(services: &Services) -> Result<List<Image>, Refusal> {
     let images = &services.storage.images;
     let all = images.list().await?;
     let items = all.names.into_iter().map(|row| {
@@ -178,7 +182,7 @@ pub(super) async fn list(services: &Services) -> Result<Value, Refusal> {
         row.name.document(nodes.into_iter().collect())
     });
     // No placer is involved, so the coverage lists only the nodes that did not answer.
-    Ok(json!(api::list(clock::now().wall_ms, Coverage::without(all.unanswered), items.collect())))
+    Ok(api::list(clock::now().wall_ms, Coverage::without(all.unanswered), items.collect()))
 }
 
 /// What a job keeps of its images, by name. While a voter does not know variants, that is one manifest (PROTOCOL 200).
@@ -208,7 +212,7 @@ pub(super) async fn config(
 }
 
 /// The ports that an image exposes.
-pub(super) async fn ports(cx: &Context<'_>, name: &str) -> Result<Value, Refusal> {
+pub(super) async fn ports(cx: &Context<'_>, name: &str) -> Result<ImagePorts, Refusal> {
     // Resolving a file would make an image of it, which needs a right. Such an image exposes nothing.
     Reference::from_str(name).map_err(invalid)?;
     let images = &cx.services.storage.images;
@@ -217,22 +221,22 @@ pub(super) async fn ports(cx: &Context<'_>, name: &str) -> Result<Value, Refusal
     let image = config(cx, name, Pinned(&pinned)).await?;
     let ports = image.exposed_ports.iter().filter_map(|port| port.split('/').next()?.parse().ok());
     let volumes = image.volumes.iter().cloned().collect();
-    Ok(json!(ImagePorts { digest: digest.to_string(), ports: ports.collect(), volumes }))
+    Ok(ImagePorts { digest: digest.to_string(), ports: ports.collect(), volumes })
 }
 
 /// `covey image rm`: removes the name on all nodes. The content is removed too, unless another name, a task
 /// or a job uses it.
-pub(super) async fn remove(services: &Services, reference: String) -> Result<Value, Refusal> {
+pub(super) async fn remove(services: &Services, reference: String) -> Result<ImageRemoved, Refusal> {
     // Its job may have been stopped through another node just now.
     services.cell.catch_up().await;
-    Ok(json!(services.storage.images.remove(&reference).await?))
+    services.storage.images.remove(&reference).await
 }
 
 /// `covey image prune`: removes the images that no job uses, on all nodes.
-pub(super) async fn prune(services: &Services, unused_ms: u64, loaded: bool) -> Value {
+pub(super) async fn prune(services: &Services, unused_ms: u64, loaded: bool) -> ImagesPruned {
     let (all, missing) = services.storage.images.prune(unused_ms, loaded).await;
     let freed_bytes: u64 = all.iter().map(|pruned| pruned.freed_bytes).sum();
     let images: BTreeSet<String> = all.iter().flat_map(|pruned| pruned.images.iter().cloned()).collect();
     let list = api::list(clock::now().wall_ms, Coverage::without(missing), all);
-    json!(ImagesPruned { list, changed: freed_bytes > 0 || !images.is_empty(), freed_bytes, images })
+    ImagesPruned { list, changed: freed_bytes > 0 || !images.is_empty(), freed_bytes, images }
 }

@@ -11,11 +11,10 @@ use placement::{
     ledger::Refusal,
 };
 use ring::digest::{SHA256, digest};
-use serde_json::json;
 use tokio::time::{Instant, sleep};
-use wire::{Call, ChangeCall, Request, documents::node::Left};
+use wire::{Call, Request, calls, documents::node::Left, worker::WorkerRequest};
 
-use super::{Answered, Context, Out, Services, Stopped, change};
+use super::{Answered, Context, Out, Services, Stopped, change, sink::Sink};
 use crate::recording;
 
 /// Interval at which the remaining tasks are counted.
@@ -25,7 +24,11 @@ const NO_PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for other nodes to take over this node's vote and leadership.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(20);
 
-pub(super) async fn leave(cx: &Context<'_>, deadline_ms: Option<u64>, out: &mut Out) -> Answered {
+pub(super) async fn leave(
+    cx: &Context<'_>,
+    deadline_ms: Option<u64>,
+    out: &mut Sink<'_, Left, ()>,
+) -> Answered {
     let me = cx.cell.me();
     let name = cx.services.identity.identity().name;
     let patience = deadline_ms.map(Duration::from_millis);
@@ -38,20 +41,20 @@ pub(super) async fn leave(cx: &Context<'_>, deadline_ms: Option<u64>, out: &mut 
     }
     if cx.services.identity.identity().removed.is_some() {
         // The cell has already removed this node: only its tasks have to end.
-        let left = emptied(cx.services, patience, "tasks have ended", out).await?;
-        out.item(json!(Left { id: me, name, ended: left })).await?;
+        let left = emptied(cx.services, patience, "tasks have ended", out.frames).await?;
+        out.respond(Left { id: me, name, ended: left }).await?;
         cx.services.left.notify_one();
         return Ok(());
     }
     check_leave(&cx.ledger(), me, &cx.cell.peers.alive())?;
-    let drain = |leaves| ChangeCall::Drain { node: me.to_string(), on: true, leaves, deadline_ms: None };
+    let drain = |leaves| calls::Drain { node: me.to_string(), on: true, leaves, deadline_ms: None };
     insist(cx, "drain", drain(false)).await?;
-    let left = emptied(cx.services, patience, "tasks have moved to other nodes", out).await?;
+    let left = emptied(cx.services, patience, "tasks have moved to other nodes", out.frames).await?;
     // The vote is given up only after the drain: while tasks cannot move, the node stays in the cell and
     // votes.
     insist(cx, "vote", drain(true)).await?;
     if cx.cell.ledger.voters().contains(&me) {
-        out.progress("votes handed over", 0, 1).await?;
+        out.frames.progress("votes handed over", 0, 1).await?;
     }
     if let Err(refusal) = hand_over(cx.services, me).await {
         insist(cx, "vote-kept", drain(false)).await?;
@@ -60,27 +63,30 @@ pub(super) async fn leave(cx: &Context<'_>, deadline_ms: Option<u64>, out: &mut 
     recording::copy_now(cx.services.journal.history(), cx.cell).await;
     cx.services.identity.set_leaving(true);
     let removed =
-        insist(cx, "remove", ChangeCall::NodeRemove { node: me.to_string(), leaves: true, force: false });
+        insist(cx, "remove", calls::RemoveNode { node: me.to_string(), leaves: true, force: false });
     if let Err(refusal) = removed.await {
         cx.services.identity.set_leaving(false);
         return Err(refusal.into());
     }
-    out.item(json!(Left { id: me, name, ended: left })).await?;
+    out.respond(Left { id: me, name, ended: left }).await?;
     cx.services.left.notify_one();
     Ok(())
 }
 
 /// Executes one part of the request on the placer. The id of each part is derived from the request's id, so a
 /// retry applies it once.
-async fn insist(cx: &Context<'_>, part: &str, change: ChangeCall) -> Result<(), Refusal> {
+async fn insist(cx: &Context<'_>, part: &str, change: impl change::ChangeHandler) -> Result<(), Refusal> {
+    let call: Call = change.clone().into();
     if cx.cell.peers.is_worker_here() {
-        return super::worker::ask_placer(cx.services, &change).await;
+        let request =
+            if call.is::<calls::RemoveNode>() { WorkerRequest::Remove } else { WorkerRequest::Drain };
+        return super::worker::ask_placer(cx.services, request).await;
     }
     let request = &cx.forwarded.request;
     let id = part_id(&request.id, part);
-    let request = Request { id, call: Call::Change(change.clone()), ..request.clone() };
+    let request = Request { id, call, ..request.clone() };
     let stamp = super::admit(&request, cx.cell.me())?;
-    change::submit(&Context::new(cx.services, request, stamp), &change).await.map(drop)
+    change::submit(Context::new(cx.services, request, stamp), change).await.map(drop)
 }
 
 /// An id that would be too long is replaced by its hash.

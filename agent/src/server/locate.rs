@@ -4,12 +4,9 @@ use placement::{
     ids::{JobKey, NodeId, TaskKey},
     ledger::Refusal,
 };
-use wire::{
-    Call, JobName, ReadCall,
-    documents::{job::JobDetails, task::Task},
-};
+use wire::{JobName, calls, documents::task::Task};
 
-use super::{Context, gather::gather, invalid, member::find, read::Read};
+use super::{Context, gather, invalid, member::find};
 
 /// The known state of one index of a job.
 pub(super) struct Located {
@@ -28,13 +25,17 @@ pub(super) async fn exists(cx: &Context<'_>, job: &JobKey) -> Result<(), Refusal
     }
 }
 
+/// Resolves the job that a call may name, and checks that it exists.
+pub(super) async fn existing(cx: &Context<'_>, job: Option<JobName>) -> Result<Option<JobKey>, Refusal> {
+    let Some(job) = job.map(|job| cx.key(&job)) else { return Ok(None) };
+    exists(cx, &job).await?;
+    Ok(Some(job))
+}
+
 /// Queries the state as the client, so that the result includes the client's latest change.
 pub(super) async fn locate(cx: &Context<'_>, job: &JobKey, index: u32) -> Result<Located, Refusal> {
     let name = JobName { owner: Some(job.owner.clone()), name: job.name.clone() };
-    let question = cx.with_call(Call::Read(ReadCall::Job { job: name }));
-    let document = gather(&question, &Read::Job(job.clone())).await?;
-    let document: JobDetails = serde_json::from_value(document)
-        .map_err(|error| invalid(format!("the job's document cannot be read: {error}")))?;
+    let document = gather::read(cx, calls::ShowJob { job: name }).await?.decode()?;
     let uid = document.job.uid.ok_or_else(|| invalid("the job's document has no uid"))?;
     let row = document.tasks.into_iter().find(|row| row.index == index);
     let name = row.as_ref().and_then(|row| row.node.as_deref());

@@ -11,7 +11,6 @@ use placement::{
     job::name::is_node_label,
     ledger::{Answer, Command, Ledger, Refusal, RequestStamp},
 };
-use serde_json::json;
 use wire::{
     EventRecord,
     documents::node::{Drained, Labelled, Removed},
@@ -21,7 +20,11 @@ use super::{Context, Decided, Services, forward::ForwardError, invalid, leave::h
 use crate::journal::{of_job, of_node};
 
 /// `covey label NODE k=v k-`.
-pub(super) async fn label(cx: &Context<'_>, node: &str, labels: BTreeMap<String, Option<String>>) -> Decided {
+pub(super) async fn label(
+    cx: &Context<'_>,
+    node: &str,
+    labels: BTreeMap<String, Option<String>>,
+) -> Decided<Labelled> {
     let id = find(&cx.ledger(), node)?;
     check_labels(&labels)?;
     if labels.get(placement::image::ARCH).is_some_and(Option::is_some) {
@@ -47,7 +50,7 @@ pub(super) async fn label(cx: &Context<'_>, node: &str, labels: BTreeMap<String,
         cx.record(of_node("labelled", &name, format!("{by} labelled {name}: {}{remark}", shown.join(" "))));
     }
     let labels = member.map(|member| member.labels.clone());
-    Ok(json!(Labelled { id, name, labels, changed }))
+    Ok(Labelled { id, name, labels, changed })
 }
 
 pub(super) fn check_labels(labels: &BTreeMap<String, Option<String>>) -> Result<(), Refusal> {
@@ -64,7 +67,7 @@ pub(super) async fn drain(
     on: bool,
     leaves: bool,
     deadline_ms: Option<u64>,
-) -> Decided {
+) -> Decided<Drained> {
     let id = find(&cx.ledger(), node)?;
     let command = match deadline_ms {
         Some(within_ms) if on && !leaves => Command::DrainWithin { node: id, within_ms },
@@ -93,7 +96,7 @@ pub(super) async fn drain(
     let next_loss = next_loss.map(|means| format!("while {name} is off, {means}"));
     super::gather::catch_up(cx.services).await;
     let drain = cx.services.placer.read(move |core| core.drain_status(id)).await.flatten();
-    Ok(json!(Drained { id, name, draining: on, changed, next_loss, drain }))
+    Ok(Drained { id, name, draining: on, changed, next_loss, drain })
 }
 
 /// The tasks that start or run on a node, as the placer knows them.
@@ -108,17 +111,12 @@ async fn tasks_on(services: &Services, node: NodeId) -> Vec<(JobKey, u32)> {
 
 /// `covey node rm NAME`. Only the placer decides this: when it reports a node as gone, that node's tasks are
 /// placed elsewhere, so no valid task runs there.
-pub(super) async fn remove(cx: &Context<'_>, node: &str, leaves: bool, force: bool) -> Decided {
+pub(super) async fn remove(cx: &Context<'_>, node: &str, leaves: bool, force: bool) -> Decided<Removed> {
     let id = match find(&cx.ledger(), node) {
         Ok(id) => id,
         // A retry of a request that was already executed.
         Err(_) if matches!(cx.ledger().previous_answer(&cx.stamp), Some(Answer::Done { .. })) => {
-            return Ok(json!(Removed {
-                id: None,
-                name: node.to_owned(),
-                changed: true,
-                ..Removed::default()
-            }));
+            return Ok(Removed { id: None, name: node.to_owned(), changed: true, ..Removed::default() });
         }
         Err(refusal) => return Err(refusal.into()),
     };
@@ -150,7 +148,7 @@ pub(super) async fn remove(cx: &Context<'_>, node: &str, leaves: bool, force: bo
     let event = of_node("node_removed", &name, format!("{by} removed the node {name} ({id}) from the cell"));
     let changed = cx.commit(Command::Remove { node: id, proof }, event).await?;
     let volumes = cx.ledger().tasks_with_volumes_on(id);
-    Ok(json!(Removed { id: Some(id), name, changed, had_key, volumes }))
+    Ok(Removed { id: Some(id), name, changed, had_key, volumes })
 }
 
 /// Whether a node has the key of the cell's authority now. One that is leaving may have given up its vote a moment ago.

@@ -16,8 +16,8 @@ use serde_json::{Value, json};
 use tokio::task::spawn_blocking;
 use web::MetricsPage;
 use wire::{
-    Call, PROTOCOL, ReadCall, Request,
-    documents::{OpenEnum, cell},
+    Call, PROTOCOL, Request, calls,
+    documents::{OpenEnum, cell, node::Node},
     monitoring::{MonitoringRequest, MonitoringResponse, TaskMetrics},
     peer_request::{PeerRequest, PeerResponse},
     service::Service,
@@ -28,7 +28,7 @@ use super::{
     cell::token_expiry,
     gather, invalid,
     locate::{Located, locate},
-    read::{Read, no_such_task},
+    read::no_such_task,
     survey,
 };
 use crate::journal::of_cell;
@@ -39,22 +39,22 @@ pub(super) async fn of_task(
     job: JobKey,
     index: u32,
     select: Option<String>,
-) -> Result<Value, Refusal> {
+) -> Result<TaskMetrics, Refusal> {
     if let Some(text) = &select {
         Selector::parse(text).map_err(|why| invalid(format!("the selector {why}")))?;
     }
     // The page asks for each task that it shows.
     if cx.ledger().jobs.get(&job).is_some_and(|record| !has_metrics(&record.document)) {
-        return Ok(json!(TaskMetrics::default()));
+        return Ok(TaskMetrics::default());
     }
     let Located { task, row, node } = locate(cx, &job, index).await?;
     row.ok_or_else(|| no_such_task(&cx.ledger(), &job, index))?;
     let Some(node) = node.filter(|node| *node != cx.cell.me()) else {
-        return Ok(json!(cx.services.scraper.of_task(task, select).await));
+        return Ok(cx.services.scraper.of_task(task, select).await);
     };
     let request = PeerRequest::Monitoring(MonitoringRequest::Metrics { task, select });
     let why = match cx.cell.peers.ask(node, &request).await {
-        Ok(PeerResponse::Monitoring(MonitoringResponse::Metrics(metrics))) => return Ok(json!(metrics)),
+        Ok(PeerResponse::Monitoring(MonitoringResponse::Metrics(metrics))) => return Ok(*metrics),
         Ok(_) => "it answered something else".into(),
         Err(error) => error.of_it(),
     };
@@ -63,7 +63,7 @@ pub(super) async fn of_task(
 }
 
 /// `covey token --metrics`.
-pub(super) async fn token(cx: &Context<'_>, hash: &str, ttl_ms: u64) -> Decided {
+pub(super) async fn token(cx: &Context<'_>, hash: &str, ttl_ms: u64) -> Decided<cell::Token> {
     let command = Command::Monitoring(Monitoring::Token { hash: hash.into(), ttl_ms });
     let (_, changed) = cx.propose(command).await?;
     let expires = token_expiry(&cx.ledger(), hash, ttl_ms);
@@ -71,13 +71,13 @@ pub(super) async fn token(cx: &Context<'_>, hash: &str, ttl_ms: u64) -> Decided 
         let text = format!("{} made a token for metrics, until {expires}", cx.by());
         cx.record(of_cell("token_made", text));
     }
-    Ok(json!(cell::Token {
+    Ok(cell::Token {
         cell: Some(cx.services.identity.identity().cell),
         cell_name: cx.ledger().cell.as_ref().map(|cell| cell.name.clone()),
         role: OpenEnum::Unknown(cell::METRICS_ROLE.into()),
         expires,
         ..cell::Token::default()
-    }))
+    })
 }
 
 /// A page for Prometheus. `token`: none for root on the socket.
@@ -143,14 +143,14 @@ async fn own(services: &Services) -> Result<String, Refusal> {
 async fn nodes(services: &Services) -> Result<String, Refusal> {
     let principal = Some(Principal(ROOT.into()));
     let id = RequestId("metrics".into());
-    let request = Request { protocol: PROTOCOL.into(), principal, id, call: Call::Read(ReadCall::Nodes) };
+    let request = Request { protocol: PROTOCOL.into(), principal, id, call: Call::from(calls::ListNodes {}) };
     let stamp = super::admit(&request, services.cell.me())?;
-    let list = gather::gather(&Context::new(services, request, stamp), &Read::Nodes).await?;
-    let target = |node: &Value| {
-        let labels = json!({"__scheme__": "https", "instance": node["name"]});
-        Some(json!({"targets": [node["labels"][HTTPS].as_str()?], "labels": labels}))
+    let list = gather::read(&Context::new(services, request, stamp), calls::ListNodes {}).await?.decode()?;
+    let target = |node: &Node| {
+        let labels = json!({"__scheme__": "https", "instance": node.name});
+        Some(json!({"targets": [node.labels.get(HTTPS)?], "labels": labels}))
     };
-    Ok(list["items"].as_array().into_iter().flatten().filter_map(target).collect::<Value>().to_string())
+    Ok(list.items.iter().filter_map(target).collect::<Value>().to_string())
 }
 
 /// The ready tasks of a job that have the key `metrics` in their version.

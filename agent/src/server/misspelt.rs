@@ -6,40 +6,6 @@ use placement::{
     ledger::{Ledger, Refusal},
     text::nearest,
 };
-use wire::{Call, ChangeCall, EventsCall, JobName, ReadCall, WhatIfCall};
-
-/// The job that a call names.
-pub(super) fn job_of(call: &Call) -> Option<&JobName> {
-    match call {
-        Call::Read(
-            ReadCall::Job { job }
-            | ReadCall::JobOverview { job, .. }
-            | ReadCall::History { job }
-            | ReadCall::Task { job, .. }
-            | ReadCall::Why { job, .. }
-            | ReadCall::WhatIf(WhatIfCall::Job { job, .. } | WhatIfCall::More { job }),
-        )
-        | Call::Change(
-            ChangeCall::Stop { job, .. }
-            | ChangeCall::Restart { job, .. }
-            | ChangeCall::Scale { job, .. }
-            | ChangeCall::Update { job, .. }
-            | ChangeCall::Delete { job }
-            | ChangeCall::Trigger { job },
-        )
-        | Call::Watch { job }
-        | Call::Logs { job, .. }
-        | Call::Metrics { job, .. }
-        | Call::StopHere { job, .. }
-        | Call::VolumeRm { job, .. } => Some(job),
-        Call::Attach(call) => Some(call.task().0),
-        Call::Read(ReadCall::Tasks { job })
-        | Call::Advise { job, .. }
-        | Call::Endpoints { job, .. }
-        | Call::Events(EventsCall { job, .. }) => job.as_ref(),
-        _ => None,
-    }
-}
 
 /// If `refusal` is [`Refusal::no_job`] of `job`, its hint becomes what `user` may have meant.
 pub(super) fn add_hint(refusal: &mut Refusal, ledger: &Ledger, job: &JobKey, user: &str) {

@@ -5,14 +5,13 @@ use std::time::Duration;
 use gossip::frame::{self, FrameError};
 use host::clock;
 use placement::{error::ErrorCode, ledger::Refusal};
-use serde_json::{Value, json};
 use tokio::{
     io::AsyncReadExt as _,
     net::{UnixListener, UnixStream},
     time::{sleep, timeout},
 };
 use wire::{
-    Call,
+    Request, calls,
     documents::{
         Coverage,
         doctor::{Doctor, Finding, Severity},
@@ -47,9 +46,10 @@ async fn answer(stream: UnixStream, why: String) -> Result<(), FrameError> {
     let (mut read, write) = stream.into_split();
     let mut out = Out::new(write);
     let limit = if uid == 0 { u64::MAX } else { MAX_REFUSED_BYTES };
-    let request = timeout(REFUSED_REQUEST_TIMEOUT, frame::read::<Value>(&mut (&mut read).take(limit))).await;
+    let request =
+        timeout(REFUSED_REQUEST_TIMEOUT, frame::read::<Request>(&mut (&mut read).take(limit))).await;
     let result = match request {
-        Ok(Ok(Some(request))) if uid == 0 && request["call"] == json!(Call::Doctor) => {
+        Ok(Ok(Some(request))) if uid == 0 && request.call.is::<calls::Diagnose>() => {
             out.item(doctor(why)).await
         }
         _ => Err(refusal.into()),
@@ -57,11 +57,11 @@ async fn answer(stream: UnixStream, why: String) -> Result<(), FrameError> {
     finish(&mut out, result).await
 }
 
-fn doctor(text: String) -> Value {
+fn doctor(text: String) -> Doctor {
     let severity = Severity::Wrong.into();
     let kind = ErrorCode::NotStarted.to_string();
     let finding =
         Finding { severity, kind, nodes: Vec::new(), text, means: EFFECT.into(), hint: HINT.into() };
     let coverage = Coverage { stale: true, ..Coverage::default() };
-    json!(Doctor { list: api::list(clock::now().wall_ms, coverage, vec![finding]), ..Doctor::default() })
+    Doctor { list: api::list(clock::now().wall_ms, coverage, vec![finding]), ..Doctor::default() }
 }

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use placement::{error::ErrorCode, ledger::Refusal};
-use serde_json::{Value, json};
 use wire::{
     diagnosis::Orphan,
     documents::node::Pruned,
@@ -17,7 +16,7 @@ use crate::{orphans, peers::AskError};
 const PRUNE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// `node`: `None` selects the node that received the request.
-pub(super) async fn prune(services: &Services, node: Option<&str>) -> Result<Value, Refusal> {
+pub(super) async fn prune(services: &Services, node: Option<&str>) -> Result<Pruned, Refusal> {
     let cell = &services.cell;
     let ledger = services.cell.state();
     let id = node.map_or(Ok(cell.me()), |name| find(&ledger, name))?;
@@ -31,7 +30,7 @@ pub(super) async fn prune(services: &Services, node: Option<&str>) -> Result<Val
             Err(error) => return Err(unreachable(&cell.name(id), &error.of_it())),
         }
     };
-    Ok(json!(Pruned { id, name: cell.name(id), changed: !items.is_empty(), items }))
+    Ok(Pruned { id, name: cell.name(id), changed: !items.is_empty(), items })
 }
 
 fn unreachable(name: &str, why: &str) -> Refusal {

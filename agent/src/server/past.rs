@@ -16,7 +16,6 @@ use placement::{
     ids::{NodeId, Principal},
     ledger::Refusal,
 };
-use serde_json::{Value, json};
 use tokio::{
     sync::{OnceCell, OwnedSemaphorePermit},
     task::JoinSet,
@@ -255,7 +254,7 @@ fn period(span: Span, now_ms: u64) -> (u64, u64) {
 }
 
 /// A `Series`.
-pub(super) async fn series(cx: &Context<'_>, mut call: SeriesCall) -> Result<Value, Refusal> {
+pub(super) async fn series(cx: &Context<'_>, mut call: SeriesCall) -> Result<Series, Refusal> {
     complete_job(cx, &mut call.job, call.index)?;
     complete_node(cx, &mut call.node);
     let _turn = cx.services.queries.turn(&cx.stamp.principal).await;
@@ -273,7 +272,7 @@ pub(super) async fn series(cx: &Context<'_>, mut call: SeriesCall) -> Result<Val
         cx.services.queries.shared(key, reuse, gather(cx.services, &query, only.as_deref(), now_ms)).await?;
     let (step_s, steps) = span.steps();
     let [cpu_milli, memory_bytes] = lines(&found.answer, steps);
-    Ok(json!(Series {
+    Ok(Series {
         as_of: clock::rfc3339(found.as_of_ms),
         coverage: found.coverage.clone(),
         start_ms: period(span, found.as_of_ms).0 * 1000,
@@ -281,24 +280,24 @@ pub(super) async fn series(cx: &Context<'_>, mut call: SeriesCall) -> Result<Val
         refresh_ms: reuse.as_millis() as u64,
         cpu_milli,
         memory_bytes,
-    }))
+    })
 }
 
 /// A `PastUsage`.
-pub(super) async fn usage_since(cx: &Context<'_>, call: UsageSinceCall) -> Result<Value, Refusal> {
+pub(super) async fn usage_since(cx: &Context<'_>, call: UsageSinceCall) -> Result<PastUsage, Refusal> {
     let _turn = cx.services.queries.turn(&cx.stamp.principal).await;
     let found = gather(cx.services, &Query::Totals(call), None, clock::now().wall_ms).await?;
     let totals = &found.answer.totals;
     let items =
         totals.iter().take(MAX_TOTALS).map(|(name, sum)| PastUsageItem { name: name.clone(), ..*sum });
-    Ok(json!(PastUsage {
+    Ok(PastUsage {
         as_of: clock::rfc3339(found.as_of_ms),
         coverage: found.coverage.clone(),
         since: clock::rfc3339(call.since_ms.min(found.as_of_ms) / 60_000 * 60_000),
         by: call.by,
         items: items.collect(),
         truncated: totals.len() > MAX_TOTALS,
-    }))
+    })
 }
 
 #[cfg(test)]

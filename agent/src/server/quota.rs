@@ -43,10 +43,10 @@ fn bounds(ledger: &Ledger, owner: &str) -> Bounds {
     Bounds { owner: owner.into(), limits: ledger.bounds_of(owner), used: ledger.share_of(owner) }
 }
 
-pub(super) async fn set_bounds(cx: &Context<'_>, owner: &str, new: NewBounds) -> Decided {
+pub(super) async fn set_bounds(cx: &Context<'_>, owner: &str, new: NewBounds) -> Decided<Bounds> {
     check_owner(&cx.ledger(), owner)?;
     cx.propose(Command::SetBounds { owner: owner.into(), bounds: new }).await?;
-    Ok(json!(bounds(&cx.ledger(), owner)))
+    Ok(bounds(&cx.ledger(), owner))
 }
 
 /// Whether the name is no user's, and has jobs or users who may submit some.
@@ -133,7 +133,7 @@ pub(super) async fn set(
     limits: Resources,
     until_ms: Option<u64>,
     force: bool,
-) -> Decided {
+) -> Decided<QuotaChange> {
     check_owner(&cx.ledger(), owner)?;
     let seen = cx.services.placer.read(|core| core.view().map(|(_, view)| view.capacity())).await;
     let Some(capacity) = seen.flatten() else {
@@ -143,17 +143,21 @@ pub(super) async fn set(
     let quota = NewQuota { limits, until_ms, force, capacity };
     let command = Command::SetQuota { owner: owner.into(), band, quota };
     let changed = cx.commit(command, of_cell("quota_set", text)).await?;
-    Ok(json!(QuotaChange { owner: owner.into(), band: band.into(), changed }))
+    Ok(QuotaChange { owner: owner.into(), band: band.into(), changed })
 }
 
-pub(super) async fn remove(cx: &Context<'_>, (owner, band): (&str, Band)) -> Decided {
+pub(super) async fn remove(cx: &Context<'_>, owner: &str, band: Band) -> Decided<QuotaChange> {
     let (_, changed) = cx.propose(Command::RemoveQuota { owner: owner.into(), band }).await?;
     cx.record(of_cell("quota_set", format!("{} removed the {band} quota of {owner}", cx.by())));
-    Ok(json!(QuotaChange { owner: owner.into(), band: band.into(), changed }))
+    Ok(QuotaChange { owner: owner.into(), band: band.into(), changed })
 }
 
 /// Ends the access of a user, or one of his logins.
-pub(super) async fn remove_user(cx: &Context<'_>, whom: &Principal, login: Option<String>) -> Decided {
+pub(super) async fn remove_user(
+    cx: &Context<'_>,
+    whom: &Principal,
+    login: Option<String>,
+) -> Decided<Removed> {
     if *whom == cx.stamp.principal && login.is_none() {
         let message = format!("`{}` cannot remove himself", whom.0);
         let hint =
@@ -164,11 +168,11 @@ pub(super) async fn remove_user(cx: &Context<'_>, whom: &Principal, login: Optio
     let command = Command::RemoveUser { principal: whom.clone(), login };
     let (_, changed) = cx.propose(command).await?;
     cx.record(of_cell("user_removed", format!("{} removed {what} {}", cx.by(), whom.0)));
-    Ok(json!(Removed { name: whom.0.clone(), changed, nodes: Vec::new() }))
+    Ok(Removed { name: whom.0.clone(), changed, nodes: Vec::new() })
 }
 
 /// Ends a token. `id`: the beginning of its hash.
-pub(super) async fn remove_token(cx: &Context<'_>, id: &str) -> Decided {
+pub(super) async fn remove_token(cx: &Context<'_>, id: &str) -> Decided<Removed> {
     let ledger = cx.ledger();
     let mut named = token_hashes(&ledger).into_iter().filter(|hash| !id.is_empty() && hash.starts_with(id));
     let hash = match (named.next(), named.next()) {
@@ -186,5 +190,5 @@ pub(super) async fn remove_token(cx: &Context<'_>, id: &str) -> Decided {
         .flatten()
         .map(|node| (Some(node) == cx.stamp.node, cx.cell.name(node)))
         .collect();
-    Ok(json!(Removed { name, changed, nodes: nodes.into_iter().map(|(_, name)| name).collect() }))
+    Ok(Removed { name, changed, nodes: nodes.into_iter().map(|(_, name)| name).collect() })
 }

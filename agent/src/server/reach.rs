@@ -8,10 +8,9 @@ use placement::{
     ids::{JobKey, NodeId},
     job::{Job, Kind},
 };
-use serde_json::{Value, json};
 use wire::{
     diagnosis::NodeDiagnosis,
-    documents::why::NameProblem,
+    documents::why::{NameProblem, Why},
     peer_request::{PeerRequest, PeerResponse},
     service::Service,
 };
@@ -22,17 +21,21 @@ use crate::peers::REQUEST_TIMEOUT;
 /// In a larger cell, only the job's own nodes are examined, at most as many.
 const MAX_EXAMINED: usize = 32;
 
-/// Adds what keeps others from the job's name to the answer about its tasks.
-pub(super) async fn add(services: &Services, job: &JobKey, asker: &str, mut document: Value) -> Value {
+/// Finds what keeps others from reaching the job by its name. Returns `None` for a stopped job.
+pub(super) async fn problems(
+    services: &Services,
+    job: &JobKey,
+    asker: &str,
+    tasks: &[Why],
+) -> Option<Vec<NameProblem>> {
     let ledger = services.cell.state();
-    let Some(record) = ledger.jobs.get(job).filter(|record| !record.stopped) else { return document };
+    let record = ledger.jobs.get(job).filter(|record| !record.stopped)?;
     let listed = services.local_services.borrow().list.get(job).filter(|job| !job.ports.is_empty()).cloned();
     let service_job = Job::from_document(&record.document)
         .ok()
         .filter(|job| job.kind == Kind::Service || job.kind == Kind::System && !job.task.ports.is_empty());
     // While tasks have obstacles, the question is about those.
-    let is_well = |task: &Value| task["obstacles"].as_array().is_none_or(Vec::is_empty);
-    let well_job = service_job.filter(|_| document["items"].as_array().into_iter().flatten().all(is_well));
+    let well_job = service_job.filter(|_| tasks.iter().all(|task| task.obstacles.is_empty()));
     let name = if job.owner == asker { job.name.clone() } else { job.to_string() };
     let mut problems = match &listed {
         Some(service) => of_service(service, &name),
@@ -45,10 +48,7 @@ pub(super) async fn add(services: &Services, job: &JobKey, asker: &str, mut docu
         }
         problems.extend(of_nodes(&examine_nodes(services, &service).await));
     }
-    if let Value::Object(document) = &mut document {
-        document.insert("names".into(), json!(problems));
-    }
-    document
+    Some(problems)
 }
 
 fn problem(text: String, hint: String) -> NameProblem {

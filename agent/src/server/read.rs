@@ -1,180 +1,165 @@
 //! Read requests that are answered with one document: the request and the form of its answer. `gather`
 //! selects the nodes that are queried.
 
-use agent_core::{alerts::messages, place::PlacerCore};
+use std::sync::Arc;
+
+use agent_core::{place::PlacerCore, summary::Survey};
 use placement::{
     error::ErrorCode,
+    forecast::Forecast,
     ids::{JobKey, Principal, TaskKey},
     ledger::{JobRecord, Ledger, Refusal},
     text::counted,
     view::NodeStatus,
 };
-use serde::Serialize;
-use serde_json::{Value, json};
 use wire::{
-    ReadCall,
-    documents::{Coverage, Single, cell::Quotas, job::JobDetails},
+    Envelope, Response,
+    calls::{Declaration, route},
+    documents::{Coverage, List, job::JobDetails},
 };
 
-use super::{
-    Context,
-    cell::{cell, principals},
-    compute::{Question, Topic},
-    quota,
-    survey::Part,
-};
+use super::{Context, encoded::Encoded, gather};
 use crate::api;
+
 pub(super) use crate::api::Seen;
 
-/// A read request, with full job keys.
-#[derive(Debug, Clone, PartialEq)]
-pub(super) enum Read {
-    Cell,
-    Principals,
-    Quotas,
-    Tokens,
-    /// With the rights of this reader.
-    Alerts(Principal),
-    Nodes,
-    Jobs,
-    Job(JobKey),
-    History(JobKey),
-    Tasks(Option<JobKey>),
-    Task(JobKey, u32),
-    /// It is answered from a copy of the state.
-    Computed(Box<Question>),
-    /// It is answered by `survey`, with the rights of this reader.
-    Survey(Part, Principal),
+/// Handles a call that reads the state of the cell.
+pub(super) trait ReadHandler: Declaration<Route = route::Read, Response: Response> {
+    /// Says how to build the response. The query runs on the placer, or on the merged reports of all nodes.
+    fn query(self, cx: &Context<'_>) -> Query<Self::Response>;
+
+    /// Runs on the node that receives the call. Override it to do something before or after [`gather::read`].
+    fn receive(
+        self,
+        cx: Context<'_>,
+    ) -> impl Future<Output = Result<Encoded<Self::Response>, Refusal>> + Send {
+        async move { gather::read(&cx, self).await }
+    }
+}
+
+/// How to build a response of type `T`. A query may run several times, for example if the placer changes.
+pub(super) enum Query<T> {
+    /// The response is built from data of the placer's core.
+    State(Look<T>),
+    /// Building the response takes long, so it waits for a turn and runs in its own thread.
+    Computed(Look<T>),
+    /// The response is a part of the survey that all readers share.
+    Survey(SurveyPart<T>),
+}
+
+/// Copies data from the core. It runs inside the placer's loop, so it must be quick.
+pub(super) type Look<T> = Arc<dyn Fn(&PlacerCore) -> Show<T> + Send + Sync>;
+/// Builds the response from the copied data, outside of the placer's loop.
+type Show<T> = Box<dyn FnOnce(&Seen, Coverage) -> Result<T, Refusal> + Send>;
+pub(super) type SurveyPart<T> = Arc<dyn Fn(&SurveyView<'_>) -> Result<T, Refusal> + Send + Sync>;
+
+/// The survey as one reader sees it.
+pub(super) struct SurveyView<'a> {
+    pub(super) survey: &'a Survey,
+    pub(super) core: &'a PlacerCore,
+    pub(super) seen: &'a Seen,
+    /// Whether the reader may read the jobs of an owner.
+    pub(super) may_read: &'a dyn Fn(&str) -> bool,
+}
+
+impl<T: 'static> Query<T> {
+    /// `look` copies data inside the placer's loop, and returns a function that builds the response outside of it.
+    pub(super) fn from_state(
+        look: impl FnOnce(&PlacerCore) -> Show<T> + Clone + Send + Sync + 'static,
+    ) -> Self {
+        Query::State(Arc::new(move |core| look.clone()(core)))
+    }
+
+    /// A query that needs nothing but the ledger.
+    pub(super) fn from_ledger(
+        show: impl FnOnce(&Seen, Coverage) -> Result<T, Refusal> + Clone + Send + Sync + 'static,
+    ) -> Self {
+        Query::from_state(|_| Box::new(show))
+    }
+
+    pub(super) fn from_survey(
+        part: impl Fn(&SurveyView<'_>) -> Result<T, Refusal> + Send + Sync + 'static,
+    ) -> Self {
+        Query::Survey(Arc::new(part))
+    }
+
+    /// A query that runs the planner on a copy of the whole state.
+    pub(super) fn computed(
+        compute: impl FnOnce(Forecast, &Seen, Coverage) -> Result<T, Refusal> + Clone + Send + Sync + 'static,
+    ) -> Self {
+        let query = Query::from_state(|core| {
+            let cell = forecast(core);
+            Box::new(|seen, coverage| compute(cell?, seen, coverage))
+        });
+        query.in_own_thread()
+    }
+
+    /// Turns a query of the state into a [`Query::Computed`].
+    pub(super) fn in_own_thread(self) -> Self {
+        match self {
+            Query::State(look) => Query::Computed(look),
+            other => other,
+        }
+    }
+}
+
+/// A query whose response is serialized as soon as it is built, and the user who asks.
+pub(super) struct Read {
+    pub(super) query: Query<Encoded>,
+    pub(super) reader: Principal,
+}
+
+impl Read {
+    pub(super) fn of<C: ReadHandler>(cx: &Context<'_>, call: C) -> Read {
+        let removed = cx.services.identity.identity().removed.is_some();
+        let encode = move |document: C::Response, seen: &Seen| -> Encoded {
+            Encoded::new(Envelope::new(document, api::frozen(&seen.ledger), removed)).cast()
+        };
+        let encoding = |look: Look<C::Response>| -> Look<Encoded> {
+            Arc::new(move |core| {
+                let show = look(core);
+                Box::new(move |seen, coverage| Ok(encode(show(seen, coverage)?, seen)))
+            })
+        };
+        let query = match call.query(cx) {
+            Query::State(look) => Query::State(encoding(look)),
+            Query::Computed(look) => Query::Computed(encoding(look)),
+            Query::Survey(part) => Query::from_survey(move |view| Ok(encode(part(view)?, view.seen))),
+        };
+        Read { query, reader: cx.stamp.principal.clone() }
+    }
 }
 
 /// The data that a placer core returns for a read.
 pub(super) struct Rows {
-    show: Show,
+    show: Show<Encoded>,
     /// Names of the nodes that are not live, so that their data may be missing or outdated.
     missing: Vec<String>,
 }
 
-/// Makes a document of the data, outside of the placer's loop.
-type Show = Box<dyn FnOnce(&Seen, Coverage) -> Result<Value, Refusal> + Send>;
-
-impl Read {
-    /// Converts the job names in `call` to keys. A name without an owner is a job of the requesting
-    /// principal.
-    pub(super) fn of(cx: &Context<'_>, call: &ReadCall) -> Read {
-        let stamp = &cx.stamp;
-        let images = cx.forwarded.images.as_ref();
-        let computed = |topic| {
-            Read::Computed(Box::new(Question { topic, stamp: stamp.clone(), images: images.cloned() }))
-        };
-        let survey = |part| Read::Survey(part, stamp.principal.clone());
-        match call {
-            ReadCall::Problems => survey(Part::Problems),
-            ReadCall::Summary => survey(Part::Summary),
-            ReadCall::FindJobs(filter) => survey(Part::Jobs(filter.clone())),
-            ReadCall::JobOverview { job, index } => survey(Part::Job(cx.key(job), *index)),
-            ReadCall::NodeOverview { node } => survey(Part::Node(node.clone())),
-            ReadCall::Alerts => Read::Alerts(stamp.principal.clone()),
-            ReadCall::Cell => Read::Cell,
-            ReadCall::Principals => Read::Principals,
-            ReadCall::Quotas => Read::Quotas,
-            ReadCall::Tokens => Read::Tokens,
-            ReadCall::Nodes => Read::Nodes,
-            ReadCall::Jobs => Read::Jobs,
-            ReadCall::Job { job } => Read::Job(cx.key(job)),
-            ReadCall::History { job } => Read::History(cx.key(job)),
-            ReadCall::Diff { documents, owner, .. } => {
-                computed(Topic::Diff { documents: documents.clone(), owner: owner.clone() })
-            }
-            ReadCall::Tasks { job } => Read::Tasks(job.as_ref().map(|job| cx.key(job))),
-            ReadCall::Task { job, index } => Read::Task(cx.key(job), *index),
-            ReadCall::Why { job, index } => computed(Topic::Why { job: cx.key(job), index: *index }),
-            ReadCall::Fit => computed(Topic::Fit),
-            ReadCall::WhatIf(call) => computed(Topic::WhatIf(call.clone())),
-        }
-    }
-
-    /// Copies from the core what the answer needs. For some reads the ledger contains all of it.
-    pub(super) fn look(self, core: &PlacerCore) -> Rows {
-        let show: Show = match self {
-            Read::Cell | Read::Survey(..) => {
-                Box::new(|seen, coverage| Ok(one(coverage, cell(&seen.ledger, &seen.voters))))
-            }
-            Read::Principals => listed(|seen| Ok(principals(&seen.ledger))),
-            Read::Tokens => listed(|seen| Ok(quota::tokens(&seen.ledger))),
-            Read::History(job) => {
-                listed(move |seen| Ok(api::history(record(&seen.ledger, &job)?, &seen.ledger.roster)))
-            }
-            Read::Alerts(reader) => Box::new(move |seen, coverage| {
-                let empty = api::list(seen.now.wall_ms, coverage, Vec::new());
-                Ok(json!(messages::list(&seen.ledger, &reader, empty)))
-            }),
-            Read::Quotas => {
-                let capacity = core.view().map(|(_, view)| view.capacity()).unwrap_or_default();
-                Box::new(move |Seen { ledger, now, .. }, coverage| {
-                    let items = quota::list(ledger);
-                    let promised = ledger.promised();
-                    let bounds = quota::all_bounds(ledger);
-                    let mut document = one(coverage, Quotas { items, capacity, promised, bounds });
-                    // It is a list too.
-                    document["as_of"] = json!(host::clock::rfc3339(now.wall_ms));
-                    Ok(document)
-                })
-            }
-            Read::Nodes => {
-                let rows = core.nodes();
-                listed(move |seen| Ok(rows.iter().map(|row| api::node(row, seen)).collect()))
-            }
-            Read::Jobs => {
-                let rows = core.jobs();
-                listed(move |_| Ok(rows))
-            }
-            Read::Job(job) => whole_job(core, job),
-            Read::Tasks(job) => {
-                let rows = job.as_ref().map_or_else(|| core.tasks(), |job| core.job_tasks(job));
-                listed(move |seen| match job {
-                    Some(job) if !seen.ledger.jobs.contains_key(&job) => Err(Refusal::no_job(&job)),
-                    _ => Ok(rows.iter().map(api::task).collect()),
-                })
-            }
-            Read::Task(job, index) => {
-                let rows = core.job_tasks(&job);
-                Box::new(move |seen, coverage| match rows.iter().find(|row| row.key.index == index) {
-                    Some(row) => Ok(one(coverage, api::task(row))),
-                    None => Err(no_such_task(&seen.ledger, &job, index)),
-                })
-            }
-            Read::Computed(question) => {
-                let rows = match &question.topic {
-                    Topic::Why { job, .. } => core.job_tasks(job),
-                    _ => Vec::new(),
-                };
-                let cell =
-                    core.forecast().ok_or_else(|| super::invalid("the answer is not what was asked for"));
-                Box::new(move |seen, coverage| question.answer(cell?, rows, seen, coverage))
-            }
-        };
+impl Rows {
+    /// Copies what the response needs from the core.
+    pub(super) fn copy(look: &Look<Encoded>, core: &PlacerCore) -> Rows {
         let nodes = core.view().into_iter().flat_map(|(_, view)| view.nodes.values());
         let missing = nodes.filter(|n| n.status != NodeStatus::Live).map(|n| n.name.clone()).collect();
-        Rows { show, missing }
+        Rows { show: look(core), missing }
     }
-}
 
-impl Rows {
-    /// Makes the JSON document of the answer (`wire::documents`).
+    /// Builds the response.
     ///
     /// # Errors
     /// The job or task does not exist.
-    pub(super) fn show(self, seen: &Seen) -> Result<Value, Refusal> {
-        let frozen = api::frozen(&seen.ledger);
-        (self.show)(seen, Coverage { stale: seen.stale, missing: self.missing, removed: false, frozen })
+    pub(super) fn show(self, seen: &Seen) -> Result<Encoded, Refusal> {
+        (self.show)(seen, Coverage { stale: seen.stale, ..Coverage::without(self.missing) })
     }
 }
 
-fn listed<T: Serialize>(items: impl FnOnce(&Seen) -> Result<Vec<T>, Refusal> + Send + 'static) -> Show {
-    Box::new(|seen, coverage| Ok(list(seen, coverage, items(seen)?)))
+/// Copies the whole state, for a computation.
+pub(super) fn forecast(core: &PlacerCore) -> Result<Forecast, Refusal> {
+    core.forecast().ok_or_else(|| super::invalid("the answer is not what was asked for"))
 }
 
-fn whole_job(core: &PlacerCore, job: JobKey) -> Show {
+pub(super) fn whole_job(core: &PlacerCore, job: JobKey) -> Show<JobDetails> {
     let row = core.job(&job);
     let tasks = core.job_tasks(&job);
     let schedule = core.schedule(&job);
@@ -186,20 +171,16 @@ fn whole_job(core: &PlacerCore, job: JobKey) -> Show {
         // nodes.
         let state = (settled.as_ref().filter(|_| !seen.stale), update.as_ref());
         let details = api::whole_job(&row.ok_or_else(|| behind(&job))?, record, &tasks, state, coverage);
-        Ok(json!(JobDetails { schedule, ..details }))
+        Ok(JobDetails { schedule, ..details })
     })
 }
 
-fn record<'a>(ledger: &'a Ledger, job: &JobKey) -> Result<&'a JobRecord, Refusal> {
+pub(super) fn record<'a>(ledger: &'a Ledger, job: &JobKey) -> Result<&'a JobRecord, Refusal> {
     Ok(ledger.jobs.get(job).ok_or_else(|| Refusal::no_job(job))?)
 }
 
-pub(super) fn one<T: Serialize>(coverage: Coverage, document: T) -> Value {
-    json!(Single { coverage, document })
-}
-
-pub(super) fn list<T: Serialize>(seen: &Seen, coverage: Coverage, items: Vec<T>) -> Value {
-    json!(api::list(seen.now.wall_ms, coverage, items))
+pub(super) fn list<T>(seen: &Seen, coverage: Coverage, items: Vec<T>) -> List<T> {
+    api::list(seen.now.wall_ms, coverage, items)
 }
 
 pub(super) fn no_such_task(ledger: &Ledger, job: &JobKey, index: u32) -> Refusal {

@@ -1,34 +1,22 @@
 //! Which registries a request may name. The agent sends requests to them, from the node's own network.
 
-use placement::{
-    ids::Principal,
-    job::Job,
-    ledger::{Refusal, Role},
-};
-use serde_json::Value;
-use wire::{Call, ChangeCall, ReadCall};
+use placement::ledger::{Refusal, Role};
+use wire::JobDocument;
 
-use super::Services;
+use super::Context;
 
-/// Refuses a call that would make this node ask a registry from which the principal may not pull.
-pub(super) async fn check(services: &Services, principal: &Principal, call: &Call) -> Result<(), Refusal> {
-    if services.cell.state().role(principal) == Some(Role::Admin) {
+/// Rejects an image that would make this node contact a registry from which the caller may not pull.
+pub(super) async fn check_image(cx: &Context<'_>, reference: &str, is_pull: bool) -> Result<(), Refusal> {
+    if cx.ledger().role(&cx.stamp.principal) == Some(Role::Admin) {
         return Ok(());
     }
-    let images = &services.storage.images;
-    let documents: Vec<&Value> = match call {
-        Call::ImagePull { reference } => return images.check_registry(reference, true).await,
-        Call::ImagePorts { reference } => return images.check_registry(reference, false).await,
-        Call::Read(ReadCall::Diff { documents, keep_images: false, .. }) => documents.iter().collect(),
-        Call::Read(ReadCall::WhatIf(call)) => call.documents().iter().collect(),
-        Call::Change(ChangeCall::Run { document, .. }) => vec![document],
-        Call::Change(ChangeCall::RunAll { jobs, .. }) => jobs.iter().map(|job| &job.document).collect(),
-        _ => return Ok(()),
-    };
-    for document in documents {
-        for image in Job::from_submission(document)?.images() {
-            images.check_registry(image, false).await?;
-        }
+    cx.services.storage.images.check_registry(reference, is_pull).await
+}
+
+/// Applies [`check_image`] to each image of a job.
+pub(super) async fn check_job(cx: &Context<'_>, document: &JobDocument) -> Result<(), Refusal> {
+    for image in document.job()?.images() {
+        check_image(cx, image, false).await?;
     }
     Ok(())
 }

@@ -20,7 +20,7 @@ use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
     time::timeout,
 };
-use wire::{Call, MAX_JSON_BYTES, MAX_PARSED_BYTES, PROTOCOL, ReadCall, Request, parsed_bytes};
+use wire::{MAX_JSON_BYTES, MAX_PARSED_BYTES, PROTOCOL, Request, parsed_bytes};
 
 use super::{Stopped, invalid};
 use crate::sync::locked;
@@ -120,7 +120,7 @@ impl Intake {
                 None,
             )
         })?;
-        if principal.0 != ROOT && is_list(&request.call) {
+        if principal.0 != ROOT && request.call.rules().is_large() {
             let turn = timeout(self.patience, self.lists.of(principal).acquire_owned()).await;
             held.push(turn.ok().and_then(Result::ok).ok_or_else(|| {
                 let message = format!("this node is sending you {MAX_OPEN_LISTS} lists already, the maximum");
@@ -147,13 +147,6 @@ impl Intake {
         }
         Ok(held)
     }
-}
-
-fn is_list(call: &Call) -> bool {
-    matches!(
-        call,
-        Call::Read(ReadCall::Jobs | ReadCall::Job { .. } | ReadCall::Tasks { .. } | ReadCall::Task { .. })
-    )
 }
 
 /// A semaphore for each principal, while he uses it. All tasks of an owner have one.

@@ -5,11 +5,10 @@ use std::time::Duration;
 use agent_core::{recovery::names, rotation::next_move};
 use host::clock;
 use placement::ledger::{Command, Ledger, RotationStage, RotationStep};
-use serde_json::json;
 use tokio::time::{sleep, timeout};
 use wire::{Reply, documents::rotation::Rotation, rotation::RotateCall};
 
-use super::{Answered, Context, Decided, Out, Services, forward::ForwardError};
+use super::{Context, Decided, Out, Services, Stopped, forward::ForwardError};
 use crate::journal::of_cell;
 
 /// The longest time between two reports of progress: a client gives up on a node that is silent.
@@ -18,7 +17,7 @@ const MAX_SILENCE: Duration = Duration::from_secs(1);
 const MIN_PAUSE: Duration = Duration::from_millis(50);
 
 /// On the placer.
-pub(super) async fn change(cx: &Context<'_>, call: RotateCall) -> Decided {
+pub(super) async fn change(cx: &Context<'_>, call: RotateCall) -> Decided<Rotation> {
     let step = match call {
         RotateCall::Finish => RotationStep::Finish,
         RotateCall::Start { grace_ms } => {
@@ -36,11 +35,15 @@ pub(super) async fn change(cx: &Context<'_>, call: RotateCall) -> Decided {
         let text = format!("{} started a rotation of the cell's authority", cx.by());
         cx.record(of_cell("rotation_started", text));
     }
-    Ok(json!(status(&cx.ledger())))
+    Ok(status(&cx.ledger()))
 }
 
 /// Answers with the newest rotation. `wait_for`: not before this node is done with the rotation of that id.
-pub(super) async fn show(services: &Services, wait_for: Option<u64>, out: &mut Out) -> Answered {
+pub(super) async fn show(
+    services: &Services,
+    wait_for: Option<u64>,
+    out: &mut Out,
+) -> Result<Rotation, Stopped> {
     let mut applied = services.cell.ledger.applied_index();
     if wait_for.is_none() {
         services.cell.catch_up().await;
@@ -61,7 +64,7 @@ pub(super) async fn show(services: &Services, wait_for: Option<u64>, out: &mut O
         let is_running = ledger.running_rotation().is_some();
         drop(ledger);
         if is_done {
-            return out.item(json!(status)).await;
+            return Ok(status);
         }
         out.send(&progress(&status)).await?;
         sleep(MIN_PAUSE).await;

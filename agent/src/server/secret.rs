@@ -8,12 +8,11 @@ use placement::{
     ids::Principal,
     ledger::{Command, Ledger, Refusal, SecretKey},
 };
-use serde_json::{Value, json};
 use tokio::task::spawn_blocking;
 use wire::{
     EventRecord, Secret,
     documents::{
-        Coverage,
+        Coverage, List,
         secret::{KnownSecret, SecretChanged},
     },
 };
@@ -21,7 +20,12 @@ use wire::{
 use super::{Context, Decided, Services, invalid};
 use crate::{api, journal::of_cell, secrets};
 
-pub(super) async fn set(cx: &Context<'_>, key: SecretKey, value: &Secret, by_run: bool) -> Decided {
+pub(super) async fn set(
+    cx: &Context<'_>,
+    key: SecretKey,
+    value: &Secret,
+    by_run: bool,
+) -> Decided<SecretChanged> {
     let value = value.decode().ok_or_else(|| invalid("the value is not base64"))?;
     check_variables(&cx.ledger(), &key, &value)?;
     // Also if the value is the same here: this node may not be the placer any more.
@@ -56,13 +60,13 @@ fn check_variables(ledger: &Ledger, key: &SecretKey, value: &[u8]) -> Result<(),
     Ok(())
 }
 
-pub(super) async fn remove(cx: &Context<'_>, key: SecretKey) -> Decided {
+pub(super) async fn remove(cx: &Context<'_>, key: SecretKey) -> Decided<SecretChanged> {
     let (_, changed) = cx.propose(Command::RemoveSecret { secret: key.clone() }).await?;
     Ok(done(cx, key, changed))
 }
 
 /// Records the event, and makes the answer.
-fn done(cx: &Context<'_>, key: SecretKey, changed: bool) -> Value {
+fn done(cx: &Context<'_>, key: SecretKey, changed: bool) -> SecretChanged {
     let version = cx.ledger().secrets.get(&key).map(|record| record.version);
     if changed {
         let by = cx.stamp.principal.name();
@@ -72,11 +76,11 @@ fn done(cx: &Context<'_>, key: SecretKey, changed: bool) -> Value {
         };
         cx.record(EventRecord { owner: Some(key.owner.clone()), ..event });
     }
-    json!(SecretChanged { owner: key.owner, name: key.name, version, changed })
+    SecretChanged { owner: key.owner, name: key.name, version, changed }
 }
 
 /// The secrets of the owners whose jobs the reader may see, from this node's ledger.
-pub(super) async fn list(services: &Services, reader: Principal) -> Result<Value, Refusal> {
+pub(super) async fn list(services: &Services, reader: Principal) -> Result<List<KnownSecret>, Refusal> {
     services.cell.catch_up().await;
     let ledger = services.cell.state();
     let who = services.identity.clone();
@@ -105,5 +109,5 @@ pub(super) async fn list(services: &Services, reader: Principal) -> Result<Value
     let items = items.await.map_err(|error| Refusal::new(ErrorCode::Internal, error, None))?;
     let cell = &services.cell;
     let stale = !cell.placer().is_some_and(|placer| cell.peers.is_alive(placer));
-    Ok(json!(api::list(clock::now().wall_ms, Coverage { stale, ..Coverage::default() }, items)))
+    Ok(api::list(clock::now().wall_ms, Coverage { stale, ..Coverage::default() }, items))
 }

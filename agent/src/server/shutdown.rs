@@ -4,11 +4,10 @@ use std::time::Duration;
 
 use agent_core::{event::Event, node::ShutdownProgress};
 use placement::{error::ErrorCode, ledger::Refusal};
-use serde_json::json;
 use tokio::time::{Instant, sleep};
 use wire::documents::node::ShutDown;
 
-use super::{Answered, Out, Services};
+use super::{Out, Services, Stopped};
 use crate::recording;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
@@ -22,7 +21,7 @@ const HISTORY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Responds when all containers have ended. Only their grace periods can make that take long. The shutdown continues if the
 /// client disconnects.
-pub(super) async fn shut_down(services: &Services, out: &mut Out) -> Answered {
+pub(super) async fn shut_down(services: &Services, out: &mut Out) -> Result<ShutDown, Stopped> {
     let total = progress(services).await?.running;
     services.node.tell(Event::Shutdown);
     let mut shown = Instant::now();
@@ -39,7 +38,7 @@ pub(super) async fn shut_down(services: &Services, out: &mut Out) -> Answered {
     // Otherwise nobody could read why the tasks ended until this node is back.
     let copied = recording::copy_now(services.journal.history(), &services.cell);
     let _ = tokio::time::timeout(HISTORY_TIMEOUT, copied).await;
-    out.item(json!(ShutDown { name: services.name(), stopped: total })).await
+    Ok(ShutDown { name: services.name(), stopped: total })
 }
 
 /// Returns when the condition holds, or after the timeout.

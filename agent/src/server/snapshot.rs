@@ -6,28 +6,23 @@ use agent_core::{api::Seen, place::PlacerCore};
 use host::clock;
 use placement::{
     error::ErrorCode,
+    forecast::Forecast,
     ids::{NodeId, Principal, RequestId},
-    job::Job,
     ledger::{ROOT, Refusal, RequestStamp},
     time::Now,
     view::NodeStatus,
-    whatif::{self, Scenario},
+    whatif::{self, More, Scenario, WhatIf},
 };
 use ring::digest::{SHA256, digest};
-use serde_json::{Value, json};
 use tokio::task::spawn_blocking;
 use wire::{
-    WhatIfCall,
-    documents::Coverage,
-    snapshot::{CellSnapshot, FORMAT, SavedSecrets, SnapshotHeader, SnapshotPart},
+    JobDocument, MoreOf, WhatIfCall,
+    documents::{Coverage, Single, backup::SnapshotPart},
+    snapshot::{CellSnapshot, FORMAT, SavedSecrets, SnapshotHeader},
 };
 
 use super::{
-    Answered, Context, Out, Services,
-    compute::{Question, Topic},
-    gather, invalid,
-    read::one,
-    request_limits::Turn,
+    Answered, Context, Services, compute::Question, gather, invalid, request_limits::Turn, sink::Sink,
 };
 use crate::domains::is_own_secret;
 
@@ -43,7 +38,7 @@ pub(super) enum Extra {
     Machines,
 }
 
-pub(super) async fn save(cx: &Context<'_>, extra: Extra, out: &mut Out) -> Answered {
+pub(super) async fn save(cx: &Context<'_>, extra: Extra, out: &mut Sink<'_, SnapshotPart>) -> Answered {
     let (text, _turn) = take(cx.services, &cx.stamp.principal, extra).await?;
     send(&text, out).await
 }
@@ -105,11 +100,11 @@ pub fn is_unchanged_snapshot(file: &[u8]) -> bool {
 }
 
 /// Sends a file in parts.
-pub(super) async fn send(text: &str, out: &mut Out) -> Answered {
+pub(super) async fn send(text: &str, out: &mut Sink<'_, SnapshotPart>) -> Answered {
     let mut offset = 0;
     while offset < text.len() {
         let end = text.floor_char_boundary(offset + MAX_PART_BYTES);
-        out.item(json!(SnapshotPart { offset, text: text[offset..end].into() })).await?;
+        out.item(SnapshotPart { offset, text: text[offset..end].into() }).await?;
         offset = end;
     }
     Ok(())
@@ -120,7 +115,45 @@ pub(super) async fn send(text: &str, out: &mut Out) -> Answered {
 ///
 /// # Errors
 /// The snapshot has no nodes, the question names what does not exist, or the ledger would refuse the change.
-pub fn whatif_on_snapshot(snapshot: CellSnapshot, call: Option<WhatIfCall>) -> Result<Value, Refusal> {
+pub fn whatif_on_snapshot(
+    snapshot: CellSnapshot,
+    call: Option<WhatIfCall>,
+) -> Result<Single<WhatIf>, Refusal> {
+    let documents = match &call {
+        Some(WhatIfCall::Run { documents, .. }) => &documents[..],
+        _ => &[],
+    };
+    let Offline { cell, seen, coverage, question } = load(snapshot, documents)?;
+    let document = match &call {
+        Some(call) => question.whatif(call, cell, &seen, &|| true)?,
+        None => whatif::whatif(cell, &Scenario::AsItIs, &|| true)?,
+    };
+    Ok(Single { coverage, document })
+}
+
+/// Like [`whatif_on_snapshot`], for `covey whatif more`.
+///
+/// # Errors
+/// The snapshot has no nodes, the job does not exist, or the ledger would reject it.
+pub fn more_on_snapshot(snapshot: CellSnapshot, of: &MoreOf) -> Result<Single<More>, Refusal> {
+    let documents = match of {
+        MoreOf::New { document, .. } => std::slice::from_ref(document),
+        MoreOf::Existing { .. } => &[],
+    };
+    let Offline { cell, coverage, question, .. } = load(snapshot, documents)?;
+    Ok(Single { coverage, document: question.more(of, cell, &|| true)? })
+}
+
+/// The state of a snapshot, in the form that a placer would have it.
+struct Offline {
+    cell: Forecast,
+    seen: Seen,
+    coverage: Coverage,
+    question: Question,
+}
+
+/// Prepares a question that submits `documents`.
+fn load(snapshot: CellSnapshot, documents: &[JobDocument]) -> Result<Offline, Refusal> {
     if snapshot.reports.is_empty() {
         let hint = Some("`covey snapshot save FILE` saves them, without --password-file and --key");
         return Err(Refusal::new(ErrorCode::Invalid, "the snapshot does not describe the nodes", hint));
@@ -136,13 +169,10 @@ pub fn whatif_on_snapshot(snapshot: CellSnapshot, call: Option<WhatIfCall>) -> R
     for node in cell.view.nodes.values_mut().filter(|node| node.status != NodeStatus::Live) {
         node.status = NodeStatus::Gone;
     }
-    let Some(call) = call else {
-        return Ok(one(coverage, whatif::whatif(cell, &Scenario::AsItIs, &|| true)?));
-    };
     // No registry is asked. An image keeps the digest that it has in a job of this name; any other counts as a new one.
     let mut images = BTreeMap::new();
-    for document in call.documents() {
-        let job = Job::from_submission(document)?;
+    for document in documents {
+        let job = document.job()?;
         for image in job.images() {
             let mut same = ledger.jobs.iter().filter(|(key, _)| key.name == job.name);
             let digest = images.entry(image.to_string()).or_insert_with(|| image.to_string());
@@ -150,7 +180,7 @@ pub fn whatif_on_snapshot(snapshot: CellSnapshot, call: Option<WhatIfCall>) -> R
         }
     }
     let stamp = RequestStamp { principal: Principal(ROOT.into()), id: RequestId(String::new()), node: None };
-    let question = Question { topic: Topic::WhatIf(call.clone()), stamp, images: Some(images) };
+    let question = Question { stamp, images: Some(images) };
     let seen = Seen { ledger, alive, now, ..Seen::default() };
-    Ok(one(coverage, question.whatif(&call, cell, &seen, &|| true)?))
+    Ok(Offline { cell, seen, coverage, question })
 }

@@ -21,7 +21,7 @@ use wire::{
 };
 
 use self::{process::Statement, sources::Sources};
-use super::{Answered, Context, Out, Stopped, request_limits::FairTurns};
+use super::{Answered, Context, Out, Stopped, request_limits::FairTurns, sink::Sink};
 
 /// Statements of users that run on a node at a time. Root has a turn of his own.
 const MAX_STATEMENTS: usize = 2;
@@ -88,7 +88,7 @@ async fn start<'a>(cx: &Context<'a>, sql: String, limit: Duration) -> Result<Sta
 }
 
 /// Answers with a `SqlAnswer`.
-pub(super) async fn sql(cx: &Context<'_>, call: SqlCall, out: &mut Out) -> Answered {
+pub(super) async fn sql(cx: &Context<'_>, call: SqlCall, out: &mut Out) -> Result<SqlAnswer, Stopped> {
     let limit = limit(&call, DEFAULT_TIMEOUT)?;
     let answer = pin!(async {
         let _turn = cx.services.statements.take(&cx.stamp.principal).await?;
@@ -96,7 +96,7 @@ pub(super) async fn sql(cx: &Context<'_>, call: SqlCall, out: &mut Out) -> Answe
         timeout(limit, work).await.unwrap_or_else(|_| Err(out_of_time(limit)))
     });
     let answer = out.during("runs the statement", PROGRESS_INTERVAL, answer).await??;
-    out.item(json!(answer)).await
+    Ok(answer)
 }
 
 async fn collect(mut statement: Statement<'_>) -> Result<SqlAnswer, Refusal> {
@@ -120,7 +120,7 @@ async fn collect(mut statement: Statement<'_>) -> Result<SqlAnswer, Refusal> {
 }
 
 /// Answers with `ExportPart`s. The statement waits for a client that reads slowly, within its time.
-pub(super) async fn export(cx: &Context<'_>, call: SqlCall, out: &mut Out) -> Answered {
+pub(super) async fn export(cx: &Context<'_>, call: SqlCall, out: &mut Sink<'_, ExportPart>) -> Answered {
     let limit = limit(&call, MAX_TIMEOUT)?;
     let _turn = cx.services.statements.take(&cx.stamp.principal).await?;
     let send = async {
@@ -133,7 +133,7 @@ pub(super) async fn export(cx: &Context<'_>, call: SqlCall, out: &mut Out) -> An
             let columns = statement.columns.clone();
             let missing = statement.missing();
             let count = rows.len();
-            out.item(json!(ExportPart { offset, columns, rows, missing })).await?;
+            out.item(ExportPart { offset, columns, rows, missing }).await?;
             if is_last {
                 return Ok::<(), Stopped>(());
             }

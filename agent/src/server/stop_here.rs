@@ -4,18 +4,22 @@ use std::{collections::BTreeSet, time::Duration};
 
 use agent_core::{event::Event, record::CopyId};
 use placement::{error::ErrorCode, ids::JobKey, ledger::Refusal};
-use serde_json::json;
 use tokio::time::{Instant, sleep};
 use wire::documents::change::StoppedHere;
 
-use super::{Answered, Context, Out, Services};
+use super::{Context, Out, Services, Stopped};
 
 /// Interval of the checks whether the copies have ended.
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Answers when the processes have ended and that is on disk. The stop goes on if the client leaves.
-pub(super) async fn stop(cx: &Context<'_>, job: JobKey, index: Option<u32>, out: &mut Out) -> Answered {
+pub(super) async fn stop(
+    cx: &Context<'_>,
+    job: JobKey,
+    index: Option<u32>,
+    out: &mut Out,
+) -> Result<StoppedHere, Stopped> {
     let node = cx.services.name();
     let copies = open(cx.services, &job, index).await?;
     if copies.is_empty() {
@@ -41,7 +45,7 @@ pub(super) async fn stop(cx: &Context<'_>, job: JobKey, index: Option<u32>, out:
     }
     let indexes: BTreeSet<u32> = copies.iter().map(|copy| copy.key.index).collect();
     let indexes = indexes.into_iter().collect();
-    out.item(json!(StoppedHere { name: job.name, owner: job.owner, node, indexes })).await
+    Ok(StoppedHere { name: job.name, owner: job.owner, node, indexes })
 }
 
 async fn open(services: &Services, job: &JobKey, index: Option<u32>) -> Result<Vec<CopyId>, Refusal> {

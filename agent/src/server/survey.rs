@@ -8,22 +8,16 @@ use std::{
 
 use agent_core::{place::PlacerCore, summary::Survey};
 use host::clock;
-use placement::{
-    ids::{JobKey, Principal},
-    ledger::Refusal,
-};
-use serde_json::{Value, json};
+use placement::{ids::Principal, ledger::Refusal};
 use tokio::{sync::Mutex, task::JoinSet};
-use wire::{
-    peer_request::{PeerRequest, PeerResponse},
-    summary::JobFilter,
-};
+use wire::peer_request::{PeerRequest, PeerResponse};
 
 use super::{
     Services,
+    encoded::Encoded,
     gather::view_of,
-    log, member,
-    read::{Seen, behind},
+    log,
+    read::{Seen, SurveyPart, SurveyView},
 };
 
 /// Timeout for the last line of a task on another node. A problem is shown without a line that comes later.
@@ -33,26 +27,16 @@ const LAST_LINE_TIMEOUT: Duration = Duration::from_millis(300);
 #[derive(Default)]
 pub(crate) struct LastSurvey(Mutex<Option<Arc<Survey>>>);
 
-/// What a reader wants of the survey.
-#[derive(Debug, Clone, PartialEq)]
-pub(super) enum Part {
-    Problems,
-    Summary,
-    Jobs(JobFilter),
-    Job(JobKey, Option<u32>),
-    Node(String),
-}
-
 /// The placer's answer. None: this node is not the placer.
 pub(super) async fn as_placer(
     services: &Services,
-    part: Part,
+    part: SurveyPart<Encoded>,
     reader: Principal,
-) -> Option<Result<Value, Refusal>> {
+) -> Option<Result<Encoded, Refusal>> {
     let survey = fresh(services).await?;
     let seen = view_of(services, services.cell.state(), false);
     let read =
-        move |core: &PlacerCore| core.activation().map(|_| answer(&survey, core, &seen, (&part, &reader)));
+        move |core: &PlacerCore| core.activation().map(|_| answer(&survey, core, &seen, &part, &reader));
     services.placer.read(read).await?
 }
 
@@ -81,39 +65,27 @@ pub(super) async fn fresh(services: &Services) -> Option<Arc<Survey>> {
 /// The answer from a core that was made of the nodes' snapshots.
 pub(super) async fn without_placer(
     services: &Services,
-    asked: (&Part, &Principal),
+    part: &SurveyPart<Encoded>,
+    reader: &Principal,
     core: PlacerCore,
     seen: Seen,
-) -> Result<Value, Refusal> {
+) -> Result<Encoded, Refusal> {
     let survey = Survey::new(&core, seen.clone());
     let mut survey = survey.ok_or_else(|| super::no_quorum("no node has reported its state".into()))?;
     add_last_lines(services, &mut survey, None).await;
-    answer(&survey, &core, &seen, asked)
+    answer(&survey, &core, &seen, part, reader)
 }
 
 fn answer(
     survey: &Survey,
     core: &PlacerCore,
     seen: &Seen,
-    (part, reader): (&Part, &Principal),
-) -> Result<Value, Refusal> {
+    part: &SurveyPart<Encoded>,
+    reader: &Principal,
+) -> Result<Encoded, Refusal> {
     let ledger = &*seen.ledger;
     let may_read = &|owner: &str| ledger.may_read(reader, owner);
-    Ok(match part {
-        Part::Problems => json!(survey.problems(may_read)),
-        Part::Summary => json!(survey.summary(may_read)),
-        Part::Jobs(filter) => json!(survey.find_jobs(core, filter)),
-        Part::Job(job, _) if !ledger.jobs.contains_key(job) => return Err(Refusal::no_job(job)),
-        Part::Job(job, index) => {
-            let overview = survey.job(core, seen, job, *index, may_read);
-            json!(overview.ok_or_else(|| behind(job))?)
-        }
-        Part::Node(name) => {
-            let overview = survey.node(core, seen, member::find(ledger, name)?, may_read);
-            let unknown = || super::no_quorum(format!("the placer does not know the node {name} yet"));
-            json!(overview.ok_or_else(unknown)?)
-        }
-    })
+    part(&SurveyView { survey, core, seen, may_read })
 }
 
 /// Asks the nodes for the last lines of the failed runs that the survey `before` does not have.

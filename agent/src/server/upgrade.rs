@@ -3,13 +3,12 @@
 use agent_core::upgrade::{Node, finished_level, plan, short_leases};
 use host::clock;
 use placement::ledger::{Command, Ledger, Refusal, Release, Turn, UpgradeState as Stored, UpgradeStep};
-use serde_json::json;
 use wire::{
     documents::upgrade::{Upgrade, UpgradeState, UpgradedNode, UpgradedNodeState, Uploaded},
     upgrade::UpgradeCall,
 };
 
-use super::{Answered, Context, Decided, Incoming, Out, Services, forward::ForwardError, invalid};
+use super::{Context, Decided, Incoming, Out, Services, Stopped, forward::ForwardError, invalid};
 use crate::{journal::of_cell, upgrade::roll::members};
 
 /// Stores a binary. It runs nowhere until the ledger names its digest.
@@ -19,14 +18,14 @@ pub(super) async fn upload(
     bytes: u64,
     mut read: Incoming<'_>,
     out: &mut Out,
-) -> Answered {
-    out.item(json!({})).await?;
+) -> Result<Uploaded, Stopped> {
+    out.request_upload().await?;
     services.upgrades.receive(&mut read, digest, bytes).await.map_err(invalid)?;
-    out.item(json!(Uploaded { node: services.cell.me() })).await
+    Ok(Uploaded { node: services.cell.me() })
 }
 
 /// On the placer.
-pub(super) async fn decide(cx: &Context<'_>, call: &UpgradeCall) -> Decided {
+pub(super) async fn decide(cx: &Context<'_>, call: &UpgradeCall) -> Decided<Upgrade> {
     super::gather::catch_up(cx.services).await;
     let nodes = members(cx.cell, &cx.services.placer).await;
     let is_running = cx.ledger().running_upgrade().is_some();
@@ -38,10 +37,10 @@ pub(super) async fn decide(cx: &Context<'_>, call: &UpgradeCall) -> Decided {
         // The same command again follows the upgrade.
         UpgradeCall::Plan(release) if ledger.running_upgrade().is_some() => {
             ledger.check_release(release).map_err(Refusal::from)?;
-            return Ok(json!(status(&ledger)));
+            return Ok(status(&ledger));
         }
         UpgradeCall::Plan(release) => {
-            return Ok(json!(planned(&ledger, &nodes, release, &plan(&ledger, &nodes, release)?)));
+            return Ok(planned(&ledger, &nodes, release, &plan(&ledger, &nodes, release)?));
         }
         UpgradeCall::Start { release, source } => {
             // A repeated request may come while a node restarts.
@@ -55,7 +54,7 @@ pub(super) async fn decide(cx: &Context<'_>, call: &UpgradeCall) -> Decided {
                 format!("upgrades the cell to covey {}", release.version),
             )
         }
-        UpgradeCall::Abort if ledger.upgrade.is_none() => return Ok(json!(status(&ledger))),
+        UpgradeCall::Abort if ledger.upgrade.is_none() => return Ok(status(&ledger)),
         UpgradeCall::Abort => {
             (Command::Upgrade(UpgradeStep::Abort), "upgrade_aborted", "aborted the upgrade".into())
         }
@@ -68,7 +67,7 @@ pub(super) async fn decide(cx: &Context<'_>, call: &UpgradeCall) -> Decided {
     drop(ledger);
     let event = of_cell(kind, format!("{} {text}", cx.by()));
     let changed = cx.commit(command, event).await?;
-    Ok(json!(Upgrade { changed, ..status(&cx.ledger()) }))
+    Ok(Upgrade { changed, ..status(&cx.ledger()) })
 }
 
 /// The newest upgrade.

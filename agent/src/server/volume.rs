@@ -18,7 +18,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 use wire::{
-    Call, ChangeCall, JobName, VolumeChange,
+    JobName, calls,
     documents::{
         Coverage,
         volume::{NodeVolumesRemoved, VolumesRemoved},
@@ -26,9 +26,13 @@ use wire::{
     peer_request::{PeerRequest, PeerResponse, VolumeList, VolumeSelector},
 };
 
-pub(super) use self::{list::list, records::change};
 use super::{Context, Services, failed, invalid, leave::part_id, member::find, no_quorum};
 use crate::{api, journal::of_job};
+
+pub(super) use self::{
+    list::list,
+    records::{forget, rename, start_empty},
+};
 
 /// Timeouts for a node to find the volumes, and to delete them. A volume can contain much data.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(3);
@@ -174,12 +178,11 @@ impl<'a> Removal<'a> {
 
     async fn forget(&self, node: NodeId, names: BTreeSet<String>) -> Result<(), Refusal> {
         let job = JobName { owner: Some(self.of.job.owner.clone()), name: self.of.job.name.clone() };
-        let call =
-            ChangeCall::Volume { job, index: self.of.index, change: VolumeChange::Deleted { node, names } };
-        let mut own = self.cx.with_call(Call::Change(call.clone()));
+        let call = calls::ForgetVolumes { job, index: self.of.index, node, names };
+        let mut own = self.cx.clone();
         own.stamp.id = part_id(&self.cx.stamp.id, &format!("deleted-{}-{node}", self.of.job.name));
         own.forwarded.request.id = own.stamp.id.clone();
-        super::change::submit(&own, &call).await.map(drop)
+        super::change::submit(own, call).await.map(drop)
     }
 
     fn document(&self, changed: bool) -> VolumesRemoved {

@@ -5,20 +5,23 @@ use std::time::Duration;
 
 use agent_core::place::RolloutStatus;
 use placement::ids::JobKey;
-use serde::Deserialize;
-use serde_json::Value;
 use tokio::{
     sync::watch,
     time::{Instant, sleep_until, timeout_at},
 };
-use wire::{Reply, documents::job::JobSettled};
+use wire::{
+    JobName, Reply, calls,
+    documents::job::{JobDetails, JobSettled},
+};
 
 use super::{
-    Answered, Context, Out, Services,
+    Answered, Context, Services,
+    encoded::Encoded,
     forward::{CHANGE_TIMEOUT, ForwardError, ForwardedResponse, Tried, another, pass, redirect},
     gather::as_placer,
     invalid,
     read::Read,
+    sink::Sink,
 };
 
 /// The pause after a document, for each task in it. A document for each change would cost the square of a job's size.
@@ -37,31 +40,34 @@ enum Source {
 pub(super) struct Watching {
     job: JobKey,
     changed: watch::Receiver<u64>,
-    last: Value,
+    read: Read,
+    last: Option<Encoded<JobDetails>>,
     pause_end: Instant,
 }
 
 impl Watching {
-    pub(super) fn new(services: &Services, job: &JobKey) -> Watching {
-        let mut changed = services.placer.changed();
+    pub(super) fn new(cx: &Context<'_>, job: &JobKey) -> Watching {
+        let name = JobName { owner: Some(job.owner.clone()), name: job.name.clone() };
+        let read = Read::of(cx, calls::ShowJob { job: name });
+        let mut changed = cx.services.placer.changed();
         changed.mark_changed();
-        Watching { job: job.clone(), changed, last: Value::Null, pause_end: Instant::now() + MIN_PAUSE }
+        Watching { job: job.clone(), changed, read, last: None, pause_end: Instant::now() + MIN_PAUSE }
     }
 
     /// Returns the next document that differs from the last one.
-    pub(super) async fn next(&mut self, services: &Services) -> Result<Value, ForwardError> {
+    pub(super) async fn next(&mut self, services: &Services) -> Result<Encoded<JobDetails>, ForwardError> {
         loop {
             let ending = |_| ForwardError::Refused(invalid("the agent is ending"));
             self.changed.changed().await.map_err(ending)?;
             if Instant::now() < self.pause_end {
                 let _ = timeout_at(self.pause_end, self.while_in_progress(services)).await;
             }
-            let document = as_placer(services, &Read::Job(self.job.clone())).await?;
-            let tasks = document["tasks"].as_array().map_or(0, Vec::len) as u32;
+            let document = as_placer(services, &self.read).await?.cast();
+            let tasks = document.decode_as::<JobSettled>()?.tasks.len() as u32;
             self.pause_end =
                 Instant::now() + PAUSE_PER_TASK.saturating_mul(tasks).clamp(MIN_PAUSE, MAX_PAUSE);
-            if document != self.last {
-                self.last.clone_from(&document);
+            if self.last.as_ref() != Some(&document) {
+                self.last = Some(document.clone());
                 return Ok(document);
             }
         }
@@ -84,14 +90,14 @@ impl Watching {
 }
 
 /// Whether the job's rollout is decided, so that the wait ends.
-pub(super) fn settled(document: &Value) -> bool {
-    JobSettled::deserialize(document).is_ok_and(|job| job.settled.is_decided())
+pub(super) fn settled(document: &Encoded<JobDetails>) -> bool {
+    document.decode_as::<JobSettled>().is_ok_and(|job| job.settled.is_decided())
 }
 
-pub(super) async fn watch(cx: &Context<'_>, job: &JobKey, out: &mut Out) -> Answered {
+pub(super) async fn watch(cx: &Context<'_>, job: &JobKey, out: &mut Sink<'_, JobDetails>) -> Answered {
     let cell = cx.cell;
     let mut tried = Tried::default();
-    let mut last = Value::Null;
+    let mut last = None;
     let mut named = None;
     // The time since which no placer has answered. The wait without a placer is limited.
     let mut without: Option<Instant> = None;
@@ -106,7 +112,7 @@ pub(super) async fn watch(cx: &Context<'_>, job: &JobKey, out: &mut Out) -> Answ
                 let source = match (&mut source, node) {
                     (Some(source), _) => source,
                     (none, Some(node)) if node == cell.me() => {
-                        none.insert(Source::Here(Watching::new(cx.services, job)))
+                        none.insert(Source::Here(Watching::new(cx, job)))
                     }
                     (none, Some(node)) => none.insert(Source::There(pass(cell, node, &cx.forwarded).await?)),
                     (None, None) => std::future::pending().await,
@@ -114,7 +120,7 @@ pub(super) async fn watch(cx: &Context<'_>, job: &JobKey, out: &mut Out) -> Answ
                 match source {
                     Source::Here(watching) => watching.next(cx.services).await.map(Some),
                     Source::There(passing) => passing.next().await.map(|reply| match reply {
-                        Some(Reply::Item(document)) => Some(document),
+                        Some(Reply::Item(document)) => Some(Encoded::received(document)),
                         _ => None,
                     }),
                 }
@@ -122,7 +128,7 @@ pub(super) async fn watch(cx: &Context<'_>, job: &JobKey, out: &mut Out) -> Answ
             let document = tokio::select! {
                 document = step => match document {
                     Ok(Some(document)) => document,
-                    Ok(None) if settled(&last) => return Ok(()),
+                    Ok(None) if last.as_ref().is_some_and(settled) => return Ok(()),
                     Ok(None) => break ForwardError::Broken("it ended its answer too soon".into()),
                     Err(ForwardError::Refused(refusal)) => return Err(refusal.into()),
                     Err(failed) => break failed,
@@ -131,11 +137,11 @@ pub(super) async fn watch(cx: &Context<'_>, job: &JobKey, out: &mut Out) -> Answ
                 () = sleep_until(give_up), if node.is_none() => return Err(tried.no_quorum(cx.cell).into()),
             };
             without = None;
-            if document != last {
-                out.item(document.clone()).await?;
-                last = document;
+            if last.as_ref() != Some(&document) {
+                out.relay(document.clone()).await?;
+                last = Some(document);
             }
-            if settled(&last) {
+            if last.as_ref().is_some_and(settled) {
                 return Ok(());
             }
         };

@@ -14,15 +14,14 @@ use placement::{
     ids::NodeId,
     ledger::{Command, Refusal, WorkerStep},
 };
-use serde_json::{Value, json};
+use serde_json::json;
 use wire::{
+    calls::WorkerChange,
     documents::node::RoleChanged,
     peer_request::{PeerRequest, PeerResponse},
-    worker::{Passage, WorkerChange, WorkerRequest},
+    worker::{Passage, WorkerRequest},
 };
 
-pub(crate) use self::local::send_on;
-pub(super) use self::local::{admits, ask_placer, read, way_back};
 use super::{
     Context, Decided, PeerAnswer, Services,
     forward::ForwardError,
@@ -31,6 +30,9 @@ use super::{
     no_quorum,
 };
 use crate::journal::of_node;
+
+pub(crate) use self::local::send_on;
+pub(super) use self::local::{admits, ask_placer, read, way_back};
 
 /// The least time between two events about refused workers.
 const EVENT_INTERVAL: Duration = Duration::from_secs(60);
@@ -73,10 +75,7 @@ pub(crate) fn check(
 
 /// The kind of a request, without its content.
 pub(crate) fn name_of(request: &PeerRequest) -> String {
-    let kind = match json!(request) {
-        Value::Object(fields) => fields.into_iter().next().map(|(kind, _)| kind).unwrap_or_default(),
-        other => other.as_str().unwrap_or_default().to_owned(),
-    };
+    let kind: &str = request.into();
     format!("a request of the kind `{kind}`")
 }
 
@@ -112,7 +111,7 @@ pub(crate) async fn answer(services: &Services, from: NodeId, request: WorkerReq
 }
 
 /// `covey node promote`, `demote` and `capacity`.
-pub(super) async fn change(cx: &Context<'_>, node: &str, change: &WorkerChange) -> Decided {
+pub(super) async fn change(cx: &Context<'_>, node: &str, change: &WorkerChange) -> Decided<RoleChanged> {
     let id = find(&cx.ledger(), node)?;
     let name = cx.cell.name(id);
     // The node may have its next certificate already, with the earlier role.
@@ -132,13 +131,13 @@ pub(super) async fn change(cx: &Context<'_>, node: &str, change: &WorkerChange) 
     let event = of_node(kind, &name, format!("{} {text}", cx.by()));
     let changed = cx.commit(Command::Worker(id, step), event).await?;
     let worker = cx.ledger().roster.get(&id).and_then(|member| member.worker.clone());
-    Ok(json!(RoleChanged {
+    Ok(RoleChanged {
         id,
         name,
         worker: worker.is_some(),
         capacity: worker.and_then(|it| it.capacity),
-        changed
-    }))
+        changed,
+    })
 }
 
 /// Takes a node's vote, and returns the entry that makes it a worker.

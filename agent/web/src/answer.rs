@@ -4,7 +4,7 @@ use placement::{error::ErrorCode, job::document::hide_env, ledger::Refusal};
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::{Value, json};
-use wire::{Call, LogStream, Reply};
+use wire::{LogStream, Reply, calls};
 
 use crate::{
     backend::Replies,
@@ -53,10 +53,13 @@ fn redacted(context: &Context, mut document: Value) -> Value {
 pub(crate) async fn document(context: &Context) -> Result<Value, Refusal> {
     match context.plan().await? {
         Plan::Document(document) => Ok(document),
-        Plan::Call(call) if matches!(*call, Call::Logs { .. }) => {
+        Plan::Call(call) if call.is::<calls::Logs>() => {
             log(context.client.send(*call, None, false).await?).await
         }
-        Plan::Call(call) => Ok(redacted(context, context.ask(*call).await?)),
+        Plan::Call(call) => {
+            let replies = context.client.send(*call, context.id.clone(), false).await?;
+            Ok(redacted(context, replies.document().await?))
+        }
         Plan::Multiplex(_) => Err(invalid("this route is a stream")),
     }
 }

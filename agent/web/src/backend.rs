@@ -10,7 +10,7 @@ use serde_json::Value;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use wire::{
     Call, PROTOCOL, Reply, Request,
-    access::{Action, Audited, Need},
+    access::{Audited, Need},
 };
 
 use crate::{
@@ -122,7 +122,7 @@ impl Client {
         follow: bool,
     ) -> Result<Replies, Refusal> {
         let Account { caller, backend, calls, followed, .. } = &*self.account;
-        let verb = Action::of(&call, caller.user.owner()).verb;
+        let verb = call.action(caller.user.owner()).verb;
         if self.is_read_only() && verb.audited() != Audited::IfDenied {
             let message = format!("this key is read-only, and `{}` changes something", verb.name());
             return Err(Refusal::new(ErrorCode::Denied, message, Some("run `covey ui` without --read-only")));

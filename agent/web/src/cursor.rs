@@ -4,7 +4,11 @@ use std::{collections::BTreeMap, time::UNIX_EPOCH};
 
 use placement::ledger::Refusal;
 use serde_json::Value;
-use wire::{Call, LogPosition, Reply, audit::MAX_ENTRIES};
+use wire::{
+    Call, LogPosition, Reply,
+    audit::MAX_ENTRIES,
+    calls::{self, AccessCall, ObserveCall, TasksCall},
+};
 
 use crate::error::invalid;
 
@@ -34,15 +38,15 @@ impl Cursor {
     pub(crate) fn resume(call: &mut Call, id: Option<&str>) -> Result<Cursor, Refusal> {
         let wrong = || invalid("the id to continue after is not one of this stream");
         let since_ms = match call {
-            Call::Logs { from, .. } => {
+            Call::Tasks(TasksCall::Logs(calls::Logs { from, .. })) => {
                 *from = id.map(|id| log_position(id).ok_or_else(wrong)).transpose()?;
                 return Ok(Cursor::Log(from.clone().unwrap_or_default()));
             }
-            Call::Events(events) => {
+            Call::Observe(ObserveCall::ListEvents(calls::ListEvents { filter: events })) => {
                 events.last = events.last.filter(|_| id.is_none());
                 &mut events.since_ms
             }
-            Call::Audit { filter, .. } => {
+            Call::Access(AccessCall::ReadAudit(calls::ReadAudit { filter, .. })) => {
                 filter.limit = id.map_or(filter.limit, |_| MAX_ENTRIES);
                 &mut filter.since_ms
             }
@@ -142,9 +146,11 @@ mod tests {
 
     /// What a reader gets of these records after `id`, and the last id.
     fn read<'a>(records: &[(&'a str, u64, u64)], id: Option<&str>) -> (Vec<(&'a str, u64, u64)>, String) {
-        let mut call = Call::Audit { filter: Default::default(), follow: true };
+        let mut call = Call::from(calls::ReadAudit { filter: Default::default(), follow: true });
         let mut cursor = Cursor::resume(&mut call, id).unwrap();
-        let Call::Audit { filter, .. } = call else { unreachable!() };
+        let Call::Access(AccessCall::ReadAudit(calls::ReadAudit { filter, .. })) = call else {
+            unreachable!()
+        };
         let mut got = records.to_vec();
         got.retain(|&(node, seq, ms)| {
             let time = humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(ms)).to_string();

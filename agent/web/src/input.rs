@@ -6,7 +6,7 @@ use placement::ledger::Refusal;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::{Map, Value, json};
-use wire::JobName;
+use wire::{JobDocument, JobName};
 
 use crate::error::invalid;
 
@@ -75,9 +75,9 @@ impl From<JobText> for JobName {
 #[derive(Deserialize)]
 pub(crate) struct JobFile(Map<String, Value>);
 
-impl From<JobFile> for Value {
-    fn from(file: JobFile) -> Value {
-        Value::Object(file.0)
+impl From<JobFile> for JobDocument {
+    fn from(file: JobFile) -> JobDocument {
+        Value::Object(file.0).into()
     }
 }
 

@@ -5,10 +5,11 @@ use futures_util::future::BoxFuture;
 use percent_encoding::percent_decode_str;
 use placement::{error::ErrorCode, ledger::Refusal};
 use schemars::{JsonSchema, Schema, SchemaGenerator};
-use serde::de::DeserializeOwned;
-use serde_json::Value;
+use serde::{Serialize, de::DeserializeOwned};
+use serde_json::{Value, json};
 use wire::{
-    Call, ChangeCall, JobName, ReadCall, WhatIfCall,
+    Call, JobName,
+    calls::{self, Declaration, route::Kind},
     documents::{Single, whatif::WhatIf},
 };
 
@@ -18,7 +19,8 @@ pub(crate) type SchemaOf = fn(&mut SchemaGenerator) -> Schema;
 type Handler = for<'a> fn(&'a Context) -> BoxFuture<'a, Result<Plan, Refusal>>;
 
 /// `route!(METHOD "path", "summary", (parameter: Type = default, …) -> Answer, |context| plan)`. The parameters are the fields of
-/// the body of a POST, and otherwise the query; their doc comments describe them. `plan` may use `?` and `await`.
+/// the body of a POST, and otherwise the query; their doc comments describe them. `plan` may use `?` and `await`. It is usually
+/// a call, and the compiler checks that `Answer` is the response that the call declares.
 macro_rules! route {
     ($method:ident $path:literal, $summary:literal,
      ($($(#[doc = $about:literal])* $name:ident: $type:ty $(= $default:expr)?),* $(,)?) -> $answer:ty,
@@ -34,7 +36,7 @@ macro_rules! route {
             |context| Box::pin(async move {
                 $(let $name: $type = context.input.get(stringify!($name), None$(.or(Some($default)))?)?;)*
                 let $context = context;
-                Ok($crate::route::Plan::from($plan))
+                Ok($crate::route::IntoPlan::<$answer>::into_plan($plan))
             }),
         )
     };
@@ -219,10 +221,10 @@ impl Context {
     pub(crate) async fn plan(&self) -> Result<Plan, Refusal> {
         let plan = (self.handler)(self).await?;
         if let (true, Plan::Call(call)) = (self.dry_run, &plan)
-            && let Call::Change(change) = &**call
+            && call.metadata().route == Kind::Change
         {
             let missing = || Refusal::new(ErrorCode::Internal, "this change has no dry run", None);
-            return Ok(ReadCall::WhatIf(WhatIfCall::of(change.clone()).ok_or_else(missing)?).into());
+            return Ok(Plan::call(calls::Predict { change: call.rules().dry_run().ok_or_else(missing)? }));
         }
         Ok(plan)
     }
@@ -238,9 +240,15 @@ impl Context {
         Ok(JobName { owner: (owner != "-").then_some(owner), name: self.path("name")? })
     }
 
-    /// Makes a call that one document answers.
-    pub(crate) async fn ask(&self, call: Call) -> Result<Value, Refusal> {
-        self.client.send(call, self.id.clone(), false).await?.document().await
+    /// Makes a call, and decodes its response.
+    pub(crate) async fn ask<C: Declaration<Response: DeserializeOwned>>(
+        &self,
+        call: C,
+    ) -> Result<C::Response, Refusal> {
+        let document = self.client.send(call.into(), self.id.clone(), false).await?.document().await?;
+        serde_json::from_value(document).map_err(|why| {
+            Refusal::new(ErrorCode::Internal, format!("cannot read the agent's answer: {why}"), None)
+        })
     }
 }
 
@@ -252,26 +260,38 @@ pub(crate) enum Plan {
     Multiplex(Vec<String>),
 }
 
-impl From<Call> for Plan {
-    fn from(call: Call) -> Plan {
-        Plan::Call(Box::new(call))
+impl Plan {
+    /// Relays the response to any call. A route returns this early for a dry run, whose response has another type.
+    pub(crate) fn call(call: impl Into<Call>) -> Plan {
+        Plan::Call(Box::new(call.into()))
     }
 }
 
-impl From<ReadCall> for Plan {
-    fn from(call: ReadCall) -> Plan {
-        Call::Read(call).into()
+/// What the handler of a route with the response `T` can return.
+pub(crate) trait IntoPlan<T> {
+    fn into_plan(self) -> Plan;
+}
+
+impl<C: Declaration> IntoPlan<C::Response> for C {
+    fn into_plan(self) -> Plan {
+        Plan::call(self)
     }
 }
 
-impl From<ChangeCall> for Plan {
-    fn from(call: ChangeCall) -> Plan {
-        Call::Change(call).into()
+/// A response that the handler has built itself.
+pub(crate) struct Document<T>(pub(crate) T);
+
+impl<T: Serialize> IntoPlan<T> for Document<T> {
+    fn into_plan(self) -> Plan {
+        Plan::Document(json!(self.0))
     }
 }
 
-impl From<Value> for Plan {
-    fn from(document: Value) -> Plan {
-        Plan::Document(document)
+/// A plan whose documents this server assembles from the agent's frames, so no call declares their type.
+pub(crate) struct Assembled(pub(crate) Plan);
+
+impl<T> IntoPlan<T> for Assembled {
+    fn into_plan(self) -> Plan {
+        self.0
     }
 }

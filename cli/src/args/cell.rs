@@ -130,7 +130,7 @@ fn grant_help() -> String {
     let examples = "covey grant\n  covey grant ann host.path:/etc/ssl kernel.cap.net_admin\n  covey grant robot jobs:shop\n  covey \
                     grant ann --revoke admin.jobs";
     let mut verbs = String::new();
-    for (who, names) in wire::access::table() {
+    for (who, names) in wire::calls::access_table() {
         let lines: Vec<String> = names.chunks(6).map(|names| names.join(", ")).collect();
         verbs += &format!("  {who}:\n    {}\n", lines.join(",\n    "));
     }

@@ -4,7 +4,7 @@ use placement::{ids::Principal, ledger::NewBounds};
 use serde::Deserialize;
 use serde_json::json;
 use wire::{
-    ChangeCall, ReadCall,
+    calls,
     documents::{List, cell},
 };
 
@@ -22,10 +22,10 @@ use crate::{
 
 pub(super) async fn user(verb: User, session: &Session) -> Result<(), Failure> {
     match verb {
-        User::Ls => session.show(ReadCall::Principals, output::users).await,
+        User::Ls => session.show(calls::ListUsers {}, output::users).await,
         User::Rm { name, login } => {
             let shown = if login.is_some() { output::login_removed } else { output::user_removed };
-            let call = ChangeCall::RemoveUser { principal: Principal(name), login };
+            let call = calls::RemoveUser { principal: Principal(name), login };
             session.show(call, shown).await
         }
     }
@@ -33,14 +33,14 @@ pub(super) async fn user(verb: User, session: &Session) -> Result<(), Failure> {
 
 pub(super) async fn token(verb: TokenVerb, session: &Session) -> Result<(), Failure> {
     match verb {
-        TokenVerb::Ls => session.show(ReadCall::Tokens, output::tokens).await,
+        TokenVerb::Ls => session.show(calls::ListTokens {}, output::tokens).await,
         TokenVerb::Rm { id, with_nodes } => {
-            let mut answer = session.ask(ChangeCall::RemoveToken { id }).await?;
+            let mut answer = session.ask(calls::RemoveToken { id }).await?;
             if with_nodes {
                 // One after the other, so that the cell keeps a majority. If it is interrupted, the same command goes on.
                 let nodes = document::read::<cell::Removed>(&answer)?.nodes;
                 for node in nodes.iter().cloned() {
-                    session.ask(ChangeCall::NodeRemove { node, leaves: false, force: true }).await?;
+                    session.ask(calls::RemoveNode { node, leaves: false, force: true }).await?;
                     answer["changed"] = true.into();
                 }
             }
@@ -51,16 +51,18 @@ pub(super) async fn token(verb: TokenVerb, session: &Session) -> Result<(), Fail
 
 pub(super) async fn quota(verb: Quota, session: &Session) -> Result<(), Failure> {
     match verb {
-        Quota::Ls => session.show(ReadCall::Quotas, output::quotas).await,
-        Quota::Capacity => session.show(ReadCall::Quotas, output::quota_capacity).await,
+        Quota::Ls => session.show(calls::ListQuotas {}, |all| output::quotas(&all.document)).await,
+        Quota::Capacity => {
+            session.show(calls::ListQuotas {}, |all| output::quota_capacity(&all.document)).await
+        }
         Quota::Set(SetQuota { owner, band, limits, until: until_ms, force }) => {
             let Capacity(limits) = limits.join(",").parse().map_err(Failure::Arguments)?;
-            let call = ChangeCall::SetQuota { owner, band, limits: limits.clone(), until_ms, force };
+            let call = calls::SetQuota { owner, band, limits: limits.clone(), until_ms, force };
             session.show(call, |quota| output::quota_changed(quota, &limits)).await
         }
         Quota::Bounds(args) => bounds(args, session).await,
         Quota::Rm { owner, band } => {
-            session.show(ChangeCall::RemoveQuota { owner, band }, output::quota_removed).await
+            session.show(calls::RemoveQuota { owner, band }, output::quota_removed).await
         }
     }
 }
@@ -68,10 +70,10 @@ pub(super) async fn quota(verb: Quota, session: &Session) -> Result<(), Failure>
 async fn bounds(args: Bounds, session: &Session) -> Result<(), Failure> {
     let bounds = NewBounds { jobs: args.jobs, tasks: args.tasks, ledger_bytes: args.ledger };
     if let Some(owner) = args.owner.clone().filter(|_| bounds != NewBounds::default()) {
-        let answer = session.ask(ChangeCall::SetBounds { owner, bounds }).await?;
+        let answer = session.ask(calls::SetBounds { owner, bounds }).await?;
         return session.out.print(&answer, |owner| output::bounds(std::slice::from_ref(owner)));
     }
-    let mut items = session.read::<cell::Quotas>(ReadCall::Quotas).await?.bounds;
+    let mut items = session.read(calls::ListQuotas {}).await?.document.bounds;
     items.retain(|item| args.owner.as_ref().is_none_or(|owner| *owner == item.owner));
     session.out.print(&json!({"items": items}), |list: &List<cell::Bounds>| output::bounds(&list.items))
 }
@@ -100,11 +102,11 @@ pub(super) async fn grant(args: Grant, session: &Session) -> Result<(), Failure>
         Some(user) if !rights.is_empty() || !revoke.is_empty() => {
             let give = rights.into_iter().collect();
             let take = revoke.into_iter().collect();
-            let call = ChangeCall::Grant { principal: Principal(user), give, take };
+            let call = calls::Grant { principal: Principal(user), give, take };
             session.show(call, output::granted).await
         }
         user => {
-            let mut list = session.ask(ReadCall::Principals).await?;
+            let mut list = session.ask(calls::ListUsers {}).await?;
             if let Some(name) = user {
                 document::retain(&mut list, |item| {
                     cell::User::deserialize(item).is_ok_and(|user| user.name == name)

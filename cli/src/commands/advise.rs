@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 use wire::{
-    Call, ChangeCall, JobName, ReadCall,
+    JobName, calls,
     documents::{
         advice::{Advice, JobAdvice},
         change::Submitted,
@@ -21,7 +21,7 @@ const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 pub(super) async fn advise(args: Advise, session: &Session) -> Result<(), Failure> {
-    let call = Call::Advise { job: args.job, risk: args.risk, enough_ms: args.history.millis() };
+    let call = calls::Advise { job: args.job, risk: args.risk, enough_ms: args.history.millis() };
     let mut document = session.ask(call).await?;
     if !args.apply {
         return session.out.print(&document, output::advice);
@@ -55,7 +55,7 @@ pub(super) async fn advise(args: Advise, session: &Session) -> Result<(), Failur
 async fn apply(item: &JobAdvice, session: &Session) -> Result<Value, Failure> {
     let owner = &item.owner;
     let job = JobName { owner: Some(owner.clone()), name: item.job.clone() };
-    let there: JobDetails = session.read(ReadCall::Job { job: job.clone() }).await?;
+    let there: JobDetails = session.read(calls::ShowJob { job: job.clone() }).await?;
     let mut document = there.document;
     if there.job.version != item.version || !document["task"].is_object() {
         return Err(Failure::Unsettled {
@@ -72,8 +72,8 @@ async fn apply(item: &JobAdvice, session: &Session) -> Result<Value, Failure> {
     let owner = Some(owner.clone());
     let read = there.read;
     let mut done = session
-        .ask(ChangeCall::Run {
-            document,
+        .ask(calls::Run {
+            document: document.into(),
             owner,
             create: false,
             read,
@@ -104,7 +104,7 @@ async fn wait_for_tasks(
 ) -> Result<(usize, usize), Failure> {
     let began = Instant::now();
     loop {
-        let there: JobDetails = session.read(ReadCall::Job { job: job.clone() }).await?;
+        let there: JobDetails = session.read(calls::ShowJob { job: job.clone() }).await?;
         let now = pids(there.tasks.iter().filter(|task| task.version == version));
         if now.len() >= before.len() || began.elapsed() > APPLY_TIMEOUT {
             let same = now.iter().filter(|task| before.contains(task)).count();

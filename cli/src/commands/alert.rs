@@ -1,7 +1,7 @@
 //! `covey alert` and `covey metrics`.
 
 use placement::{error::ErrorCode, ledger::Refusal};
-use wire::{Call, ChangeCall, ReadCall, monitoring::TaskMetrics};
+use wire::{Call, calls, monitoring::TaskMetrics};
 
 use crate::{
     args::alert::{Alert, Metrics},
@@ -13,21 +13,21 @@ use crate::{
 
 pub(super) async fn alert(args: Alert, session: &Session) -> Result<(), Failure> {
     let (call, verb) = match args {
-        Alert::Ls => return session.show(ReadCall::Alerts, output::alerts).await,
+        Alert::Ls => return session.show(calls::ListAlerts {}, output::alerts).await,
         Alert::Set { file, owner } => {
-            (ChangeCall::SetAlerts { owner, document: jobfile::read_alerts(&file)? }, "set")
+            (Call::from(calls::SetAlerts { owner, document: jobfile::read_alerts(&file)?.into() }), "set")
         }
-        Alert::Rm { rule: Some(rule), .. } => (ChangeCall::RemoveRule { rule }, "removed"),
+        Alert::Rm { rule: Some(rule), .. } => (Call::from(calls::RemoveRule { rule }), "removed"),
         Alert::Rm { receiver, .. } => {
-            (ChangeCall::RemoveReceiver { name: receiver.unwrap_or_default() }, "removed")
+            (Call::from(calls::RemoveReceiver { name: receiver.unwrap_or_default() }), "removed")
         }
     };
-    session.show(call, |done| output::alerts_changed(done, verb)).await
+    session.out.print(&session.ask(call).await?, |done| output::alerts_changed(done, verb))
 }
 
 pub(super) async fn metrics(args: Metrics, session: &Session) -> Result<(), Failure> {
     let Metrics { task, select } = args;
-    let answer = session.ask(Call::Metrics { job: task.job, index: task.index, select }).await?;
+    let answer = session.ask(calls::ShowMetrics { job: task.job, index: task.index, select }).await?;
     match document::read::<TaskMetrics>(&answer)? {
         TaskMetrics { enabled: false, .. } => {
             let hint = "add this below its [task]: metrics = { http = \"/metrics\", port = \"http\" }";

@@ -16,20 +16,18 @@ use tokio::{
     task::AbortHandle,
     time::timeout,
 };
-use wire::{
-    ReadCall,
-    documents::{List, task::Task},
+use wire::calls;
+
+use crate::{
+    failure::Failure,
+    names::{Target, TaskName},
+    session::Session,
 };
 
 pub(super) use self::{
     cp::cp,
     exec::exec,
     forward::{listen, port_forward},
-};
-use crate::{
-    failure::Failure,
-    names::{Target, TaskName},
-    session::Session,
 };
 
 /// Bytes of input that are sent in one part.
@@ -114,7 +112,7 @@ async fn running_task(target: Target, session: &Session) -> Result<TaskName, Fai
     if let Some(index) = index {
         return Ok(TaskName { job, index });
     }
-    let tasks = session.read::<List<Task>>(ReadCall::Tasks { job: Some(job.clone()) }).await?.items;
+    let tasks = session.read(calls::ListTasks { job: Some(job.clone()) }).await?.items;
     let mut running = tasks.iter().filter(|task| task.state.is(State::Running)).map(|task| task.index);
     let Some(index) = running.next() else {
         let hint = format!("`covey why {target}` shows why");

@@ -1,7 +1,7 @@
 //! `covey cell`.
 
 use placement::ledger::{DomainSettings, NodeLossSettings};
-use wire::{Call, ChangeCall, ReadCall, documents::rotation::Rotation, rotation::RotateCall};
+use wire::{Call, calls, documents::rotation::Rotation, rotation::RotateCall};
 
 use super::wait::Display;
 use crate::{
@@ -14,7 +14,7 @@ use crate::{
 
 pub(super) async fn cell(verb: Option<CellVerb>, session: &Session) -> Result<(), Failure> {
     let call = match verb {
-        None => Call::Read(ReadCall::Cell),
+        None => Call::from(calls::ShowCell {}),
         Some(CellVerb::Rotate(args)) => return rotate(args, session).await,
         Some(CellVerb::Set { settings }) => {
             let mut lost_after_ms = None;
@@ -37,10 +37,10 @@ pub(super) async fn cell(verb: Option<CellVerb>, session: &Session) -> Result<()
                     Setting::RebalanceAfter(after) => node_loss.rebalance_after_ms = Some(after.millis()),
                 }
             }
-            Call::Change(ChangeCall::CellSet { lost_after_ms, host_network, node_loss, domains })
+            Call::from(calls::SetCell { lost_after_ms, host_network, node_loss, domains })
         }
     };
-    session.show(call, output::cell).await
+    session.out.print(&session.ask(call).await?, output::cell)
 }
 
 /// What the verb does, for errors.
@@ -54,9 +54,9 @@ pub(super) fn describe(args: &Cell) -> &'static str {
 
 async fn rotate(args: Rotate, session: &Session) -> Result<(), Failure> {
     let call = match args {
-        Rotate { status: true, .. } => Call::Rotation { wait_for: None },
-        Rotate { finish: true, .. } => Call::Change(ChangeCall::Rotate(RotateCall::Finish)),
-        _ => Call::Change(ChangeCall::Rotate(RotateCall::Start { grace_ms: args.grace.millis() })),
+        Rotate { status: true, .. } => Call::from(calls::ShowRotation { wait_for: None }),
+        Rotate { finish: true, .. } => Call::from(calls::Rotate { step: RotateCall::Finish }),
+        _ => Call::from(calls::Rotate { step: RotateCall::Start { grace_ms: args.grace.millis() } }),
     };
     let begun = session.ask(call).await?;
     let id = document::read::<Rotation>(&begun)?.id;
@@ -64,7 +64,7 @@ async fn rotate(args: Rotate, session: &Session) -> Result<(), Failure> {
         return session.out.print(&begun, output::rotation);
     }
     let display = Display::new();
-    let ended = session.ask_with_progress(Call::Rotation { wait_for: Some(id) }, |what, done, total| {
+    let ended = session.ask_with_progress(calls::ShowRotation { wait_for: Some(id) }, |what, done, total| {
         display.show(format!("{done} of {total} {}", printable(what)));
     });
     let ended =

@@ -3,7 +3,7 @@
 use placement::error::ErrorCode;
 use serde_json::json;
 use wire::{
-    Call, ChangeCall, JobName,
+    Call, JobName, calls,
     documents::change::{Changed, StoppedHere},
     selector::Selector,
 };
@@ -27,12 +27,14 @@ pub(super) enum Action {
 
 impl Action {
     /// The request, and what is printed if it changes something and if not.
-    fn on(self, target: &Target) -> (ChangeCall, String, String) {
+    fn on(self, target: &Target) -> (Call, String, String) {
         let Target { job, index } = target.clone();
         let (call, what, same) = match self {
-            Action::Stop => (ChangeCall::Stop { job, index }, "stopping", "already stopped"),
-            Action::Restart => (ChangeCall::Restart { job, index }, "restarting", "restarting"),
-            Action::Remove | Action::RemoveWithVolumes => (ChangeCall::Delete { job }, "removed", "removed"),
+            Action::Stop => (Call::from(calls::Stop { job, index }), "stopping", "already stopped"),
+            Action::Restart => (Call::from(calls::Restart { job, index }), "restarting", "restarting"),
+            Action::Remove | Action::RemoveWithVolumes => {
+                (Call::from(calls::DeleteJob { job }), "removed", "removed")
+            }
         };
         (call, format!("{target} is {what}"), format!("{target} is {same}"))
     }
@@ -54,7 +56,7 @@ pub(super) async fn stop(targets: Targets, here: bool, session: &Session) -> Res
     if !session.is_local() {
         return Err(Failure::local_only("`covey stop --here` stops tasks on the node on which it runs"));
     }
-    let call = Call::StopHere { job: target.job.clone(), index: target.index };
+    let call = calls::StopHere { job: target.job.clone(), index: target.index };
     let json = session.out.is_json();
     let progress = |what: &str, done, total| {
         if !json {
@@ -142,7 +144,7 @@ async fn selected(action: Action, selector: &Selector, session: &Session) -> Res
 }
 
 /// Sends `call` and prints `what` was changed, or `same` if nothing was.
-async fn change(call: ChangeCall, what: &str, same: &str, session: &Session) -> Result<(), Failure> {
+async fn change(call: impl Into<Call>, what: &str, same: &str, session: &Session) -> Result<(), Failure> {
     let done = session.ask(call).await?;
     session.out.print(&done, |done: &Changed| if done.changed { what.to_owned() } else { same.to_owned() })
 }
@@ -151,5 +153,5 @@ pub(super) async fn scale(job: JobName, count: u32, session: &Session) -> Result
     let tasks = counted(count, "task");
     let what = format!("{job} is scaled to {tasks}");
     let same = format!("{job} already has {tasks}");
-    change(ChangeCall::Scale { job, count, read: None }, &what, &same, session).await
+    change(calls::Scale { job, count, read: None }, &what, &same, session).await
 }

@@ -6,11 +6,9 @@ use placement::error::ErrorCode;
 use serde_json::Value;
 use tokio::time::sleep;
 use wire::{
-    Call, ChangeCall, JobName, ReadCall,
-    backup::{BackupCall, VolumeVerb},
+    JobName, calls,
     documents::{
         List,
-        backup::VolumesCopied,
         node::{AdminState, Drained, Node, NodeState},
     },
 };
@@ -36,7 +34,7 @@ pub(super) async fn drain(args: cell::Drain, session: &Session) -> Result<(), Fa
         move_volumes_off(&node, &mut tried, session).await?;
     }
     let deadline_ms = deadline.map(|deadline| deadline.millis());
-    let call = ChangeCall::Drain { node: node.clone(), on: true, leaves: false, deadline_ms };
+    let call = calls::Drain { node: node.clone(), on: true, leaves: false, deadline_ms };
     let mut answer = session.ask(call).await?;
     if move_volumes {
         // The placer may have started new tasks on the node during the moves.
@@ -71,7 +69,7 @@ async fn move_volumes_off(
     tried: &mut BTreeSet<String>,
     session: &Session,
 ) -> Result<(), Failure> {
-    let nodes: List<Node> = session.read(ReadCall::Nodes).await?;
+    let nodes: List<Node> = session.read(calls::ListNodes {}).await?;
     let found = nodes.items.into_iter().filter(|it| it.name == node || it.id.to_string() == node);
     for volumes in found.flat_map(|it| it.volumes) {
         let task = printable(&format!("{}/{}/{}", volumes.owner, volumes.job, volumes.index)).into_owned();
@@ -80,11 +78,8 @@ async fn move_volumes_off(
         }
         say!("moving the volumes of {task}");
         let job = JobName { owner: Some(volumes.owner), name: volumes.job };
-        let verb = VolumeVerb::MoveOff { from: node.to_owned() };
-        match session
-            .read::<VolumesCopied>(Call::Backup(BackupCall::Volumes { job, index: volumes.index, verb }))
-            .await
-        {
+        let call = calls::EvacuateVolumes { job, index: volumes.index, from: node.to_owned() };
+        match session.read(call).await {
             Ok(moved) => say!("{}", volumes_moved(&moved).trim_end()),
             // This copy is outdated, or its task is tied to the node. The drain reports such a task as blocked.
             Err(Failure::Refused(why))
@@ -103,7 +98,7 @@ async fn move_volumes_off(
 }
 
 pub(super) async fn undrain(node: String, session: &Session) -> Result<(), Failure> {
-    let call = ChangeCall::Drain { node, on: false, leaves: false, deadline_ms: None };
+    let call = calls::Drain { node, on: false, leaves: false, deadline_ms: None };
     session.out.print(&session.ask(call).await?, |done: &Drained| {
         let what = if done.changed { "accepts tasks again" } else { "was not drained" };
         format!("{} {what}", printable(&done.name))
@@ -139,7 +134,7 @@ async fn until_drained(drained: &Drained, session: &Session, display: &Display) 
         hint: "`covey why` shows whether tasks are missing, `covey nodes` the state of the node".into(),
     };
     loop {
-        let list: List<Node> = session.read(ReadCall::Nodes).await?;
+        let list: List<Node> = session.read(calls::ListNodes {}).await?;
         match list.items.iter().find(|node| node.id == drained.id) {
             _ if list.coverage.stale => display.show(format!("{name}: the placer does not answer")),
             None => return Err(ended("the node was removed")),

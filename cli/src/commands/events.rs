@@ -8,6 +8,7 @@ use std::{
 use wire::{
     Call, EventRecord, EventsCall, Reply,
     audit::{AuditEntry, AuditFilter, MAX_ENTRIES},
+    calls,
 };
 
 use crate::{
@@ -32,14 +33,16 @@ pub(super) async fn events(args: args::Events, session: &Session) -> Result<(), 
         follow: args.follow,
     };
     if !call.follow {
-        return session.show(Call::Events(call), output::events).await;
+        return session.show(calls::ListEvents { filter: call }, output::events).await;
     }
     // The last sequence number of each node, to skip events that are sent again after a reconnect.
     let mut seen = BTreeMap::new();
     let print = |part, again: &mut Call| {
         let Reply::Item(document) = part else { return Ok(ControlFlow::Continue(())) };
         let event: EventRecord = document::parse(&document)?;
-        if let (Call::Events(again), Ok(time)) = (again, humantime::parse_rfc3339_weak(&event.time)) {
+        if let (Some(calls::ListEvents { filter: again }), Ok(time)) =
+            (again.downcast_mut(), humantime::parse_rfc3339_weak(&event.time))
+        {
             again.since_ms = again.since_ms.max(epoch_ms(time));
             again.last = None;
         }
@@ -49,7 +52,7 @@ pub(super) async fn events(args: args::Events, session: &Session) -> Result<(), 
         }
         Ok(ControlFlow::Continue(()))
     };
-    session.follow(Call::Events(call), print).await
+    session.follow(calls::ListEvents { filter: call }, print).await
 }
 
 pub(super) async fn audit(args: Audit, session: &Session) -> Result<(), Failure> {
@@ -57,7 +60,7 @@ pub(super) async fn audit(args: Audit, session: &Session) -> Result<(), Failure>
     let since_ms = since.map(|time| time.0);
     let until_ms = until.map(|time| time.0);
     let filter = AuditFilter { user, since_ms, until_ms, limit: tail };
-    let call = Call::Audit { filter, follow };
+    let call = calls::ReadAudit { filter, follow };
     if !follow {
         return session.show(call, |list| output::audit(list, tail)).await;
     }
@@ -77,7 +80,7 @@ pub(super) async fn audit(args: Audit, session: &Session) -> Result<(), Failure>
 }
 
 pub(super) async fn endpoints(args: args::Endpoints, session: &Session) -> Result<(), Failure> {
-    let call = Call::Endpoints { job: args.job, follow: args.follow };
+    let call = calls::ListEndpoints { job: args.job, follow: args.follow };
     if !args.follow {
         return session.show(call, output::endpoints).await;
     }

@@ -5,7 +5,7 @@ use std::{
     path,
 };
 
-use wire::{Call, Secret};
+use wire::{Secret, calls};
 
 use crate::{args::Image, failure::Failure, output, session::Session};
 
@@ -32,28 +32,28 @@ pub(super) async fn image(args: Image, session: &Session) -> Result<(), Failure>
             let path = path.to_str().ok_or_else(|| {
                 Failure::Arguments(format!("the path {} is not UTF-8: rename the file", path.display()))
             })?;
-            let call = Call::ImageLoad { path: path.to_owned(), name };
+            let call = calls::LoadImage { path: path.to_owned(), name };
             session.out.print(&session.ask_with_bar(call).await?, output::images)
         }
         Image::Pull { reference } => {
-            session.out.print(&session.ask_with_bar(Call::ImagePull { reference }).await?, output::images)
+            session.out.print(&session.ask_with_bar(calls::PullImage { reference }).await?, output::images)
         }
         Image::Login { registry, user, .. } => {
             let password = password()?;
-            let call = Call::ImageLogin { registry, user, password };
+            let call = calls::LogInToRegistry { registry, user, password };
             session.show(call, |done| output::logged_in(done, "logged in to")).await
         }
         Image::Logout { registry } => {
-            let call = Call::ImageLogout { registry };
+            let call = calls::LogOutOfRegistry { registry };
             session.show(call, |done| output::logged_in(done, "logged out of")).await
         }
         Image::Prune { older_than, loaded } => {
-            let call = Call::ImagePrune { unused_ms: older_than.millis(), loaded };
+            let call = calls::PruneImages { unused_ms: older_than.millis(), loaded };
             session.show(call, |done| output::pruned(done, loaded)).await
         }
-        Image::Ls => session.show(Call::ImageLs, output::images).await,
+        Image::Ls => session.show(calls::ListImages {}, output::images).await,
         Image::Rm { reference } => {
-            let done = session.ask(Call::ImageRm { reference: reference.clone() }).await?;
+            let done = session.ask(calls::RemoveImage { reference: reference.clone() }).await?;
             session.out.print(&done, |done| output::removed(done, &reference))
         }
     }

@@ -16,7 +16,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use ::agent::{
+use agent::{
     config::{Config, PORT, SOCKET},
     daemon::{AgentError, offline},
     dir::DataDir,
@@ -30,7 +30,7 @@ use placement::{
 use serde_json::json;
 use tokio::time::sleep;
 use wire::{
-    ChangeCall, ReadCall,
+    calls,
     documents::{
         List,
         node::{Node, NodeState},
@@ -66,7 +66,7 @@ const READY_INTERVAL: Duration = Duration::from_millis(50);
 pub(super) async fn init(args: Init, out: &Output) -> Result<(), Failure> {
     let options = args::Agent { cell: args.cell, ..options(&args.machine) };
     let (identity, node, session) = set_up(options, &args.machine, None).await?;
-    let call = |hash| ChangeCall::Token {
+    let call = |hash| calls::CreateToken {
         hash,
         role: Role::Node,
         name: None,
@@ -140,7 +140,7 @@ async fn set_up(
     let config = agent::configure(options, None)?;
     let found = offline::node_in(&config.data).map_err(Box::new)?;
     let session = Session::new(Endpoint::Socket(SOCKET.into()), false)?;
-    let waits = async || service::answers() && is_not_started(&session.ask(ReadCall::Cell).await);
+    let waits = async || service::answers() && is_not_started(&session.ask(calls::ShowCell {}).await);
     let is_marked = config.data.join(MARK).exists();
     let runs = service::answers() && !(is_marked && waits().await);
     if runs && (!is_marked || found.is_none()) {
@@ -234,7 +234,7 @@ async fn wait_until_ready(
     let why = loop {
         if service::answers() {
             // Errors are expected while the agent starts.
-            let list = session.ask(ReadCall::Nodes).await;
+            let list = session.ask(calls::ListNodes {}).await;
             if is_not_started(&list) {
                 break "its agent does not start".to_owned();
             }

@@ -8,14 +8,10 @@ use futures_util::{StreamExt as _, stream};
 use placement::{error::ErrorCode, job::Kind, ledger::Refusal, task::State};
 use serde_json::json;
 use wire::{
-    JobName, ReadCall,
+    JobName, calls,
     documents::{Coverage, List, job::JobDetails},
 };
 
-pub(super) use self::{
-    collected::Collected,
-    follower::{LogOptions, print_log},
-};
 use super::freeze;
 use crate::{
     args,
@@ -23,6 +19,11 @@ use crate::{
     names::{Target, TaskName},
     output::{list_of, printable},
     session::Session,
+};
+
+pub(super) use self::{
+    collected::Collected,
+    follower::{LogOptions, print_log},
 };
 
 /// Each followed task needs a connection, and polls its node.
@@ -46,7 +47,7 @@ async fn print_logs(target: Target, options: LogOptions<'_>, session: &Session) 
     if let Some(index) = index {
         if !session.out.is_json() {
             // Only for the note: the log may be there although this is refused.
-            match session.ask(ReadCall::Task { job: job.clone(), index }).await {
+            match session.ask(calls::ShowTask { job: job.clone(), index }).await {
                 Ok(_) | Err(Failure::Refused(_)) => freeze::note(session),
                 Err(why) => return Err(why),
             }
@@ -71,13 +72,13 @@ async fn print_logs(target: Target, options: LogOptions<'_>, session: &Session) 
 
 /// The job, or the newest run of its schedule; the indexes of its tasks; and the coverage of that answer.
 async fn with_tasks(mut job: JobName, session: &Session) -> Result<(JobName, Vec<u32>, Coverage), Failure> {
-    let mut details: JobDetails = session.read(ReadCall::Job { job: job.clone() }).await?;
+    let mut details: JobDetails = session.read(calls::ShowJob { job: job.clone() }).await?;
     if let Some(mut schedule) = details.schedule {
         let none = || {
             Refusal::new(ErrorCode::NotFound, "it has no runs", Some("`covey trigger JOB` starts one now"))
         };
         job.name = schedule.runs.pop().ok_or_else(none)?.job;
-        details = session.read(ReadCall::Job { job: job.clone() }).await?;
+        details = session.read(calls::ShowJob { job: job.clone() }).await?;
     }
     if details.job.kind.is(Kind::Alloc) {
         let hint = Some("name a job that runs in it");

@@ -1,9 +1,8 @@
 //! Verbs about one node: label, leave, and the subcommands of node.
 
 use wire::{
-    Call, ChangeCall,
+    calls::{self, WorkerChange},
     documents::node::{Labelled, Left, Orphan, Pruned, Removed, RoleChanged, ShutDown},
-    worker::WorkerChange,
 };
 
 use crate::{
@@ -15,7 +14,7 @@ use crate::{
 
 pub(super) async fn label(args: cell::Label, session: &Session) -> Result<(), Failure> {
     let labels = args.labels.into_iter().map(|change| (change.0, change.1)).collect();
-    let done = session.ask(ChangeCall::Label { node: args.name, labels }).await?;
+    let done = session.ask(calls::Label { node: args.name, labels }).await?;
     session.out.print(&done, |done: &Labelled| {
         let set = pairs(done.labels.iter().flatten(), " ");
         // Only labels that were set by this command: the agent's own are not in the answer.
@@ -37,7 +36,7 @@ pub(super) async fn node(verb: Node, session: &Session) -> Result<(), Failure> {
 }
 
 async fn remove(node: String, force: bool, session: &Session) -> Result<(), Failure> {
-    let done = session.ask(ChangeCall::NodeRemove { node, leaves: false, force }).await?;
+    let done = session.ask(calls::RemoveNode { node, leaves: false, force }).await?;
     session.out.print(&done, |done: &Removed| {
         let advice = match (force, done.had_key) {
             (_, true) => "\nIt has the key of the cell's authority. Replace that now: covey cell rotate",
@@ -59,7 +58,7 @@ async fn remove(node: String, force: bool, session: &Session) -> Result<(), Fail
 }
 
 async fn role(node: String, change: WorkerChange, session: &Session) -> Result<(), Failure> {
-    let done = session.ask(ChangeCall::Worker { node, change: change.clone() }).await?;
+    let done = session.ask(calls::ChangeWorker { node, change: change.clone() }).await?;
     session.out.print(&done, |done: &RoleChanged| {
         let name = printable(&done.name);
         match (&change, done.changed) {
@@ -79,7 +78,7 @@ async fn role(node: String, change: WorkerChange, session: &Session) -> Result<(
 }
 
 async fn prune(node: Option<String>, session: &Session) -> Result<(), Failure> {
-    let done = session.ask(Call::NodePrune { node }).await?;
+    let done = session.ask(calls::PruneNode { node }).await?;
     session.out.print(&done, |done: &Pruned| {
         let line = |of: &Orphan| {
             let node = of.node;
@@ -108,7 +107,7 @@ async fn shut_down(session: &Session) -> Result<(), Failure> {
             say!("covey: {}: {done} of {total}", printable(what));
         }
     };
-    let done = session.ask_with_progress(Call::NodeShutdown, progress).await?;
+    let done = session.ask_with_progress(calls::ShutDownNode {}, progress).await?;
     session.out.print(&done, |done: &ShutDown| {
         format!(
             "stopped {} on {}; the node runs tasks again when its agent restarts",
@@ -125,7 +124,7 @@ pub(super) async fn leave(args: cell::Leave, session: &Session) -> Result<(), Fa
     let deadline_ms = args.deadline.map(|deadline| deadline.millis());
     let json = session.out.is_json();
     let done = session
-        .ask_with_progress(Call::Leave { deadline_ms }, |what, done, total| {
+        .ask_with_progress(calls::Leave { deadline_ms }, |what, done, total| {
             if !json && total > 0 {
                 say!("covey: {}: {done} of {total}", printable(what));
             }

@@ -12,7 +12,7 @@ use tokio::{
     time::sleep,
 };
 use wire::{
-    ChangeCall, ReadCall,
+    calls,
     documents::{
         Single,
         job::{JobDetails, JobState},
@@ -55,14 +55,14 @@ pub(super) async fn once(args: args::Run, session: &Session) -> Result<(), Failu
     }
     let args::Run { owner, again, force, .. } = args;
     if args.dry_run {
-        let call = ReadCall::Diff { documents: vec![job.document], owner, keep_images: false };
+        let call = calls::DiffJobs { documents: vec![job.document.into()], owner, keep_images: false };
         return session.show(call, output::diff).await;
     }
     let task = TaskName { job: wire::JobName { owner: owner.clone(), name: job.job.name }, index: 0 };
     // Before the job exists, so that it is removed in each case.
     let mut signals = Signals::new()?;
-    let call = ChangeCall::Run {
-        document: job.document,
+    let call = calls::Run {
+        document: job.document.into(),
         owner,
         create: true,
         read: None,
@@ -151,7 +151,7 @@ async fn attend(
 
 /// Exits as the task did. With `--json`, prints the task with its log.
 async fn result(task: &TaskName, log: Collected, session: &Session) -> Result<(), Failure> {
-    let call = ReadCall::Task { job: task.job.clone(), index: task.index };
+    let call = calls::ShowTask { job: task.job.clone(), index: task.index };
     let mut document = session.ask(call).await?;
     let code = exit_code(&document::read::<Single<Task>>(&document)?.document, &session.out)?;
     if session.out.is_json() {
@@ -186,7 +186,7 @@ async fn until_started(task: &TaskName, session: &Session) -> Result<(), Failure
     let mut said = BTreeSet::new();
     loop {
         sleep(START_INTERVAL).await;
-        let call = ReadCall::Job { job: task.job.clone() };
+        let call = calls::ShowJob { job: task.job.clone() };
         // The output shows whether the job still exists.
         let Ok(document) = session.ask(call).await else { continue };
         let details: JobDetails = document::read(&document)?;
@@ -209,14 +209,14 @@ async fn until_started(task: &TaskName, session: &Session) -> Result<(), Failure
 }
 
 async fn stop(task: &TaskName, session: &Session) -> Result<(), Failure> {
-    let call = ChangeCall::Stop { job: task.job.clone(), index: None };
+    let call = calls::Stop { job: task.job.clone(), index: None };
     session.ask(call).await.map(drop)
 }
 
 async fn remove(task: &TaskName, session: &Session) -> Result<(), Failure> {
     // Does nothing if the job has ended.
     stop(task, session).await?;
-    session.ask(ChangeCall::Delete { job: task.job.clone() }).await.map(drop)
+    session.ask(calls::DeleteJob { job: task.job.clone() }).await.map(drop)
 }
 
 /// The signals that end a command.

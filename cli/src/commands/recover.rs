@@ -4,7 +4,7 @@ use std::io::{IsTerminal, Write, stderr, stdin};
 
 use placement::error::ErrorCode;
 use wire::{
-    Call, ChangeCall, Secret,
+    Secret, calls,
     documents::recovery::Trusted,
     recovery::{RecoverCall, Resolution},
 };
@@ -29,7 +29,7 @@ pub(super) async fn recover(args: Recover, session: &Session) -> Result<(), Fail
             let secret = token.as_ref().map(|token| Secret(token.secret().to_owned()));
             let fingerprint = token.map(|token| token.cell.0).or(fingerprint).unwrap_or_default();
             let text = |done: &Trusted| format!("{} trusts the new authority", printable(&done.name));
-            session.show(Call::Trust { address: address.to_string(), fingerprint, secret }, text).await
+            session.show(calls::Trust { address: address.to_string(), fingerprint, secret }, text).await
         }
         None => {
             let call = RecoverCall { dry_run: false, off: off.clone(), new_authority };
@@ -47,11 +47,12 @@ pub(super) async fn recover(args: Recover, session: &Session) -> Result<(), Fail
 
 async fn recover_cell(call: RecoverCall, yes: bool, session: &Session) -> Result<(), Failure> {
     if !yes {
-        let planned = session.read(Call::Recover(RecoverCall { dry_run: true, ..call.clone() })).await?;
+        let planned =
+            session.read(calls::Recover { options: RecoverCall { dry_run: true, ..call.clone() } }).await?;
         say!("{}", output::recovered(&planned).trim_end());
         confirm("Recover the cell?")?;
     }
-    session.show(Call::Recover(call), output::recovered).await
+    session.show(calls::Recover { options: call }, output::recovered).await
 }
 
 pub(super) fn confirm(question: &str) -> Result<(), Failure> {
@@ -70,6 +71,6 @@ pub(super) fn confirm(question: &str) -> Result<(), Failure> {
 }
 
 async fn resolve(verb: Resolution, held: Held, session: &Session) -> Result<(), Failure> {
-    let done = session.ask(ChangeCall::Resolve { verb, names: held.names, all: held.all }).await?;
+    let done = session.ask(calls::Resolve { verb, names: held.names, all: held.all }).await?;
     session.out.print(&done, |done| output::resolved(verb, done))
 }

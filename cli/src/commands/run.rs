@@ -5,10 +5,11 @@ use placement::{
     job::{Job, container::Source},
 };
 use wire::{
-    ChangeCall, JobName, ReadCall, ReadVersion, RunJob,
+    Call, JobName, ReadVersion,
+    calls::{self, RunJob},
     documents::{
         change::{Submitted, SubmittedAll},
-        job::{JobDetails, JobState},
+        job::JobState,
     },
 };
 
@@ -53,7 +54,7 @@ pub(super) async fn run(args: args::Run, session: &Session) -> Result<(), Failur
         let name = JobName { owner: args.owner.clone(), name: file.job.name.clone() };
         // Compare and set: the change fails if somebody else changes the job after this read.
         let read = if args.create { None } else { read_version(&name, session).await? };
-        jobs.push(RunJob { document: file.document, read, origin });
+        jobs.push(RunJob { document: file.document.into(), read, origin });
         targets.push((file.job, name));
     }
     let create = args.create;
@@ -65,9 +66,9 @@ pub(super) async fn run(args: args::Run, session: &Session) -> Result<(), Failur
         let RunJob { document, read, .. } = jobs.remove(0);
         let keep_images = false;
         let keep_origin = false;
-        ChangeCall::Run { document, owner, create, read, keep_images, keep_origin, again, force }
+        Call::from(calls::Run { document, owner, create, read, keep_images, keep_origin, again, force })
     } else {
-        ChangeCall::RunAll { jobs, owner, again, force }
+        Call::from(calls::RunAll { jobs, owner, again, force })
     };
     let done = session.ask(call).await.map_err(|why| places.add_to(why))?;
     let SubmittedAll { jobs: submitted, dropped, notes } = match is_one {
@@ -80,7 +81,7 @@ pub(super) async fn run(args: args::Run, session: &Session) -> Result<(), Failur
     if args.prune {
         for name in &dropped {
             let job = JobName { owner: args.owner.clone(), name: name.clone() };
-            session.ask(ChangeCall::Stop { job, index: None }).await?;
+            session.ask(calls::Stop { job, index: None }).await?;
         }
     }
     let lines = targets.iter().zip(&submitted).map(|((_, job), done)| report(&job.name, done));
@@ -111,7 +112,7 @@ fn note_paths_without_backup(job: &Job) {
 
 /// The current version of the job. `None` if it does not exist or is stopped: then it is created.
 async fn read_version(job: &JobName, session: &Session) -> Result<Option<ReadVersion>, Failure> {
-    match session.read::<JobDetails>(ReadCall::Job { job: job.clone() }).await {
+    match session.read(calls::ShowJob { job: job.clone() }).await {
         // Without a version to compare with, the agent refuses to change what exists.
         Ok(there) => Ok(there.read.filter(|_| !there.job.state.is(JobState::Stopped))),
         Err(Failure::Refused(refusal)) if refusal.code == ErrorCode::NotFound => Ok(None),

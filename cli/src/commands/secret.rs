@@ -7,15 +7,15 @@ use std::{
 };
 
 use placement::{error::ErrorCode, ledger::MAX_SECRET_BYTES};
-use wire::{Call, ChangeCall, JobName, documents::secret::SecretChanged};
+use wire::{JobName, calls, documents::secret::SecretChanged};
 
 use crate::{args::secret::Secret, failure::Failure, output, session::Session};
 
 pub(super) async fn secret(args: Secret, session: &Session) -> Result<(), Failure> {
     let done = match args {
-        Secret::Ls => return session.show(Call::SecretLs, output::secrets).await,
+        Secret::Ls => return session.show(calls::ListSecrets {}, output::secrets).await,
         Secret::Set { secret } => serde_json::json!(set(session, secret, &read_value()?, false).await?),
-        Secret::Rm { secret } => session.ask(ChangeCall::RemoveSecret { secret }).await?,
+        Secret::Rm { secret } => session.ask(calls::RemoveSecret { secret }).await?,
     };
     session.out.print(&done, output::secret_changed)
 }
@@ -33,7 +33,7 @@ pub(crate) async fn set(
         let hint = "encrypt the data, put it into an image or a volume, and make its key the secret";
         return Err(Failure::new(ErrorCode::Invalid, message, Some(hint)));
     }
-    session.read(ChangeCall::SetSecret { secret, value: wire::Secret::encode(value), by_run }).await
+    session.read(calls::SetSecret { secret, value: wire::Secret::encode(value), by_run }).await
 }
 
 /// Reads standard input, but at most one byte more than a secret may have.

@@ -2,7 +2,7 @@
 
 use placement::{error::ErrorCode, job::Job};
 use wire::{
-    ChangeCall, ReadCall,
+    calls,
     documents::{change::Submitted, job::JobDetails},
 };
 
@@ -18,7 +18,7 @@ use crate::{
 pub(super) async fn set(args: args::update::Set, session: &Session) -> Result<(), Failure> {
     let name = args.job.to_string();
     // The answer has the values of variables: only what is printed hides them.
-    let there: JobDetails = session.read(ReadCall::Job { job: args.job.clone() }).await?;
+    let there: JobDetails = session.read(calls::ShowJob { job: args.job.clone() }).await?;
     there.check_settable(&name, output::current_user(), args.again)?;
     let old = Job::from_document(&there.document).ok();
     let JobFile { document, job } = jobfile::from_document(there.document, &name, &args.values)?;
@@ -31,14 +31,14 @@ pub(super) async fn set(args: args::update::Set, session: &Session) -> Result<()
         && old.is_some_and(|old| job.images().is_subset(&old.images()));
     let owner = args.job.owner.clone();
     if args.dry_run {
-        let call = ReadCall::Diff { documents: vec![document], owner, keep_images };
+        let call = calls::DiffJobs { documents: vec![document.into()], owner, keep_images };
         return session.show(call, output::diff).await;
     }
     let read = there.read;
     let again = args.again;
     let force = args.force;
-    let call = ChangeCall::Run {
-        document,
+    let call = calls::Run {
+        document: document.into(),
         owner,
         create: false,
         read,

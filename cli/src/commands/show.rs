@@ -6,7 +6,7 @@ use placement::job::document::hide_env;
 use query::examples::EXAMPLES;
 use serde_json::json;
 use wire::{
-    Call, EventsCall, JobName, ReadCall,
+    EventsCall, JobName, calls,
     documents::{
         List,
         doctor::{Doctor, Severity},
@@ -30,8 +30,10 @@ use crate::{
 };
 
 pub(super) async fn jobs(all: bool, selector: Option<Selector>, session: &Session) -> Result<(), Failure> {
-    let mut document = session.ask(ReadCall::Jobs).await?;
-    document::retain(&mut document, |job| selector.as_ref().is_none_or(|selector| selector.matches(job)));
+    let mut document = session.ask(calls::ListJobs {}).await?;
+    if let Some(selector) = &selector {
+        document::retain(&mut document, |job| document::parse(job).is_ok_and(|job| selector.matches(&job)));
+    }
     session.out.print(&document, |list: &List<JobSummary>| match selector {
         Some(selector) if list.items.is_empty() => format!("no job has {selector}"),
         _ => output::jobs(list, all),
@@ -40,13 +42,13 @@ pub(super) async fn jobs(all: bool, selector: Option<Selector>, session: &Sessio
 
 /// The jobs of all owners that match.
 pub(super) async fn select(selector: &Selector, session: &Session) -> Result<Vec<JobSummary>, Failure> {
-    let mut document = session.ask(ReadCall::Jobs).await?;
-    document::retain(&mut document, |job| selector.matches(job));
-    Ok(document::read::<List<JobSummary>>(&document)?.items)
+    let mut jobs = session.read(calls::ListJobs {}).await?.items;
+    jobs.retain(|job| selector.matches(job));
+    Ok(jobs)
 }
 
 pub(super) async fn job(job: JobName, show_env: bool, session: &Session) -> Result<(), Failure> {
-    let mut document = session.ask(ReadCall::Job { job }).await?;
+    let mut document = session.ask(calls::ShowJob { job }).await?;
     if !show_env {
         hide_env(&mut document);
     }
@@ -59,7 +61,7 @@ pub(super) async fn job(job: JobName, show_env: bool, session: &Session) -> Resu
 pub(super) async fn tasks(args: args::Tasks, session: &Session) -> Result<(), Failure> {
     let args::Tasks { job, selector, all, wide } = args;
     let all = all || job.is_some();
-    let mut document = session.ask(ReadCall::Tasks { job }).await?;
+    let mut document = session.ask(calls::ListTasks { job }).await?;
     if let Some(selector) = selector {
         let jobs = select(&selector, session).await?;
         let names: BTreeSet<_> = jobs.iter().map(|job| (Some(&*job.owner), Some(&*job.name))).collect();
@@ -73,18 +75,18 @@ pub(super) async fn tasks(args: args::Tasks, session: &Session) -> Result<(), Fa
 pub(super) async fn task(task: TaskName, session: &Session) -> Result<(), Failure> {
     let job = task.job.clone();
     let index = task.index;
-    let document = session.ask(ReadCall::Task { job: job.clone(), index }).await?;
+    let document = session.ask(calls::ShowTask { job: job.clone(), index }).await?;
     session.out.print(&document, |task| output::task(task, SystemTime::now()))?;
     if session.out.is_json() {
         return Ok(());
     }
     let call = EventsCall { job: Some(job), index: Some(index), last: Some(200), ..EventsCall::default() };
-    let answer = session.ask(Call::Events(call)).await?;
+    let answer = session.ask(calls::ListEvents { filter: call }).await?;
     session.out.print(&answer, |events| output::task_history(events, &task.to_string()))
 }
 
 pub(super) async fn nodes(wide: bool, session: &Session) -> Result<(), Failure> {
-    let list = session.ask(ReadCall::Nodes).await?;
+    let list = session.ask(calls::ListNodes {}).await?;
     if !session.is_local() {
         context::save_node_addresses(&document::read(&list)?, session.endpoint.nodes().into_iter().next());
     }
@@ -92,19 +94,19 @@ pub(super) async fn nodes(wide: bool, session: &Session) -> Result<(), Failure> 
 }
 
 pub(super) async fn why(target: Target, session: &Session) -> Result<(), Failure> {
-    let index = target.index;
-    let document = session.ask(ReadCall::Why { job: target.job.clone(), index }).await?;
-    if index.is_some() {
+    if let Some(index) = target.index {
+        let document = session.ask(calls::ExplainTask { job: target.job, index }).await?;
         return session.out.print(&document, output::why);
     }
+    let document = session.ask(calls::ExplainJob { job: target.job.clone() }).await?;
     if session.out.is_json() {
         return session.out.print_json(&document);
     }
-    let job = session.ask(ReadCall::Job { job: target.job.clone() }).await?;
+    let job = session.ask(calls::ShowJob { job: target.job.clone() }).await?;
     if document::read::<JobDetails>(&job)?.schedule.is_some() {
         // Only its runs have tasks, so their problems are the answer.
         let overview: JobOverview =
-            session.read(ReadCall::JobOverview { job: target.job, index: None }).await?;
+            session.read(calls::SummarizeJob { job: target.job, index: None }).await?;
         let problems = output::problem_list(&overview.problems, SystemTime::now());
         return session.out.print(&job, |job| output::why_no_tasks(job) + &problems);
     }
@@ -117,7 +119,7 @@ pub(super) async fn why(target: Target, session: &Session) -> Result<(), Failure
 }
 
 pub(super) async fn problems(session: &Session) -> Result<(), Failure> {
-    session.show(ReadCall::Problems, |problems| output::problems(problems, SystemTime::now())).await
+    session.show(calls::ListProblems {}, |problems| output::problems(problems, SystemTime::now())).await
 }
 
 /// What the verb does, for errors.
@@ -131,7 +133,7 @@ pub(super) fn describe_why(target: Option<&Target>, fit: bool) -> String {
 
 /// Exits with 1 if something is wrong.
 pub(super) async fn doctor(session: &Session) -> Result<(), Failure> {
-    let document = session.ask(Call::Doctor).await?;
+    let document = session.ask(calls::Diagnose {}).await?;
     session.out.print(&document, output::doctor)?;
     let findings = document::read::<Doctor>(&document)?.list.items;
     let wrong = findings.iter().filter(|finding| finding.severity.is(Severity::Wrong)).count();
@@ -140,10 +142,10 @@ pub(super) async fn doctor(session: &Session) -> Result<(), Failure> {
 
 pub(super) async fn usage(args: &Usage, session: &Session) -> Result<(), Failure> {
     if let Some(since) = &args.since {
-        let call = Call::UsageSince(UsageSinceCall { by: args.by, since_ms: since.0 });
+        let call = calls::ShowPastUsage { query: UsageSinceCall { by: args.by, since_ms: since.0 } };
         return session.show(call, output::past_usage).await;
     }
-    let answer = session.ask(Call::Usage { by: args.by }).await?;
+    let answer = session.ask(calls::ShowUsage { by: args.by }).await?;
     session.out.print(&answer, |usage| output::usage(usage, args.wide.is_wide()))
 }
 
@@ -157,5 +159,7 @@ pub(super) async fn sql(args: Sql, session: &Session) -> Result<(), Failure> {
         say!("{sql}\n");
     }
     let call = SqlCall { sql, timeout_ms: args.timeout.map(|timeout| timeout.millis()) };
-    session.show(Call::Sql(call), |answer| output::sql_answer(answer, args.wide.is_wide())).await
+    session
+        .show(calls::Sql { statement: call }, |answer| output::sql_answer(answer, args.wide.is_wide()))
+        .await
 }

@@ -7,9 +7,9 @@ use std::{io::Write, ops::ControlFlow, path::Path};
 use placement::{error::ErrorCode, job::backup::BackupSchedule, ledger::SnapshotSchedule};
 use serde_json::json;
 use wire::{
-    Call, ChangeCall,
-    backup::{BackupCall, BackupChange},
-    snapshot::{CellSnapshot, MAX_SNAPSHOT_BYTES, SnapshotPart},
+    Call, calls,
+    documents::backup::SnapshotPart,
+    snapshot::{CellSnapshot, MAX_SNAPSHOT_BYTES},
 };
 
 use super::secret::first_line;
@@ -29,23 +29,21 @@ pub(super) async fn snapshot(args: Snapshot, session: &Session) -> Result<(), Fa
             let call = match (password_file, key) {
                 (Some(path), _) => {
                     let (recipient, key) = ::agent::secrets::saved::new_key(&first_line(&path)?)?;
-                    Call::Backup(BackupCall::SaveSnapshot { recipient, key: Some(key) })
+                    Call::from(calls::SaveSnapshotWithSecrets { recipient, key: Some(key) })
                 }
-                (_, Some(recipient)) => Call::Backup(BackupCall::SaveSnapshot { recipient, key: None }),
-                (None, None) => Call::Snapshot,
+                (_, Some(recipient)) => Call::from(calls::SaveSnapshotWithSecrets { recipient, key: None }),
+                (None, None) => Call::from(calls::SaveSnapshot {}),
             };
             save(&file, download(call, session).await?, &session.out)
         }
-        Snapshot::Save(_) => {
-            session.show(Call::Backup(BackupCall::StoreSnapshot), output::snapshot_stored).await
-        }
+        Snapshot::Save(_) => session.show(calls::StoreSnapshot {}, output::snapshot_stored).await,
         Snapshot::Show(source) => show(&load(&source, session).await?, &session.out),
         Snapshot::Restore(args) => restore::restore(args, session).await,
-        Snapshot::Ls => session.show(Call::Backup(BackupCall::ListSnapshots), output::backups).await,
+        Snapshot::Ls => session.show(calls::ListSnapshots {}, output::backups).await,
         Snapshot::Schedule { schedule, keep } => {
             let schedule = (schedule != "never")
                 .then_some(SnapshotSchedule { schedule: BackupSchedule(schedule), keep });
-            let call = ChangeCall::Backup(BackupChange::ScheduleSnapshots(schedule));
+            let call = calls::ScheduleSnapshots { schedule };
             session.show(call, output::store).await
         }
     }
@@ -81,7 +79,7 @@ async fn load(source: &Source, session: &Session) -> Result<CellSnapshot, Failur
     let (bytes, name) = match &source.file {
         Some(path) => (snapshot_file::bytes(path)?, path.as_path()),
         None => {
-            let call = Call::Backup(BackupCall::FetchSnapshot { id: source.stored.clone().flatten() });
+            let call = Call::from(calls::FetchSnapshot { id: source.stored.clone().flatten() });
             (download(call, session).await?, Path::new("the stored snapshot"))
         }
     };

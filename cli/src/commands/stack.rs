@@ -6,10 +6,9 @@ use compose::Predecessor;
 use placement::{error::ErrorCode, job::stack::STACK_LABEL};
 use serde_json::json;
 use wire::{
-    Call, ChangeCall, JobName, ReadCall, VolumeChange,
+    JobName, calls,
     documents::{
         List,
-        change::Changed,
         job::{JobState, JobSummary, StackSummary},
     },
 };
@@ -81,12 +80,13 @@ async fn make_way(
                 let hint = format!("add --prune, which stops {name}; its data is kept");
                 return Err(Failure::new(ErrorCode::Conflict, message, Some(&hint)));
             }
-            session.ask(ChangeCall::Stop { job: job.clone(), index: None }).await?;
+            session.ask(calls::Stop { job: job.clone(), index: None }).await?;
             say!("stopped {}", printable(name));
         }
         if *has_only_paths {
-            let change = VolumeChange::Rename { job: successor.clone(), index: 0 };
-            session.ask(ChangeCall::Volume { job, index: 0, change }).await?;
+            session
+                .ask(calls::RenameVolumes { job, index: 0, to_job: successor.clone(), to_index: 0 })
+                .await?;
         }
     }
     Ok(())
@@ -112,7 +112,7 @@ pub(super) fn describe(args: &Stack) -> String {
 }
 
 pub(super) async fn stack(args: Stack, session: &Session) -> Result<(), Failure> {
-    let List { as_of, coverage, items } = session.read(ReadCall::Jobs).await?;
+    let List { as_of, coverage, items } = session.read(calls::ListJobs {}).await?;
     let items = stacks(items);
     let (stack, data) = match args {
         Stack::Ls => return session.out.print(&json!(List { as_of, coverage, items }), output::stacks),
@@ -134,14 +134,14 @@ pub(super) async fn stack(args: Stack, session: &Session) -> Result<(), Failure>
     };
     let mut changed = removes;
     for job in &found.jobs {
-        changed |= session.read::<Changed>(ChangeCall::Stop { job: named(job), index: None }).await?.changed;
+        changed |= session.read(calls::Stop { job: named(job), index: None }).await?.changed;
     }
     let jobs = found.jobs.join(", ");
     let mut text =
         format!("the stack {stack} is {}: {jobs}", if changed { "stopping" } else { "already stopped" });
     if removes {
         // Before the jobs: the command can then be repeated after a failure.
-        let secrets = session.ask(Call::SecretLs).await?;
+        let secrets = session.ask(calls::ListSecrets {}).await?;
         let of_owner =
             secrets["items"].as_array().into_iter().flatten().filter(|secret| secret["owner"] == owner);
         let prefix = format!("{}.", stack.name);
@@ -157,7 +157,7 @@ pub(super) async fn stack(args: Stack, session: &Session) -> Result<(), Failure>
                 );
                 continue;
             }
-            match session.ask(ChangeCall::RemoveSecret { secret: named(name) }).await {
+            match session.ask(calls::RemoveSecret { secret: named(name) }).await {
                 Err(Failure::Refused(why)) => {
                     say!("the secret {} stays: {}", printable(name), printable(&why.message))
                 }
@@ -166,8 +166,7 @@ pub(super) async fn stack(args: Stack, session: &Session) -> Result<(), Failure>
         }
         let mut keeps_volumes = false;
         for job in &found.jobs {
-            keeps_volumes |=
-                session.read::<Changed>(ChangeCall::Delete { job: named(job) }).await?.keeps_volumes;
+            keeps_volumes |= session.read(calls::DeleteJob { job: named(job) }).await?.keeps_volumes;
         }
         text = format!("the stack {stack} is removed: {jobs}");
         match removal {

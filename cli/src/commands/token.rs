@@ -6,7 +6,7 @@ use gossip::token::Token;
 use placement::{error::ErrorCode, ledger::Role};
 use serde_json::json;
 use wire::{
-    ChangeCall,
+    calls,
     documents::{self, cell::NewToken},
 };
 
@@ -22,14 +22,14 @@ pub(super) async fn token(args: cell::Token, session: &Session) -> Result<(), Fa
     let uses = args.uses();
     let ttl_ms = args.ttl.millis();
     if args.metrics {
-        let (token, made) = create(|hash| ChangeCall::MetricsToken { hash, ttl_ms }, session).await?;
+        let (token, made) = create(|hash| calls::CreateMetricsToken { hash, ttl_ms }, session).await?;
         return session.out.print_either(&json!(NewToken::new(token.clone(), made)), &token);
     }
     if let (Role::Node | Role::Worker, Some(name)) = (args.role, &args.name) {
         let hint = format!("for a user: covey token --role user --name {name}; a node brings its own name");
         return Err(Failure::new(ErrorCode::Invalid, "a token for nodes has no name", Some(&hint)));
     }
-    let call = |hash| ChangeCall::Token { hash, role, name: args.name, uses, ttl_ms };
+    let call = |hash| calls::CreateToken { hash, role, name: args.name, uses, ttl_ms };
     let (token, made) = create(call, session).await?;
     if !session.out.is_json() && stderr().is_terminal() {
         say!("{}", how(role, &made, &token));
@@ -42,8 +42,8 @@ pub(super) async fn token(args: cell::Token, session: &Session) -> Result<(), Fa
 }
 
 /// Returns the text of a new token, and what the cell has stored about it. `call` stores the hash of the new secret.
-pub(super) async fn create(
-    call: impl FnOnce(String) -> ChangeCall,
+pub(super) async fn create<C: calls::Declaration<Response = documents::cell::Token>>(
+    call: impl FnOnce(String) -> C,
     session: &Session,
 ) -> Result<(String, documents::cell::Token), Failure> {
     let secret = wire::hex(&session::random_bits()?);

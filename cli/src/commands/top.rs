@@ -7,7 +7,7 @@ use tokio::{
     signal::unix::{SignalKind, signal},
     time::{Instant, sleep_until},
 };
-use wire::Call;
+use wire::calls;
 
 use self::screen::{Screen, keys};
 use crate::{
@@ -20,7 +20,7 @@ use crate::{
 
 pub(super) async fn top(args: &Top, session: &Session) -> Result<(), Failure> {
     // Before the screen is cleared, so that an error stays visible.
-    let first = session.ask(Call::Top).await?;
+    let first = session.ask(calls::ShowTop {}).await?;
     let screen = if session.out.is_json() { None } else { Screen::begin()? };
     match screen {
         Some(screen) => run_live(args, first, session, &screen).await,
@@ -43,7 +43,7 @@ async fn print_pages(args: &Top, first: Value, session: &Session) -> Result<(), 
         sleep_until(next).await;
         // After a slow answer, updates that were missed are skipped.
         next = next.max(Instant::now() - args.interval.0);
-        document = session.ask(Call::Top).await?;
+        document = session.ask(calls::ShowTop {}).await?;
     }
 }
 
@@ -69,7 +69,7 @@ async fn run_live(args: &Top, first: Value, session: &Session, screen: &Screen) 
         }
         let next = async {
             sleep_until(Instant::now() + args.interval.0).await;
-            session.ask(Call::Top).await
+            session.ask(calls::ShowTop {}).await
         };
         tokio::pin!(next);
         loop {

@@ -1,12 +1,12 @@
 //! `covey trigger`.
 
-use wire::{ChangeCall, JobName, documents::change::Changed};
+use wire::{JobName, calls, documents::change::Changed};
 
 use super::wait;
 use crate::{args::update::Trigger, document, failure::Failure, output::printable, session::Session};
 
 pub(super) async fn trigger(args: Trigger, session: &Session) -> Result<(), Failure> {
-    let answer = session.ask(ChangeCall::Trigger { job: args.job.clone() }).await?;
+    let answer = session.ask(calls::Trigger { job: args.job.clone() }).await?;
     let done: Changed = document::read(&answer)?;
     let run = JobName { name: printable(&done.name).into_owned(), ..args.job };
     if !(args.wait && session.out.is_json()) {

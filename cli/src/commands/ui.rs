@@ -21,7 +21,7 @@ use tokio::{
 };
 use web::{Backend, Caller, Keys, Server};
 use wire::{
-    Call, ReadCall, Reply, Request,
+    Reply, Request, calls,
     documents::{
         List,
         node::{Node, NodeState},
@@ -42,14 +42,14 @@ pub(super) async fn ui(args: Ui, session: &Session) -> Result<(), Failure> {
     if args.end {
         let processes =
             processes::end_all().await.map_err(Failure::system("find the processes of `covey ui`"))?;
-        let ended = session.ask(Call::EndHttpKeys).await;
+        let ended = session.ask(calls::EndHttpKeys {}).await;
         let mut ended = ended.inspect_err(|_| say!("covey: processes ended on this machine: {processes}"))?;
         ended["processes"] = processes.into();
         session.out.print(&ended, |KeysEnded { keys }| {
             format!("processes ended on this machine: {processes}\nkeys ended on the node: {keys}")
         })
     } else if args.on_node || args.qr {
-        session.out.print(&session.ask(Call::NewHttpKey(options)).await?, |link: &Link| {
+        session.out.print(&session.ask(calls::CreateHttpKey { options }).await?, |link: &Link| {
             args.qr.then(|| qr_code(&link.url)).flatten().unwrap_or_default() + &describe(link)
         })
     } else {
@@ -59,7 +59,7 @@ pub(super) async fn ui(args: Ui, session: &Session) -> Result<(), Failure> {
 
 async fn serve(args: &Ui, options: NewKey, session: &Session) -> Result<(), Failure> {
     // A missing agent or login is reported here, not in the browser.
-    let nodes: List<Node> = session.read(ReadCall::Nodes).await?;
+    let nodes: List<Node> = session.read(calls::ListNodes {}).await?;
     // It runs for hours, so it must also know the nodes that have joined since the login.
     let alive = nodes.items.into_iter().filter(|node| node.state.is(NodeState::Alive));
     session.endpoint.add_nodes(alive.filter_map(|node| node.addr));
@@ -145,7 +145,7 @@ struct Cell(Arc<Endpoint>);
 impl Backend for Cell {
     fn call(&self, _: &Caller, request: Request) -> BoxStream<'static, Reply> {
         // It would go to any node.
-        if matches!((&request.call, &*self.0), (Call::Leave { .. }, Endpoint::Remote(_))) {
+        if request.call.is::<calls::Leave>() && matches!(*self.0, Endpoint::Remote(_)) {
             let refusal =
                 Failure::local_only("send `leave` to the socket or the port of that node").refusal();
             return stream::iter([Reply::Error(refusal)]).boxed();

@@ -3,7 +3,7 @@
 use std::time::SystemTime;
 
 use placement::{job::document::hide_env, ledger::UpdateVerb};
-use wire::{ChangeCall, JobName, ReadCall, documents::change::Changed};
+use wire::{JobName, calls, documents::change::Changed};
 
 use crate::{args::update::Diff, configuration, failure::Failure, output, session::Session};
 
@@ -18,14 +18,14 @@ pub(super) async fn changes(
     owner: Option<String>,
     session: &Session,
 ) -> Result<serde_json::Value, Failure> {
-    let documents = jobs.iter().map(|job| job.file.document.clone()).collect();
-    session.ask(ReadCall::Diff { documents, owner, keep_images: false }).await
+    let documents = jobs.iter().map(|job| job.file.document.clone().into()).collect();
+    session.ask(calls::DiffJobs { documents, owner, keep_images: false }).await
 }
 
 /// Decides about the update of a job, and says what follows.
 pub(super) async fn control(job: JobName, verb: UpdateVerb, session: &Session) -> Result<(), Failure> {
     let name = job.to_string();
-    let done = session.ask(ChangeCall::Update { job, verb }).await?;
+    let done = session.ask(calls::ControlUpdate { job, verb }).await?;
     session.out.print(&done, |done: &Changed| {
         let version = output::version(done.version.unwrap_or_default());
         match (verb, done.changed) {
@@ -51,7 +51,7 @@ pub(super) async fn control(job: JobName, verb: UpdateVerb, session: &Session) -
 }
 
 pub(super) async fn history(job: JobName, session: &Session) -> Result<(), Failure> {
-    let mut document = session.ask(ReadCall::History { job }).await?;
+    let mut document = session.ask(calls::ListVersions { job }).await?;
     hide_env(&mut document);
     session.out.print(&document, |list| output::history(list, SystemTime::now()))
 }

@@ -10,7 +10,7 @@ use placement::{
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 use wire::{
-    Call, ChangeCall, ReadCall,
+    calls,
     documents::{
         List,
         node::Node,
@@ -34,7 +34,7 @@ const RESTART_TIMEOUT: Duration = Duration::from_secs(240);
 
 pub(super) async fn upgrade(args: args::Upgrade, session: &Session) -> Result<(), Failure> {
     match args {
-        args::Upgrade { status: true, .. } => session.show(Call::UpgradeStatus, output::upgrade).await,
+        args::Upgrade { status: true, .. } => session.show(calls::ShowUpgrade {}, output::upgrade).await,
         args::Upgrade { abort: true, .. } => session.show(change(UpgradeCall::Abort), output::aborted).await,
         args::Upgrade { finish: true, .. } => {
             session.show(change(UpgradeCall::Finish), output::finished).await
@@ -43,13 +43,13 @@ pub(super) async fn upgrade(args: args::Upgrade, session: &Session) -> Result<()
     }
 }
 
-fn change(call: UpgradeCall) -> Call {
-    Call::Change(ChangeCall::Upgrade(call))
+fn change(call: UpgradeCall) -> calls::ControlUpgrade {
+    calls::ControlUpgrade { step: call }
 }
 
 /// The names of the nodes with such a version.
 async fn nodes_with(session: &Session, is_such: impl Fn(&str) -> bool) -> Result<String, Failure> {
-    let list: List<Node> = session.read(ReadCall::Nodes).await?;
+    let list: List<Node> = session.read(calls::ListNodes {}).await?;
     let such = list.items.iter().filter(|node| node.version.as_deref().is_some_and(&is_such));
     Ok(output::some_names(such.map(|node| node.name.as_str())))
 }
@@ -84,7 +84,7 @@ async fn roll(args: args::Upgrade, session: &Session) -> Result<(), Failure> {
             binary.arch,
             binary.bytes.div_ceil(1 << 20)
         );
-        let call = |bytes| Call::UpgradeUpload { digest: binary.digest.clone(), bytes };
+        let call = |bytes| calls::UploadBinary { digest: binary.digest.clone(), bytes };
         source = Some(document::read::<Uploaded>(&upload::send(path, call, session).await?)?.node);
     }
     let started = session.ask(change(UpgradeCall::Start { release, source })).await?;
@@ -132,7 +132,7 @@ fn release(paths: &[PathBuf], digests: &[String]) -> Result<Release, Refusal> {
 async fn until_ended(id: u64, session: &Session, display: &Display) -> Result<Value, Failure> {
     let mut answered = Instant::now();
     loop {
-        match session.ask(Call::UpgradeStatus).await {
+        match session.ask(calls::ShowUpgrade {}).await {
             Ok(answer) => {
                 answered = Instant::now();
                 let upgrade: Upgrade = document::read(&answer)?;

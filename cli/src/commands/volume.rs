@@ -2,8 +2,9 @@
 
 use placement::{error::ErrorCode, ledger::Refusal};
 use wire::{
-    Call, ChangeCall, Secret, VolumeChange,
-    backup::{BackupCall, BackupChange, FilesRequest, NewStore, VolumeVerb},
+    Secret,
+    backup::{FilesRequest, NewStore},
+    calls,
 };
 
 use super::{secret::first_line, volume_removal};
@@ -16,40 +17,45 @@ use crate::{
 };
 
 pub(super) async fn volume(args: Volume, session: &Session) -> Result<(), Failure> {
-    let of = |TaskName { job, index }, verb| Call::Backup(BackupCall::Volumes { job, index, verb });
     match args {
-        Volume::Backup { task } => session.show(of(task, VolumeVerb::Backup), output::backed_up).await,
-        Volume::Backups { task } => session.show(of(task, VolumeVerb::List), output::backups).await,
+        Volume::Backup { task } => {
+            session.show(calls::BackUpVolumes { job: task.job, index: task.index }, output::backed_up).await
+        }
+        Volume::Backups { task } => {
+            session.show(calls::ListBackups { job: task.job, index: task.index }, output::backups).await
+        }
         Volume::Restore { task, backup, on, replace } => {
-            let verb = VolumeVerb::Restore { backup, on, replace };
-            session.show(of(task, verb), output::volumes_restored).await
+            let call = calls::RestoreVolumes { job: task.job, index: task.index, backup, on, replace };
+            session.show(call, output::volumes_restored).await
         }
         Volume::Move { task, to } => {
-            session.show(of(task, VolumeVerb::Move { to }), output::volumes_moved).await
+            let call = calls::MoveVolumes { job: task.job, index: task.index, to };
+            session.show(call, output::volumes_moved).await
         }
         Volume::Files { volume, path } => {
             let request = FilesRequest::List { volume: name_of(&volume)?, path: path.unwrap_or_default() };
-            session.show(of(volume.task, VolumeVerb::Files(request)), output::volume_files).await
+            let call = calls::AccessFiles { job: volume.task.job, index: volume.task.index, request };
+            session.show(call, output::volume_files).await
         }
         Volume::RmFiles { volume, paths } => {
             let request = FilesRequest::Delete { volume: name_of(&volume)?, paths };
-            session.show(of(volume.task, VolumeVerb::Files(request)), output::volume_files_deleted).await
+            let call = calls::AccessFiles { job: volume.task.job, index: volume.task.index, request };
+            session.show(call, output::volume_files_deleted).await
         }
-        Volume::Store(verb) => session.show(store_call(verb)?, output::store).await,
-        Volume::Ls => session.show(Call::VolumeLs, output::volumes).await,
+        Volume::Store(verb) => store(verb, session).await,
+        Volume::Ls => session.show(calls::ListVolumes {}, output::volumes).await,
         Volume::Rm { volume, on, yes } => volume_removal::remove(volume, on, yes, session).await,
         Volume::Prune { owner, yes } => volume_removal::prune(owner, yes, session).await,
         Volume::StartEmpty { task: TaskName { job, index } } => {
-            let change = VolumeChange::StartEmpty;
-            session.show(ChangeCall::Volume { job, index, change }, output::volumes_set_aside).await
+            session.show(calls::StartEmpty { job, index }, output::volumes_set_aside).await
         }
         Volume::Rename { from: TaskName { job, index }, to } => {
             let owner = job.owner.as_deref().unwrap_or(output::current_user());
             if to.job.owner.is_some_and(|other| other != owner) {
                 return Err(Failure::Arguments("both tasks must have the same owner".into()));
             }
-            let change = VolumeChange::Rename { job: to.job.name, index: to.index };
-            session.show(ChangeCall::Volume { job, index, change }, output::volumes_renamed).await
+            let call = calls::RenameVolumes { job, index, to_job: to.job.name, to_index: to.index };
+            session.show(call, output::volumes_renamed).await
         }
     }
 }
@@ -64,10 +70,10 @@ fn name_of(volume: &VolumeName) -> Result<String, Failure> {
     volume.name.clone().ok_or_else(missing)
 }
 
-fn store_call(verb: Store) -> Result<Call, Failure> {
-    let change = match verb {
-        Store::Show => return Ok(Call::Backup(BackupCall::Store)),
-        Store::Rm => BackupChange::RemoveStore,
+async fn store(verb: Store, session: &Session) -> Result<(), Failure> {
+    match verb {
+        Store::Show => session.show(calls::ShowStore {}, output::store).await,
+        Store::Rm => session.show(calls::RemoveStore {}, output::store).await,
         Store::Set { url, password_file, region } => {
             let variable = |name: &str| match std::env::var(name) {
                 _ if !url.starts_with("s3:") => Ok(String::new()),
@@ -78,10 +84,10 @@ fn store_call(verb: Store) -> Result<Call, Failure> {
             let key_id = variable("AWS_ACCESS_KEY_ID")?;
             let secret_key = Secret(variable("AWS_SECRET_ACCESS_KEY")?);
             let password = Secret(first_line(&password_file)?);
-            BackupChange::SetStore(NewStore { url, password, region, key_id, secret_key })
+            let store = NewStore { url, password, region, key_id, secret_key };
+            session.show(calls::SetStore { store }, output::store).await
         }
-    };
-    Ok(Call::Change(ChangeCall::Backup(change)))
+    }
 }
 
 /// What the verb does, for errors.

@@ -4,7 +4,7 @@
 use placement::{error::ErrorCode, ids::base_name};
 use serde_json::json;
 use wire::{
-    Call, JobName,
+    JobName, calls,
     documents::{
         List,
         node::NodeState,
@@ -30,7 +30,7 @@ pub(super) async fn remove(
     session: &Session,
 ) -> Result<(), Failure> {
     let TaskName { job, index } = volume.task;
-    let call = |dry_run| Call::VolumeRm {
+    let call = |dry_run| calls::RemoveVolumes {
         job: job.clone(),
         index,
         name: volume.name.clone(),
@@ -77,7 +77,7 @@ fn is_out_of_reach(item: &Volumes) -> bool {
 /// # Errors
 /// Also if no placer answers, because the list may be incomplete then.
 async fn list(session: &Session) -> Result<Vec<Volumes>, Failure> {
-    let list: List<Volumes> = session.read(Call::VolumeLs).await?;
+    let list: List<Volumes> = session.read(calls::ListVolumes {}).await?;
     if list.coverage.stale {
         let message = "no placer answers, so it is not known which volumes are in use";
         return Err(Failure::new(ErrorCode::NoQuorum, message, Some("`covey doctor` shows what is wrong")));
@@ -133,7 +133,7 @@ impl Removal {
             let job = JobName { owner: Some(volumes.owner), name: volumes.job };
             for name in volumes.names {
                 let on = (!outside_cell).then(|| node.clone());
-                let call = Call::VolumeRm {
+                let call = calls::RemoveVolumes {
                     job: job.clone(),
                     index: volumes.index,
                     name: Some(name),

@@ -12,11 +12,12 @@ use tokio::{
     sync::watch,
     time::{Instant, sleep, timeout},
 };
-use wire::Call;
+use wire::calls;
 
-pub(super) use self::progress::Target;
 use self::progress::{Progress, UnreadyTask, Verdict};
 use crate::{document, failure::Failure, output::bar, session::Session, times::DurationArg};
+
+pub(super) use self::progress::Target;
 
 /// How long to wait for an active placer that knows the new version.
 const PLACER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -136,7 +137,7 @@ async fn watch(
             *last = Some((document, progress));
             Ok(if decided { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
         };
-        match session.each_item(Call::Watch { job: target.job.clone() }, take).await {
+        match session.each_item(calls::Watch { job: target.job.clone() }, take).await {
             Ok(()) if decided || left.is_zero() => return Ok(()),
             // The placer has not applied the change yet, or there is none yet.
             Ok(()) => {}

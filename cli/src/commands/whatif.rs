@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use placement::error::ErrorCode;
-use serde_json::Value;
-use wire::{ReadCall, WhatIfCall};
+use serde_json::json;
+use wire::{JobDocument, MoreOf, WhatIfCall, calls};
 
 use crate::{
     args::whatif::{FileOptions, Nodes, WhatIf},
@@ -22,27 +22,13 @@ pub(super) async fn whatif(
     snapshot: Option<PathBuf>,
     session: &Session,
 ) -> Result<(), Failure> {
-    let is_more = matches!(change, Some(WhatIf::More { .. }));
-    let call = match change {
-        Some(change) => Some(call(change, session).await?),
-        None => None,
+    let Some(change) = change else {
+        let path = snapshot
+            .ok_or_else(|| Failure::Arguments("name a change: crash, drain, add, run or more".into()))?;
+        let answer = agent::whatif_on_snapshot(snapshot_file::read(&path)?, None)?;
+        return session.out.print(&json!(answer), output::whatif);
     };
-    let answer = match (snapshot, call) {
-        (Some(path), call) => agent::whatif_on_snapshot(snapshot_file::read(&path)?, call)?,
-        (None, Some(call)) => session.ask(ReadCall::WhatIf(call)).await?,
-        (None, None) => {
-            return Err(Failure::Arguments("name a change: crash, drain, add, run or more".into()));
-        }
-    };
-    if is_more {
-        session.out.print(&answer, output::more)
-    } else {
-        session.out.print(&answer, output::whatif)
-    }
-}
-
-async fn call(change: WhatIf, session: &Session) -> Result<WhatIfCall, Failure> {
-    Ok(match change {
+    let change = match change {
         WhatIf::Crash(Nodes { nodes }) => WhatIfCall::Crash { nodes },
         WhatIf::Drain(Nodes { nodes }) => WhatIfCall::Drain { nodes },
         WhatIf::Add { count, like, capacity, label } => {
@@ -54,20 +40,32 @@ async fn call(change: WhatIf, session: &Session) -> Result<WhatIfCall, Failure> 
             set.extend(count.map(DocumentOverride::count));
             WhatIfCall::Run { documents: documents(&files, &set, session).await?, owner }
         }
-        WhatIf::More { source, options } => more(source, options, session).await?,
-    })
+        WhatIf::More { source, options } => {
+            let of = more(source, options, session).await?;
+            let answer = match snapshot {
+                Some(path) => json!(agent::more_on_snapshot(snapshot_file::read(&path)?, &of)?),
+                None => session.ask(calls::PredictMore { of }).await?,
+            };
+            return session.out.print(&answer, output::more);
+        }
+    };
+    let answer = match snapshot {
+        Some(path) => json!(agent::whatif_on_snapshot(snapshot_file::read(&path)?, Some(change))?),
+        None => session.ask(calls::Predict { change }).await?,
+    };
+    session.out.print(&answer, output::whatif)
 }
 
 async fn more(
     source: String,
     FileOptions { set, owner }: FileOptions,
     session: &Session,
-) -> Result<WhatIfCall, Failure> {
+) -> Result<MoreOf, Failure> {
     let (message, hint) = match parse_job(&source) {
-        Ok(job) if set.is_empty() && owner.is_none() => return Ok(WhatIfCall::More { job }),
+        Ok(job) if set.is_empty() && owner.is_none() => return Ok(MoreOf::Existing { job }),
         Ok(_) => ("--set and --owner need a file, and this is the name of a job", "write a file as ./NAME"),
-        Err(_) => match <[Value; 1]>::try_from(documents(&[source], &set, session).await?) {
-            Ok([document]) => return Ok(WhatIfCall::MoreOf { document, owner }),
+        Err(_) => match <[JobDocument; 1]>::try_from(documents(&[source], &set, session).await?) {
+            Ok([document]) => return Ok(MoreOf::New { document, owner }),
             Err(_) => ("the file must describe exactly one job", "`covey render FILE` prints its jobs"),
         },
     };
@@ -78,7 +76,7 @@ async fn documents(
     files: &[String],
     sets: &[DocumentOverride],
     session: &Session,
-) -> Result<Vec<Value>, Failure> {
+) -> Result<Vec<JobDocument>, Failure> {
     let jobs = configuration::read(files, sets, session).await?;
-    Ok(jobs.into_iter().map(|job| job.file.document).collect())
+    Ok(jobs.into_iter().map(|job| job.file.document.into()).collect())
 }

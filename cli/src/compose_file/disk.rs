@@ -11,7 +11,7 @@ use std::{
 use serde_json::Value;
 use tempfile::NamedTempFile;
 use wire::{
-    Call,
+    calls,
     documents::{List, image::Image},
 };
 
@@ -41,7 +41,7 @@ impl RealDisk {
     pub(super) async fn send_images(&self, session: &Session) -> Result<(), Failure> {
         let packed = self.packed.take();
         if !packed.is_empty() {
-            let known: List<Image> = document::read(&session.ask(Call::ImageLs).await?)?;
+            let known: List<Image> = document::read(&session.ask(calls::ListImages {}).await?)?;
             for new in packed.values().filter(|new| known.items.iter().all(|old| old.digest != new.digest)) {
                 send_image(new.archive.path(), &format!("{}:latest", new.name), session).await?;
             }

@@ -41,8 +41,9 @@ pub(crate) fn fit(list: &List<Fit>) -> String {
 /// The tasks of a job, and its name.
 pub(crate) fn why_job(job: &WhyJob) -> String {
     let WhyJob { list, names, excluded } = job;
+    let names = names.as_deref().unwrap_or_default();
     let mut text = why_tasks(list, names.is_empty());
-    text.extend(excluded.iter().map(|why| format!("not on all nodes: {}\n", printable(why))));
+    text.extend(excluded.iter().flatten().map(|why| format!("not on all nodes: {}\n", printable(why))));
     for problem in names {
         text.push_str(&format!("{}\n    {}\n", printable(&problem.text), printable(&problem.hint)));
     }

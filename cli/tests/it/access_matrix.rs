@@ -1,4 +1,4 @@
-//! Every identity sends every verb of `wire::access` to a real agent. Needs root.
+//! Every identity sends every verb of `wire::calls` to a real agent. Needs root.
 
 use std::{collections::BTreeSet, env, fs};
 
@@ -13,141 +13,143 @@ use placement::{
 use serde_json::Value;
 use wire::{
     Call, PROTOCOL, Request,
-    access::{self, Action, Audited, Need, Verb},
+    access::{Audited, Need, Verb},
+    calls,
 };
 
 use crate::access::{User, cell, done};
 
 /// A request for each verb. `JOB` and `DOCUMENT` are ann's. Most name what does not exist, so they change nothing.
 const CALLS: &str = r#"
-{"read": "nodes"}
-{"read": "jobs"}
-{"read": "cell"}
-{"read": "principals"}
-{"read": "quotas"}
-{"read": "tokens"}
-{"read": {"job": {JOB}}}
-{"read": {"history": {JOB}}}
-{"read": {"tasks": {JOB}}}
-{"read": {"task": {JOB, "index": 0}}}
-{"read": {"why": {JOB}}}
-{"read": "fit"}
-{"read": "problems"}
-{"read": "summary"}
-{"read": {"find_jobs": {}}}
-{"read": {"job_overview": {JOB}}}
-{"read": {"node_overview": {"node": "n1"}}}
-{"read": {"what_if": {"crash": {"nodes": ["n1"]}}}}
-{"read": {"what_if": {"more": {JOB}}}}
-{"read": {"what_if": {"job": {JOB, "verb": "trigger"}}}}
-{"read": {"what_if": {"run": {"owner": "ann", "documents": [DOCUMENT]}}}}
-{"read": {"what_if": {"more_of": {"document": {"name": "a", "task": {"image": "file:///none"}}}}}}
-{"read": {"diff": {"owner": "ann", "documents": [DOCUMENT]}}}
-{"read": {"diff": {"documents": [{"name": "a", "task": {"image": "file:///none"}}]}}}
-{"change": {"run": {"create": true, "document": {"name": "a", "task": {"image": "file:///none"}}}}}
-{"change": {"run": {"owner": "ann", "create": true, "document": DOCUMENT}}}
-{"change": {"run_all": {"owner": "ann", "jobs": [{"document": DOCUMENT}]}}}
-{"change": {"update": {JOB, "verb": "pause"}}}
-{"change": {"update": {JOB, "verb": "resume"}}}
-{"change": {"update": {JOB, "verb": "promote"}}}
-{"change": {"update": {JOB, "verb": "abort"}}}
-{"change": {"update": {JOB, "verb": {"rollback": {}}}}}
-{"change": {"stop": {JOB}}}
-{"change": {"trigger": {JOB}}}
-{"change": {"delete": {JOB}}}
-{"change": {"restart": {JOB}}}
-{"change": {"scale": {JOB, "count": 1}}}
-"secret_ls"
-{"read": "alerts"}
-{"metrics": {JOB, "index": 0}}
-{"change": {"set_alerts": {"owner": "ann", "document": {"alert": [{"name": "a", "job": "none", "problem": "failed"}]}}}}
-{"change": {"set_alerts": {"owner": "ann", "document": {"receiver": [{"name": "a", "webhook": "s3cret"}]}}}}
-{"change": {"remove_rule": {"rule": {"owner": "ann", "name": "none"}}}}
-{"change": {"remove_receiver": {"name": "none"}}}
-{"change": {"metrics_token": {"hash": "0", "ttl_ms": 1}}}
-{"change": {"set_secret": {"secret": {"owner": "ann", "name": "pw"}, "value": "s3cretAA"}}}
-{"change": {"remove_secret": {"secret": {"owner": "ann", "name": "pw"}}}}
-{"change": {"cell_set": {}}}
-{"change": {"freeze": {}}}
-{"change": "thaw"}
-{"change": {"rotate": {"start": {"grace_ms": 0}}}}
-{"change": {"rotate": "finish"}}
-{"rotation": {}}
-{"change": {"token": {"hash": "0", "role": "node", "uses": 1, "ttl_ms": 1}}}
-{"change": {"grant": {"principal": "none"}}}
-{"change": {"set_quota": {"owner": "none", "band": "batch", "limits": {}, "force": false}}}
-{"change": {"remove_quota": {"owner": "none", "band": "batch"}}}
-{"change": {"set_bounds": {"owner": "ann", "bounds": {"jobs": 7}}}}
-{"change": {"remove_user": {"principal": "none"}}}
-{"change": {"remove_token": {"id": "none"}}}
-{"change": {"label": {"node": "none", "labels": {}}}}
-{"change": {"worker": {"node": "none", "change": "promote"}}}
-{"change": {"worker": {"node": "none", "change": "demote"}}}
-{"change": {"worker": {"node": "none", "change": {"capacity": {}}}}}
-{"change": {"node_remove": {"node": "none", "force": true}}}
-{"change": {"drain": {"node": "none", "on": true}}}
-{"change": {"drain": {"node": "none", "on": false}}}
-{"attach": {"exec": {JOB, "index": 0, "command": ["ls"], "env": {"A": "s3cret"}}}}
-{"attach": {"forward": {JOB, "index": 0, "port": "http"}}}
-{"attach": {"copy_out": {JOB, "index": 0, "path": "/a"}}}
-{"attach": {"copy_in": {JOB, "index": 0, "path": "/a"}}}
-{"usage": {"by": "band"}}
-{"usage_since": {"by": "band", "since_ms": 0}}
-{"series": {JOB}}
-{"sql": {"sql": "select count(*) from events"}}
-{"export": {"sql": "select 1"}}
-"sql_catalog"
-"top"
-"doctor"
-{"new_http_key": {"for_page": true, "read_only": false, "ttl_ms": 1}}
-"end_http_keys"
-"snapshot"
-{"advise": {"risk": 0.1, "enough_ms": 1}}
-{"events": {"follow": false}}
-{"audit": {"filter": {"limit": 1}, "follow": false}}
-{"endpoints": {"follow": false}}
-{"watch": {JOB}}
-{"logs": {JOB, "index": 0, "follow": false, "previous": false}}
-"image_ls"
-{"image_ports": {"reference": "hello:1"}}
-{"image_load": {"path": "/none"}}
-{"image_upload": {"name": "none:1", "bytes": 0}}
-{"image_rm": {"reference": "none:1"}}
-{"image_pull": {"reference": "NONE"}}
-{"image_prune": {"unused_ms": 999999999}}
-{"image_login": {"registry": "127.0.0.1:1", "user": "a", "password": "s3cret"}}
-{"image_logout": {"registry": "127.0.0.1:1"}}
-"volume_ls"
-{"volume_rm": {JOB, "index": 0}}
-{"change": {"volume": {JOB, "index": 0, "change": "start_empty"}}}
-{"change": {"volume": {JOB, "index": 0, "change": {"rename": {"job": "none", "index": 0}}}}}
-{"backup": {"volumes": {JOB, "index": 0, "verb": "backup"}}}
-{"backup": {"volumes": {JOB, "index": 0, "verb": "list"}}}
-{"backup": {"volumes": {JOB, "index": 0, "verb": {"restore": {"on": "none", "replace": false}}}}}
-{"backup": {"volumes": {JOB, "index": 0, "verb": {"move": {"to": "none"}}}}}
-{"backup": {"volumes": {JOB, "index": 0, "verb": {"move_off": {"from": "none"}}}}}
-{"backup": {"volumes": {JOB, "index": 0, "verb": {"files": {"list": {"volume": "none", "path": ""}}}}}}
-{"backup": {"volumes": {JOB, "index": 0, "verb": {"files": {"delete": {"volume": "none", "paths": ["a"]}}}}}}
-{"backup": "store"}
-{"backup": "store_snapshot"}
-{"backup": "list_snapshots"}
-{"backup": {"fetch_snapshot": {}}}
-{"backup": {"save_snapshot": {"recipient": "none"}}}
-{"change": {"backup": {"set_store": {"url": "none", "password": "s3cret-pw", "region": "", "key_id": "", "secret_key": "s3cret"}}}}
-{"change": {"backup": "remove_store"}}
-{"change": {"backup": {"schedule_snapshots": null}}}
-{"change": {"backup": {"restore": {}}}}
-{"stop_here": {JOB}}
-{"node_prune": {"node": "none"}}
-"upgrade_status"
-{"upgrade_upload": {"digest": "none", "bytes": 0}}
-{"change": {"upgrade": {"start": {"release": {"version": "1", "level": 0, "binaries": []}}}}}
-{"change": {"upgrade": "finish"}}
-{"recover": {"dry_run": true}}
-{"trust": {"address": "none:1", "fingerprint": ""}}
-{"change": {"resolve": {"verb": "drop", "names": ["none"]}}}
-"node_shutdown"
-{"leave": {}}
+{"nodes": {"list_nodes": {}}}
+{"jobs": {"list_jobs": {}}}
+{"cell": {"show_cell": {}}}
+{"access": {"list_users": {}}}
+{"access": {"list_quotas": {}}}
+{"access": {"list_tokens": {}}}
+{"jobs": {"show_job": {JOB}}}
+{"jobs": {"list_versions": {JOB}}}
+{"tasks": {"list_tasks": {JOB}}}
+{"tasks": {"show_task": {JOB, "index": 0}}}
+{"explain": {"explain_job": {JOB}}}
+{"explain": {"explain_task": {JOB, "index": 0}}}
+{"explain": {"list_fits": {}}}
+{"explain": {"list_problems": {}}}
+{"cell": {"summarize_cell": {}}}
+{"jobs": {"find_jobs": {}}}
+{"jobs": {"summarize_job": {JOB}}}
+{"nodes": {"summarize_node": {"node": "n1"}}}
+{"explain": {"predict": {"change": {"crash": {"nodes": ["n1"]}}}}}
+{"explain": {"predict_more": {"of": {"existing": {JOB}}}}}
+{"explain": {"predict": {"change": {"job": {JOB, "verb": "trigger"}}}}}
+{"explain": {"predict": {"change": {"run": {"owner": "ann", "documents": [DOCUMENT]}}}}}
+{"explain": {"predict_more": {"of": {"new": {"document": {"name": "a", "task": {"image": "file:///none"}}}}}}}
+{"jobs": {"diff_jobs": {"owner": "ann", "documents": [DOCUMENT]}}}
+{"jobs": {"diff_jobs": {"documents": [{"name": "a", "task": {"image": "file:///none"}}]}}}
+{"jobs": {"run": {"create": true, "document": {"name": "a", "task": {"image": "file:///none"}}}}}
+{"jobs": {"run": {"owner": "ann", "create": true, "document": DOCUMENT}}}
+{"jobs": {"run_all": {"owner": "ann", "jobs": [{"document": DOCUMENT}]}}}
+{"jobs": {"control_update": {JOB, "verb": "pause"}}}
+{"jobs": {"control_update": {JOB, "verb": "resume"}}}
+{"jobs": {"control_update": {JOB, "verb": "promote"}}}
+{"jobs": {"control_update": {JOB, "verb": "abort"}}}
+{"jobs": {"control_update": {JOB, "verb": {"rollback": {}}}}}
+{"jobs": {"stop": {JOB}}}
+{"jobs": {"trigger": {JOB}}}
+{"jobs": {"delete_job": {JOB}}}
+{"jobs": {"restart": {JOB}}}
+{"jobs": {"scale": {JOB, "count": 1}}}
+{"secrets": {"list_secrets": {}}}
+{"alerts": {"list_alerts": {}}}
+{"observe": {"show_metrics": {JOB, "index": 0}}}
+{"alerts": {"set_alerts": {"owner": "ann", "document": {"alert": [{"name": "a", "job": "none", "problem": "failed"}]}}}}
+{"alerts": {"set_alerts": {"owner": "ann", "document": {"receiver": [{"name": "a", "webhook": "s3cret"}]}}}}
+{"alerts": {"remove_rule": {"rule": {"owner": "ann", "name": "none"}}}}
+{"alerts": {"remove_receiver": {"name": "none"}}}
+{"access": {"create_metrics_token": {"hash": "0", "ttl_ms": 1}}}
+{"secrets": {"set_secret": {"secret": {"owner": "ann", "name": "pw"}, "value": "s3cretAA"}}}
+{"secrets": {"remove_secret": {"secret": {"owner": "ann", "name": "pw"}}}}
+{"cell": {"set_cell": {}}}
+{"cell": {"freeze": {}}}
+{"cell": {"thaw": {}}}
+{"cell": {"rotate": {"step": {"start": {"grace_ms": 0}}}}}
+{"cell": {"rotate": {"step": "finish"}}}
+{"cell": {"show_rotation": {}}}
+{"access": {"create_token": {"hash": "0", "role": "node", "uses": 1, "ttl_ms": 1}}}
+{"access": {"grant": {"principal": "none"}}}
+{"access": {"set_quota": {"owner": "none", "band": "batch", "limits": {}, "force": false}}}
+{"access": {"remove_quota": {"owner": "none", "band": "batch"}}}
+{"access": {"set_bounds": {"owner": "ann", "bounds": {"jobs": 7}}}}
+{"access": {"remove_user": {"principal": "none"}}}
+{"access": {"remove_token": {"id": "none"}}}
+{"nodes": {"label": {"node": "none", "labels": {}}}}
+{"nodes": {"change_worker": {"node": "none", "change": "promote"}}}
+{"nodes": {"change_worker": {"node": "none", "change": "demote"}}}
+{"nodes": {"change_worker": {"node": "none", "change": {"capacity": {}}}}}
+{"nodes": {"remove_node": {"node": "none", "force": true}}}
+{"nodes": {"drain": {"node": "none", "on": true}}}
+{"nodes": {"drain": {"node": "none", "on": false}}}
+{"tasks": {"exec": {JOB, "index": 0, "command": ["ls"], "env": {"A": "s3cret"}}}}
+{"tasks": {"port_forward": {JOB, "index": 0, "port": "http"}}}
+{"tasks": {"copy_out": {JOB, "index": 0, "path": "/a"}}}
+{"tasks": {"copy_in": {JOB, "index": 0, "path": "/a"}}}
+{"observe": {"show_usage": {"by": "band"}}}
+{"observe": {"show_past_usage": {"by": "band", "since_ms": 0}}}
+{"observe": {"show_series": {JOB}}}
+{"observe": {"sql": {"sql": "select count(*) from events"}}}
+{"observe": {"export": {"sql": "select 1"}}}
+{"observe": {"list_tables": {}}}
+{"observe": {"show_top": {}}}
+{"explain": {"diagnose": {}}}
+{"access": {"create_http_key": {"for_page": true, "read_only": false, "ttl_ms": 1}}}
+{"access": {"end_http_keys": {}}}
+{"backups": {"save_snapshot": {}}}
+{"explain": {"advise": {"risk": 0.1, "enough_ms": 1}}}
+{"observe": {"list_events": {"follow": false}}}
+{"access": {"read_audit": {"filter": {"limit": 1}, "follow": false}}}
+{"tasks": {"list_endpoints": {"follow": false}}}
+{"jobs": {"watch": {JOB}}}
+{"tasks": {"logs": {JOB, "index": 0, "follow": false, "previous": false}}}
+{"images": {"list_images": {}}}
+{"images": {"inspect_image": {"reference": "hello:1"}}}
+{"images": {"load_image": {"path": "/none"}}}
+{"images": {"upload_image": {"name": "none:1", "bytes": 0}}}
+{"images": {"remove_image": {"reference": "none:1"}}}
+{"images": {"pull_image": {"reference": "NONE"}}}
+{"images": {"prune_images": {"unused_ms": 999999999}}}
+{"images": {"log_in_to_registry": {"registry": "127.0.0.1:1", "user": "a", "password": "s3cret"}}}
+{"images": {"log_out_of_registry": {"registry": "127.0.0.1:1"}}}
+{"volumes": {"list_volumes": {}}}
+{"volumes": {"remove_volumes": {JOB, "index": 0}}}
+{"volumes": {"start_empty": {JOB, "index": 0}}}
+{"volumes": {"rename_volumes": {JOB, "index": 0, "to_job": "none", "to_index": 0}}}
+{"backups": {"back_up_volumes": {JOB, "index": 0}}}
+{"backups": {"list_backups": {JOB, "index": 0}}}
+{"backups": {"restore_volumes": {JOB, "index": 0, "on": "none", "replace": false}}}
+{"volumes": {"move_volumes": {JOB, "index": 0, "to": "none"}}}
+{"volumes": {"evacuate_volumes": {JOB, "index": 0, "from": "none"}}}
+{"volumes": {"access_files": {JOB, "index": 0, "request": {"list": {"volume": "none", "path": ""}}}}}
+{"volumes": {"access_files": {JOB, "index": 0, "request": {"delete": {"volume": "none", "paths": ["a"]}}}}}
+{"backups": {"show_store": {}}}
+{"backups": {"store_snapshot": {}}}
+{"backups": {"list_snapshots": {}}}
+{"backups": {"fetch_snapshot": {}}}
+{"backups": {"save_snapshot_with_secrets": {"recipient": "none"}}}
+{"backups": {"set_store": {"url": "none", "password": "s3cret-pw", "region": "", "key_id": "", "secret_key": "s3cret"}}}
+{"backups": {"remove_store": {}}}
+{"backups": {"schedule_snapshots": {}}}
+{"backups": {"restore_snapshot": {"part": {}}}}
+{"tasks": {"stop_here": {JOB}}}
+{"nodes": {"prune_node": {"node": "none"}}}
+{"cell": {"show_upgrade": {}}}
+{"cell": {"upload_binary": {"digest": "none", "bytes": 0}}}
+{"cell": {"control_upgrade": {"step": {"start": {"release": {"version": "1", "level": 0, "binaries": []}}}}}}
+{"cell": {"control_upgrade": {"step": "finish"}}}
+{"cell": {"recover": {"dry_run": true}}}
+{"cell": {"trust": {"address": "none:1", "fingerprint": ""}}}
+{"cell": {"resolve": {"verb": "drop", "names": ["none"]}}}
+{"nodes": {"shut_down_node": {}}}
+{"nodes": {"leave": {}}}
 "#;
 
 /// Name, role, and what is done after the login. Root uses the node's socket.
@@ -177,7 +179,7 @@ fn calls() -> Vec<(Verb, Call)> {
     let calls =
         CALLS.replace("JOB", r#""job": {"owner": "ann", "name": "none"}"#).replace("DOCUMENT", document);
     let calls = calls.trim().lines().map(|line| serde_json::from_str(line).expect(line));
-    calls.map(|call| (Action::of(&call, "ann").verb, call)).collect()
+    calls.map(|call: Call| (call.action("ann").verb, call)).collect()
 }
 
 fn credentials(user: &User) -> ClientCredentials {
@@ -281,7 +283,16 @@ async fn a_task_of_root_may_use_exactly_the_verbs_for_tasks() {
 #[test]
 fn every_verb_has_a_request() {
     let tried: Vec<Verb> = calls().into_iter().map(|(verb, _)| verb).collect();
-    assert_eq!(Verb::ALL.iter().find(|verb| !tried.contains(verb)), None, "add it to CALLS");
+    assert_eq!(calls::verbs().iter().find(|verb| !tried.contains(verb)), None, "add it to CALLS");
+}
+
+/// Otherwise the table in the documentation could lack a verb.
+#[test]
+fn each_call_declares_the_verbs_that_it_uses() {
+    for (verb, call) in calls() {
+        let declared = call.metadata();
+        assert!(verb == declared.verb || declared.other_verbs.contains(&verb), "{call:?}");
+    }
 }
 
 /// `UPDATE=1` rewrites the table.
@@ -293,7 +304,8 @@ fn the_documentation_has_the_table() {
     let head = "| who | may use |\n|---|---|\n";
     let (before, rest) = text.split_once(head).unwrap();
     let (written, after) = rest.split_once("\n\n").unwrap();
-    let rows = access::table().map(|(who, verbs)| format!("| {who} | `{}` |", verbs.join("`, `"))).join("\n");
+    let rows =
+        calls::access_table().map(|(who, verbs)| format!("| {who} | `{}` |", verbs.join("`, `"))).join("\n");
     match env::var_os("UPDATE") {
         Some(_) => fs::write(path, format!("{before}{head}{rows}\n\n{after}")).unwrap(),
         None => assert_eq!(written, rows),

@@ -2,7 +2,10 @@
 
 use placement::error::ErrorCode;
 use serde_json::{Value, json};
-use wire::{Call, ChangeCall, ReadCall};
+use wire::{
+    Call,
+    calls::{self, ExplainCall, JobsCall},
+};
 
 use super::fake_agent::{FakeAgent, end, item, refuse};
 
@@ -29,20 +32,20 @@ fn job(version: u64, pids: [u64; 2]) -> Value {
 #[test]
 fn only_the_limits_change_and_no_task_restarts() {
     let fake = FakeAgent::new(|n, call| match (n, call) {
-        (_, Call::Advise { .. }) => vec![item(advice(3)), end()],
-        (1, Call::Read(ReadCall::Job { .. })) => vec![item(job(3, [11, 12])), end()],
-        (_, Call::Change(ChangeCall::Run { .. })) => {
+        (_, Call::Explain(ExplainCall::Advise(_))) => vec![item(advice(3)), end()],
+        (1, Call::Jobs(JobsCall::ShowJob(_))) => vec![item(job(3, [11, 12])), end()],
+        (_, Call::Jobs(JobsCall::Run(_))) => {
             vec![item(json!({"name": "web", "was": 3, "version": 4, "changed": true})), end()]
         }
         // The tasks do not have the new limits yet.
-        (3, Call::Read(ReadCall::Job { .. })) => vec![item(job(3, [11, 12])), end()],
-        (_, Call::Read(ReadCall::Job { .. })) => vec![item(job(4, [11, 12])), end()],
+        (3, Call::Jobs(JobsCall::ShowJob(_))) => vec![item(job(3, [11, 12])), end()],
+        (_, Call::Jobs(JobsCall::ShowJob(_))) => vec![item(job(4, [11, 12])), end()],
         other => panic!("{other:?}"),
     });
     let done = fake.covey(&["advise", "--apply"]);
     let said = "changed ann/web v3 → v4: cpu 1 → 120m; 2 running, none restarted\n";
     assert_eq!((done.code, done.out.as_str(), done.err.as_str()), (Some(0), said, ""));
-    let Call::Change(ChangeCall::Run {
+    let Call::Jobs(JobsCall::Run(calls::Run {
         document,
         owner,
         create: false,
@@ -50,19 +53,19 @@ fn only_the_limits_change_and_no_task_restarts() {
         keep_images: true,
         keep_origin: true,
         ..
-    }) = &fake.calls()[2]
+    })) = &fake.calls()[2]
     else {
         panic!("{:?}", fake.calls())
     };
     let wanted = json!({"name": "web", "count": 2, "later": true,
                         "task": {"image": "hello:1", "cpu": "120m", "env": {"A": "b"}}});
-    assert_eq!((document, owner.as_deref(), read.version.number), (&wanted, Some("ann"), 3));
+    assert_eq!((document.json(), owner.as_deref(), read.version.number), (&wanted, Some("ann"), 3));
 }
 
 #[test]
 fn if_nothing_is_changed_the_reason_is_printed() {
     let fake = FakeAgent::new(|_, call| match call {
-        Call::Advise { .. } => {
+        Call::Explain(ExplainCall::Advise(_)) => {
             let mut young = advice(3);
             young["items"][0] =
                 json!({"job": "web", "owner": "ann", "advice": "not_enough_history", "measured_s": 12});
@@ -81,8 +84,8 @@ fn if_nothing_is_changed_the_reason_is_printed() {
 #[test]
 fn a_job_that_was_changed_in_the_meantime_is_not_overwritten() {
     let fake = FakeAgent::new(|_, call| match call {
-        Call::Advise { .. } => vec![item(advice(3)), end()],
-        Call::Read(ReadCall::Job { .. }) => vec![item(job(4, [11, 12])), end()],
+        Call::Explain(ExplainCall::Advise(_)) => vec![item(advice(3)), end()],
+        Call::Jobs(JobsCall::ShowJob(_)) => vec![item(job(4, [11, 12])), end()],
         other => panic!("{other:?}"),
     });
     let done = fake.covey(&["advise", "--apply"]);
@@ -93,8 +96,8 @@ fn a_job_that_was_changed_in_the_meantime_is_not_overwritten() {
 #[test]
 fn a_missing_right_is_reported() {
     let fake = FakeAgent::new(|_, call| match call {
-        Call::Advise { .. } => vec![item(advice(3)), end()],
-        Call::Read(ReadCall::Job { .. }) => vec![item(job(3, [11, 12])), end()],
+        Call::Explain(ExplainCall::Advise(_)) => vec![item(advice(3)), end()],
+        Call::Jobs(JobsCall::ShowJob(_)) => vec![item(job(3, [11, 12])), end()],
         _ => vec![refuse(ErrorCode::Denied, "ann/web is ann's", Some("ask ann"))],
     });
     let done = fake.covey(&["advise", "web", "--apply", "--json"]);

@@ -5,7 +5,10 @@ use std::collections::BTreeMap;
 use gossip::token::Token;
 use placement::{error::ErrorCode, ids::Principal, ledger::Role};
 use serde_json::json;
-use wire::{Call, ChangeCall, ReadCall, Reply};
+use wire::{
+    Call, Reply,
+    calls::{self, AccessCall, NodesCall},
+};
 
 use super::fake_agent::{FakeAgent, Step, end, item, refuse};
 
@@ -21,7 +24,7 @@ fn a_token_is_printed_once_and_only_its_hash_is_sent() {
     assert_eq!((done.code, done.err.as_str()), (Some(0), ""), "{done:?}");
     let token: Token = done.out.trim_end().parse().unwrap();
     assert_eq!(done.out, format!("{token}\n"));
-    let asked = Call::Change(ChangeCall::Token {
+    let asked = Call::from(calls::CreateToken {
         hash: Token::hash(token.secret()),
         role: Role::Node,
         name: None,
@@ -36,13 +39,13 @@ fn a_token_is_printed_once_and_only_its_hash_is_sent() {
     let other: Token = document["token"].as_str().unwrap().parse().unwrap();
     assert_ne!(other.secret(), token.secret());
     match &fake.calls()[1] {
-        Call::Change(ChangeCall::Token {
+        Call::Access(AccessCall::CreateToken(calls::CreateToken {
             role: Role::User,
             name: Some(name),
             uses: 1,
             ttl_ms: 600_000,
             hash,
-        }) => {
+        })) => {
             assert_eq!((name.as_str(), hash), ("ann", &Token::hash(other.secret())));
         }
         other => panic!("{other:?}"),
@@ -61,7 +64,7 @@ fn labels_are_set_and_removed_in_one_request() {
     let done = fake.covey(&["label", "n1", "rack=r1", "disk-"]);
     assert_eq!(done.out, "n1 has rack=r1 zone=z1\n");
     let labels = BTreeMap::from([("rack".to_owned(), Some("r1".to_owned())), ("disk".to_owned(), None)]);
-    assert_eq!(fake.calls(), [Call::Change(ChangeCall::Label { node: "n1".into(), labels })]);
+    assert_eq!(fake.calls(), [Call::from(calls::Label { node: "n1".into(), labels })]);
     assert_eq!(fake.covey(&["label", "n1", "rack=r1"]).out, "n1 already has rack=r1 zone=z1\n");
     assert_eq!(fake.covey(&["label", "n1", "rack-"]).out, "n1 already has no operator labels\n");
 }
@@ -84,10 +87,7 @@ fn rights_are_listed_granted_and_revoked() {
     assert_eq!(done.out, "ann has the rights: admin.jobs\n");
     let give = ["admin.jobs".to_owned()].into();
     let take = ["host.path:/etc".to_owned()].into();
-    assert_eq!(
-        fake.calls(),
-        [Call::Change(ChangeCall::Grant { principal: Principal("ann".into()), give, take })]
-    );
+    assert_eq!(fake.calls(), [Call::from(calls::Grant { principal: Principal("ann".into()), give, take })]);
     let table = "\
 USER  ROLE   SINCE                 LOGINS        RIGHTS
 ann   user   2026-01-01T00:00:00Z  3f9a2c0b11d4  admin.jobs
@@ -115,7 +115,7 @@ fn a_node_that_is_alive_is_not_removed() {
     assert_eq!(fake.covey(&["node", "rm", "n2"]).out, "removed n2; its certificate is revoked\n");
     assert_eq!(
         fake.calls()[1],
-        Call::Change(ChangeCall::NodeRemove { node: "n2".into(), leaves: false, force: false })
+        Call::from(calls::RemoveNode { node: "n2".into(), leaves: false, force: false })
     );
 }
 
@@ -124,7 +124,7 @@ fn a_node_is_drained_and_leaves() {
     let progress =
         |done| Step::Say(Reply::Progress { what: "tasks have moved to other nodes".into(), done, total: 2 });
     let fake = FakeAgent::new(move |_, call| match call {
-        Call::Change(ChangeCall::Drain { on, .. }) => {
+        Call::Nodes(NodesCall::Drain(calls::Drain { on, .. })) => {
             let next_loss = on.then_some("while n2 is off, 2 of 3 voters are left");
             vec![item(json!({"name": "n2", "draining": on, "changed": on, "next_loss": next_loss})), end()]
         }
@@ -137,9 +137,11 @@ fn a_node_is_drained_and_leaves() {
     let said = "n1 has left the cell; its agent is stopping; 1 task could not move and was stopped\n";
     assert_eq!(done.out, said);
     assert!(done.err.ends_with("tasks have moved to other nodes: 1 of 2\n"), "{done:?}");
-    let drain =
-        |on| Call::Change(ChangeCall::Drain { node: "n2".into(), on, leaves: false, deadline_ms: None });
-    assert_eq!(fake.calls(), [drain(true), drain(false), Call::Leave { deadline_ms: Some(60_000) }]);
+    let drain = |on| Call::from(calls::Drain { node: "n2".into(), on, leaves: false, deadline_ms: None });
+    assert_eq!(
+        fake.calls(),
+        [drain(true), drain(false), Call::from(calls::Leave { deadline_ms: Some(60_000) })]
+    );
 }
 
 #[test]
@@ -184,8 +186,8 @@ fn the_cell_and_its_settings() {
     assert_eq!(
         fake.calls(),
         [
-            Call::Read(ReadCall::Cell),
-            Call::Change(ChangeCall::CellSet {
+            Call::from(calls::ShowCell {}),
+            Call::from(calls::SetCell {
                 domains: Default::default(),
                 lost_after_ms: Some(5000),
                 node_loss: Default::default(),

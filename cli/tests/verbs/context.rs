@@ -1,7 +1,7 @@
 //! `covey login` and `covey context`: which agent gets the requests, with which credentials.
 
 use serde_json::json;
-use wire::{Call, ReadCall};
+use wire::{Call, calls};
 
 use super::fake_agent::{FakeAgent, end, item};
 
@@ -22,7 +22,7 @@ fn without_a_login_requests_go_to_the_local_agent() {
         "covey: cannot select context lab: there is no context `lab`; `covey login` creates one\n"
     );
     assert_eq!(fake.covey(&["context", "use", "local"]).code, Some(0));
-    assert_eq!(fake.calls(), [Call::Read(ReadCall::Jobs)]);
+    assert_eq!(fake.calls(), [Call::from(calls::ListJobs {})]);
 }
 
 /// `--node HOST:PORT` sends the request to a node. For `events`, `--node NAME` selects the events of a node.
@@ -30,12 +30,14 @@ fn without_a_login_requests_go_to_the_local_agent() {
 fn node_addresses_have_a_default_port() {
     let fake = FakeAgent::new(|_, _| vec![item(json!({"items": []})), end()]);
     assert_eq!(fake.covey(&["events", "--node", "n1"]).code, Some(0));
-    let of_n1 = Call::Events(wire::EventsCall {
-        job: None,
-        node: Some("n1".into()),
-        since_ms: None,
-        follow: false,
-        ..Default::default()
+    let of_n1 = Call::from(calls::ListEvents {
+        filter: wire::EventsCall {
+            job: None,
+            node: Some("n1".into()),
+            since_ms: None,
+            follow: false,
+            ..Default::default()
+        },
     });
     assert_eq!(fake.calls(), [of_n1]);
     for args in [

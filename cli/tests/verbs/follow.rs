@@ -2,7 +2,10 @@
 
 use placement::error::ErrorCode;
 use serde_json::{Value, json};
-use wire::{Call, LogPosition, LogStream, Reply};
+use wire::{
+    Call, LogPosition, LogStream, Reply,
+    calls::{self, ObserveCall, TasksCall},
+};
 
 use super::fake_agent::{FakeAgent, Finished, Step, end, item, refuse};
 
@@ -47,7 +50,16 @@ fn stdout_and_stderr_are_printed_separately_and_unchanged() {
     assert_eq!((output.status.code(), output.stdout.as_slice()), (Some(0), &b"one\n\xff\n"[..]));
     assert_eq!(output.stderr, b"oh\nno\n");
     let calls = fake.calls();
-    let [Call::Logs { index: 0, follow: false, previous: true, tail: Some(7), from: None, .. }] = &calls[1..]
+    let [
+        Call::Tasks(TasksCall::Logs(calls::Logs {
+            index: 0,
+            follow: false,
+            previous: true,
+            tail: Some(7),
+            from: None,
+            ..
+        })),
+    ] = &calls[1..]
     else {
         panic!("{calls:?}")
     };
@@ -70,7 +82,7 @@ fn a_follower_neither_loses_nor_repeats_a_line_over_restarts() {
         .into_iter()
         .skip(1)
         .map(|call| match call {
-            Call::Logs { from, .. } => from,
+            Call::Tasks(TasksCall::Logs(calls::Logs { from, .. })) => from,
             other => panic!("{other:?}"),
         })
         .collect();
@@ -117,8 +129,8 @@ fn an_empty_log_is_a_document_too() {
 #[test]
 fn the_logs_of_a_job_say_what_is_missing() {
     let fake = FakeAgent::new(|_, call| match call {
-        Call::Logs { index: 0, .. } => vec![out("r0", 0, "a\n"), end()],
-        Call::Logs { .. } => vec![refuse(ErrorCode::NotFound, "web/1 has not run", None)],
+        Call::Tasks(TasksCall::Logs(calls::Logs { index: 0, .. })) => vec![out("r0", 0, "a\n"), end()],
+        Call::Tasks(TasksCall::Logs(_)) => vec![refuse(ErrorCode::NotFound, "web/1 has not run", None)],
         _ => vec![item(json!({"name": "web", "count": 2, "missing": ["n3"]})), end()],
     });
     let done = fake.covey(&["logs", "--json", "web"]);
@@ -160,13 +172,9 @@ fn events_are_printed_as_lines_or_as_one_document() {
     let line = "2026-05-04T12:00:01Z  n1          web/0         started       started, number 1";
     assert_eq!(done.out.lines().next(), Some(line));
     assert_eq!(fake.covey(&["events", "--json"]).json(), list);
-    let Call::Events(wire::EventsCall {
-        job: Some(job),
-        node: Some(node),
-        since_ms: Some(1000),
-        follow: false,
-        ..
-    }) = &fake.calls()[0]
+    let Call::Observe(ObserveCall::ListEvents(calls::ListEvents {
+        filter: wire::EventsCall { job: Some(job), node: Some(node), since_ms: Some(1000), follow: false, .. },
+    })) = &fake.calls()[0]
     else {
         panic!("{:?}", fake.calls())
     };
@@ -186,7 +194,10 @@ fn events_continue_after_a_reconnect_without_duplicates() {
         .map(|line| serde_json::from_str::<Value>(line).unwrap()["seq"].as_u64().unwrap())
         .collect();
     assert_eq!(seqs, [1, 2, 3]);
-    let Call::Events(wire::EventsCall { since_ms: Some(since), .. }) = fake.calls()[1] else {
+    let Call::Observe(ObserveCall::ListEvents(calls::ListEvents {
+        filter: wire::EventsCall { since_ms: Some(since), .. },
+    })) = fake.calls()[1]
+    else {
         panic!("{:?}", fake.calls())
     };
     assert_eq!(since, 1_777_896_002_250);

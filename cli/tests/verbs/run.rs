@@ -5,7 +5,10 @@ use placement::{
     ids::{Uid, Version},
 };
 use serde_json::json;
-use wire::{Call, ChangeCall, JobName, PROTOCOL, ReadCall, ReadVersion};
+use wire::{
+    Call, JobName, PROTOCOL, ReadVersion,
+    calls::{self, JobsCall, TasksCall},
+};
 
 use super::{
     fake_agent::{FakeAgent, Finished, Step, end, item, refuse},
@@ -46,9 +49,9 @@ fn a_new_job_is_created() {
     let requests = fake.requests();
     assert_eq!(
         requests[0].call,
-        Call::Read(ReadCall::Job { job: JobName { owner: None, name: "web".into() } })
+        Call::from(calls::ShowJob { job: JobName { owner: None, name: "web".into() } })
     );
-    let Call::Change(ChangeCall::Run {
+    let Call::Jobs(JobsCall::Run(calls::Run {
         document,
         owner: None,
         create: false,
@@ -57,12 +60,12 @@ fn a_new_job_is_created() {
         keep_origin: false,
         again: false,
         force: false,
-    }) = &requests[1].call
+    })) = &requests[1].call
     else {
         panic!("{:?}", requests[1])
     };
     let wanted = json!({"name": "web", "count": 3, "task": {"image": "hello:1", "memory": "64MiB"}});
-    assert_eq!(*document, wanted);
+    assert_eq!(*document.json(), wanted);
     for request in &requests {
         assert_eq!(request.protocol, PROTOCOL);
         assert!(
@@ -79,7 +82,7 @@ fn an_update_is_compared_with_the_version_that_was_read() {
     let fake = FakeAgent::new(|n, _| if n == 0 { existing() } else { answer(5, Some(4), true) });
     let done = fake.covey(&["run", &fake.file("web.toml", WEB)]);
     assert_eq!((done.code, done.out.as_str()), (Some(0), "changed web v4 → v5\n"));
-    let Call::Change(ChangeCall::Run { read: Some(read), .. }) = fake.calls().remove(1) else {
+    let Call::Jobs(JobsCall::Run(calls::Run { read: Some(read), .. })) = fake.calls().remove(1) else {
         panic!("{:?}", fake.calls())
     };
     assert_eq!((read.uid.index, read.version.number), (7, 4));
@@ -104,7 +107,7 @@ fn a_stopped_job_is_created_again() {
     };
     let fake = FakeAgent::new(move |n, _| if n == 0 { stopped() } else { answer(1, None, true) });
     assert_eq!(fake.covey(&["run", &fake.file("web.toml", WEB)]).code, Some(0));
-    assert!(matches!(fake.calls()[1], Call::Change(ChangeCall::Run { read: None, .. })));
+    assert!(matches!(fake.calls()[1], Call::Jobs(JobsCall::Run(calls::Run { read: None, .. }))));
 }
 
 #[test]
@@ -116,7 +119,10 @@ fn create_does_not_read_the_job_first() {
     assert_eq!(done.code, Some(1));
     assert!(done.err.starts_with("covey: cannot run /"), "{}", done.err);
     assert!(done.err.ends_with("web.toml: the job web exists\n  hint: leave out --create to change it\n"));
-    assert!(matches!(fake.calls()[..], [Call::Change(ChangeCall::Run { create: true, read: None, .. })]));
+    assert!(matches!(
+        fake.calls()[..],
+        [Call::Jobs(JobsCall::Run(calls::Run { create: true, read: None, .. }))]
+    ));
 }
 
 #[test]
@@ -134,9 +140,13 @@ fn no_option_is_ignored_for_an_image() {
     fake.covey(&["run", "hello:1", "--owner", "shop", "--dry-run"]);
     fake.covey(&["run", "hello:1", "--owner", "shop", "--force"]);
     let calls = fake.calls();
-    let [Call::Read(dry), Call::Change(real)] = &calls[..] else { panic!("{calls:?}") };
-    assert!(matches!(dry, ReadCall::Diff { owner: Some(owner), .. } if owner == "shop"));
-    assert!(matches!(real, ChangeCall::Run { owner: Some(owner), force: true, .. } if owner == "shop"));
+    let [dry, real] = &calls[..] else { panic!("{calls:?}") };
+    assert!(
+        matches!(dry, Call::Jobs(JobsCall::DiffJobs(calls::DiffJobs { owner: Some(owner), .. })) if owner == "shop")
+    );
+    assert!(
+        matches!(real, Call::Jobs(JobsCall::Run(calls::Run { owner: Some(owner), force: true, .. })) if owner == "shop")
+    );
 }
 
 #[test]
@@ -188,7 +198,9 @@ fn an_invalid_file_is_not_sent() {
 fn stop_restart_and_scale_report_what_they_do() {
     let fake = FakeAgent::new(|_, call| {
         vec![
-            item(json!({"changed": !matches!(call, Call::Change(ChangeCall::Stop { index: None, .. }))})),
+            item(
+                json!({"changed": !matches!(call, Call::Jobs(JobsCall::Stop(calls::Stop { index: None, .. })))}),
+            ),
             end(),
         ]
     });
@@ -201,11 +213,11 @@ fn stop_restart_and_scale_report_what_they_do() {
     let job = || JobName { owner: None, name: "web".into() };
     let alice = JobName { owner: Some("alice".into()), name: "web".into() };
     let wanted = [
-        Call::Change(ChangeCall::Stop { job: job(), index: Some(1) }),
-        Call::Change(ChangeCall::Stop { job: alice, index: None }),
-        Call::Change(ChangeCall::Restart { job: job(), index: None }),
-        Call::Change(ChangeCall::Scale { job: job(), count: 1, read: None }),
-        Call::Change(ChangeCall::Scale { job: job(), count: 5, read: None }),
+        Call::from(calls::Stop { job: job(), index: Some(1) }),
+        Call::from(calls::Stop { job: alice, index: None }),
+        Call::from(calls::Restart { job: job(), index: None }),
+        Call::from(calls::Scale { job: job(), count: 1, read: None }),
+        Call::from(calls::Scale { job: job(), count: 5, read: None }),
     ];
     assert_eq!(fake.calls(), wanted);
 }
@@ -220,7 +232,10 @@ fn an_image_file_is_sent_as_an_absolute_path() {
         fake.command(&["image", "load", "app.tar", "--name", "app:2"]).current_dir("/tmp").output().unwrap(),
     );
     assert_eq!(done.out, "REFERENCE  DIGEST           SIZE  NODES\napp:2      abababababab  1.0 MiB  -\n");
-    assert_eq!(fake.calls(), [Call::ImageLoad { path: "/tmp/app.tar".into(), name: Some("app:2".into()) }]);
+    assert_eq!(
+        fake.calls(),
+        [Call::from(calls::LoadImage { path: "/tmp/app.tar".into(), name: Some("app:2".into()) })]
+    );
 }
 
 #[test]
@@ -228,8 +243,10 @@ fn an_image_that_runs_once_prints_one_document() {
     for (exit, code, key) in [(json!({"code": 3, "cause": "exited"}), 3, "log"), (json!(null), 125, "error")]
     {
         let fake = FakeAgent::new(move |_, call| match call {
-            Call::Logs { .. } => vec![out("r0", 0, "one\n"), out("r0", 4, "two\n"), end()],
-            Call::Read(ReadCall::Task { .. }) => vec![item(json!({"state": "failed", "exit": exit})), end()],
+            Call::Tasks(TasksCall::Logs(_)) => vec![out("r0", 0, "one\n"), out("r0", 4, "two\n"), end()],
+            Call::Tasks(TasksCall::ShowTask(_)) => {
+                vec![item(json!({"state": "failed", "exit": exit})), end()]
+            }
             _ => vec![item(json!({"changed": true})), end()],
         });
         let done = fake.covey(&["run", "hello:1", "--json"]);
@@ -245,14 +262,14 @@ fn an_image_that_is_interrupted_prints_one_document() {
     let (asked, is_asked) = std::sync::mpsc::channel();
     let mut is_stopped = false;
     let fake = FakeAgent::new(move |_, call| match call {
-        Call::Logs { .. } if is_stopped => vec![out("r0", 4, "two\n"), end()],
+        Call::Tasks(TasksCall::Logs(_)) if is_stopped => vec![out("r0", 4, "two\n"), end()],
         // Without an end the command asks again.
-        Call::Logs { .. } => {
+        Call::Tasks(TasksCall::Logs(_)) => {
             let _ = asked.send(());
             vec![out("r0", 0, "one\n")]
         }
         _ => {
-            is_stopped |= matches!(call, Call::Change(ChangeCall::Stop { .. }));
+            is_stopped |= matches!(call, Call::Jobs(JobsCall::Stop(_)));
             vec![item(json!({"changed": true})), end()]
         }
     });

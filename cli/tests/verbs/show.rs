@@ -2,7 +2,11 @@
 
 use placement::error::ErrorCode;
 use serde_json::json;
-use wire::{AttachCall, Call, JobName, ReadCall, usage::UsageBy};
+use wire::{
+    Call, JobName,
+    calls::{self, ExplainCall, TasksCall},
+    usage::UsageBy,
+};
 
 use super::fake_agent::{FakeAgent, Finished, Step, end, item, refuse};
 
@@ -15,23 +19,23 @@ fn each_verb_sends_its_request_and_prints_the_document_unchanged() {
     });
     let job = || JobName { owner: None, name: "web".into() };
     let verbs: [(&[&str], Call); 14] = [
-        (&["jobs"], Call::Read(ReadCall::Jobs)),
-        (&["job", "web"], Call::Read(ReadCall::Job { job: job() })),
-        (&["tasks"], Call::Read(ReadCall::Tasks { job: None })),
-        (&["tasks", "web"], Call::Read(ReadCall::Tasks { job: Some(job()) })),
-        (&["task", "web/2"], Call::Read(ReadCall::Task { job: job(), index: 2 })),
-        (&["why"], Call::Read(ReadCall::Problems)),
-        (&["why", "web"], Call::Read(ReadCall::Why { job: job(), index: None })),
-        (&["why", "web/2"], Call::Read(ReadCall::Why { job: job(), index: Some(2) })),
-        (&["nodes"], Call::Read(ReadCall::Nodes)),
-        (&["image", "ls"], Call::ImageLs),
-        (&["top", "-n", "1"], Call::Top),
+        (&["jobs"], Call::from(calls::ListJobs {})),
+        (&["job", "web"], Call::from(calls::ShowJob { job: job() })),
+        (&["tasks"], Call::from(calls::ListTasks { job: None })),
+        (&["tasks", "web"], Call::from(calls::ListTasks { job: Some(job()) })),
+        (&["task", "web/2"], Call::from(calls::ShowTask { job: job(), index: 2 })),
+        (&["why"], Call::from(calls::ListProblems {})),
+        (&["why", "web"], Call::from(calls::ExplainJob { job: job() })),
+        (&["why", "web/2"], Call::from(calls::ExplainTask { job: job(), index: 2 })),
+        (&["nodes"], Call::from(calls::ListNodes {})),
+        (&["image", "ls"], Call::from(calls::ListImages {})),
+        (&["top", "-n", "1"], Call::from(calls::ShowTop {})),
         (
             &["advise", "web", "--risk", "2%"],
-            Call::Advise { job: Some(job()), risk: 0.02, enough_ms: 3_600_000 },
+            Call::from(calls::Advise { job: Some(job()), risk: 0.02, enough_ms: 3_600_000 }),
         ),
-        (&["usage"], Call::Usage { by: UsageBy::Band }),
-        (&["usage", "--by", "job"], Call::Usage { by: UsageBy::Job }),
+        (&["usage"], Call::from(calls::ShowUsage { by: UsageBy::Band })),
+        (&["usage", "--by", "job"], Call::from(calls::ShowUsage { by: UsageBy::Job })),
     ];
     for (n, (args, call)) in verbs.into_iter().enumerate() {
         let mut args = args.to_vec();
@@ -78,7 +82,7 @@ fn why_says_that_a_job_without_tasks_was_stopped() {
         ("running", 0, "web has no tasks: its count is 0"),
     ] {
         let fake = FakeAgent::new(move |_, call| match call {
-            Call::Read(ReadCall::Why { .. }) => vec![item(json!({"items": []})), end()],
+            Call::Explain(ExplainCall::ExplainJob(_)) => vec![item(json!({"items": []})), end()],
             _ => vec![item(json!({"name": "web", "owner": "root", "state": state, "count": count})), end()],
         });
         let done = fake.covey(&["why", "web"]);
@@ -120,13 +124,18 @@ fn port_forward_says_nothing_if_the_user_may_not() {
     let task =
         json!({"job": "web", "owner": "ann", "index": 0, "state": "running", "ports": {"http": 20000}});
     let fake = FakeAgent::new(move |_, call| match call {
-        Call::Attach(_) => vec![refuse(ErrorCode::Denied, "`bob` may not change it", None)],
+        _ if call.metadata().route == calls::route::Kind::Attach => {
+            vec![refuse(ErrorCode::Denied, "`bob` may not change it", None)]
+        }
         _ => vec![item(task.clone()), end()],
     });
     let done = fake.covey(&["port-forward", "ann/web/0", "0:http"]);
     assert_eq!((done.code, done.out.as_str()), (Some(1), ""));
     assert!(done.err.contains("`bob` may not change it"), "{done:?}");
-    assert!(matches!(fake.calls().last(), Some(Call::Attach(AttachCall::Forward { check: true, .. }))));
+    assert!(matches!(
+        fake.calls().last(),
+        Some(Call::Tasks(TasksCall::PortForward(calls::PortForward { check: true, .. })))
+    ));
 }
 
 #[test]

@@ -2,7 +2,10 @@
 
 use placement::error::ErrorCode;
 use serde_json::{Value, json};
-use wire::{Call, ChangeCall, LogStream, ReadCall, Reply};
+use wire::{
+    Call, LogStream, Reply,
+    calls::{self, JobsCall, TasksCall},
+};
 
 use super::{
     fake_agent::{FakeAgent, Finished, Step, end, item, refuse},
@@ -53,17 +56,19 @@ fn log_of(version: u64, text: &str) -> Vec<Step> {
 fn fake(mut steps: impl FnMut(usize) -> Vec<Step> + Send + 'static) -> FakeAgent {
     let mut watches = 0;
     FakeAgent::new(move |_, call| match call {
-        Call::Read(ReadCall::Job { .. }) => vec![refuse(ErrorCode::NotFound, "no such job", None)],
-        Call::Change(ChangeCall::Run { .. }) => {
+        Call::Jobs(JobsCall::ShowJob(_)) => vec![refuse(ErrorCode::NotFound, "no such job", None)],
+        Call::Jobs(JobsCall::Run(_)) => {
             vec![item(json!({"version": 1, "was": null, "changed": true})), end()]
         }
-        Call::Watch { .. } => {
+        Call::Jobs(JobsCall::Watch(_)) => {
             watches += 1;
             steps(watches - 1)
         }
         // The newest run belongs to another version, as it does after a rollback.
-        Call::Logs { previous: false, .. } => log_of(7, "all is well\n"),
-        Call::Logs { previous: true, .. } => log_of(1, "1\n2\n3\n4\n5\nno database\n"),
+        Call::Tasks(TasksCall::Logs(calls::Logs { previous: false, .. })) => log_of(7, "all is well\n"),
+        Call::Tasks(TasksCall::Logs(calls::Logs { previous: true, .. })) => {
+            log_of(1, "1\n2\n3\n4\n5\nno database\n")
+        }
         other => panic!("{other:?}"),
     })
 }
@@ -234,17 +239,17 @@ fn ctrl_c_does_not_stop_the_job() {
     let done = Finished::of(child.wait_with_output().unwrap());
     assert_eq!(done.code, Some(1));
     assert!(rest.contains("interrupted: the job web continues") && rest.contains("covey stop web"), "{rest}");
-    assert!(!fake.calls().iter().any(|call| matches!(call, Call::Change(ChangeCall::Stop { .. }))));
+    assert!(!fake.calls().iter().any(|call| matches!(call, Call::Jobs(JobsCall::Stop(_)))));
 }
 
 #[test]
 fn several_settled_jobs_are_one_document() {
     let fake = FakeAgent::new(|_, call| match call {
-        Call::Change(ChangeCall::RunAll { .. }) => {
+        Call::Jobs(JobsCall::RunAll(_)) => {
             let created = json!({"version": 1, "was": null, "changed": true});
             vec![item(json!({"jobs": [created, created]})), end()]
         }
-        Call::Watch { .. } => vec![job("yes", &[task(0, "running", None, None)]), end()],
+        Call::Jobs(JobsCall::Watch(_)) => vec![job("yes", &[task(0, "running", None, None)]), end()],
         _ => vec![refuse(ErrorCode::NotFound, "no such job", None)],
     });
     let files = [fake.file("web.toml", WEB), fake.file("api.toml", &WEB.replace("\"web\"", "\"api\""))];

@@ -14,7 +14,7 @@ use placement::{
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 use wire::{
-    Call, ChangeCall, JobName, PROTOCOL, Request,
+    Call, JobName, PROTOCOL, Request, calls,
     diagnosis::Orphan,
     monitoring::{MonitoringRequest, MonitoringResponse, RuleFigures},
     peer_request::{
@@ -35,8 +35,8 @@ fn passed() -> Vec<ForwardedRequest> {
         id: RequestId("0123456789abcdef0123456789abcdef".into()),
         call,
     };
-    let run = Call::Change(ChangeCall::Run {
-        document: json!({"name": "web"}),
+    let run = Call::from(calls::Run {
+        document: json!({"name": "web"}).into(),
         owner: None,
         create: false,
         read: None,
@@ -45,7 +45,7 @@ fn passed() -> Vec<ForwardedRequest> {
         again: false,
         force: false,
     });
-    let logs = Call::Logs {
+    let logs = Call::from(calls::Logs {
         job: JobName { owner: None, name: "web".into() },
         index: 2,
         follow: true,
@@ -53,7 +53,7 @@ fn passed() -> Vec<ForwardedRequest> {
         tail: None,
         from: None,
         since_ms: None,
-    };
+    });
     let images = BTreeMap::from([("hello:1".into(), format!("sha256:{}", "ab".repeat(32)))]);
     vec![
         ForwardedRequest {

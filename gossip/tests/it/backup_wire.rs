@@ -6,11 +6,12 @@ use placement::{
     ledger::SnapshotSchedule,
 };
 use wire::{
-    Call, ChangeCall, JobName, Secret,
+    Call, JobName, Secret,
     backup::{
-        BackupCall, BackupChange, BackupRequest, BackupResponse, CopySummary, FilesRequest, Holder,
-        MissedBackup, NewStore, Step, Upload, VolumeVerb,
+        BackupRequest, BackupResponse, CopySummary, FilesRequest, Holder, MissedBackup, NewStore, Step,
+        Upload,
     },
+    calls,
     peer_request::{PeerRequest, PeerResponse},
     snapshot::{SavedSecret, SavedSecrets},
 };
@@ -28,38 +29,35 @@ fn job() -> JobKey {
 }
 
 fn calls() -> Vec<Call> {
-    let restore = VolumeVerb::Restore { backup: Some("4b".into()), on: Some("n2".into()), replace: true };
-    let verbs = [
-        VolumeVerb::Backup,
-        VolumeVerb::List,
-        restore,
-        VolumeVerb::Move { to: "n2".into() },
-        VolumeVerb::MoveOff { from: "n1".into() },
-        VolumeVerb::Files(FilesRequest::List { volume: "data".into(), path: "a".into() }),
-    ];
-    let volumes = verbs.map(|verb| BackupCall::Volumes {
-        job: JobName { owner: None, name: "db".into() },
-        index: 0,
-        verb,
-    });
-    let others = [
-        BackupCall::Store,
-        BackupCall::SaveSnapshot { recipient: "age1".into(), key: Some("YWdl".into()) },
-        BackupCall::StoreSnapshot,
-        BackupCall::ListSnapshots,
-        BackupCall::FetchSnapshot { id: None },
-    ];
-    let changes = [
-        BackupChange::SetStore(store()),
-        BackupChange::RemoveStore,
-        BackupChange::ScheduleSnapshots(Some(SnapshotSchedule {
-            schedule: BackupSchedule("@daily".into()),
-            keep: 7,
-        })),
-        BackupChange::Restore(Box::default()),
-    ];
-    let changes = changes.map(|change| Call::Change(ChangeCall::Backup(change)));
-    volumes.into_iter().chain(others).map(Call::Backup).chain(changes).collect()
+    let db = || JobName { owner: None, name: "db".into() };
+    let schedule = SnapshotSchedule { schedule: BackupSchedule("@daily".into()), keep: 7 };
+    vec![
+        Call::from(calls::BackUpVolumes { job: db(), index: 0 }),
+        Call::from(calls::ListBackups { job: db(), index: 0 }),
+        Call::from(calls::RestoreVolumes {
+            job: db(),
+            index: 0,
+            backup: Some("4b".into()),
+            on: Some("n2".into()),
+            replace: true,
+        }),
+        Call::from(calls::MoveVolumes { job: db(), index: 0, to: "n2".into() }),
+        Call::from(calls::EvacuateVolumes { job: db(), index: 0, from: "n1".into() }),
+        Call::from(calls::AccessFiles {
+            job: db(),
+            index: 0,
+            request: FilesRequest::List { volume: "data".into(), path: "a".into() },
+        }),
+        Call::from(calls::ShowStore {}),
+        Call::from(calls::SaveSnapshotWithSecrets { recipient: "age1".into(), key: Some("YWdl".into()) }),
+        Call::from(calls::StoreSnapshot {}),
+        Call::from(calls::ListSnapshots {}),
+        Call::from(calls::FetchSnapshot { id: None }),
+        Call::from(calls::SetStore { store: store() }),
+        Call::from(calls::RemoveStore {}),
+        Call::from(calls::ScheduleSnapshots { schedule: Some(schedule) }),
+        Call::from(calls::RestoreSnapshot { part: Box::default() }),
+    ]
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use placement::{ids::NodeId, job::Band};
 use wire::{
-    Call, EventRecord, EventsCall,
+    Call, EventRecord, EventsCall, calls,
     history::{Answer, Batch, FileId, KeptCopy, Measured, Minute, Position, Query, Subject},
     peer_request::{PeerRequest, PeerResponse},
     sql::{Condition, DailySum, Page, PageRequest, Scan, SqlCall},
@@ -40,7 +40,10 @@ fn the_wire_is_as_it_was() {
         ..Default::default()
     };
     let responses = vec![PeerResponse::HistoryStored(position), PeerResponse::HistoryRead(Box::new(answer))];
-    let calls = vec![Call::Series(Default::default()), Call::UsageSince(Default::default())];
+    let calls = vec![
+        Call::from(calls::ShowSeries { query: Default::default() }),
+        Call::from(calls::ShowPastUsage { query: Default::default() }),
+    ];
     frozen("history", &[lines(requests), lines(responses), lines(calls)].concat());
 }
 
@@ -71,6 +74,10 @@ fn the_messages_of_sql_do_not_change() {
     ];
     let page = Page { texts: vec!["exited".into()], cells: "AgA=".into(), next: Some(5) };
     let call = |timeout_ms| SqlCall { sql: "select 1".into(), timeout_ms };
-    let calls = vec![Call::Sql(call(Some(9))), Call::Export(call(None)), Call::SqlCatalog];
+    let calls = vec![
+        Call::from(calls::Sql { statement: call(Some(9)) }),
+        Call::from(calls::Export { statement: call(None) }),
+        Call::from(calls::ListTables {}),
+    ];
     frozen("sql", &[lines(requests), lines(vec![PeerResponse::Page(page)]), lines(calls)].concat());
 }

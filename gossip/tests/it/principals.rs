@@ -17,7 +17,7 @@ use placement::{
 };
 use serde_json::json;
 use tokio::{net::UdpSocket, sync::mpsc::Receiver};
-use wire::{Call, PROTOCOL, ReadCall, Reply, Request};
+use wire::{Call, PROTOCOL, Reply, Request, calls};
 
 use crate::cell::Cell;
 
@@ -54,7 +54,7 @@ fn request() -> Request {
         protocol: PROTOCOL.into(),
         principal: None,
         id: RequestId("1".into()),
-        call: Call::Read(ReadCall::Nodes),
+        call: Call::from(calls::ListNodes {}),
     }
 }
 

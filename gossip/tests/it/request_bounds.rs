@@ -3,7 +3,7 @@
 use placement::ids::{Principal, RequestId};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
-use wire::{AttachCall, Call, ChangeCall, JobName, Request};
+use wire::{Call, JobName, Request, calls};
 
 use crate::client_wire::{name, requests};
 
@@ -64,14 +64,14 @@ fn a_refusal_names_the_field_its_length_and_the_bound() {
     let long = "a".repeat(7_000_000);
     let job = JobName { owner: Some("root".into()), name: long.clone() };
     assert_eq!(
-        said(Call::Change(ChangeCall::Stop { job, index: None })),
+        said(Call::from(calls::Stop { job, index: None })),
         "`job.name` has 7000000 bytes, and at most 63 are allowed"
     );
-    let path = Call::Attach(AttachCall::CopyOut { job: name(), index: 0, path: long, previous: false });
+    let path = Call::from(calls::CopyOut { job: name(), index: 0, path: long, previous: false });
     assert_eq!(said(path), "`path` has 7000000 bytes, and at most 4096 are allowed");
     let document = json!({"name": "web", "task": {"env": {"A": "a".repeat(200_000)}}});
-    let run = Call::Change(ChangeCall::Run {
-        document,
+    let run = Call::from(calls::Run {
+        document: document.into(),
         owner: None,
         create: true,
         read: None,
@@ -81,7 +81,7 @@ fn a_refusal_names_the_field_its_length_and_the_bound() {
         force: false,
     });
     assert_eq!(said(run), "`document.task.env.A` has 200000 bytes, and at most 131071 are allowed");
-    let many = Call::Change(ChangeCall::Grant {
+    let many = Call::from(calls::Grant {
         principal: Principal("ann".into()),
         give: (0..300).map(|n| format!("host.path:/{n}")).collect(),
         take: BTreeSet::new(),

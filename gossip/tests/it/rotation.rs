@@ -11,7 +11,7 @@ use placement::ids::{CellId, Principal};
 use rcgen::{CertificateParams, DistinguishedName, DnType, Issuer, KeyPair};
 use tokio::sync::mpsc::Receiver;
 use wire::{
-    Call, ChangeCall, Secret,
+    Call, Secret, calls,
     join::JoinCredentials,
     peer_request::{PeerRequest, PeerResponse},
     rotation::{Authorities, RenewedLogin, RotateCall},
@@ -108,10 +108,14 @@ fn formats() {
     let public_key = || format!("04{}", "ab".repeat(64)).parse().unwrap();
     let cell = |name: &str| CellId(name.into());
     let mut all = lines(vec![
-        Call::Change(ChangeCall::Rotate(RotateCall::Start { grace_ms: 1 })),
-        Call::Change(ChangeCall::Rotate(RotateCall::Finish)),
-        Call::Rotation { wait_for: Some(7) },
-        Call::Trust { address: "n1:7411".into(), fingerprint: "b".into(), secret: Some(Secret("s".into())) },
+        Call::from(calls::Rotate { step: RotateCall::Start { grace_ms: 1 } }),
+        Call::from(calls::Rotate { step: RotateCall::Finish }),
+        Call::from(calls::ShowRotation { wait_for: Some(7) }),
+        Call::from(calls::Trust {
+            address: "n1:7411".into(),
+            fingerprint: "b".into(),
+            secret: Some(Secret("s".into())),
+        }),
     ]);
     all.extend(lines(vec![
         PeerRequest::Renew { public_key: public_key(), authority: Some(cell("b")) },

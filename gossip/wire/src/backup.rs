@@ -2,62 +2,18 @@
 
 use placement::{
     ids::{Generation, JobKey, NodeId, Principal},
-    ledger::{RestorePart, SecretKey, SnapshotSchedule},
+    ledger::SecretKey,
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    JobName, Secret,
+    Secret,
     documents::{
         backup::{Backup, VolumesCopied},
         volume::VolumeFiles,
     },
 };
-
-/// A request of a client. Those that take long are answered by `Progress` frames first.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum BackupCall {
-    /// A `documents::backup::Store`.
-    Store,
-    /// About the volumes of an index.
-    Volumes { job: JobName, index: u32, verb: VolumeVerb },
-    /// As `Call::Snapshot`, with the secrets. `recipient`: a public key of age. `key`: its private key, encrypted with a passphrase.
-    SaveSnapshot { recipient: String, key: Option<String> },
-    /// Saves a snapshot to the store: a `documents::backup::Backup`.
-    StoreSnapshot,
-    /// Those in the store, newest first: a `List<documents::backup::Backup>`.
-    ListSnapshots,
-    /// One of them, as `Call::Snapshot` sends it. `id`: the beginning of its id. None: the newest.
-    FetchSnapshot { id: Option<String> },
-}
-
-/// What is done with the volumes of an index. All but `List` and `Files` are answered by a `documents::backup::VolumesCopied`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum VolumeVerb {
-    Backup,
-    /// Newest first: a `List<documents::backup::Backup>`.
-    List,
-    Restore {
-        /// The beginning of its id. None: the newest.
-        backup: Option<String>,
-        /// None: the node that has the volumes, else the one that takes the request.
-        on: Option<String>,
-        /// Also if that node has volumes of the index.
-        replace: bool,
-    },
-    Move {
-        to: String,
-    },
-    /// Moves them to any node that fits. Refused with `not_found` unless their current copy is on this node.
-    MoveOff {
-        from: String,
-    },
-    /// Answered by a `documents::volume::VolumeFiles`.
-    Files(FilesRequest),
-}
 
 /// A request about the files in one volume. Paths are relative to the volume.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -67,18 +23,6 @@ pub enum FilesRequest {
     List { volume: String, path: String },
     /// Deletes files, and directories with their content.
     Delete { volume: String, paths: Vec<String> },
-}
-
-/// A change of an admin. Answered by a `documents::backup::Store`; `Restore` by a `documents::backup::PartRestored`.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum BackupChange {
-    /// The node that takes the request tries it first.
-    SetStore(NewStore),
-    RemoveStore,
-    /// None: no snapshots are scheduled.
-    ScheduleSnapshots(Option<SnapshotSchedule>),
-    Restore(Box<RestorePart>),
 }
 
 /// A store with all that opens it. Its JSON is what the ledger has sealed.

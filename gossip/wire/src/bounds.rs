@@ -1,30 +1,18 @@
 //! Maximum lengths of all texts and lists in a request. A node checks them before it handles the request.
 //!
-//! The patterns name every field and have no `..`: a new call or field does not compile until its limit is given here.
+//! Each field of a call must implement [`Bounded`], so a new text or list does not compile until it has a limit.
 
-mod backup;
-mod change;
-
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use placement::{
-    ids::{Principal, RequestId},
-    job::{
-        document::{self, CONTENT_KEYS, MAX_DOCUMENT_BYTES},
-        files::MAX_SECRET_NAME,
-    },
-    ledger::MAX_ORIGIN_BYTES,
+    ids::{NodeId, Principal},
+    job::document::{self, CONTENT_KEYS, MAX_DOCUMENT_BYTES},
+    ledger::UpdateVerb,
+    resources::Resources,
 };
 use serde_json::Value;
 
-use super::{
-    AttachCall, Call, EventsCall, JobName, LogPosition, PROTOCOL, ReadCall, Request, RunJob, Secret,
-    WhatIfCall,
-    audit::AuditFilter,
-    recovery::RecoverCall,
-    series::{SeriesCall, UsageSinceCall},
-    sql::{MAX_SQL_BYTES, SqlCall},
-};
+use crate::{JobDocument, JobName, ReadVersion, Secret};
 
 /// Maximum size of a request's JSON, in bytes. It is larger than the maximum size of a job document and of a
 /// Linux command line.
@@ -32,45 +20,45 @@ pub const MAX_JSON_BYTES: usize = 2 << 20;
 /// Maximum memory of one parsed request, in bytes. Many small values use far more memory than their text.
 pub const MAX_PARSED_BYTES: usize = 16 << 20;
 /// Names of jobs, owners, nodes, ports and volumes, in bytes. They are DNS labels.
-const MAX_NAME: usize = 63;
+pub(crate) const MAX_NAME: usize = 63;
 /// The longest path of Linux.
-const MAX_PATH: usize = 4096;
+pub(crate) const MAX_PATH: usize = 4096;
 /// The longest argument or environment variable of Linux.
-const MAX_ARGUMENT: usize = (128 << 10) - 1;
+pub(crate) const MAX_ARGUMENT: usize = (128 << 10) - 1;
 /// Number of arguments of a command.
-const MAX_ARGUMENTS: usize = 1 << 16;
+pub(crate) const MAX_ARGUMENTS: usize = 1 << 16;
 /// Number of environment variables of a command.
-const MAX_VARIABLES: usize = 1000;
+pub(crate) const MAX_VARIABLES: usize = 1000;
 /// The name of an image, as in job documents.
-const MAX_IMAGE: usize = 512;
+pub(crate) const MAX_IMAGE: usize = 512;
 /// The URL of an ACME server.
-const MAX_URL: usize = 512;
+pub(crate) const MAX_URL: usize = 512;
 /// Certificates of authorities, as PEM.
-const MAX_AUTHORITIES: usize = 16 << 10;
+pub(crate) const MAX_AUTHORITIES: usize = 16 << 10;
 /// A host name and a port.
-const MAX_REGISTRY: usize = 260;
+pub(crate) const MAX_REGISTRY: usize = 260;
 /// The name of a registry's user, or `MAX_USER:GROUP`.
-const MAX_USER: usize = 256;
+pub(crate) const MAX_USER: usize = 256;
 /// Some registries issue tokens of several KiB as passwords.
-const MAX_PASSWORD: usize = 16 << 10;
+pub(crate) const MAX_PASSWORD: usize = 16 << 10;
 /// The name of a run.
-const MAX_RUN: usize = 200;
+pub(crate) const MAX_RUN: usize = 200;
 /// A SHA-256 in hex.
-const MAX_HASH: usize = 64;
+pub(crate) const MAX_HASH: usize = 64;
 /// The same with the name of the algorithm.
-const MAX_DIGEST: usize = MAX_HASH + "sha256:".len();
+pub(crate) const MAX_DIGEST: usize = MAX_HASH + "sha256:".len();
 /// A right, which may end in a path.
-const MAX_RIGHT: usize = MAX_PATH;
+pub(crate) const MAX_RIGHT: usize = MAX_PATH;
 /// Number of jobs in one request.
-const MAX_JOBS: usize = 1000;
+pub(crate) const MAX_JOBS: usize = 1000;
 /// Number of arguments of a configuration.
-const MAX_ORIGIN_ARGUMENTS: usize = 200;
+pub(crate) const MAX_ORIGIN_ARGUMENTS: usize = 200;
 /// Number of nodes that one request names.
-const MAX_NODES: usize = 1000;
+pub(crate) const MAX_NODES: usize = 1000;
 /// The key of a node's label, or its value.
-const MAX_LABEL: usize = 253;
+pub(crate) const MAX_LABEL: usize = 253;
 /// Number of labels set or removed in one request.
-const MAX_LABELS: usize = 128;
+pub(crate) const MAX_LABELS: usize = 128;
 
 /// A text or list of a request is too long.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -84,233 +72,130 @@ pub struct TooLong {
     pub most: usize,
 }
 
-type Checked = Result<(), TooLong>;
+pub(crate) type Checked = Result<(), TooLong>;
 
-impl Request {
-    /// Checks the length of each text and list.
-    ///
-    /// # Errors
-    /// The first one that is too long.
-    pub fn check(&self) -> Checked {
-        let Request { protocol, principal, id: RequestId(id), call } = self;
-        text("protocol", protocol, 2 * PROTOCOL.len())?;
-        if let Some(Principal(name)) = principal {
-            text("principal", name, Principal::MAX_BYTES)?;
-        }
-        text("id", id, RequestId::MAX_BYTES)?;
-        call.check()
+/// A field of a call. The declaration gives the `Limit` in brackets; types that know their own limits take `()`.
+///
+/// Implementations for structs name every field without `..`, so that a new field cannot be overlooked.
+pub(crate) trait Bounded<Limit = ()> {
+    fn check(&self, field: &str, limit: Limit) -> Checked;
+}
+
+/// The limit of a list or a map of texts.
+#[derive(Clone, Copy)]
+pub(crate) struct Texts {
+    pub(crate) count: usize,
+    /// The limit of each text.
+    pub(crate) bytes: usize,
+}
+
+/// The limit of a value after it is decoded from base64.
+pub(crate) struct Base64 {
+    pub(crate) bytes: usize,
+}
+
+pub(crate) const LABELS: Texts = Texts { count: MAX_LABELS, bytes: MAX_LABEL };
+pub(crate) const NODE_NAMES: Texts = Texts { count: MAX_NODES, bytes: MAX_LABEL };
+
+/// Marks types that contain no text or list. They must be `Copy`, which rules out adding one later.
+macro_rules! fixed_size {
+    ($($type:ty),*) => {
+        $(impl $crate::bounds::Bounded for $type where $type: Copy {
+            fn check(&self, _: &str, (): ()) -> $crate::bounds::Checked {
+                Ok(())
+            }
+        })*
+    };
+}
+pub(crate) use fixed_size;
+
+fixed_size!(bool, u32, u64, f64, NodeId, ReadVersion, UpdateVerb);
+
+impl<Limit, T: Bounded<Limit>> Bounded<Limit> for Option<T> {
+    fn check(&self, field: &str, limit: Limit) -> Checked {
+        self.as_ref().map_or(Ok(()), |value| value.check(field, limit))
     }
 }
 
-impl Call {
-    fn check(&self) -> Checked {
-        match self {
-            Call::Read(call) => call.check(),
-            Call::Change(call) => call.check(),
-            Call::Attach(call) => call.check(),
-            Call::Backup(call) => call.check(),
-            Call::Usage { by: _ }
-            | Call::UsageSince(UsageSinceCall { by: _, since_ms: _ })
-            | Call::SqlCatalog
-            | Call::Top
-            | Call::ImageLs
-            | Call::SecretLs
-            | Call::VolumeLs
-            | Call::ImagePrune { unused_ms: _, loaded: _ }
-            | Call::Doctor
-            | Call::UpgradeStatus
-            | Call::Rotation { wait_for: _ }
-            | Call::NewHttpKey(_)
-            | Call::EndHttpKeys
-            | Call::Snapshot
-            | Call::NodeShutdown
-            | Call::Leave { deadline_ms: _ } => Ok(()),
-            Call::StopHere { job, index: _ } | Call::Watch { job } => job.check(),
-            Call::Advise { job, risk: _, enough_ms: _ } | Call::Endpoints { job, follow: _ } => {
-                each(job, JobName::check)
-            }
-            Call::Audit { filter: AuditFilter { user, since_ms: _, until_ms: _, limit: _ }, follow: _ } => {
-                each(user, |user| text("user", user, MAX_NAME))
-            }
-            Call::Metrics { job, index: _, select } => {
-                job.check().and_then(|()| each(select, |select| text("select", select, MAX_URL)))
-            }
-            Call::Events(call) => call.check(),
-            Call::Sql(SqlCall { sql, timeout_ms: _ }) | Call::Export(SqlCall { sql, timeout_ms: _ }) => {
-                text("sql", sql, MAX_SQL_BYTES)
-            }
-            Call::Series(SeriesCall { job, node, span: _, band: _, index: _ }) => {
-                each(job, JobName::check)?;
-                each(node, |node| text("node", node, MAX_NAME))
-            }
-            Call::Logs { job, index: _, follow: _, previous: _, tail: _, from, since_ms: _ } => {
-                job.check()?;
-                each(from, |LogPosition { run, stdout: _, stderr: _ }| text("from.run", run, MAX_RUN))
-            }
-            Call::UpgradeUpload { digest, bytes: _ } => text("digest", digest, MAX_DIGEST),
-            Call::ImageUpload { name, bytes: _ } => text("name", name, MAX_IMAGE),
-            Call::ImageLoad { path, name } => {
-                text("path", path, MAX_PATH)?;
-                each(name, |name| text("name", name, MAX_IMAGE))
-            }
-            Call::ImageRm { reference } | Call::ImagePull { reference } | Call::ImagePorts { reference } => {
-                text("reference", reference, MAX_IMAGE)
-            }
-            Call::ImageLogin { registry, user, password: Secret(password) } => {
-                text("registry", registry, MAX_REGISTRY)?;
-                text("user", user, MAX_USER)?;
-                text("password", password, MAX_PASSWORD)
-            }
-            Call::ImageLogout { registry } => text("registry", registry, MAX_REGISTRY),
-            Call::VolumeRm { job, index: _, name, on, dry_run: _ } => {
-                job.check()?;
-                each(name, |name| text("name", name, MAX_NAME))?;
-                each(on, |node| text("on", node, MAX_NAME))
-            }
-            Call::Recover(RecoverCall { off, dry_run: _, new_authority: _ }) => {
-                list("names", off.iter(), MAX_NODES, MAX_LABEL)
-            }
-            Call::Trust { address, fingerprint, secret } => {
-                each(secret, |Secret(secret)| text("secret", secret, MAX_HASH))?;
-                text("address", address, MAX_REGISTRY)?;
-                text("fingerprint", fingerprint, MAX_HASH)
-            }
-            Call::NodePrune { node } => each(node, |node| text("node", node, MAX_NAME)),
-        }
+impl Bounded<usize> for String {
+    fn check(&self, field: &str, bytes: usize) -> Checked {
+        text(field, self, bytes)
     }
 }
 
-impl ReadCall {
-    fn check(&self) -> Checked {
-        match self {
-            ReadCall::Nodes
-            | ReadCall::Jobs
-            | ReadCall::Fit
-            | ReadCall::Problems
-            | ReadCall::Alerts
-            | ReadCall::Summary
-            | ReadCall::Cell
-            | ReadCall::Principals
-            | ReadCall::Quotas
-            | ReadCall::Tokens => Ok(()),
-            ReadCall::FindJobs(filter) => {
-                each(&filter.search, |search| text("search", search, 2 * MAX_NAME + 1))
-            }
-            ReadCall::NodeOverview { node } => text("node", node, MAX_NAME),
-            ReadCall::Job { job }
-            | ReadCall::JobOverview { job, index: _ }
-            | ReadCall::Task { job, index: _ }
-            | ReadCall::Why { job, index: _ }
-            | ReadCall::History { job } => job.check(),
-            ReadCall::Tasks { job } => each(job, JobName::check),
-            ReadCall::Diff { documents, owner, keep_images: _ } => job_documents(documents, owner),
-            ReadCall::WhatIf(call) => call.check(),
-        }
+impl Bounded<usize> for Principal {
+    fn check(&self, field: &str, bytes: usize) -> Checked {
+        text(field, &self.0, bytes)
     }
 }
 
-impl RunJob {
-    fn check(&self) -> Checked {
-        let RunJob { document, read: _, origin } = self;
-        job_document(document)?;
-        each(origin, |origin| {
-            over("origin", origin.text_bytes(), "bytes", MAX_ORIGIN_BYTES)?;
-            items("origin", origin.arguments.len().max(origin.selectors.len()), MAX_ORIGIN_ARGUMENTS)
-        })
+impl Bounded<usize> for Secret {
+    fn check(&self, field: &str, bytes: usize) -> Checked {
+        text(field, &self.0, bytes)
     }
 }
 
-impl AttachCall {
-    fn check(&self) -> Checked {
-        match self {
-            AttachCall::Exec { job, index: _, command, env, user, workdir, terminal: _ } => {
-                job.check()?;
-                list("command", command.iter(), MAX_ARGUMENTS, MAX_ARGUMENT)?;
-                items("env", env.len(), MAX_VARIABLES)?;
-                env.iter()
-                    .flat_map(<[&String; 2]>::from)
-                    .try_for_each(|part| text("env", part, MAX_ARGUMENT))?;
-                each(user, |user| text("user", user, MAX_USER))?;
-                each(workdir, |dir| text("workdir", dir, MAX_PATH))
-            }
-            AttachCall::Forward { job, index: _, port, check: _ } => {
-                job.check()?;
-                text("port", port, MAX_NAME)
-            }
-            AttachCall::CopyOut { job, index: _, path, previous: _ }
-            | AttachCall::CopyIn { job, index: _, path, all: _ } => {
-                job.check()?;
-                text("path", path, MAX_PATH)
-            }
-        }
+impl Bounded<Base64> for Secret {
+    fn check(&self, field: &str, limit: Base64) -> Checked {
+        over(field, self.0.trim_end_matches('=').len() * 3 / 4, "bytes", limit.bytes)
     }
 }
 
-impl EventsCall {
-    fn check(&self) -> Checked {
-        let EventsCall { job, node, about, kind, index: _, since_ms: _, until_ms: _, last: _, follow: _ } =
-            self;
-        each(job, JobName::check)?;
-        each(node, |node| text("node", node, MAX_NAME))?;
-        each(about, |node| text("about", node, MAX_NAME))?;
-        each(kind, |kind| text("kind", kind, MAX_NAME))
+impl<T: Bounded> Bounded<usize> for Vec<T> {
+    fn check(&self, field: &str, count: usize) -> Checked {
+        items(field, self.len(), count)?;
+        self.iter().try_for_each(|item| item.check(field, ()))
     }
 }
 
-impl WhatIfCall {
-    fn check(&self) -> Checked {
-        match self {
-            WhatIfCall::Crash { nodes } | WhatIfCall::Drain { nodes } => {
-                list("nodes", nodes.iter(), MAX_NODES, 2 * MAX_LABEL + 1)
-            }
-            WhatIfCall::Add { count: _, like, capacity, labels } => {
-                each(like, |node| text("like", node, MAX_NAME))?;
-                list("capacity", capacity.0.keys(), MAX_LABELS, MAX_NAME)?;
-                items("labels", labels.len(), MAX_LABELS)?;
-                labels.keys().chain(labels.values()).try_for_each(|part| text("labels", part, MAX_LABEL))
-            }
-            WhatIfCall::Run { documents: _, owner } | WhatIfCall::MoreOf { document: _, owner } => {
-                job_documents(self.documents(), owner)
-            }
-            WhatIfCall::More { job } | WhatIfCall::Job { job, verb: _ } => job.check(),
-            WhatIfCall::Undrain { node } => text("node", node, MAX_NAME),
-            WhatIfCall::Label { node, labels } => {
-                text("node", node, MAX_NAME).and_then(|()| check_labels(labels))
-            }
-        }
+impl Bounded<Texts> for Vec<String> {
+    fn check(&self, field: &str, limit: Texts) -> Checked {
+        list(field, self.iter(), limit.count, limit.bytes)
     }
 }
 
-fn job_documents(documents: &[Value], owner: &Option<String>) -> Checked {
-    each(owner, |owner| text("owner", owner, MAX_NAME))?;
-    items("documents", documents.len(), MAX_JOBS)?;
-    documents.iter().try_for_each(job_document)
+impl Bounded<Texts> for BTreeSet<String> {
+    fn check(&self, field: &str, limit: Texts) -> Checked {
+        list(field, self.iter(), limit.count, limit.bytes)
+    }
 }
 
-impl JobName {
-    fn check(&self) -> Checked {
+impl<T: Bounded<usize>> Bounded<Texts> for BTreeMap<String, T> {
+    fn check(&self, field: &str, limit: Texts) -> Checked {
+        list(field, self.keys(), limit.count, limit.bytes)?;
+        self.values().try_for_each(|value| value.check(field, limit.bytes))
+    }
+}
+
+impl Bounded<usize> for Resources {
+    fn check(&self, field: &str, count: usize) -> Checked {
+        list(field, self.0.keys(), count, MAX_NAME)
+    }
+}
+
+impl Bounded for JobName {
+    fn check(&self, field: &str, (): ()) -> Checked {
+        self.check(field, MAX_NAME)
+    }
+}
+
+impl Bounded<usize> for JobName {
+    fn check(&self, field: &str, name_bytes: usize) -> Checked {
         let JobName { owner, name } = self;
-        each(owner, |owner| text("job.owner", owner, MAX_NAME))?;
-        text("job.name", name, MAX_NAME)
+        owner.check(&format!("{field}.owner"), MAX_NAME)?;
+        name.check(&format!("{field}.name"), name_bytes)
     }
 }
 
-fn secret_name(JobName { owner, name }: &JobName) -> Checked {
-    each(owner, |owner| text("secret.owner", owner, MAX_NAME))?;
-    text("secret.name", name, MAX_SECRET_NAME)
-}
-
-fn check_labels(labels: &BTreeMap<String, Option<String>>) -> Checked {
-    items("labels", labels.len(), MAX_LABELS)?;
-    labels.iter().try_for_each(|(key, value)| {
-        text("labels", key, MAX_LABEL)?;
-        each(value, |value| text("labels", value, MAX_LABEL))
-    })
+impl Bounded for JobDocument {
+    fn check(&self, _: &str, (): ()) -> Checked {
+        job_document(self.json())
+    }
 }
 
 /// Checks the size of a job's document and of each text in it. Limits for lists depend on the key; `placement::job`
 /// checks them together with the rest.
-fn job_document(document: &Value) -> Checked {
+pub(crate) fn job_document(document: &Value) -> Checked {
     over("document", document::text_bytes(document), "bytes", MAX_DOCUMENT_BYTES)?;
     texts(&mut vec!["document"], document)
 }
@@ -334,10 +219,6 @@ fn texts<'a>(path: &mut Vec<&'a str>, value: &'a Value) -> Checked {
     }
 }
 
-fn each<T>(value: &Option<T>, check: impl FnOnce(&T) -> Checked) -> Checked {
-    value.as_ref().map_or(Ok(()), check)
-}
-
 fn text(field: &str, text: &str, most: usize) -> Checked {
     over(field, text.len(), "bytes", most)
 }
@@ -353,11 +234,11 @@ fn list<'a>(
     all.try_for_each(|one| text(field, one, bytes))
 }
 
-fn items(field: &str, length: usize, most: usize) -> Checked {
+pub(crate) fn items(field: &str, length: usize, most: usize) -> Checked {
     over(field, length, "items", most)
 }
 
-fn over(field: &str, length: usize, unit: &'static str, most: usize) -> Checked {
+pub(crate) fn over(field: &str, length: usize, unit: &'static str, most: usize) -> Checked {
     match length > most {
         true => Err(TooLong { field: field.to_string(), length, unit, most }),
         false => Ok(()),

@@ -7,13 +7,17 @@ mod attach;
 pub mod audit;
 pub mod backup;
 mod bounds;
+pub mod calls;
 mod client;
 pub mod diagnosis;
 pub mod documents;
+mod envelope;
 mod event;
 pub mod history;
 pub mod http;
 pub mod image;
+mod job_document;
+mod job_name;
 mod job_schema;
 pub mod join;
 mod keys;
@@ -39,10 +43,14 @@ mod whatif;
 pub mod worker;
 
 pub use self::{
-    attach::{AttachCall, TerminalSize},
+    attach::TerminalSize,
     bounds::{MAX_JSON_BYTES, MAX_PARSED_BYTES, TooLong, parsed_bytes},
-    client::{Call, ChangeCall, JobName, ReadCall, ReadVersion, Request, RunJob, VolumeChange},
+    calls::Call,
+    client::Request,
+    envelope::{Envelope, Response},
     event::{EventRecord, EventsCall, MAX_LISTED_EVENTS},
+    job_document::JobDocument,
+    job_name::{JobName, ReadVersion},
     job_schema::job_schema,
     keys::{AuthorityKey, BadPublicKey, PublicKey, Secret, hex, unhex},
     reply::{LogPosition, LogStream, Reply},
@@ -50,7 +58,7 @@ pub use self::{
         AgentReport, Delta, FromAgent, Hello, LeaseRequest, Offer, OfferRefusal, PlacerCommand, SessionId,
         TaskMove, ToAgent, UpdateRefusal, Welcome,
     },
-    whatif::{JobVerb, WhatIfCall},
+    whatif::{JobVerb, MoreOf, WhatIfCall},
 };
 
 /// The encoding and its version. Sent first on every stream, and used as ALPN protocol of QUIC. Its number is covey's major

@@ -61,6 +61,8 @@ pub enum ForwardTarget {
 /// A request to another node.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
+#[derive(strum::IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub enum PeerRequest {
     /// Ledger entries after index `after`, for a copy. Waits up to `wait_ms` for new ones. Answered by `Entries`, or by
     /// `LedgerPart`s of the whole ledger if the log does not have these entries any more.

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::documents::{Coverage, OpenEnum};
 
-/// The answer to `ReadCall::Problems`.
+/// The answer to `calls::ListProblems`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Problems {

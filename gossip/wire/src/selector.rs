@@ -6,7 +6,8 @@ use placement::{
     feasible::satisfies,
     job::{Constraint, constraint::BadConstraint},
 };
-use serde_json::Value;
+
+use crate::documents::job::JobSummary;
 
 /// Conditions as in `require`, all of which must hold.
 #[derive(Debug, Clone)]
@@ -14,13 +15,16 @@ pub struct Selector(Vec<Constraint>);
 
 impl Selector {
     /// `job`: an item of `covey jobs`.
-    pub fn matches(&self, job: &Value) -> bool {
+    pub fn matches(&self, job: &JobSummary) -> bool {
         self.0.iter().all(|condition| {
             let value = match condition.label.as_str() {
-                field @ ("owner" | "kind" | "band" | "state") => &job[field],
-                label => &job["labels"][label],
+                "owner" => Some(job.owner.clone()),
+                "kind" => Some(job.kind.to_string()),
+                "band" => Some(job.band.to_string()),
+                "state" => Some(job.state.to_string()),
+                label => job.labels.get(label).cloned(),
             };
-            satisfies(condition, value.as_str())
+            satisfies(condition, value.as_deref())
         })
     }
 

@@ -4,7 +4,6 @@
 //! Its last field is `sha256`, the checksum of all bytes before that field's comma.
 
 use placement::ledger::Ledger;
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::peer_request::NodeSnapshot;
@@ -71,12 +70,4 @@ impl CellSnapshot {
         self.reports.iter().for_each(|report| drop(members.remove(&report.node.id)));
         members.values().map(|member| member.name.clone()).collect()
     }
-}
-
-/// A piece of the file, which may be larger than a frame.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
-pub struct SnapshotPart {
-    /// Of its first byte.
-    pub offset: usize,
-    pub text: String,
 }

@@ -21,7 +21,7 @@ use crate::{
     problems::{Problem, ProblemCounts},
 };
 
-/// The answer to `ReadCall::Summary`.
+/// The answer to `calls::SummarizeCell`.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct CellSummary {
@@ -153,7 +153,7 @@ pub struct JobFilter {
     pub troubled: bool,
 }
 
-/// The answer to `ReadCall::FindJobs`.
+/// The answer to `calls::FindJobs`.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct FoundJobs {
@@ -289,7 +289,7 @@ pub struct TaskLine {
     pub condition: OpenEnum<Condition>,
 }
 
-/// The answer to `ReadCall::JobOverview`.
+/// The answer to `calls::SummarizeJob`.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct JobOverview {
@@ -330,7 +330,7 @@ pub struct VersionLine {
     pub changed: String,
 }
 
-/// The answer to `ReadCall::NodeOverview`.
+/// The answer to `calls::SummarizeNode`.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct NodeOverview {

@@ -13,7 +13,7 @@ pub const MAX_BINARY_BYTES: u64 = 1 << 30;
 pub enum UpgradeCall {
     /// Changes nothing. The answer has the order of the nodes.
     Plan(Release),
-    /// `source` has the binaries, from `Call::UpgradeUpload`.
+    /// `source` has the binaries, from `calls::UploadBinary`.
     Start { release: Release, source: Option<NodeId> },
     /// No further node changes its binary.
     Abort,

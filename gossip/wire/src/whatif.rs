@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 
 use placement::{ledger::UpdateVerb, resources::Resources};
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
-use crate::{ChangeCall, JobName};
+use crate::{JobDocument, JobName};
 
 /// A change that is not made. Each of `nodes` is a name, or `LABEL=VALUE` for all nodes with that label.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -27,16 +26,7 @@ pub enum WhatIfCall {
     },
     /// These jobs are submitted together.
     Run {
-        documents: Vec<Value>,
-        owner: Option<String>,
-    },
-    /// How many more tasks of a job fit.
-    More {
-        job: JobName,
-    },
-    /// How many tasks of a new job with this document fit.
-    MoreOf {
-        document: Value,
+        documents: Vec<JobDocument>,
         owner: Option<String>,
     },
     /// A change of a job that has no document.
@@ -47,14 +37,14 @@ pub enum WhatIfCall {
     Undrain {
         node: String,
     },
-    /// As `ChangeCall::Label`.
+    /// As `calls::Label`.
     Label {
         node: String,
         labels: BTreeMap<String, Option<String>>,
     },
 }
 
-/// As the variants of `ChangeCall` with these names.
+/// The calls that change a job without a document.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum JobVerb {
@@ -64,33 +54,12 @@ pub enum JobVerb {
     Update(UpdateVerb),
 }
 
-impl WhatIfCall {
-    /// The job documents that it contains.
-    pub fn documents(&self) -> &[Value] {
-        match self {
-            WhatIfCall::Run { documents, .. } => documents,
-            WhatIfCall::MoreOf { document, .. } => std::slice::from_ref(document),
-            WhatIfCall::Crash { .. }
-            | WhatIfCall::Drain { .. }
-            | WhatIfCall::Add { .. }
-            | WhatIfCall::More { .. }
-            | WhatIfCall::Job { .. }
-            | WhatIfCall::Undrain { .. }
-            | WhatIfCall::Label { .. } => &[],
-        }
-    }
-
-    /// The dry run of a change. None: it has a `ReadCall::Diff`, or does not concern running tasks.
-    pub fn of(change: ChangeCall) -> Option<WhatIfCall> {
-        Some(match change {
-            ChangeCall::Stop { job, index } => WhatIfCall::Job { job, verb: JobVerb::Stop { index } },
-            ChangeCall::Restart { job, index } => WhatIfCall::Job { job, verb: JobVerb::Restart { index } },
-            ChangeCall::Trigger { job } => WhatIfCall::Job { job, verb: JobVerb::Trigger },
-            ChangeCall::Update { job, verb } => WhatIfCall::Job { job, verb: JobVerb::Update(verb) },
-            ChangeCall::Drain { node, on: true, .. } => WhatIfCall::Drain { nodes: vec![node] },
-            ChangeCall::Drain { node, on: false, .. } => WhatIfCall::Undrain { node },
-            ChangeCall::Label { node, labels } => WhatIfCall::Label { node, labels },
-            _ => return None,
-        })
-    }
+/// The job that `covey whatif more` asks about.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum MoreOf {
+    /// A job that the cell already has.
+    Existing { job: JobName },
+    /// A new job with this document.
+    New { document: JobDocument, owner: Option<String> },
 }

@@ -1,6 +1,6 @@
 //! Workers (docs/workers.md): their own requests, and the table of what they may ask and be asked (PROTOCOL 270).
 
-use placement::{ledger::CellGeneration, resources::Resources};
+use placement::ledger::CellGeneration;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -12,18 +12,6 @@ use crate::{
     recovery::{RecoveryRequest, ReportPart},
     upgrade::UpgradeRequest,
 };
-
-/// What an admin changes of a node.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum WorkerChange {
-    /// A worker becomes a full node.
-    Promote,
-    /// A full node becomes a worker.
-    Demote,
-    /// A worker counts with at most these amounts. Other resources keep theirs.
-    Capacity(Resources),
-}
 
 /// A request of a worker to a full node. It is always about the sender.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

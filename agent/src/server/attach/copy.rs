@@ -19,14 +19,19 @@ use super::{
 };
 use crate::{
     own_thread::in_own_thread,
-    server::{Answered, Out, failed, invalid},
+    server::{Answered, failed, invalid, sink::Sink},
 };
 
 /// Maximum size of the result that the copy process reports, in bytes.
 const MAX_RESULT_BYTES: u64 = 64 << 10;
 
 /// Copies files out of a task.
-pub(super) async fn out(here: &Here<'_>, path: &str, read: Incoming<'_>, out: &mut Out) -> Answered {
+pub(super) async fn out(
+    here: &Here<'_>,
+    path: &str,
+    read: Incoming<'_>,
+    out: &mut Sink<'_, CopyStarted>,
+) -> Answered {
     let from = absolute(path)?;
     let over = here.over;
     here.note("cp", format!("copies {path} out of {}", if over { "what it has left" } else { "it" }));
@@ -40,7 +45,7 @@ pub(super) async fn inside(
     path: &str,
     all: bool,
     read: Incoming<'_>,
-    out: &mut Out,
+    out: &mut Sink<'_, CopyStarted>,
 ) -> Answered {
     let to = absolute(path)?;
     here.note("cp", format!("copies files to {path} in it"));
@@ -61,12 +66,12 @@ async fn carry(
     running: RunningCommand,
     how: As,
     read: Incoming<'_>,
-    out: &mut Out,
+    out: &mut Sink<'_, CopyStarted>,
 ) -> Answered {
     let RunningCommand { io: ends, handle: end, .. } = running;
     let node = here.node.clone();
     let generation = here.run.generation;
-    out.item(json!(CopyStarted { node, generation, over: here.over })).await?;
+    let out = out.start(CopyStarted { node, generation, over: here.over }).await?;
     let pipes = match ends {
         CommandIo::Pipes { stdin, stdout, stderr } => connect([stdin, stdout, stderr]),
         CommandIo::Terminal(_) => Err(std::io::ErrorKind::Unsupported.into()),

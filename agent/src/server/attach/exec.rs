@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     own_thread::in_own_thread,
-    server::{Answered, Out, failed},
+    server::{Answered, Out, failed, sink::Sink},
 };
 
 /// Timeout to read the remaining output after the command has ended. All processes that write it have ended
@@ -24,13 +24,18 @@ pub(super) const OUTPUT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum length of a command in an event, in characters.
 const MAX_SHOWN_CHARS: usize = 500;
 
-pub(super) async fn exec(here: &Here<'_>, exec: Exec, read: Incoming<'_>, out: &mut Out) -> Answered {
+pub(super) async fn exec(
+    here: &Here<'_>,
+    exec: Exec,
+    read: Incoming<'_>,
+    out: &mut Sink<'_, ExecStarted>,
+) -> Answered {
     let whom = exec.user.as_ref().map(|user| format!(" as {user}")).unwrap_or_default();
     here.note("exec", format!("executes{whom}: {}", shown(&exec.args)));
     let running = here.spawn("execute a command", move |exe, bundle| exec::spawn(exe, bundle, &exec)).await?;
     let node = here.node.clone();
     let generation = here.run.generation;
-    out.item(json!(ExecStarted { node, pid: running.pid, generation })).await?;
+    let out = out.start(ExecStarted { node, pid: running.pid, generation }).await?;
     attend(running, read, out).await;
     Ok(())
 }

@@ -18,17 +18,22 @@ use super::{
     carry::{self, As, drain, feed},
     exec::broke_off,
 };
-use crate::server::{Answered, Out};
+use crate::server::{Answered, sink::Sink};
 
 /// Answers as if the connection was opened. The program may not listen yet.
-pub(super) async fn check(here: &Here<'_>, port: &str, out: &mut Out) -> Answered {
+pub(super) async fn check(here: &Here<'_>, port: &str, out: &mut Sink<'_, PortForwarded>) -> Answered {
     let port = number(here, port).await?;
-    out.item(json!(PortForwarded { node: here.node.clone(), port })).await?;
+    let out = out.start(PortForwarded { node: here.node.clone(), port }).await?;
     let _ = out.part(&Part::End(json!({}))).await;
     Ok(())
 }
 
-pub(super) async fn forward(here: &Here<'_>, port: &str, read: Incoming<'_>, out: &mut Out) -> Answered {
+pub(super) async fn forward(
+    here: &Here<'_>,
+    port: &str,
+    read: Incoming<'_>,
+    out: &mut Sink<'_, PortForwarded>,
+) -> Answered {
     let task = format!("{}/{}", here.about.job, here.about.index);
     let number = number(here, port).await?;
     let bundle = here.bundle.clone();
@@ -51,7 +56,7 @@ pub(super) async fn forward(here: &Here<'_>, port: &str, read: Incoming<'_>, out
         Refusal::new(ErrorCode::Failed, message, Some(&hint))
     })?;
     here.note("port_forward", format!("connects to port {number}"));
-    out.item(json!(PortForwarded { node: here.node.clone(), port: number })).await?;
+    let out = out.start(PortForwarded { node: here.node.clone(), port: number }).await?;
 
     let (say, said) = carry::saying();
     let (inlet, input) = carry::input();

@@ -14,7 +14,7 @@ use wire::documents::task::Task;
 use super::{About, exec::broke_off};
 use crate::{own_thread::in_own_thread, server::Context};
 
-pub(super) struct Here<'a> {
+pub(in crate::server) struct Here<'a> {
     pub(super) cx: &'a Context<'a>,
     pub(super) about: About,
     pub(super) run: RunId,

@@ -3,11 +3,10 @@
 
 use placement::{
     error::ErrorCode,
-    ledger::{BackupStep, BackupStore, Command, Entry, Refusal},
+    ledger::{BackupStep, BackupStore, Command, Entry, Refusal, RestorePart, SnapshotSchedule},
 };
-use serde_json::json;
 use wire::{
-    backup::{BackupChange, BackupRequest, BackupResponse, NewStore},
+    backup::{BackupRequest, BackupResponse, NewStore},
     documents::backup::{PartRestored, Store},
 };
 
@@ -78,36 +77,33 @@ pub(in crate::server) async fn try_new(cx: &Context<'_>, new: &NewStore, out: &m
     with_progress(out, prepared).await.map(drop)
 }
 
-/// On the placer.
-pub(in crate::server) async fn change(cx: &Context<'_>, change: &BackupChange) -> Decided {
-    let (step, text) = match change {
-        BackupChange::SetStore(new) => {
-            let same = stored(cx.services).ok().filter(|_| unseal(cx.services).is_ok_and(|old| old == *new));
-            let sealed = secrets::seal(&cx.services.identity, &serde_json::to_vec(new).map_err(failed)?)?;
-            let store = same.unwrap_or(BackupStore { url: new.url.clone(), sealed });
-            (BackupStep::Store(Some(store)), format!("set the store of backups to {}", new.url))
-        }
-        BackupChange::RemoveStore => (BackupStep::Store(None), "removed the store of backups".into()),
-        BackupChange::ScheduleSnapshots(new) => {
-            new.iter().try_for_each(|_| stored(cx.services).map(drop))?;
-            let text = new.as_ref().map_or("never", |new| &new.schedule.0);
-            (BackupStep::Snapshots(new.clone()), format!("set the schedule of snapshots to {text}"))
-        }
-        BackupChange::Restore(part) => {
-            let what = match part.cell {
-                Some(_) => "settings, quotas and rights".into(),
-                None => format!("{} jobs submitted, {} stopped", part.jobs.len(), part.stop.len()),
-            };
-            (BackupStep::Restore(part.clone()), format!("restored a part of a snapshot: {what}"))
-        }
+/// Seals the settings of a new store, and commits them. Runs on the placer.
+pub(super) async fn set(cx: &Context<'_>, new: &NewStore) -> Decided<Store> {
+    let same = stored(cx.services).ok().filter(|_| unseal(cx.services).is_ok_and(|old| old == *new));
+    let sealed = secrets::seal(&cx.services.identity, &serde_json::to_vec(new).map_err(failed)?)?;
+    let store = same.unwrap_or(BackupStore { url: new.url.clone(), sealed });
+    change(cx, BackupStep::Store(Some(store)), &format!("set the store of backups to {}", new.url)).await
+}
+
+pub(super) async fn schedule_snapshots(cx: &Context<'_>, new: Option<&SnapshotSchedule>) -> Decided<Store> {
+    new.iter().try_for_each(|_| stored(cx.services).map(drop))?;
+    let text = new.map_or("never", |new| &new.schedule.0);
+    change(cx, BackupStep::Snapshots(new.cloned()), &format!("set the schedule of snapshots to {text}")).await
+}
+
+pub(super) async fn restore(cx: &Context<'_>, part: &RestorePart) -> Decided<PartRestored> {
+    let what = match part.cell {
+        Some(_) => "settings, quotas and rights".into(),
+        None => format!("{} jobs submitted, {} stopped", part.jobs.len(), part.stop.len()),
     };
-    let kind = if matches!(change, BackupChange::Restore(_)) { "snapshot_restored" } else { "cell_set" };
-    let event = of_cell(kind, format!("{} {text}", cx.by()));
+    let event = of_cell("snapshot_restored", format!("{} restored a part of a snapshot: {what}", cx.by()));
+    cx.commit(Command::Backup(BackupStep::Restore(Box::new(part.clone()))), event).await?;
+    Ok(PartRestored { submitted: part.jobs.len(), stopped: part.stop.len() })
+}
+
+/// Commits a change of the store's settings. `text` describes it in the event.
+pub(super) async fn change(cx: &Context<'_>, step: BackupStep, text: &str) -> Decided<Store> {
+    let event = of_cell("cell_set", format!("{} {text}", cx.by()));
     let changed = cx.commit(Command::Backup(step), event).await?;
-    Ok(match change {
-        BackupChange::Restore(part) => {
-            json!(PartRestored { submitted: part.jobs.len(), stopped: part.stop.len() })
-        }
-        _ => json!(describe(cx.services, changed)),
-    })
+    Ok(describe(cx.services, changed))
 }

@@ -3,27 +3,20 @@
 use std::collections::BTreeMap;
 
 use placement::{job::Job, ledger::Refusal};
-use serde_json::Value;
-use wire::{Call, ChangeCall, ReadCall};
+use wire::JobDocument;
 
 use crate::server::{Context, image};
 
 /// For a `Run`: the digests of the job's images, resolved by the node that received the request.
-pub(in crate::server) async fn images(cx: &Context<'_>) -> Result<Option<BTreeMap<String, String>>, Refusal> {
-    let documents = match &cx.forwarded.request.call {
-        Call::Change(ChangeCall::Run { document, keep_images: false, .. }) => std::slice::from_ref(document),
-        Call::Read(ReadCall::Diff { documents, keep_images: false, .. }) => documents,
-        Call::Read(ReadCall::WhatIf(call)) => call.documents(),
-        Call::Change(ChangeCall::RunAll { jobs, .. }) => {
-            &jobs.iter().map(|job| job.document.clone()).collect::<Vec<Value>>()
-        }
-        _ => return Ok(None),
-    };
+pub(super) async fn images(
+    cx: &Context<'_>,
+    documents: &[&mut JobDocument],
+) -> Result<BTreeMap<String, String>, Refusal> {
     let mut images = BTreeMap::new();
     for document in documents {
-        images.extend(image::pin(cx, &Job::from_submission(document)?).await?);
+        images.extend(image::pin(cx, &*document.job()?).await?);
     }
-    Ok(Some(images))
+    Ok(images)
 }
 
 /// The digests that one job of a request needs. With all of them for each job, the size would be quadratic.

@@ -12,8 +12,7 @@ use placement::{
     },
     ledger::{Ledger, Refusal},
 };
-use serde_json::Value;
-use wire::{Call, ChangeCall, ReadCall, WhatIfCall};
+use wire::JobDocument;
 
 use super::owner_of;
 use crate::server::{Context, image};
@@ -22,31 +21,26 @@ use crate::server::{Context, image};
 ///
 /// # Errors
 /// A service cannot keep the data of such a volume, or the change would hide data that is already there.
-pub(in crate::server) async fn add_image_volumes(cx: &mut Context<'_>) -> Result<Vec<String>, Refusal> {
-    let mut call = cx.forwarded.request.call.clone();
-    let (documents, owner): (Vec<&mut Value>, _) = match &mut call {
-        Call::Change(ChangeCall::Run { document, owner, .. })
-        | Call::Read(ReadCall::WhatIf(WhatIfCall::MoreOf { document, owner })) => (vec![document], owner),
-        Call::Change(ChangeCall::RunAll { jobs, owner, .. }) => {
-            (jobs.iter_mut().map(|job| &mut job.document).collect(), owner)
-        }
-        Call::Read(ReadCall::Diff { documents, owner, .. })
-        | Call::Read(ReadCall::WhatIf(WhatIfCall::Run { documents, owner })) => {
-            (documents.iter_mut().collect(), owner)
-        }
-        _ => return Ok(Vec::new()),
-    };
-    let owner = owner_of(&cx.stamp, owner.as_ref())?;
+pub(super) async fn add_image_volumes(
+    cx: &Context<'_>,
+    documents: Vec<&mut JobDocument>,
+    owner: Option<&String>,
+) -> Result<Vec<String>, Refusal> {
+    let owner = owner_of(&cx.stamp, owner)?;
     let mut notes = Vec::new();
     for document in documents {
-        let job = Job::from_submission(document)?;
+        let job = document.job()?;
         let key = JobKey { owner: owner.clone(), name: job.name.clone() };
         let declared = declared_volumes(cx, &key, &job).await?;
-        for volume in image_volumes::add(document, &job, &declared) {
+        let mut json = document.json().clone();
+        for volume in image_volumes::add(&mut json, &job, &declared) {
             notes.extend(review(&cx.ledger(), &key, &job, &volume)?);
         }
+        // Only a changed document has to be parsed again.
+        if json != *document.json() {
+            *document = json.into();
+        }
     }
-    cx.forwarded.request.call = call;
     Ok(notes)
 }
 

@@ -6,27 +6,20 @@ use wire::EventsCall;
 use super::EventFilter;
 use crate::server::{Context, locate::exists, member::find};
 
-/// The kinds of events that this version writes. One that is missing here is still accepted if the history has such an event.
+/// The kinds of events that no call declares. One that is missing here is still accepted if the history has such an event.
 const KINDS: &str = "\
-    alert_fired alert_resolved alerts_removed alerts_set \
-    accepted adopted agent_failed agent_started agent_stopped cell_set certificate_failed \
-    certificate_issued changed cp cpu_restored cpu_throttled declared_off deleted device_found \
-    device_lost devices disk_full disk_short disk_well drain dropped duplicate_node evicted exec exited \
-    failed fetched file_changed frozen gate_failed gave_way granted healthy held image_copied image_kept \
-    image_loaded image_mismatch image_pulled image_removed image_resolved image_superseded \
-    images_collected initializing killed labelled leased ledger_behind ledger_level log_lost logs_deleted moved \
-    names_restored new_authority no_notice node_alive node_avoided node_drained node_gone node_removed \
-    node_described node_demoted node_promoted capacity_set worker_refused \
-    not_changed not_ready oom_kill orphans_ended over_disk placer placer_failed port_busy port_forward \
-    preempted quota_set readopted ready recovered refused registry_login reload_failed reloaded removed \
-    rotation_done rotation_started \
-    restarted restarting rules_restored scaled schedule_paused schedule_resumed secret_removed \
-    secret_set session shutdown start_failed started started_up stopped stopping store_failed submitted succeeded \
-    successor_failed taken_back thawed token_made token_removed took_over triggered undrain unhealthy \
-    unknown_container unpacked update_halted update_paused update_promoted update_resumed user_removed \
-    upgrade_aborted upgrade_done upgrade_failed upgrade_started upgraded upgrading \
-    backed_up backup_failed secrets_saved snapshot_restored snapshot_saved volume_moved volume_restored \
-    move_failed volume_lost volume_removed volume_renamed volume_set_aside voter_added voter_removed warning";
+    alert_fired alert_resolved accepted agent_failed agent_started agent_stopped certificate_failed \
+    certificate_issued changed cpu_restored cpu_throttled device_found device_lost devices disk_full disk_short \
+    disk_well duplicate_node evicted exited failed fetched file_changed gate_failed gave_way healthy held \
+    image_copied image_kept image_loaded image_mismatch image_pulled image_removed image_resolved image_superseded \
+    images_collected initializing killed leased ledger_behind log_lost logs_deleted moved names_restored \
+    new_authority no_notice node_alive node_avoided node_gone node_described worker_refused not_changed not_ready \
+    oom_kill orphans_ended over_disk placer placer_failed port_busy preempted readopted ready recovered refused \
+    registry_login reload_failed reloaded removed rotation_done restarting rules_restored session shutdown \
+    start_failed started started_up stopping store_failed succeeded successor_failed took_over unhealthy \
+    unknown_container unpacked update_halted upgrade_done upgrade_failed upgraded upgrading backed_up \
+    backup_failed secrets_saved snapshot_saved volume_moved volume_restored move_failed volume_lost voter_added \
+    voter_removed warning";
 
 /// Checks the names of a filter that has selected no event.
 ///
@@ -58,7 +51,10 @@ pub(super) async fn check(cx: &Context<'_>, filter: &EventFilter) -> Result<(), 
 }
 
 fn unknown_kind(kind: &str) -> Option<Refusal> {
-    let kinds: Vec<&str> = KINDS.split_whitespace().collect();
+    let of_calls = wire::calls::all().flat_map(|call| call.events).copied();
+    let mut kinds: Vec<&str> = KINDS.split_whitespace().chain(of_calls).collect();
+    kinds.sort_unstable();
+    kinds.dedup();
     if kinds.contains(&kind) {
         return None;
     }

@@ -20,7 +20,7 @@ use placement::{
 use serde_json::json;
 use tempfile::TempDir;
 use tokio::sync::{mpsc, watch};
-use wire::{Call, ChangeCall, JobName, PROTOCOL, Request, peer_request::ForwardTarget};
+use wire::{Call, JobName, PROTOCOL, Request, calls, peer_request::ForwardTarget};
 
 use super::*;
 use crate::{cell::Acting, peers::Peers};
@@ -28,7 +28,7 @@ use crate::{cell::Acting, peers::Peers};
 /// The reaction of a node to a forwarded request.
 #[derive(Clone)]
 enum Does {
-    Answers(Value),
+    Answers(Encoded),
     Refuses(ErrorCode),
     /// It is not the placer, and names the placer.
     Names(Option<NodeId>),
@@ -101,7 +101,7 @@ impl Scene {
     }
 
     /// Forwards the request in a task. This node is never the placer.
-    fn insist(&self) -> tokio::task::JoinHandle<Result<Value, Refusal>> {
+    fn insist(&self) -> tokio::task::JoinHandle<Result<Encoded, Refusal>> {
         let cell = self.cell.clone();
         tokio::spawn(async move {
             forward_with_retry(&cell, &stop(), || async { Err(ForwardError::NotPlacer(None)) }).await
@@ -121,7 +121,7 @@ async fn play(
         assert_eq!(forwarded.to, ForwardTarget::Placer);
         let does = does.lock().unwrap().clone();
         let replies = match does {
-            Does::Answers(document) => vec![Reply::Item(document), Reply::End],
+            Does::Answers(document) => vec![document.into_reply(), Reply::End],
             Does::Refuses(code) => {
                 let refusal = Refusal { code, message: "no".into(), hint: None };
                 vec![Reply::Error(refusal)]
@@ -147,16 +147,13 @@ fn stop() -> ForwardedRequest {
         protocol: PROTOCOL.into(),
         principal: Some(Principal("ann".into())),
         id: RequestId("7".into()),
-        call: Call::Change(ChangeCall::Stop {
-            job: JobName { owner: None, name: "web".into() },
-            index: None,
-        }),
+        call: Call::from(calls::Stop { job: JobName { owner: None, name: "web".into() }, index: None }),
     };
     ForwardedRequest { request, to: ForwardTarget::Placer, images: None, task: None, run: None }
 }
 
-fn done() -> Value {
-    json!({"changed": true})
+fn done() -> Encoded {
+    Encoded::received(json!({"changed": true}))
 }
 
 #[tokio::test]

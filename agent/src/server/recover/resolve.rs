@@ -11,7 +11,6 @@ use placement::{
     ledger::{CellGeneration, Command, Ledger, RecoveryStep, Refusal},
     view::NodeStatus,
 };
-use serde_json::json;
 use wire::{
     documents::recovery::Resolved,
     peer_request::PeerRequest,
@@ -78,7 +77,7 @@ pub(in crate::server) async fn resolve(
     verb: Resolution,
     given: &[String],
     all: bool,
-) -> Decided {
+) -> Decided<Resolved> {
     let tasks = held_jobs(cx.services).await;
     let ledger = cx.ledger();
     let is_repeated = ledger.previous_answer(&cx.stamp).is_some();
@@ -123,7 +122,7 @@ pub(in crate::server) async fn resolve(
     let event = of_cell(kind, format!("{} {did}: {}", cx.by(), decided.join(", ")));
     let changed = !decided.is_empty() && cx.commit(Command::Recovery(step), event).await?;
     let ledger = cx.ledger();
-    Ok(json!(Resolved { names: decided, unheard: names(&ledger, ledger.unheard()), changed }))
+    Ok(Resolved { names: decided, unheard: names(&ledger, ledger.unheard()), changed })
 }
 
 /// Membership may be late to notice a death, so the nodes that it sees alive are asked.

@@ -1,4 +1,5 @@
 #![allow(clippy::unwrap_used)]
+
 use std::io::Cursor;
 
 use placement::{
@@ -6,7 +7,7 @@ use placement::{
     ids::{NodeId, RequestId},
 };
 use tokio::io::{AsyncWriteExt, duplex};
-use wire::{Call, ChangeCall, JobName, ReadCall};
+use wire::{Call, JobName, calls};
 
 use super::*;
 
@@ -23,8 +24,8 @@ fn request(call: Call) -> Request {
 }
 
 fn run(document: serde_json::Value) -> Call {
-    Call::Change(ChangeCall::Run {
-        document,
+    Call::from(calls::Run {
+        document: document.into(),
         owner: None,
         create: true,
         read: None,
@@ -48,7 +49,7 @@ async fn read(intake: &Intake, by: &str, call: Call) -> Result<(Request, Held), 
 #[tokio::test]
 async fn a_request_of_seven_megabytes_is_refused_with_its_length_and_the_bound() {
     let job = JobName { owner: None, name: "a".repeat(7_000_000) };
-    let bytes = frame::encode(&request(Call::Change(ChangeCall::Stop { job, index: None }))).unwrap();
+    let bytes = frame::encode(&request(Call::from(calls::Stop { job, index: None }))).unwrap();
     let (mut client, mut server) = duplex(4096);
     let intake = Intake::default();
     let ann = who("ann");
@@ -63,13 +64,13 @@ async fn a_request_of_seven_megabytes_is_refused_with_its_length_and_the_bound()
 
 #[tokio::test]
 async fn a_text_that_is_too_long_is_refused_by_name_and_not_kept() {
-    let long = Request { id: RequestId("a".repeat(1_000_000)), ..request(Call::Read(ReadCall::Jobs)) };
+    let long = Request { id: RequestId("a".repeat(1_000_000)), ..request(Call::from(calls::ListJobs {})) };
     let refusal = admit(&long, NodeId(1)).unwrap_err();
     assert_eq!(refusal.code, ErrorCode::Invalid);
     assert_eq!(refusal.message, "the request's `id` has 1000000 bytes, and at most 128 are allowed");
-    let other = Request { protocol: "a".repeat(1_000_000), ..request(Call::Read(ReadCall::Jobs)) };
+    let other = Request { protocol: "a".repeat(1_000_000), ..request(Call::from(calls::ListJobs {})) };
     assert!(admit(&other, NodeId(1)).unwrap_err().message.len() < 1_000);
-    assert_eq!(admit(&request(Call::Read(ReadCall::Jobs)), NodeId(1)).unwrap().id.0, "1");
+    assert_eq!(admit(&request(Call::from(calls::ListJobs {})), NodeId(1)).unwrap().id.0, "1");
 }
 
 /// Small values use far more memory than their text.
@@ -130,11 +131,11 @@ async fn who_claims_a_length_and_sends_nothing_is_not_waited_for() {
 async fn one_user_takes_neither_all_streams_nor_all_computations() {
     let intake = impatient();
     let mut held = Vec::new();
-    while let Ok(one) = read(&intake, "eve", Call::Top).await {
+    while let Ok(one) = read(&intake, "eve", Call::from(calls::ShowTop {})).await {
         held.push(one);
     }
     assert_eq!(held.len(), MAX_OPEN_REQUESTS);
-    assert!(read(&intake, "ann", Call::Top).await.is_ok());
+    assert!(read(&intake, "ann", Call::from(calls::ShowTop {})).await.is_ok());
 
     let turns = crate::server::compute::Turns::default();
     let eve = who("eve");
@@ -151,7 +152,7 @@ async fn one_user_takes_neither_all_streams_nor_all_computations() {
 async fn a_user_gets_only_a_few_lists_at_a_time() {
     let intake = impatient();
     let mut open = Vec::new();
-    let list = || Call::Read(ReadCall::Job { job: JobName { owner: None, name: "web".into() } });
+    let list = || Call::from(calls::ShowJob { job: JobName { owner: None, name: "web".into() } });
     for _ in 0..MAX_OPEN_LISTS {
         open.push(read(&intake, "ann", list()).await.unwrap());
     }
@@ -165,11 +166,13 @@ async fn a_user_gets_only_a_few_lists_at_a_time() {
 async fn all_tasks_of_an_owner_have_one_share_and_leave_him_his() {
     let intake = impatient();
     let mut held = Vec::new();
-    while let Ok(one) = read(&intake, &format!("ann/ctl/{}#1.1#0", held.len()), Call::Top).await {
+    while let Ok(one) =
+        read(&intake, &format!("ann/ctl/{}#1.1#0", held.len()), Call::from(calls::ShowTop {})).await
+    {
         held.push(one);
     }
     assert_eq!(held.len(), MAX_OPEN_TASK_REQUESTS);
     for other in ["ann", "bob/ctl/0#1.2#0"] {
-        assert!(read(&intake, other, Call::Top).await.is_ok());
+        assert!(read(&intake, other, Call::from(calls::ShowTop {})).await.is_ok());
     }
 }

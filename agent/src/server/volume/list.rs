@@ -2,7 +2,7 @@
 
 use placement::ledger::{Ledger, Refusal, VolumeKey};
 use wire::{
-    Call, ReadCall,
+    calls,
     documents::{
         List,
         node::{Node, NodeState, NodeVolumes},
@@ -10,14 +10,10 @@ use wire::{
     },
 };
 
-use crate::server::{Context, failed, gather, read::Read, worker};
+use crate::server::{Context, gather};
 
 pub(in crate::server) async fn list(cx: &Context<'_>) -> Result<List<Volumes>, Refusal> {
-    let nodes = match cx.cell.peers.is_worker_here() {
-        true => worker::read(cx.services, &Read::Nodes).await?,
-        false => gather::gather(&cx.with_call(Call::Read(ReadCall::Nodes)), &Read::Nodes).await?,
-    };
-    let nodes: List<Node> = serde_json::from_value(nodes).map_err(failed)?;
+    let nodes = gather::read(cx, calls::ListNodes {}).await?.decode()?;
     if !nodes.coverage.stale {
         // A job that was started a moment ago must count as a user of its volumes.
         cx.cell.catch_up().await;

@@ -4,14 +4,16 @@ use std::{collections::BTreeSet, time::Duration};
 
 use placement::{
     error::ErrorCode,
-    ids::{JobKey, NodeId},
+    ids::NodeId,
     ledger::{Command, Refusal, VolumeKey, VolumeStep},
     view::NodeStatus,
     volume_affinity::reported,
 };
-use serde_json::json;
 use tokio::time::{Instant, sleep};
-use wire::{EventRecord, VolumeChange, documents::volume::VolumesRenamed};
+use wire::{
+    EventRecord,
+    documents::volume::{VolumesForgotten, VolumesRenamed},
+};
 
 use crate::{
     journal::of_job,
@@ -22,18 +24,7 @@ use crate::{
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-pub(in crate::server) async fn change(cx: &Context<'_>, key: VolumeKey, change: &VolumeChange) -> Decided {
-    match change {
-        VolumeChange::StartEmpty => start_empty(cx, key).await,
-        VolumeChange::Rename { job, index } => {
-            let job = JobKey { owner: key.job.owner.clone(), name: job.clone() };
-            rename(cx, key, VolumeKey { job, index: *index }).await
-        }
-        VolumeChange::Deleted { node, names } => forget(cx, key, *node, names).await,
-    }
-}
-
-async fn start_empty(cx: &Context<'_>, key: VolumeKey) -> Decided {
+pub(in crate::server) async fn start_empty(cx: &Context<'_>, key: VolumeKey) -> Decided<VolumesRenamed> {
     let before = cx.ledger();
     if before.previous_answer(&cx.stamp).is_none() {
         check_needs_other_volumes(cx, &key).await?;
@@ -51,7 +42,7 @@ async fn start_empty(cx: &Context<'_>, key: VolumeKey) -> Decided {
     let mut text = format!("{} let it start with empty volumes{remark}", cx.by());
     text.extend(kept.map(|kept| format!("; {node} keeps the old ones as {kept}")));
     cx.record(EventRecord { index: Some(key.index), ..of_job("volume_set_aside", &key.job, text) });
-    Ok(json!(document(&key, kept, node)))
+    Ok(document(&key, kept, node))
 }
 
 /// The node may have returned since the user last looked. Its task must not lose its data then.
@@ -73,12 +64,16 @@ async fn check_needs_other_volumes(cx: &Context<'_>, key: &VolumeKey) -> Result<
     Err(Refusal::conflict(message, &hint))
 }
 
-async fn rename(cx: &Context<'_>, from: VolumeKey, to: VolumeKey) -> Decided {
+pub(in crate::server) async fn rename(
+    cx: &Context<'_>,
+    from: VolumeKey,
+    to: VolumeKey,
+) -> Decided<VolumesRenamed> {
     let text = format!("{} gave it the volumes of {from}{}", cx.by(), cx.remark());
     let event = EventRecord { index: Some(to.index), ..of_job("volume_renamed", &to.job, text) };
     cx.commit(Command::Volumes(VolumeStep::Rename { from: from.clone(), to: to.clone() }), event).await?;
     let node = cx.ledger().volumes.get(&to).map(|record| record.node_name.clone()).unwrap_or_default();
-    Ok(json!(document(&from, Some(&to), node)))
+    Ok(document(&from, Some(&to), node))
 }
 
 fn document(from: &VolumeKey, to: Option<&VolumeKey>, node: String) -> VolumesRenamed {
@@ -92,7 +87,12 @@ fn document(from: &VolumeKey, to: Option<&VolumeKey>, node: String) -> VolumesRe
 }
 
 /// Waits for the node's report first. While the placer still sees the volumes, it would record them again.
-async fn forget(cx: &Context<'_>, key: VolumeKey, node: NodeId, names: &BTreeSet<String>) -> Decided {
+pub(in crate::server) async fn forget(
+    cx: &Context<'_>,
+    key: VolumeKey,
+    node: NodeId,
+    names: &BTreeSet<String>,
+) -> Decided<VolumesForgotten> {
     let deadline = Instant::now() + REPORT_TIMEOUT;
     while !is_known_deleted(cx, key.clone(), node, names.clone()).await {
         if Instant::now() >= deadline {
@@ -103,7 +103,7 @@ async fn forget(cx: &Context<'_>, key: VolumeKey, node: NodeId, names: &BTreeSet
     }
     let (_, changed) =
         cx.propose(Command::Volumes(VolumeStep::Deleted { key, node, names: names.clone() })).await?;
-    Ok(json!({"changed": changed}))
+    Ok(VolumesForgotten { changed })
 }
 
 async fn is_known_deleted(cx: &Context<'_>, key: VolumeKey, node: NodeId, names: BTreeSet<String>) -> bool {

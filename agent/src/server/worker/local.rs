@@ -2,22 +2,23 @@
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
-use agent_core::{doctor::workers::WITHOUT_FULL_NODE, place::PlacerCore};
+use agent_core::doctor::workers::WITHOUT_FULL_NODE;
 use gossip::transport::Stream;
 use placement::{
     error::ErrorCode,
     ledger::{Ledger, Refusal},
 };
 use serde::Serialize;
-use serde_json::Value;
 use tokio::time::{Instant, sleep};
-use wire::{Call, ChangeCall, ReadCall, peer_request::PeerRequest, worker::WorkerRequest};
+use wire::{Call, peer_request::PeerRequest, worker::WorkerRequest};
 
 use crate::{
     cell::Cell,
     peers::AskError,
     server::{
-        Caller, Services, gather, no_quorum,
+        Caller, Services,
+        encoded::Encoded,
+        gather, no_quorum,
         read::{Read, Seen},
     },
 };
@@ -63,17 +64,7 @@ pub(crate) async fn send_on<T: Serialize>(services: &Services, stream: Stream, f
 /// # Errors
 /// `worker`, with where to go.
 pub(in crate::server) fn admits(services: &Services, client: &Caller, call: &Call) -> Result<(), Refusal> {
-    let is_about_itself = matches!(
-        call,
-        Call::Read(ReadCall::Nodes | ReadCall::Tasks { job: None })
-            | Call::Endpoints { job: None, .. }
-            | Call::Doctor
-            | Call::Trust { .. }
-            | Call::StopHere { .. }
-            | Call::NodePrune { node: None }
-            | Call::NodeShutdown
-            | Call::Leave { .. }
-    );
+    let is_about_itself = call.rules().on_worker();
     match !services.cell.peers.is_worker_here() || is_about_itself && client.login.is_none() {
         true => Ok(()),
         false => Err(refusal(services)),
@@ -81,23 +72,21 @@ pub(in crate::server) fn admits(services: &Services, client: &Caller, call: &Cal
 }
 
 /// Answers `covey nodes` or `covey tasks` with this node alone. The answer is stale while no placer is alive.
-pub(in crate::server) async fn read(services: &Services, read: &Read) -> Result<Value, Refusal> {
+pub(in crate::server) async fn read(services: &Services, read: &Read) -> Result<Encoded, Refusal> {
     let cell = &services.cell;
     let part = services.cell.state();
     let roster = part.roster.get(&cell.me()).map(|me| (cell.me(), me.clone())).into_iter().collect();
     let ledger = Arc::new(Ledger { cell: part.cell.clone(), roster, ..Ledger::default() });
     let stale = cell.placer().is_none_or(|node| !cell.peers.is_alive(node));
-    let seen = Seen { placer: None, ..gather::view_of(services, ledger.clone(), stale) };
-    let core = PlacerCore::from_node_reports(ledger, vec![gather::own(services).await?], seen.now);
-    read.clone().look(&core).show(&seen)
+    let seen = Seen { placer: None, ..gather::view_of(services, ledger, stale) };
+    gather::of_reports(services, read, vec![gather::own(services).await?], seen).await
 }
 
 /// Has the placer make the two changes of `covey leave`.
-pub(in crate::server) async fn ask_placer(services: &Services, change: &ChangeCall) -> Result<(), Refusal> {
-    let request = match change {
-        ChangeCall::NodeRemove { .. } => WorkerRequest::Remove,
-        _ => WorkerRequest::Drain,
-    };
+pub(in crate::server) async fn ask_placer(
+    services: &Services,
+    request: WorkerRequest,
+) -> Result<(), Refusal> {
     let request = PeerRequest::Worker(request);
     let until = Instant::now() + PLACER_TIMEOUT;
     loop {

@@ -6,10 +6,9 @@ use placement::{
     ledger::{NewBounds, Refusal, Role},
     resources::Resources,
 };
-use serde_json::{Value, json};
 use wire::{
-    Call, ChangeCall, ReadCall,
     audit::{AuditEntry, AuditFilter},
+    calls,
     documents::{
         List, Single,
         cell::{Bounds, KnownToken, NewToken, QuotaChange, Quotas, Removed, Token, User},
@@ -20,23 +19,23 @@ use wire::{
 use crate::{
     error::invalid,
     keys::{hash, random},
-    route::{Context, Route, route},
+    route::{Context, Document, Route, route},
 };
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
-        route!(GET "/v1/users", "Lists users and their rights", () -> List<User>, |_| ReadCall::Principals),
+        route!(GET "/v1/users", "Lists users and their rights", () -> List<User>, |_| calls::ListUsers {}),
         route!(POST "/v1/users/{user}/grants", "Grants and revokes rights",
             (give: Option<BTreeSet<String>>, take: Option<BTreeSet<String>>) -> User, |c| {
             let give = give.unwrap_or_default();
             let take = take.unwrap_or_default();
-            ChangeCall::Grant { principal: c.path("user")?, give, take }
+            calls::Grant { principal: c.path("user")?, give, take }
         }),
         route!(DELETE "/v1/users/{user}", "Ends the access of a user", (
             /// Only the login whose id begins with this.
             login: Option<String>,
-        ) -> Removed, |c| ChangeCall::RemoveUser { principal: c.path("user")?, login }),
-        route!(GET "/v1/tokens", "Lists tokens", () -> List<KnownToken>, |_| ReadCall::Tokens),
+        ) -> Removed, |c| calls::RemoveUser { principal: c.path("user")?, login }),
+        route!(GET "/v1/tokens", "Lists tokens", () -> List<KnownToken>, |_| calls::ListTokens {}),
         route!(POST "/v1/tokens", "Creates a token with which nodes join, or a user logs in", (
             role: Role = Role::Node,
             /// Of the user or admin.
@@ -45,48 +44,47 @@ pub(super) fn routes() -> Vec<Route> {
             ttl_ms: u64 = 86_400_000,
             /// 32 random hex digits. Needed with an Idempotency-Key, since the cell keeps only the hash.
             secret: Option<String>,
-        ) -> NewToken, |c| new_token(c, secret, |hash| ChangeCall::Token { hash, role, name, uses, ttl_ms }).await?),
+        ) -> NewToken, |c| new_token(c, secret, |hash| calls::CreateToken { hash, role, name, uses, ttl_ms }).await?),
         route!(POST "/v1/metrics/tokens", "Creates a token that may only read metrics", (
             ttl_ms: u64 = placement::ledger::MAX_TOKEN_TTL_MS,
             /// As for other tokens.
             secret: Option<String>,
-        ) -> NewToken, |c| new_token(c, secret, |hash| ChangeCall::MetricsToken { hash, ttl_ms }).await?),
+        ) -> NewToken, |c| new_token(c, secret, |hash| calls::CreateMetricsToken { hash, ttl_ms }).await?),
         route!(DELETE "/v1/tokens/{id}", "Ends a token", () -> Removed,
-            |c| ChangeCall::RemoveToken { id: c.path("id")? }),
-        route!(GET "/v1/quotas", "Lists quotas and bounds", () -> Single<Quotas>, |_| ReadCall::Quotas),
+            |c| calls::RemoveToken { id: c.path("id")? }),
+        route!(GET "/v1/quotas", "Lists quotas and bounds", () -> Single<Quotas>, |_| calls::ListQuotas {}),
         route!(POST "/v1/quotas/{owner}/{band}", "Sets a quota", (
             limits: Resources,
             until_ms: Option<u64>,
             /// Also if the cell does not have as much.
             force: bool = false,
         ) -> QuotaChange,
-            |c| ChangeCall::SetQuota { owner: c.path("owner")?, band: c.path("band")?, limits, until_ms, force }),
+            |c| calls::SetQuota { owner: c.path("owner")?, band: c.path("band")?, limits, until_ms, force }),
         route!(DELETE "/v1/quotas/{owner}/{band}", "Removes a quota", () -> QuotaChange,
-            |c| ChangeCall::RemoveQuota { owner: c.path("owner")?, band: c.path("band")? }),
+            |c| calls::RemoveQuota { owner: c.path("owner")?, band: c.path("band")? }),
         route!(POST "/v1/bounds/{owner}", "Changes how much of the ledger an owner may have",
             (jobs: Option<u64>, tasks: Option<u64>, ledger_bytes: Option<u64>) -> Bounds,
-            |c| ChangeCall::SetBounds { owner: c.path("owner")?, bounds: NewBounds { jobs, tasks, ledger_bytes } }),
+            |c| calls::SetBounds { owner: c.path("owner")?, bounds: NewBounds { jobs, tasks, ledger_bytes } }),
         route!(GET "/v1/audit", "Reads the audit log, oldest first", (
             user: Option<String>, since_ms: Option<u64>, until_ms: Option<u64>,
             /// Only so many of the newest entries.
             limit: u32 = 1000,
         ) -> List<AuditEntry>,
-            |c| Call::Audit { filter: AuditFilter { user, since_ms, until_ms, limit }, follow: c.follow })
+            |c| calls::ReadAudit { filter: AuditFilter { user, since_ms, until_ms, limit }, follow: c.follow })
         .follows::<AuditEntry>(),
     ]
 }
 
 /// `call` stores the hash of the secret.
-async fn new_token(
+async fn new_token<C: calls::Declaration<Response = Token>>(
     context: &Context,
     secret: Option<String>,
-    call: impl FnOnce(String) -> ChangeCall,
-) -> Result<Value, Refusal> {
+    call: impl FnOnce(String) -> C,
+) -> Result<Document<NewToken>, Refusal> {
     let secret = token_secret(context, secret)?;
-    let made = context.ask(Call::Change(call(hash(&secret)))).await?;
-    let made: Token = serde_json::from_value(made).map_err(invalid)?;
+    let made = context.ask(call(hash(&secret))).await?;
     let token = token_text(made.cell.as_ref().map_or("", |cell| &cell.0), &secret);
-    Ok(json!(NewToken::new(token, made)))
+    Ok(Document(NewToken::new(token, made)))
 }
 
 fn token_secret(context: &Context, given: Option<String>) -> Result<String, Refusal> {

@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value};
 use wire::{
-    Call, ChangeCall, ReadCall,
+    calls,
     monitoring::{Alerts, AlertsChanged, TaskMetrics},
 };
 
@@ -10,20 +10,20 @@ use crate::route::{Route, route};
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
-        route!(GET "/v1/alerts", "Lists alerts, their rules and their receivers", () -> Alerts, |_| ReadCall::Alerts),
+        route!(GET "/v1/alerts", "Lists alerts, their rules and their receivers", () -> Alerts, |_| calls::ListAlerts {}),
         route!(POST "/v1/alerts", "Creates or replaces rules and receivers", (
             /// The file of `covey alert set` as JSON.
             document: Map<String, Value>,
             /// Of the rules. Default: who asks.
             owner: Option<String>,
-        ) -> AlertsChanged, |_| ChangeCall::SetAlerts { owner, document: document.into() }),
+        ) -> AlertsChanged, |_| calls::SetAlerts { owner, document: Value::Object(document).into() }),
         route!(DELETE "/v1/alerts/rules/{owner}/{name}", "Deletes a rule", () -> AlertsChanged,
-            |c| ChangeCall::RemoveRule { rule: c.job()? }),
+            |c| calls::RemoveRule { rule: c.job()? }),
         route!(DELETE "/v1/alerts/receivers/{name}", "Deletes a receiver", () -> AlertsChanged,
-            |c| ChangeCall::RemoveReceiver { name: c.path("name")? }),
+            |c| calls::RemoveReceiver { name: c.path("name")? }),
         route!(GET "/v1/jobs/{owner}/{name}/tasks/{index}/metrics", "Shows the kept series of a task", (
             /// A selector: answers with the present values of all series that match, kept or not.
             select: Option<String>,
-        ) -> TaskMetrics, |c| Call::Metrics { job: c.job()?, index: c.path("index")?, select }),
+        ) -> TaskMetrics, |c| calls::ShowMetrics { job: c.job()?, index: c.path("index")?, select }),
     ]
 }

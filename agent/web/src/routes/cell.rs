@@ -7,11 +7,12 @@ use placement::{
     ledger::{DomainSettings, HostNetwork, NodeLossSettings},
     resources::Resources,
 };
-use serde_json::Value;
 use wire::{
-    Call, ChangeCall, EventRecord, EventsCall, ReadCall, Secret, WhatIfCall,
+    EventRecord, EventsCall, MoreOf, Secret, WhatIfCall,
+    calls::{self, WorkerChange},
     documents::{
         List, Single,
+        backup::SnapshotPart,
         cell::Cell,
         doctor::Doctor,
         freeze::FreezeChanged,
@@ -26,10 +27,8 @@ use wire::{
     recovery::RecoverCall,
     rotation::{DEFAULT_GRACE_MS, RotateCall},
     series::{PastUsage, Series, SeriesCall, Span, UsageSinceCall},
-    snapshot::SnapshotPart,
     sql::{ExportPart, SqlAnswer, SqlCall, SqlCatalog},
     usage::UsageBy,
-    worker::WorkerChange,
 };
 
 use crate::{
@@ -39,38 +38,38 @@ use crate::{
 
 pub(super) fn reads() -> Vec<Route> {
     vec![
-        route!(GET "/v1/cell", "Describes the cell", () -> Single<Cell>, |_| ReadCall::Cell),
+        route!(GET "/v1/cell", "Describes the cell", () -> Single<Cell>, |_| calls::ShowCell {}),
         route!(GET "/v1/cell/rotation", "Shows the newest rotation of the cell's authority", () -> Rotation,
-            |_| Call::Rotation { wait_for: None }),
-        route!(GET "/v1/nodes", "Lists nodes", () -> List<Node>, |_| ReadCall::Nodes),
-        route!(GET "/v1/doctor", "Examines all nodes", () -> Doctor, |_| Call::Doctor),
+            |_| calls::ShowRotation { wait_for: None }),
+        route!(GET "/v1/nodes", "Lists nodes", () -> List<Node>, |_| calls::ListNodes {}),
+        route!(GET "/v1/doctor", "Examines all nodes", () -> Doctor, |_| calls::Diagnose {}),
         route!(GET "/v1/snapshot", "Sends the file of `covey snapshot save` in parts", () -> SnapshotPart,
-            |_| Call::Snapshot)
+            |_| calls::SaveSnapshot {})
         .streams()
         .not_for_page(),
-        route!(GET "/v1/top", "Shows usage by nodes, bands and tasks", () -> Top, |_| Call::Top),
+        route!(GET "/v1/top", "Shows usage by nodes, bands and tasks", () -> Top, |_| calls::ShowTop {}),
         route!(GET "/v1/usage", "Shows limits, reservations and usage", (by: UsageBy = UsageBy::Band) -> Usage,
-            |_| Call::Usage { by }),
+            |_| calls::ShowUsage { by }),
         route!(GET "/v1/usage/past", "Shows the usage since a time, from the history",
             (by: UsageBy = UsageBy::Band, since_ms: u64) -> PastUsage,
-            |_| Call::UsageSince(UsageSinceCall { by, since_ms })),
+            |_| calls::ShowPastUsage { query: UsageSinceCall { by, since_ms } }),
         route!(POST "/v1/sql", "Runs a statement that reads the history", (
             /// One `select`, in the dialect of SQLite.
             sql: String,
             /// The default is 10 s, the maximum 10 minutes.
             timeout_ms: Option<u64>,
-        ) -> SqlAnswer, |_| Call::Sql(SqlCall { sql, timeout_ms }))
+        ) -> SqlAnswer, |_| calls::Sql { statement: SqlCall { sql, timeout_ms } })
         .for_page(),
         route!(GET "/v1/sql/tables", "Lists the tables of the history, and examples", () -> SqlCatalog,
-            |_| Call::SqlCatalog),
+            |_| calls::ListTables {}),
         route!(GET "/v1/export", "Sends all rows of a statement in parts", (sql: String) -> ExportPart,
-            |_| Call::Export(SqlCall { sql, timeout_ms: None }))
+            |_| calls::Export { statement: SqlCall { sql, timeout_ms: None } })
         .streams()
         .not_for_page(),
         route!(GET "/v1/series", "Shows the usage of the cell, a band, a node, a job or a task over time", (
             span: Span = Span::Hour,
             band: Option<Band>, node: Option<String>, job: Option<JobText>, index: Option<u32>,
-        ) -> Series, |_| Call::Series(SeriesCall { span, band, node, job: job.map(Into::into), index })),
+        ) -> Series, |_| calls::ShowSeries { query: SeriesCall { span, band, node, job: job.map(Into::into), index } }),
         route!(GET "/v1/events", "Lists events, oldest first", (
             job: Option<JobText>,
             /// With `job`: of this task, and of the job as a whole.
@@ -85,7 +84,7 @@ pub(super) fn reads() -> Vec<Route> {
         ) -> List<EventRecord>, |c| {
             let job = job.map(Into::into);
             let follow = c.follow;
-            Call::Events(EventsCall { job, index, node, about, kind, since_ms, until_ms, last, follow })
+            calls::ListEvents { filter: EventsCall { job, index, node, about, kind, since_ms, until_ms, last, follow } }
         })
         .follows::<EventRecord>(),
     ]
@@ -93,15 +92,15 @@ pub(super) fn reads() -> Vec<Route> {
 
 pub(super) fn whatif() -> Vec<Route> {
     vec![
-        route!(GET "/v1/fit", "Lists the largest tasks that would be placed", () -> List<Fit>, |_| ReadCall::Fit),
+        route!(GET "/v1/fit", "Lists the largest tasks that would be placed", () -> List<Fit>, |_| calls::ListFits {}),
         route!(GET "/v1/whatif/crash", "Shows what would happen if nodes failed", (
             /// Names, or `LABEL=VALUE`.
             nodes: Vec<String>,
-        ) -> Single<WhatIf>, |_| ReadCall::WhatIf(WhatIfCall::Crash { nodes })),
+        ) -> Single<WhatIf>, |_| calls::Predict { change: WhatIfCall::Crash { nodes } }),
         route!(GET "/v1/whatif/drain", "Shows what would happen if nodes were drained", (
             /// Names, or `LABEL=VALUE`.
             nodes: Vec<String>,
-        ) -> Single<WhatIf>, |_| ReadCall::WhatIf(WhatIfCall::Drain { nodes })),
+        ) -> Single<WhatIf>, |_| calls::Predict { change: WhatIfCall::Drain { nodes } }),
         route!(POST "/v1/whatif/add", "Shows what would happen if nodes joined", (
             count: u32 = 1,
             /// What is not given is as on this node, or as on most nodes.
@@ -109,18 +108,18 @@ pub(super) fn whatif() -> Vec<Route> {
             capacity: Resources = Resources::default(),
             labels: Option<BTreeMap<String, String>>,
         ) -> Single<WhatIf>,
-            |_| ReadCall::WhatIf(WhatIfCall::Add { count, like, capacity, labels: labels.unwrap_or_default() }))
+            |_| calls::Predict { change: WhatIfCall::Add { count, like, capacity, labels: labels.unwrap_or_default() } })
         .for_page(),
         route!(POST "/v1/whatif/run", "Shows what would happen if jobs were submitted",
             (documents: Vec<JobFile>, owner: Option<String>) -> Single<WhatIf>, |_| {
-            let documents = documents.into_iter().map(Value::from).collect();
-            ReadCall::WhatIf(WhatIfCall::Run { documents, owner })
+            let documents = documents.into_iter().map(Into::into).collect();
+            calls::Predict { change: WhatIfCall::Run { documents, owner } }
         }),
         route!(POST "/v1/whatif/more", "Shows how many tasks of a new job would fit",
             (document: JobFile, owner: Option<String>) -> Single<More>,
-            |_| ReadCall::WhatIf(WhatIfCall::MoreOf { document: document.into(), owner })),
+            |_| calls::PredictMore { of: MoreOf::New { document: document.into(), owner } }),
         route!(GET "/v1/jobs/{owner}/{name}/more", "Shows how many more tasks of a job would fit",
-            () -> Single<More>, |c| ReadCall::WhatIf(WhatIfCall::More { job: c.job()? })),
+            () -> Single<More>, |c| calls::PredictMore { of: MoreOf::Existing { job: c.job()? } }),
     ]
 }
 
@@ -136,76 +135,76 @@ pub(super) fn changes() -> Vec<Route> {
         ) -> Cell, |_| {
             let node_loss = NodeLossSettings { brake_nodes, brake_rate, rebalance_after_ms, recover_after_ms };
             let domains = DomainSettings { acme, acme_ca, proxy_image };
-            ChangeCall::CellSet { lost_after_ms, host_network, node_loss, domains }
+            calls::SetCell { lost_after_ms, host_network, node_loss, domains }
         }),
         route!(POST "/v1/cell/freeze", "Stops all that the placer does by itself", (
             /// Without it: until the thaw.
             for_ms: Option<u64>,
-        ) -> FreezeChanged, |_| ChangeCall::Freeze { for_ms }),
-        route!(POST "/v1/cell/thaw", "Ends the freeze", () -> FreezeChanged, |_| ChangeCall::Thaw),
+        ) -> FreezeChanged, |_| calls::Freeze { for_ms }),
+        route!(POST "/v1/cell/thaw", "Ends the freeze", () -> FreezeChanged, |_| calls::Thaw {}),
         route!(POST "/v1/cell/rotation", "Starts to replace the cell's authority", (
             /// For how long users can get their new certificates.
             grace_ms: u64 = DEFAULT_GRACE_MS,
-        ) -> Rotation, |_| ChangeCall::Rotate(RotateCall::Start { grace_ms })),
+        ) -> Rotation, |_| calls::Rotate { step: RotateCall::Start { grace_ms } }),
         route!(POST "/v1/cell/rotation/finish", "Ends the grace period of the rotation", () -> Rotation,
-            |_| ChangeCall::Rotate(RotateCall::Finish)),
+            |_| calls::Rotate { step: RotateCall::Finish }),
         route!(POST "/v1/nodes/{node}/drain", "Moves the tasks of a node to others", (
             /// Tasks that have not moved after this time are stopped.
             deadline_ms: Option<u64>,
-        ) -> Drained, |c| ChangeCall::Drain { node: c.path("node")?, on: true, leaves: false, deadline_ms })
+        ) -> Drained, |c| calls::Drain { node: c.path("node")?, on: true, leaves: false, deadline_ms })
         .with_whatif(),
         route!(POST "/v1/nodes/{node}/undrain", "Lets a node take tasks again", () -> Drained,
-            |c| ChangeCall::Drain { node: c.path("node")?, on: false, leaves: false, deadline_ms: None })
+            |c| calls::Drain { node: c.path("node")?, on: false, leaves: false, deadline_ms: None })
         .with_whatif(),
         route!(POST "/v1/nodes/{node}/labels", "Sets labels of a node; null removes one",
             (labels: BTreeMap<String, Option<String>>) -> Labelled,
-            |c| ChangeCall::Label { node: c.path("node")?, labels })
+            |c| calls::Label { node: c.path("node")?, labels })
         .with_whatif(),
         route!(POST "/v1/nodes/{node}/promote", "Makes a worker a full node", () -> RoleChanged,
-            |c| ChangeCall::Worker { node: c.path("node")?, change: WorkerChange::Promote }),
+            |c| calls::ChangeWorker { node: c.path("node")?, change: WorkerChange::Promote }),
         route!(POST "/v1/nodes/{node}/demote", "Makes a full node a worker", () -> RoleChanged,
-            |c| ChangeCall::Worker { node: c.path("node")?, change: WorkerChange::Demote }),
+            |c| calls::ChangeWorker { node: c.path("node")?, change: WorkerChange::Demote }),
         route!(POST "/v1/nodes/{node}/capacity", "Sets the most that a worker counts with", (capacity: Resources) -> RoleChanged,
-            |c| ChangeCall::Worker { node: c.path("node")?, change: WorkerChange::Capacity(capacity) }),
+            |c| calls::ChangeWorker { node: c.path("node")?, change: WorkerChange::Capacity(capacity) }),
         route!(POST "/v1/nodes/{node}/prune", "Stops orphaned containers on a node's host", () -> Pruned,
-            |c| Call::NodePrune { node: c.path("node")? }),
+            |c| calls::PruneNode { node: c.path("node")? }),
         route!(DELETE "/v1/nodes/{node}", "Removes a node that is gone, for good", (
             /// Also a node that is alive.
             force: bool = false,
-        ) -> Removed, |c| ChangeCall::NodeRemove { node: c.path("node")?, leaves: false, force }),
+        ) -> Removed, |c| calls::RemoveNode { node: c.path("node")?, leaves: false, force }),
         route!(POST "/v1/cell/recover", "Replaces a lost majority of voters by the node that answers", (
             /// Nodes that are known to be off.
             off: Option<Vec<String>>,
             /// Makes a new certificate authority if no node that answers has the cell's.
             new_authority: bool = false,
         ) -> Recovered,
-            |c| Call::Recover(RecoverCall { dry_run: c.dry_run, off: off.unwrap_or_default(), new_authority }))
+            |c| calls::Recover { options: RecoverCall { dry_run: c.dry_run, off: off.unwrap_or_default(), new_authority } })
         .dry_run::<Recovered>(),
         route!(POST "/v1/recovery", "After a recovery: declares nodes off, or adopts or drops held changes",
             (verb: wire::recovery::Resolution, names: Vec<String>, all: bool = false) -> wire::documents::recovery::Resolved,
-            |_| ChangeCall::Resolve { verb, names, all }),
+            |_| calls::Resolve { verb, names, all }),
         route!(POST "/v1/leave", "Drains and removes the node that answers", (deadline_ms: Option<u64>) -> Left,
-            |_| Call::Leave { deadline_ms }),
+            |_| calls::Leave { deadline_ms }),
     ]
 }
 
 pub(super) fn images() -> Vec<Route> {
     vec![
-        route!(GET "/v1/images", "Lists images", () -> List<Image>, |_| Call::ImageLs),
+        route!(GET "/v1/images", "Lists images", () -> List<Image>, |_| calls::ListImages {}),
         route!(GET "/v1/images/ports", "The ports that an image exposes", (reference: String)
-            -> wire::documents::image::ImagePorts, |_| Call::ImagePorts { reference }),
+            -> wire::documents::image::ImagePorts, |_| calls::InspectImage { reference }),
         route!(DELETE "/v1/images", "Removes an image", (reference: String) -> ImageRemoved,
-            |_| Call::ImageRm { reference }),
+            |_| calls::RemoveImage { reference }),
         route!(POST "/v1/images/pull", "Fetches an image", (reference: String) -> List<Image>,
-            |_| Call::ImagePull { reference }),
+            |_| calls::PullImage { reference }),
         route!(POST "/v1/images/load", "Loads an archive or directory of the node; only for root there",
-            (path: String, name: Option<String>) -> List<Image>, |_| Call::ImageLoad { path, name }),
+            (path: String, name: Option<String>) -> List<Image>, |_| calls::LoadImage { path, name }),
         route!(POST "/v1/images/prune", "Removes images that were unused for this long",
-            (unused_ms: u64 = 0, loaded: bool = false) -> ImagesPruned, |_| Call::ImagePrune { unused_ms, loaded }),
+            (unused_ms: u64 = 0, loaded: bool = false) -> ImagesPruned, |_| calls::PruneImages { unused_ms, loaded }),
         route!(POST "/v1/registries/{registry}", "Stores credentials for a registry",
             (user: String, password: String) -> RegistryLogin,
-            |c| Call::ImageLogin { registry: c.path("registry")?, user, password: Secret(password) }),
+            |c| calls::LogInToRegistry { registry: c.path("registry")?, user, password: Secret(password) }),
         route!(DELETE "/v1/registries/{registry}", "Removes the credentials for a registry", () -> RegistryLogin,
-            |c| Call::ImageLogout { registry: c.path("registry")? }),
+            |c| calls::LogOutOfRegistry { registry: c.path("registry")? }),
     ]
 }

@@ -3,9 +3,8 @@
 use std::collections::BTreeSet;
 
 use placement::ledger::{Refusal, UpdateVerb};
-use serde_json::Value;
 use wire::{
-    Call, ChangeCall, ReadCall, VolumeChange,
+    calls,
     documents::{
         List, Single,
         advice::Advice,
@@ -23,32 +22,27 @@ use crate::{
     answer::{Log, LogPart},
     error::invalid,
     input::JobText,
-    route::{Context, Route, route},
+    route::{Assembled, Context, Document, Plan, Route, route},
 };
 
-fn retain(mut list: Value, keeps: impl FnMut(&Value) -> bool) -> Value {
-    if let Some(Value::Array(items)) = list.get_mut("items") {
-        items.retain(keeps);
-    }
-    list
+async fn select_jobs(context: &Context, selector: &str) -> Result<List<JobSummary>, Refusal> {
+    let selector =
+        selector.parse::<Selector>().map_err(|error| invalid(format_args!("`selector`: {error}")))?;
+    let mut jobs = context.ask(calls::ListJobs {}).await?;
+    jobs.items.retain(|job| selector.matches(job));
+    Ok(jobs)
 }
 
-async fn jobs(context: &Context, selector: Option<String>) -> Result<Value, Refusal> {
-    let selector = selector.map(|text| text.parse::<Selector>()).transpose();
-    let selector = selector.map_err(|error| invalid(format_args!("`selector`: {error}")))?;
-    let jobs = context.ask(Call::Read(ReadCall::Jobs)).await?;
-    Ok(retain(jobs, |job| selector.as_ref().is_none_or(|selector| selector.matches(job))))
-}
-
-async fn tasks(context: &Context, job: Option<JobText>, selector: Option<String>) -> Result<Value, Refusal> {
-    let tasks = context.ask(Call::Read(ReadCall::Tasks { job: job.map(Into::into) })).await?;
-    if selector.is_none() {
-        return Ok(tasks);
-    }
-    let jobs = jobs(context, selector).await?;
-    let jobs = jobs["items"].as_array().into_iter().flatten();
-    let names: BTreeSet<_> = jobs.map(|job| (job["owner"].as_str(), job["name"].as_str())).collect();
-    Ok(retain(tasks, |task| names.contains(&(task["owner"].as_str(), task["job"].as_str()))))
+async fn select_tasks(
+    context: &Context,
+    call: calls::ListTasks,
+    selector: &str,
+) -> Result<List<Task>, Refusal> {
+    let mut tasks = context.ask(call).await?;
+    let jobs = select_jobs(context, selector).await?;
+    let names: BTreeSet<_> = jobs.items.iter().map(|job| (&job.owner, &job.name)).collect();
+    tasks.items.retain(|task| names.contains(&(&task.owner, &task.job)));
+    Ok(tasks)
 }
 
 pub(super) fn reads() -> Vec<Route> {
@@ -56,24 +50,31 @@ pub(super) fn reads() -> Vec<Route> {
         route!(GET "/v1/jobs", "Lists jobs", (
             /// Only those with these labels: `team=shop,tier!=db`.
             selector: Option<String>,
-        ) -> List<JobSummary>, |c| jobs(c, selector).await?),
+        ) -> List<JobSummary>, |c| {
+            let Some(selector) = selector else { return Ok(Plan::call(calls::ListJobs {})) };
+            Document(select_jobs(c, &selector).await?)
+        }),
         route!(GET "/v1/jobs/{owner}/{name}", "Describes a job; the owner `-` is who asks", () -> JobDetails,
-            |c| ReadCall::Job { job: c.job()? }).hides_env(),
+            |c| calls::ShowJob { job: c.job()? }).hides_env(),
         route!(GET "/v1/jobs/{owner}/{name}/versions", "Lists the versions of a job", () -> List<HistoryItem>,
-            |c| ReadCall::History { job: c.job()? }).hides_env(),
+            |c| calls::ListVersions { job: c.job()? }).hides_env(),
         route!(GET "/v1/jobs/{owner}/{name}/watch", "Follows a job until it is settled", () -> JobDetails,
-            |c| Call::Watch { job: c.job()? }).hides_env().streams(),
+            |c| calls::Watch { job: c.job()? }).hides_env().streams(),
         route!(GET "/v1/jobs/{owner}/{name}/why", "Explains why tasks of a job do not run", () -> WhyJob,
-            |c| ReadCall::Why { job: c.job()?, index: None }),
+            |c| calls::ExplainJob { job: c.job()? }),
         route!(GET "/v1/tasks", "Lists tasks", (
             job: Option<JobText>,
             /// Only of the jobs with these labels.
             selector: Option<String>,
-        ) -> List<Task>, |c| tasks(c, job, selector).await?),
+        ) -> List<Task>, |c| {
+            let call = calls::ListTasks { job: job.map(Into::into) };
+            let Some(selector) = selector else { return Ok(Plan::call(call)) };
+            Document(select_tasks(c, call, &selector).await?)
+        }),
         route!(GET "/v1/jobs/{owner}/{name}/tasks/{index}", "Describes a task", () -> Single<Task>,
-            |c| ReadCall::Task { job: c.job()?, index: c.path("index")? }),
+            |c| calls::ShowTask { job: c.job()?, index: c.path("index")? }),
         route!(GET "/v1/jobs/{owner}/{name}/tasks/{index}/why", "Explains why a task does not run",
-            () -> Single<Why>, |c| ReadCall::Why { job: c.job()?, index: c.path("index")? }),
+            () -> Single<Why>, |c| calls::ExplainTask { job: c.job()?, index: c.path("index")? }),
         route!(GET "/v1/jobs/{owner}/{name}/tasks/{index}/logs", "Reads the output of a task", (
             /// Only so many lines from the end.
             tail: Option<u64>,
@@ -83,79 +84,77 @@ pub(super) fn reads() -> Vec<Route> {
         ) -> Log, |c| {
             let job = c.job()?;
             let index = c.path("index")?;
-            Call::Logs { job, index, follow: c.follow, previous, tail, from: None, since_ms }
+            let call = calls::Logs { job, index, follow: c.follow, previous, tail, from: None, since_ms };
+            Assembled(Plan::call(call))
         }).follows::<LogPart>(),
         route!(GET "/v1/endpoints", "Lists where ready tasks listen", (job: Option<JobText>) -> List<Endpoint>,
-            |c| Call::Endpoints { job: job.map(Into::into), follow: c.follow }).follows::<Service>(),
+            |c| calls::ListEndpoints { job: job.map(Into::into), follow: c.follow }).follows::<Service>(),
         route!(GET "/v1/advice", "Recommends limits", (
             job: Option<JobText>,
             /// From 0 to 1: the accepted share of throttled time, and probability of a kill within a day.
             risk: f64 = 0.01,
             /// The usage history that a recommendation needs.
             enough_ms: u64 = 3_600_000,
-        ) -> Advice, |_| Call::Advise { job: job.map(Into::into), risk, enough_ms }),
+        ) -> Advice, |_| calls::Advise { job: job.map(Into::into), risk, enough_ms }),
         route!(GET "/v1/volumes", "Lists volumes", () -> List<Volumes>,
-            |_| Call::VolumeLs),
+            |_| calls::ListVolumes {}),
     ]
 }
 
 pub(super) fn changes() -> Vec<Route> {
     vec![
         route!(POST "/v1/jobs/{owner}/{name}/stop", "Stops a job", () -> Changed,
-            |c| ChangeCall::Stop { job: c.job()?, index: None })
+            |c| calls::Stop { job: c.job()?, index: None })
         .with_whatif(),
         route!(POST "/v1/jobs/{owner}/{name}/restart", "Restarts the tasks of a job", () -> Changed,
-            |c| ChangeCall::Restart { job: c.job()?, index: None })
+            |c| calls::Restart { job: c.job()?, index: None })
         .with_whatif(),
         route!(POST "/v1/jobs/{owner}/{name}/tasks/{index}/stop", "Stops a task", () -> Changed,
-            |c| ChangeCall::Stop { job: c.job()?, index: Some(c.path("index")?) })
+            |c| calls::Stop { job: c.job()?, index: Some(c.path("index")?) })
         .with_whatif(),
         route!(POST "/v1/jobs/{owner}/{name}/tasks/{index}/restart", "Restarts a task", () -> Changed,
-            |c| ChangeCall::Restart { job: c.job()?, index: Some(c.path("index")?) })
+            |c| calls::Restart { job: c.job()?, index: Some(c.path("index")?) })
         .with_whatif(),
         route!(POST "/v1/jobs/{owner}/{name}/stop-here", "Stops the copies on this node, without the placer", (
             /// Only this task.
             index: Option<u32>,
-        ) -> wire::documents::change::StoppedHere, |c| Call::StopHere { job: c.job()?, index }),
+        ) -> wire::documents::change::StoppedHere, |c| calls::StopHere { job: c.job()?, index }),
         route!(POST "/v1/jobs/{owner}/{name}/trigger", "Starts a run of a job with a schedule", () -> Changed,
-            |c| ChangeCall::Trigger { job: c.job()? })
+            |c| calls::Trigger { job: c.job()? })
         .with_whatif(),
         route!(POST "/v1/jobs/{owner}/{name}/pause", "Pauses an update or a schedule", () -> Changed,
-            |c| ChangeCall::Update { job: c.job()?, verb: UpdateVerb::Pause })
+            |c| calls::ControlUpdate { job: c.job()?, verb: UpdateVerb::Pause })
         .with_whatif(),
         route!(POST "/v1/jobs/{owner}/{name}/resume", "Resumes an update or a schedule", () -> Changed,
-            |c| ChangeCall::Update { job: c.job()?, verb: UpdateVerb::Resume })
+            |c| calls::ControlUpdate { job: c.job()?, verb: UpdateVerb::Resume })
         .with_whatif(),
         route!(POST "/v1/jobs/{owner}/{name}/promote", "Approves the stage of an update", () -> Changed,
-            |c| ChangeCall::Update { job: c.job()?, verb: UpdateVerb::Promote })
+            |c| calls::ControlUpdate { job: c.job()?, verb: UpdateVerb::Promote })
         .with_whatif(),
         route!(POST "/v1/jobs/{owner}/{name}/abort", "Undoes an open update", () -> Changed,
-            |c| ChangeCall::Update { job: c.job()?, verb: UpdateVerb::Abort })
+            |c| calls::ControlUpdate { job: c.job()?, verb: UpdateVerb::Abort })
         .with_whatif(),
         route!(POST "/v1/jobs/{owner}/{name}/rollback", "Goes back to an earlier version", (
             /// The number of the version. By default the last one before.
             to: Option<u64>,
-        ) -> Changed, |c| ChangeCall::Update { job: c.job()?, verb: UpdateVerb::Rollback { to } })
+        ) -> Changed, |c| calls::ControlUpdate { job: c.job()?, verb: UpdateVerb::Rollback { to } })
         .with_whatif(),
         route!(DELETE "/v1/jobs/{owner}/{name}", "Removes a job that has ended", () -> Changed,
-            |c| ChangeCall::Delete { job: c.job()? }),
+            |c| calls::DeleteJob { job: c.job()? }),
         route!(DELETE "/v1/jobs/{owner}/{name}/tasks/{index}/volumes", "Deletes the volumes of a task", (
             /// Only the volume with this name.
             volume: Option<String>,
             /// Only on this node.
             on: Option<String>,
-        ) -> VolumesRemoved, |c| Call::VolumeRm { job: c.job()?, index: c.path("index")?, name: volume, on, dry_run: false }),
+        ) -> VolumesRemoved, |c| calls::RemoveVolumes { job: c.job()?, index: c.path("index")?, name: volume, on, dry_run: false }),
         route!(POST "/v1/jobs/{owner}/{name}/tasks/{index}/volumes/start-empty", "Sets the volumes of a task aside",
             () -> VolumesRenamed,
-            |c| ChangeCall::Volume { job: c.job()?, index: c.path("index")?, change: VolumeChange::StartEmpty }),
+            |c| calls::StartEmpty { job: c.job()?, index: c.path("index")? }),
         route!(POST "/v1/jobs/{owner}/{name}/tasks/{index}/volumes/rename", "Gives the volumes of a task to another task", (
             /// The name of the other task's job, which has the same owner.
             to_job: String,
             /// The other task's index.
             to_index: u32 = 0,
-        ) -> VolumesRenamed, |c| {
-            let change = VolumeChange::Rename { job: to_job, index: to_index };
-            ChangeCall::Volume { job: c.job()?, index: c.path("index")?, change }
-        }),
+        ) -> VolumesRenamed, |c| calls::RenameVolumes { job: c.job()?, index: c.path("index")?, to_job, to_index }),
     ]
 }

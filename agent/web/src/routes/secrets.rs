@@ -1,7 +1,7 @@
 //! Secrets. No route answers with a value.
 
 use wire::{
-    Call, ChangeCall, Secret,
+    Secret, calls,
     documents::{
         List,
         secret::{KnownSecret, SecretChanged},
@@ -12,7 +12,7 @@ use crate::route::{Route, route};
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
-        route!(GET "/v1/secrets", "Lists secrets, without their values", () -> List<KnownSecret>, |_| Call::SecretLs),
+        route!(GET "/v1/secrets", "Lists secrets, without their values", () -> List<KnownSecret>, |_| calls::ListSecrets {}),
         route!(POST "/v1/secrets/{owner}/{name}", "Creates a secret, or gives it a new value", (
             /// At most 1 MiB.
             value: String,
@@ -20,9 +20,9 @@ pub(super) fn routes() -> Vec<Route> {
             base64: bool = false,
         ) -> SecretChanged, |c| {
             let value = if base64 { Secret(value) } else { Secret::encode(value.as_bytes()) };
-            ChangeCall::SetSecret { secret: c.job()?, value, by_run: false }
+            calls::SetSecret { secret: c.job()?, value, by_run: false }
         }),
         route!(DELETE "/v1/secrets/{owner}/{name}", "Deletes a secret that no job needs", () -> SecretChanged,
-            |c| ChangeCall::RemoveSecret { secret: c.job()? }),
+            |c| calls::RemoveSecret { secret: c.job()? }),
     ]
 }

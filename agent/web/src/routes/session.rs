@@ -3,12 +3,12 @@
 use placement::{ids::Principal, ledger::Refusal};
 use schemars::JsonSchema;
 use serde::Serialize;
-use serde_json::{Value, json};
+use serde_json::Value;
 use wire::http::KeysEnded;
 
 use crate::{
     backend::Client,
-    route::{Plan, Route, route},
+    route::{Assembled, Document, Plan, Route, route},
 };
 
 /// What a key stands for.
@@ -48,19 +48,19 @@ pub(super) fn routes() -> Vec<Route> {
         route!(GET "/v1/session", "Describes the key", () -> Session, |c| session(&c.client, false)),
         route!(DELETE "/v1/session", "Ends the key", () -> KeysEnded, |c| {
             let ended = c.client.key.as_ref().map_or(Ok(false), |(secret, _)| c.client.keys.end(secret))?;
-            json!(KeysEnded { keys: ended.into() })
+            Document(KeysEnded { keys: ended.into() })
         })
         .for_page(),
         route!(GET "/v1/stream", "Follows several routes over one connection", (
             /// Paths of GET routes, with their parameters.
             of: Vec<String>,
-        ) -> PathEvent<'static>, |_| Plan::Multiplex(of))
+        ) -> PathEvent<'static>, |_| Assembled(Plan::Multiplex(of)))
         .streams(),
     ]
 }
 
-fn session(client: &Client, with_key: bool) -> Value {
-    json!(Session {
+fn session(client: &Client, with_key: bool) -> Document<Session> {
+    Document(Session {
         key: client.key.as_ref().filter(|_| with_key).map(|(secret, _)| secret.clone()),
         user: Principal(client.account.caller.user.name().into()),
         read_only: client.is_read_only(),

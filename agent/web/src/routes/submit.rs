@@ -10,17 +10,18 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Number, Value, json};
 use wire::{
-    Call, ChangeCall, JobName, ReadCall, ReadVersion, RunJob,
+    JobDocument, JobName, ReadVersion,
+    calls::{self, RunJob},
     documents::{
         change::{Changed, Submitted, SubmittedAll},
         diff::Diff,
-        job::{JobDetails, JobState},
+        job::JobState,
     },
 };
 
 use crate::{
     input::JobFile,
-    route::{Context, Plan, Route, route},
+    route::{Context, IntoPlan, Plan, Route, route},
 };
 
 /// As in a job file: `0.5`, `"64MiB"`.
@@ -47,65 +48,59 @@ pub(super) fn routes() -> Vec<Route> {
             let document = document.into();
             let keep_images = false;
             if c.dry_run {
-                return Ok(ReadCall::Diff { documents: vec![document], owner, keep_images }.into());
+                return Ok(Plan::call(calls::DiffJobs { documents: vec![document], owner, keep_images }));
             }
             let read = if create || read.is_some() { read } else { version(c, &owner, &document).await? };
-            ChangeCall::Run { document, owner, create, read, keep_images, keep_origin: false, again, force }
+            calls::Run { document, owner, create, read, keep_images, keep_origin: false, again, force }
         })
         .dry_run::<Diff>(),
         route!(POST "/v1/jobs/apply", "Creates or updates several jobs, or none of them", (
             documents: Vec<JobFile>, owner: Option<String>, again: bool = false, force: bool = false,
         ) -> SubmittedAll, |c| {
-            let documents = documents.into_iter().map(Value::from).collect();
+            let documents = documents.into_iter().map(JobDocument::from).collect();
             let mut jobs = Vec::new();
             if c.dry_run {
-                return Ok(ReadCall::Diff { documents, owner, keep_images: false }.into());
+                return Ok(Plan::call(calls::DiffJobs { documents, owner, keep_images: false }));
             }
             for document in documents {
                 jobs.push(RunJob { read: version(c, &owner, &document).await?, document, origin: None });
             }
-            ChangeCall::RunAll { jobs, owner, again, force }
+            calls::RunAll { jobs, owner, again, force }
         })
         .dry_run::<Diff>(),
         route!(POST "/v1/jobs/{owner}/{name}/set", "Changes single values of a job", (
             /// A JSON merge patch (RFC 7386) of the job's document.
             patch: Map<String, Value>,
             read: Option<ReadVersion>, again: bool = false, force: bool = false,
-        ) -> Submitted, |c| set(c, patch.into(), read, (again, force)).await?)
+        ) -> Submitted, |c| set(c, Patch(patch.into()), read, again, force).await?)
         .dry_run::<Diff>(),
         route!(POST "/v1/jobs/{owner}/{name}/limits", "Changes the limits of a job's tasks", (
             cpu: Option<Amount>, memory: Option<Amount>, read: Option<ReadVersion>,
         ) -> Submitted, |c| {
             let mut task = json!({});
             merge(&mut task, json!({"cpu": cpu, "memory": memory}));
-            set(c, json!({"task": task}), read, (false, false)).await?
+            set(c, Patch(json!({"task": task})), read, false, false).await?
         })
         .dry_run::<Diff>()
         .for_page(),
         route!(POST "/v1/jobs/{owner}/{name}/scale", "Changes the number of a job's tasks",
             (count: u32, read: Option<ReadVersion>) -> Changed, |c| match c.dry_run {
-            true => set(c, json!({"count": count}), read, (false, false)).await?,
-            false => ChangeCall::Scale { job: c.job()?, count, read }.into(),
+            true => return Ok(set(c, Patch(json!({"count": count})), read, false, false).await?.into_plan()),
+            false => calls::Scale { job: c.job()?, count, read },
         })
         .dry_run::<Diff>()
         .for_page(),
     ]
 }
 
-async fn details(context: &Context, job: JobName) -> Result<JobDetails, Refusal> {
-    serde_json::from_value(context.ask(Call::Read(ReadCall::Job { job })).await?).map_err(|why| {
-        Refusal::new(ErrorCode::Internal, format!("cannot read the agent's answer: {why}"), None)
-    })
-}
-
 /// The present version of the job that `document` describes. None: it does not exist, or is stopped.
 async fn version(
     context: &Context,
     owner: &Option<String>,
-    document: &Value,
+    document: &JobDocument,
 ) -> Result<Option<ReadVersion>, Refusal> {
-    let name = Job::from_submission(document)?.name;
-    match details(context, JobName { owner: owner.clone(), name }).await {
+    let name = document.job()?.name.clone();
+    match context.ask(calls::ShowJob { job: JobName { owner: owner.clone(), name } }).await {
         Ok(there) => Ok(there.read.filter(|_| !there.job.state.is(JobState::Stopped))),
         Err(refusal) if refusal.code == ErrorCode::NotFound => Ok(None),
         Err(refusal) => Err(refusal),
@@ -114,18 +109,20 @@ async fn version(
 
 async fn set(
     context: &Context,
-    patch: Value,
+    Patch(patch): Patch,
     read: Option<ReadVersion>,
-    (again, force): (bool, bool),
-) -> Result<Plan, Refusal> {
+    again: bool,
+    force: bool,
+) -> Result<Patched, Refusal> {
     let job = context.job()?;
-    let there = details(context, job.clone()).await?;
+    let there = context.ask(calls::ShowJob { job: job.clone() }).await?;
     there.check_settable(&job.name, context.client.account.caller.user.owner(), again)?;
     let old = Job::from_document(&there.document).ok();
     let names_image = patch["task"]["image"].is_string();
     let mut document = there.document;
     merge(&mut document, patch);
-    let new = Job::from_submission(&document)?;
+    let document = JobDocument::from(document);
+    let new = document.job()?;
     if new.name != job.name {
         let hint = "submit a job with the new name, and stop this one";
         return Err(Refusal::new(ErrorCode::Invalid, "the name of a job cannot change", Some(hint)));
@@ -134,9 +131,26 @@ async fn set(
     let keep_images = !names_image && old.is_some_and(|old| new.images().is_subset(&old.images()));
     let owner = job.owner;
     let read = read.or(there.read);
-    if context.dry_run {
-        return Ok(ReadCall::Diff { documents: vec![document], owner, keep_images }.into());
+    let call =
+        calls::Run { document, owner, create: false, read, keep_images, keep_origin: true, again, force };
+    Ok(Patched { call, dry_run: context.dry_run })
+}
+
+/// A JSON merge patch (RFC 7386) of a job's document.
+struct Patch(Value);
+
+/// The submission of a patched job.
+struct Patched {
+    call: calls::Run,
+    dry_run: bool,
+}
+
+impl IntoPlan<Submitted> for Patched {
+    fn into_plan(self) -> Plan {
+        if !self.dry_run {
+            return Plan::call(self.call);
+        }
+        let calls::Run { document, owner, keep_images, .. } = self.call;
+        Plan::call(calls::DiffJobs { documents: vec![document], owner, keep_images })
     }
-    Ok(ChangeCall::Run { document, owner, create: false, read, keep_images, keep_origin: true, again, force }
-        .into())
 }

@@ -1,15 +1,15 @@
 //! Upgrades of the agents. Only the command line starts one, since it sends the binary.
 
-use wire::{Call, ChangeCall, documents::upgrade::Upgrade, upgrade::UpgradeCall};
+use wire::{calls, documents::upgrade::Upgrade, upgrade::UpgradeCall};
 
 use crate::route::{Route, route};
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
-        route!(GET "/v1/upgrade", "Shows the newest upgrade of the agents", () -> Upgrade, |_| Call::UpgradeStatus),
+        route!(GET "/v1/upgrade", "Shows the newest upgrade of the agents", () -> Upgrade, |_| calls::ShowUpgrade {}),
         route!(POST "/v1/upgrade/abort", "Ends the upgrade of the agents", () -> Upgrade,
-            |_| ChangeCall::Upgrade(UpgradeCall::Abort)),
+            |_| calls::ControlUpgrade { step: UpgradeCall::Abort }),
         route!(POST "/v1/upgrade/finish", "Raises the ledger's level; afterwards no downgrade is possible", () -> Upgrade,
-            |_| ChangeCall::Upgrade(UpgradeCall::Finish)),
+            |_| calls::ControlUpgrade { step: UpgradeCall::Finish }),
     ]
 }

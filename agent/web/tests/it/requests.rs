@@ -77,7 +77,7 @@ async fn a_read_only_key_may_try_a_change_but_not_make_it() {
     assert_eq!(site.status("POST /v1/images/prune").await, 403);
     assert_eq!(site.status("GET /v1/jobs/-/a?show_env").await, 403);
     assert_eq!(site.status("POST /v1/nodes/7/drain?dry_run").await, 200);
-    assert_eq!(site.calls(), [json!({"read": {"what_if": {"drain": {"nodes": ["7"]}}}})]);
+    assert_eq!(site.calls(), [json!({"explain": {"predict": {"change": {"drain": {"nodes": ["7"]}}}}})]);
 }
 
 #[tokio::test]

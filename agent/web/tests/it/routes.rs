@@ -2,14 +2,28 @@
 
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
-use wire::{Call, ChangeCall, ReadCall, WhatIfCall};
+use wire::{MoreOf, WhatIfCall, calls};
 
 use crate::support::{FULL, Site};
 
 /// Streams of bytes in both directions; and a key must not make or end other keys, or change which authority a node trusts. Only
 /// the machine's service manager announces a shutdown.
-const WITHOUT_ROUTE: [&str; 7] =
-    ["attach", "upgrade_upload", "image_upload", "new_http_key", "end_http_keys", "trust", "node_shutdown"];
+/// The last three are steps of commands: of `volume rm`, of `drain`, and of `snapshot save` with a key.
+const WITHOUT_ROUTE: [&str; 13] = [
+    "Exec",
+    "CopyIn",
+    "CopyOut",
+    "PortForward",
+    "UploadBinary",
+    "UploadImage",
+    "CreateHttpKey",
+    "EndHttpKeys",
+    "Trust",
+    "ShutDownNode",
+    "ForgetVolumes",
+    "EvacuateVolumes",
+    "SaveSnapshotWithSecrets",
+];
 
 fn example(schema: &Value) -> Value {
     match schema["type"].as_str().or(schema["type"][0].as_str()) {
@@ -32,7 +46,7 @@ fn example(schema: &Value) -> Value {
 fn variants<T: DeserializeOwned>() -> Vec<String> {
     let error = serde_json::from_str::<T>(r#""?""#).err().unwrap().to_string();
     let names: Vec<String> = error.split('`').skip(3).step_by(2).map(String::from).collect();
-    assert!(names.len() > 3, "{error}");
+    assert!(names.len() > 1, "{error}");
     names
 }
 
@@ -62,22 +76,21 @@ async fn every_call_has_a_route() {
             site.send(&format!("{head}&dry_run"), &body.to_string()).await;
         }
     }
+    let sent: Vec<&str> =
+        site.script.requests.lock().unwrap().iter().map(|request| request.call.metadata().name).collect();
+    for calls::Metadata { name, .. } in calls::all() {
+        assert_ne!(sent.contains(name), WITHOUT_ROUTE.contains(name), "{name}: see agent/web/src/routes");
+    }
     let calls = site.calls();
     for (at, names) in [
-        ("", variants::<Call>()),
-        ("/read", variants::<ReadCall>()),
-        ("/change", variants::<ChangeCall>()),
-        ("/read/what_if", variants::<WhatIfCall>()),
+        ("/explain/predict/change", variants::<WhatIfCall>()),
+        ("/explain/predict_more/of", variants::<MoreOf>()),
     ] {
         for name in names {
-            let is_sent = calls
-                .iter()
-                .filter_map(|call| call.pointer(at))
-                .any(|call| *call == name || call.get(&name).is_some());
-            assert_ne!(
-                is_sent,
-                WITHOUT_ROUTE.contains(&name.as_str()),
-                "{at}/{name}: see agent/web/src/routes"
+            let place = format!("{at}/{name}");
+            assert!(
+                calls.iter().any(|call| call.pointer(&place).is_some()),
+                "{place}: see agent/web/src/routes"
             );
         }
     }

@@ -16,7 +16,7 @@ async fn two_hundred_pages_share_one_read_and_leave_room_for_requests() {
         assert_eq!(page.event().await["data"]["document"]["name"], "a");
         pages.push(page);
     }
-    assert_eq!(site.calls().iter().filter(|call| call["read"] == "jobs").count(), 1);
+    assert_eq!(site.calls().iter().filter(|call| call["jobs"]["list_jobs"].is_object()).count(), 1);
     assert_eq!(site.status("POST /v1/jobs/-/a/stop").await, 200);
     drop(pages);
     site.script.open.closed().await;

@@ -15,7 +15,11 @@ use tokio::{
     sync::watch,
 };
 use web::{Backend, Caller, Keys, Server};
-use wire::{Call, LogStream, ReadCall, Reply, Request, http::NewKey};
+use wire::{
+    Call, LogStream, Reply, Request,
+    calls::{self, ObserveCall, TasksCall},
+    http::NewKey,
+};
 
 pub(crate) const FULL: NewKey = NewKey { for_page: false, read_only: false, ttl_ms: 3_600_000 };
 
@@ -42,11 +46,13 @@ impl Backend for Script {
         };
         let job = json!({"name": "a", "task": {"image": "a", "env": {"A": "s3cret"}}});
         let replies = match &request.call {
-            Call::Logs { from, .. } => {
+            Call::Tasks(TasksCall::Logs(calls::Logs { from, .. })) => {
                 stream::iter((from.as_ref().map_or(0, |from| from.stdout)..).step_by(10_000).map(log)).boxed()
             }
-            Call::Events(call) if call.follow => stream::pending().boxed(),
-            Call::Read(ReadCall::Tasks { job: Some(job) }) if job.name == "large" => {
+            Call::Observe(ObserveCall::ListEvents(calls::ListEvents { filter: call })) if call.follow => {
+                stream::pending().boxed()
+            }
+            Call::Tasks(TasksCall::ListTasks(calls::ListTasks { job: Some(job) })) if job.name == "large" => {
                 item(json!("x".repeat(33 << 20)))
             }
             _ => item(json!({"document": job, "refresh_ms": 3_600_000})),

@@ -19,7 +19,7 @@ use tokio::{
     time::timeout,
 };
 use wire::{
-    AttachCall, Call,
+    calls,
     documents::attach::{Copied, CopyStarted},
 };
 
@@ -79,8 +79,7 @@ async fn download(
     to: Option<PathBuf>,
 ) -> Result<Value, Failure> {
     let task = TaskName { job: job.clone(), index };
-    let (first, (from, to_node)) =
-        session.open_stream(Call::Attach(AttachCall::CopyOut { job, index, path, previous })).await?;
+    let (first, (from, to_node)) = session.open_stream(calls::CopyOut { job, index, path, previous }).await?;
     let over = document::read::<CopyStarted>(&first)?.over;
     if over && !previous {
         say!("covey: {task} does not run on any node that answers: copying the files of its last run there");
@@ -164,8 +163,7 @@ async fn upload(
         std::fs::metadata(from).map_err(unreadable)?;
     }
     let all = from.is_none();
-    let (_, (answers, to)) =
-        session.open_stream(Call::Attach(AttachCall::CopyIn { job, index, path, all })).await?;
+    let (_, (answers, to)) = session.open_stream(calls::CopyIn { job, index, path, all }).await?;
     let sender = PartSender::new(to);
     let (done, packed) = oneshot::channel();
     let bar = output::bar(PROGRESS);

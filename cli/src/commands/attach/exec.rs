@@ -12,7 +12,7 @@ use tokio::{
     io::AsyncRead,
     signal::unix::{SignalKind, signal},
 };
-use wire::{AttachCall, Call, documents::attach::ExecEnded};
+use wire::{calls, documents::attach::ExecEnded};
 
 use super::{
     CHUNK_SIZE, PartSender, next_part,
@@ -38,7 +38,7 @@ pub(in crate::commands) async fn exec(args: Exec, session: &Session) -> Result<(
         env.entry("TERM".to_owned()).or_insert(term);
     }
     let terminal = tty.then(size);
-    let call = Call::Attach(AttachCall::Exec { job, index, command, env, user, workdir, terminal });
+    let call = calls::Exec { job, index, command, env, user, workdir, terminal };
     let (_, (from, to)) = session.open_stream(call).await?;
 
     let _raw = if tty { RawMode::begin() } else { None };

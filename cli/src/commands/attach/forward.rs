@@ -8,8 +8,10 @@ use std::{
 };
 
 use futures_util::{StreamExt as _, future::select_all, stream::FuturesUnordered};
-use gossip::client::StreamHalves;
-use gossip::parts::{Part, Parts};
+use gossip::{
+    client::StreamHalves,
+    parts::{Part, Parts},
+};
 use placement::error::ErrorCode;
 use serde_json::json;
 use tokio::{
@@ -18,7 +20,7 @@ use tokio::{
     signal::ctrl_c,
     time::sleep,
 };
-use wire::{AttachCall, Call, ReadCall, documents::task::Task};
+use wire::{calls, documents::task::Task};
 
 use super::{CHUNK_SIZE, PartSender, next_part};
 use crate::{
@@ -36,7 +38,7 @@ pub(in crate::commands) async fn port_forward(args: PortForward, session: &Sessi
     let name = super::running_task(args.target, session).await?;
     let TaskName { job, index } = name.clone();
     // Checks the names of task and ports now, instead of at the first connection.
-    let task: Task = session.read(ReadCall::Task { job, index }).await?;
+    let task: Task = session.read(calls::ShowTask { job, index }).await?.document;
     let mut listeners = Vec::new();
     for mapping in args.ports {
         if mapping.port.parse::<u16>().is_err() && !task.ports.contains_key(&mapping.port) {
@@ -91,9 +93,9 @@ async fn accept(listener: &TcpListener) -> TcpStream {
     }
 }
 
-fn call(task: &TaskName, mapping: &PortMapping, check: bool) -> Call {
+fn call(task: &TaskName, mapping: &PortMapping, check: bool) -> calls::PortForward {
     let TaskName { job, index } = task.clone();
-    Call::Attach(AttachCall::Forward { job, index, port: mapping.port.clone(), check })
+    calls::PortForward { job, index, port: mapping.port.clone(), check }
 }
 
 async fn forward_connection(session: &Session, task: &TaskName, mapping: &PortMapping, stream: TcpStream) {

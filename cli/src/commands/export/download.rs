@@ -14,7 +14,7 @@ use query::{
 };
 use serde_json::Value;
 use wire::{
-    Call,
+    calls,
     sql::{ExportPart, SqlCall},
 };
 
@@ -50,7 +50,7 @@ impl<'a> Download<'a> {
             self.missing.extend(part.missing.iter().cloned());
             take(part).map(ControlFlow::Continue)
         };
-        session.each_item(Call::Export(SqlCall { sql, timeout_ms: None }), read).await
+        session.each_item(calls::Export { statement: SqlCall { sql, timeout_ms: None } }, read).await
     }
 
     /// All rows of the result.

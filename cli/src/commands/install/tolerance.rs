@@ -3,10 +3,7 @@
 use std::time::{Duration, Instant};
 
 use tokio::time::{sleep, timeout};
-use wire::{
-    ReadCall,
-    documents::{cell::Cell, tolerance::Tolerance},
-};
+use wire::{calls, documents::tolerance::Tolerance};
 
 use crate::{output::printable, session::Session};
 
@@ -35,7 +32,7 @@ async fn poll(session: &Session, last: &mut Option<Tolerance>) {
     let mut shown = String::new();
     let mut shown_at = Instant::now();
     loop {
-        let progress = match session.read::<Cell>(ReadCall::Cell).await {
+        let progress = match session.read(calls::ShowCell {}).await.map(|cell| cell.document) {
             Ok(cell) => {
                 *last = cell.tolerance;
                 let Some(tolerance) = last.as_ref().filter(|tolerance| !tolerance.settled) else { return };

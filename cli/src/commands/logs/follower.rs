@@ -6,7 +6,7 @@ use std::{
 };
 
 use serde_json::json;
-use wire::{Call, LogPosition, LogStream, Reply};
+use wire::{Call, LogPosition, LogStream, Reply, calls};
 
 use super::{Collected, terminal_filter::TerminalFilter};
 use crate::{
@@ -57,12 +57,12 @@ pub(in crate::commands) async fn print_log(
     let mut log = Follower { task, place: None, lines, filters, collected, out: &session.out };
     let read = |part, again: &mut Call| {
         log.read(part)?;
-        if let Call::Logs { from, .. } = again {
+        if let Some(calls::Logs { from, .. }) = again.downcast_mut() {
             from.clone_from(&log.place);
         }
         Ok(ControlFlow::Continue(()))
     };
-    session.follow(Call::Logs { job, index, follow, previous, tail, from: None, since_ms }, read).await
+    session.follow(calls::Logs { job, index, follow, previous, tail, from: None, since_ms }, read).await
 }
 
 impl Follower<'_> {

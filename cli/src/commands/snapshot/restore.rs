@@ -1,6 +1,6 @@
 //! `covey snapshot restore`. It compares the snapshot with one of the present, and sends the difference in parts.
 
-use ::agent::secrets::saved::{self, Opened, Opener};
+use agent::secrets::saved::{self, Opened, Opener};
 use placement::{
     error::ErrorCode,
     ids::JobKey,
@@ -8,8 +8,7 @@ use placement::{
 };
 use serde_json::{Value, json};
 use wire::{
-    Call, ChangeCall, JobName,
-    backup::BackupChange,
+    Call, JobName, calls,
     snapshot::{CellSnapshot, SavedSecret},
 };
 
@@ -26,7 +25,7 @@ use crate::{
 pub(super) async fn restore(args: Restore, session: &Session) -> Result<(), Failure> {
     let snapshot = load(&args.source, session).await?;
     let Opened { secrets, receivers } = open_secrets(&args, &snapshot)?;
-    let present = download(Call::Snapshot, session).await?;
+    let present = download(Call::from(calls::SaveSnapshot {}), session).await?;
     let present = snapshot_file::parse(&present, "the present state".as_ref())?;
     let tables = receivers.iter().filter_map(|document| document["receiver"].as_array()).flatten();
     let named: Vec<&str> = tables.filter_map(|table| table["name"].as_str()).collect();
@@ -62,16 +61,16 @@ pub(super) async fn restore(args: Restore, session: &Session) -> Result<(), Fail
         plan.stop.len()
     );
     let mut changes: Vec<_> =
-        plan.parts.into_iter().map(|part| ChangeCall::Backup(BackupChange::Restore(part.into()))).collect();
-    let set = |SavedSecret { owner, name, value }| ChangeCall::SetSecret {
-        secret: JobName { owner: Some(owner), name },
-        value,
-        by_run: false,
+        plan.parts.into_iter().map(|part| Call::from(calls::RestoreSnapshot { part: part.into() })).collect();
+    let set = |SavedSecret { owner, name, value }| {
+        Call::from(calls::SetSecret { secret: JobName { owner: Some(owner), name }, value, by_run: false })
     };
     // Before the jobs, so that each task starts once, and with the right values.
     let first = changes.len().min(1);
     changes.splice(first..first, secrets.into_iter().map(set));
-    changes.extend(receivers.map(|document| ChangeCall::SetAlerts { owner: None, document }));
+    changes.extend(
+        receivers.map(|document| Call::from(calls::SetAlerts { owner: None, document: document.into() })),
+    );
     for (sent, change) in changes.into_iter().enumerate() {
         session.ask(change).await.inspect_err(|_| {
             if sent > 0 {

@@ -8,7 +8,7 @@ use std::{
 use placement::task::State;
 use tokio::time::timeout;
 use wire::{
-    Call, JobName, Reply,
+    JobName, Reply, calls,
     documents::{job::JobDetails, task::Task},
 };
 
@@ -57,7 +57,7 @@ pub(super) async fn last_lines(job: &JobName, index: u32, runs: &Runs, session: 
         let job = job.clone();
         let tail = Some(MAX_LINES as u64);
         let mut log = String::new();
-        let call = Call::Logs { job, index, follow: false, previous, tail, from: None, since_ms: None };
+        let call = calls::Logs { job, index, follow: false, previous, tail, from: None, since_ms: None };
         let read = session.follow(call, |part, _| {
             if let Reply::Log { run, text, time_ms, version, .. } = part
                 && runs.have_written(&run, version, time_ms)

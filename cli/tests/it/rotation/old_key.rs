@@ -27,7 +27,7 @@ use placement::{
 };
 use serde_json::json;
 use wire::{
-    Call, ChangeCall, PROTOCOL, Request,
+    Call, PROTOCOL, Request, calls,
     join::{JoinCredentials, JoinResponse},
     rotation::RotateCall,
 };
@@ -60,7 +60,7 @@ async fn rotate_as_admin(old: &Authority, at: SocketAddr) -> String {
     let key = Key::generate().unwrap();
     let certificate = old.issue_principal(key.public(), &Principal("ops".into()), SystemTime::now()).unwrap();
     let me = ClientCredentials::new(&key.pem(), &certificate, old.certificate()).unwrap();
-    let call = Call::Change(ChangeCall::Rotate(RotateCall::Finish));
+    let call = Call::from(calls::Rotate { step: RotateCall::Finish });
     let request = Request { protocol: PROTOCOL.into(), principal: None, id: RequestId("1".into()), call };
     let take = std::sync::Arc::new(|_| panic!("he has got a certificate of the new authority"));
     match client::send_to(at, &me, &request, Some(take)).await {

@@ -275,7 +275,7 @@ fn requests(attacker: &Attacker, n1: &Node<'_>, public_key: &Value, layer: &str)
 
 /// It speaks for root, as the placer, as a voter, and for a new node.
 fn streams(attacker: &Attacker, me: &Value) {
-    let call = json!({"change": {"stop": {"job": {"name": "other"}}}});
+    let call = json!({"jobs": {"stop": {"job": {"name": "other"}}}});
     let as_root = json!({"to": "placer", "request": {"protocol": PROTOCOL, "principal": "root", "id": "1", "call": call}});
     serde_json::from_value::<ForwardedRequest>(as_root.clone()).unwrap();
     let hello = json!({"protocol": PROTOCOL, "placer": me, "activation": placement::ids::Activation { cell: 1, index: 999_999 }, "nonce": 1});

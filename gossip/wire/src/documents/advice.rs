@@ -13,7 +13,7 @@ use super::{List, OpenEnum};
 pub struct Advice {
     #[serde(flatten)]
     pub list: List<JobAdvice>,
-    /// The risk that was asked for, from 0 to 1: see `Call::Advise`.
+    /// The risk that was asked for, from 0 to 1: see `calls::Advise`.
     pub risk: f64,
     /// With less history, in seconds, nothing is advised.
     pub enough_s: u64,

@@ -63,3 +63,11 @@ pub struct PartRestored {
     pub submitted: usize,
     pub stopped: usize,
 }
+
+/// A piece of the file, which may be larger than a frame.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+pub struct SnapshotPart {
+    /// Of its first byte.
+    pub offset: usize,
+    pub text: String,
+}

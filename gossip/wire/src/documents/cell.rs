@@ -104,6 +104,8 @@ pub const METRICS_ROLE: &str = "metrics";
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Quotas {
+    /// When the list was made, RFC 3339.
+    pub as_of: String,
     pub items: Vec<Quota>,
     /// Of all nodes that are not gone.
     pub capacity: Resources,

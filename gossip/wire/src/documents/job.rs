@@ -120,9 +120,12 @@ pub struct JobDetails {
 }
 
 /// As much of `JobDetails` as a reader needs who waits for the job: its tasks may be thousands.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[derive(Debug, Clone, Deserialize)]
 pub struct JobSettled {
     pub settled: Settled,
+    /// The tasks are only counted.
+    #[serde(default)]
+    pub tasks: Vec<serde::de::IgnoredAny>,
 }
 
 /// One version of a job.
@@ -236,6 +239,24 @@ impl Settled {
 }
 
 impl JobDetails {
+    /// What users may see of a job that they have no right to read. A field is hidden unless it is listed here.
+    ///
+    /// `summary` must stay hidden, because a short password could be guessed from its hash of the document.
+    pub fn public_view(self) -> JobDetails {
+        JobDetails {
+            coverage: self.coverage,
+            job: self.job,
+            read: self.read,
+            tasks: self.tasks,
+            settled: self.settled,
+            update: self.update,
+            preempted_by: self.preempted_by,
+            succeeded: self.succeeded,
+            schedule: self.schedule,
+            ..JobDetails::default()
+        }
+    }
+
     /// Checks that `user` can change single values of the document. `again`: also if the job has ended.
     ///
     /// # Errors

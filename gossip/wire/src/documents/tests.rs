@@ -57,3 +57,28 @@ fn the_items_of_usage_are_of_the_kind_that_by_names() {
     let back = json!(usage);
     assert_eq!((&back["by"], &back["items"][0]["job"]), (&json!("task"), &json!("web")));
 }
+
+/// The literal has no `..`, so a new field must get a value here. That value then has to be hidden, unless it joins `PUBLIC`.
+#[test]
+fn the_public_view_of_a_job_hides_every_field_that_is_not_listed() {
+    const PUBLIC: [&str; 9] =
+        ["name", "preempted_by", "read", "schedule", "settled", "stale", "succeeded", "tasks", "update"];
+    let full = JobDetails {
+        coverage: Coverage { stale: true, ..Coverage::default() },
+        job: job::JobSummary { name: "web".into(), ..Default::default() },
+        read: serde_json::from_value(json!({"uid": "1.7", "version": {"cell": 1, "number": 1}})).unwrap(),
+        document: json!({"task": {"env": {"A": "s3cret"}}}),
+        versions: vec![Default::default()],
+        tasks: vec![Task::default()],
+        settled: job::Settled { state: SettledState::Yes.into(), reason: None },
+        update: Some(Default::default()),
+        preempted_by: [("ann/db".to_owned(), 1)].into(),
+        succeeded: Some(1),
+        schedule: Some(Default::default()),
+        summary: Some(placement::ledger::Summary { hash: "ab".into(), count: 1, succeeded: 1, failed: 0 }),
+    };
+    let empty = json!(JobDetails::default());
+    let view = json!(full.public_view());
+    let shown = view.as_object().unwrap().iter().filter(|(key, value)| empty[key] != **value);
+    assert_eq!(shown.map(|(key, _)| key).collect::<Vec<_>>(), PUBLIC);
+}

@@ -95,3 +95,10 @@ pub struct VolumeFile {
     /// RFC 3339.
     pub modified: String,
 }
+
+/// The ledger no longer records some deleted volumes.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct VolumesForgotten {
+    pub changed: bool,
+}

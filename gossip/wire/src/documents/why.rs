@@ -14,11 +14,13 @@ pub struct WhyJob {
     #[serde(flatten)]
     pub list: List<Why>,
     /// What keeps others from reaching the job by its name.
-    #[schemars(skip_serializing_if = "Vec::is_empty")]
-    pub names: Vec<NameProblem>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Vec<NameProblem>")]
+    pub names: Option<Vec<NameProblem>>,
     /// Of a system job: why some nodes have no task. Sentences.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub excluded: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Vec<String>")]
+    pub excluded: Option<Vec<String>>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]

@@ -66,7 +66,7 @@ fn submission(kind: &Kind, number: usize) -> Value {
         "name": format!("job{number}"), "kind": "batch", "count": kind.tasks, "require": ["rack = none"], "task": task,
     });
     let run = json!({"document": document, "owner": kind.owner, "create": true});
-    json!({"protocol": "covey/2", "id": format!("{}-{number}", kind.owner), "call": {"change": {"run": run}}})
+    json!({"protocol": "covey/2", "id": format!("{}-{number}", kind.owner), "call": {"jobs": {"run": run}}})
 }
 
 /// Sends a request, and checks that it has changed something. A frame is its length and JSON.

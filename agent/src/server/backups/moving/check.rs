@@ -13,12 +13,9 @@ use placement::{
     resources::Resources,
 };
 use wire::{
-    Call, ReadCall,
     backup::Step,
-    documents::{
-        List,
-        node::{Node, NodeState},
-    },
+    calls,
+    documents::node::{Node, NodeState},
     peer_request::{NodeSnapshot, PeerRequest, PeerResponse},
 };
 
@@ -26,8 +23,7 @@ use super::on_behalf;
 use crate::server::{
     Services,
     backups::{Index, volumes::look},
-    failed, gather, invalid,
-    read::Read,
+    gather, invalid,
 };
 
 /// Each task costs two entries in the ledger while all of them are down.
@@ -106,8 +102,8 @@ pub(super) async fn choose_target(
     by: &Principal,
 ) -> Result<NodeId, Refusal> {
     let tasks = movable_tasks(&services.cell.state(), of, by)?;
-    let nodes = gather::gather(&on_behalf(services, by, Call::Read(ReadCall::Nodes))?, &Read::Nodes).await?;
-    let mut nodes = serde_json::from_value::<List<Node>>(nodes).map_err(failed)?.items;
+    let cx = on_behalf(services, by, calls::ListNodes {}.into())?;
+    let mut nodes = gather::read(&cx, calls::ListNodes {}).await?.decode()?.items;
     let own_volumes =
         nodes.iter().filter(|node| node.id == services.cell.me()).flat_map(|node| &node.volumes);
     let is_moved = |owner: &str, job: &str, index| owner == of.0.owner && job == of.0.name && index == of.1;

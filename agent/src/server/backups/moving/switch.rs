@@ -15,7 +15,7 @@ use placement::{
 };
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
-use wire::{Call, ChangeCall, EventRecord, JobName, backup::Step, peer_request::VolumeSelector};
+use wire::{EventRecord, JobName, backup::Step, calls, peer_request::VolumeSelector};
 
 use super::{check::Task, on_behalf};
 use crate::{
@@ -224,7 +224,7 @@ impl Switch {
         }
         // The owner of the volumes stops last, because the others may be its clients.
         for task in self.tasks.iter().rev() {
-            self.submit(services, ChangeCall::Stop { job: task.name(), index: Some(task.index) }).await?;
+            self.submit(services, calls::Stop { job: task.name(), index: Some(task.index) }).await?;
         }
         let of = self.of();
         let patience = Duration::from_millis(self.grace_ms) + STOP_MARGIN;
@@ -445,10 +445,7 @@ impl Switch {
             if !task.record(services).is_some_and(is_left) {
                 continue;
             }
-            match self
-                .submit(services, ChangeCall::Restart { job: task.name(), index: Some(task.index) })
-                .await
-            {
+            match self.submit(services, calls::Restart { job: task.name(), index: Some(task.index) }).await {
                 Err(why) if why.code == ErrorCode::NoQuorum => return Err(why),
                 restarted => refused = restarted.err().or(refused),
             }
@@ -456,8 +453,8 @@ impl Switch {
         Ok(refused)
     }
 
-    async fn submit(&self, services: &Services, call: ChangeCall) -> Result<(), Refusal> {
-        change::submit(&on_behalf(services, &self.by, Call::Change(call.clone()))?, &call).await.map(drop)
+    async fn submit(&self, services: &Services, call: impl change::ChangeHandler) -> Result<(), Refusal> {
+        change::submit(on_behalf(services, &self.by, call.clone().into())?, call).await.map(drop)
     }
 
     fn record(&self, services: &Services, ending: &Ending) {

@@ -1,0 +1,13 @@
+//! The handlers of calls, grouped like their declarations in [`wire::calls`]. The modules `attach` and `backups` have their own.
+
+mod access;
+mod alerts;
+mod cell;
+mod explain;
+mod images;
+mod jobs;
+mod nodes;
+mod observe;
+mod secrets;
+mod tasks;
+mod volumes;
