@@ -1,4 +1,5 @@
-//! Connections that the kernel has accepted for a program, and the program has not. They are lost when it stops listening.
+//! The accept queue: connections that the kernel has established but the program has not accepted yet. They
+//! are lost when the program stops listening.
 
 use std::{
     fs::File,
@@ -8,23 +9,24 @@ use std::{
 
 use tokio::time::{Instant, sleep};
 
-/// A program that may use little CPU accepts connections late. But a stop has to end.
+/// How long to wait for the queue to drain. A program with a low CPU limit accepts slowly, but it must not
+/// delay a stop indefinitely.
 const TIMEOUT: Duration = Duration::from_millis(800);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// In `/proc/PID/net/tcp`.
+/// The state of a listening socket in `/proc/PID/net/tcp`.
 const LISTENING: &str = "0A";
 
 /// The queues of a task's ports.
 #[derive(Debug)]
 pub struct AcceptQueue {
-    /// A process of the task. None: it has ended.
+    /// A process of the task, or `None` if the task has exited.
     pub(crate) pid: Option<i32>,
-    /// As they are inside the container.
+    /// The port numbers inside the container.
     pub(crate) ports: Vec<u16>,
 }
 
 impl AcceptQueue {
-    /// Waits until it is empty, or until [`TIMEOUT`].
+    /// Waits until the queues are empty, for at most `TIMEOUT`.
     pub async fn drained(&self) {
         let end = Instant::now() + TIMEOUT;
         while self.length() > 0 && Instant::now() < end {
@@ -32,7 +34,7 @@ impl AcceptQueue {
         }
     }
 
-    /// 0 if the process has ended.
+    /// Returns the number of queued connections, or 0 if the process has exited.
     fn length(&self) -> u64 {
         let files = ["tcp", "tcp6"].iter().filter_map(|name| {
             let file = File::open(format!("/proc/{}/net/{name}", self.pid?)).ok()?;
@@ -44,7 +46,8 @@ impl AcceptQueue {
     }
 }
 
-/// The port of a listening socket, and how many connections wait there. None: it is not listening.
+/// Parses a socket's port and accept queue length from a line of `/proc/PID/net/tcp`. Returns `None` if the
+/// socket is not listening.
 fn waiting(line: &str) -> Option<(u16, u64)> {
     let mut words = line.split_whitespace().skip(1);
     let (_, port) = words.next()?.rsplit_once(':')?;

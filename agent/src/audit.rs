@@ -1,6 +1,10 @@
-//! The audit log. The node that a client asks writes the entry, and copies it to the keepers: the three oldest members that are
-//! alive. Entries are deleted only by age, so nobody can push them out. `recorder` bounds what a user can add, `file` stores the
-//! entries, `replicate` copies them, and `sink` sends them to stdout or syslog.
+//! The audit log.
+//!
+//! The node that receives a client's request writes the entry and replicates it to the keepers, which are the
+//! three oldest live members. Entries expire only by age, so nobody can push them out by flooding the log.
+//!
+//! `recorder` limits what a user can add, `file` stores the entries, `replicate` copies them, and `sink`
+//! sends them to stdout or syslog.
 
 mod file;
 mod recorder;
@@ -40,9 +44,9 @@ use crate::{
 
 /// How long entries are kept.
 const RETENTION_MINUTES: u64 = 90 * 24 * 60;
-/// How often the entries grow older, and the last counts of repeated requests are written.
+/// How often old entries are deleted and the latest counts of repeated requests are written.
 const AGE_INTERVAL_MINUTES: u64 = 10;
-/// Pause after a write, so that many requests share the next one; and after a write that has failed.
+/// The pause after a write, which batches many requests into the next write.
 const WRITE_INTERVAL: Duration = Duration::from_millis(50);
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -53,13 +57,14 @@ pub(crate) struct Audit(Arc<Shared>);
 struct Shared {
     path: PathBuf,
     recorder: Mutex<Recorder>,
-    /// None until it is needed, and after an error: redb must then open the file again.
+    /// The open database. It is `None` before the first use and after an error, because redb must then reopen
+    /// the file.
     file: Mutex<Option<AuditFile>>,
     sink: Option<SyncSender<AuditEntry>>,
     recorded: Notify,
     /// Changes when entries of this node were written.
     written: watch::Sender<()>,
-    /// Notified when one of them must not wait before its round of copies.
+    /// Notified when a written entry must be replicated without delay.
     urgent: Notify,
 }
 
@@ -87,7 +92,8 @@ impl Audit {
         self.0.recorded.notify_one();
     }
 
-    /// The newest entries after these positions, and the positions of all that this node has. A first read has exact counts.
+    /// Returns the newest matching entries past the positions `after`, along with this node's own positions.
+    /// A first read (with an empty `after`) has exact repeat counts.
     pub(crate) async fn read(
         &self,
         filter: AuditFilter,
@@ -96,17 +102,17 @@ impl Audit {
         if after.is_empty() {
             locked(&self.0.recorder).report_counts();
         }
-        // On a full disk the earlier entries can still be read. `keep` reports the error.
+        // Earlier entries remain readable on a full disk. The writer loop reports the error.
         let _ = self.flush().await;
         self.with_file(move |file| Ok((file.search(&filter, &after)?, file.positions()?))).await
     }
 
-    /// Stores copies. Returns the positions of all that this node has.
+    /// Stores entries replicated from another node. Returns this node's positions.
     pub(crate) async fn store(&self, entries: Vec<AuditEntry>) -> Result<Positions, Refusal> {
         self.with_file(move |file| file.insert(&entries).and_then(|()| file.positions())).await
     }
 
-    /// Writes what was recorded.
+    /// Writes the recorded entries to disk.
     async fn flush(&self) -> Result<(), Refusal> {
         if locked(&self.0.recorder).unwritten.is_empty() {
             return Ok(());
@@ -124,7 +130,7 @@ impl Audit {
                 && entries.into_iter().any(|entry| sink.try_send(entry).is_err())
             {
                 tracing::warn!(
-                    "the stream of the audit log is not read; `covey audit` has the entries that it lacks"
+                    "the audit log stream is not being read; `covey audit` shows the dropped entries"
                 );
             }
             Ok(())
@@ -149,7 +155,7 @@ impl Audit {
                 done.unwrap_or_else(|_| Err(redb::Error::Corrupted("reading it caused a panic".into())));
             done.inspect_err(|error| {
                 if dir::is_database_damage(error) {
-                    // If that fails, the next call tries again.
+                    // If the file cannot be quarantined, the next call tries again.
                     let _ = quarantine::put(
                         shared.path.parent().unwrap_or(&shared.path),
                         &shared.path,
@@ -163,18 +169,19 @@ impl Audit {
             Refusal::new(
                 ErrorCode::Failed,
                 message,
-                Some("make room on its disk; a damaged file is quarantined, and a new one begins"),
+                Some("free up disk space; a damaged file is quarantined and replaced automatically"),
             )
         })
     }
 
-    /// Writes entries, and deletes old ones. Runs as long as the agent.
+    /// Writes new entries and deletes expired ones. Runs for the lifetime of the agent.
     pub(crate) async fn keep(self, journal: Journal) {
         let interval = Duration::from_secs(60 * AGE_INTERVAL_MINUTES);
         let mut aged = Instant::now();
         let mut has_failed = false;
         loop {
             if !has_failed {
+                // A timeout only means that it is time to delete old entries.
                 let _ = timeout(interval.saturating_sub(aged.elapsed()), self.0.recorded.notified()).await;
             }
             if aged.elapsed() >= interval {

@@ -32,17 +32,18 @@ use crate::{
     sync::locked,
 };
 
-/// How long a duplicate node counts as running after it was last seen, in milliseconds. One that is restarted
-/// again and again is seen often.
+/// How long a duplicate node counts as running after it was last seen, in milliseconds. A duplicate in a
+/// restart loop keeps renewing this period.
 const DUPLICATE_NODE_EXPIRY_MS: u64 = 60_000;
 
-/// How long to wait at most for entries that the placer's ledger has.
+/// The maximum time to wait for the local ledger to catch up with the placer's.
 const MAX_CATCH_UP: Duration = Duration::from_secs(1);
 
-/// How long to wait for the entry that has admitted a node. A voter that was off gets it with its next pull.
+/// How long to wait for the entry that admitted a node. A voter that was down receives it with its next pull.
 const MAX_ROSTER_DELAY: Duration = Duration::from_secs(5);
 
-/// Time for the placer of a recovered cell to reach a node that returns, and for the node to give way (PROTOCOL 117).
+/// The time allowed for the placer of a recovered cell to reach a returning node, and for that node to give
+/// way (PROTOCOL 117).
 const NEWER_GENERATION_WAIT_MS: u64 = 6_000;
 
 /// The node that acts as placer, and its activation.
@@ -57,19 +58,20 @@ pub struct Acting {
 pub struct Cell {
     pub peers: Peers,
     pub ledger: LedgerHandle,
-    /// The standby report of this node, and those of other nodes.
+    /// This node's standby report. `kept_reports` holds those of other nodes.
     pub own_report: OwnReport,
     pub kept_reports: KeptReports,
     acting: Arc<watch::Sender<Option<Acting>>>,
-    /// The ledger's activation when it was last looked at, and the time at which it was first seen.
+    /// The most recently observed activation of the ledger, and when it was first seen.
     activation: Arc<Mutex<(Activation, Instant)>>,
     /// Monotonic time in milliseconds until which the last duplicate node counts as running.
     duplicate_until: Arc<AtomicU64>,
-    /// Monotonic times in milliseconds until which a newer cell generation may still show itself: after the agent's start,
-    /// and after it has met one.
+    /// The monotonic time in milliseconds until which a newer cell generation may still appear after the
+    /// agent's start. `unsure_until` is the corresponding deadline after the agent has encountered one.
     new_until: Arc<AtomicU64>,
     unsure_until: Arc<AtomicU64>,
-    /// Notified when another node has refused this one as a worker. It may have been demoted.
+    /// Notified when another node rejects a request because it considers this node a worker. This node may
+    /// have been demoted.
     pub(crate) called_worker: Arc<Notify>,
     /// The addresses of other nodes that this agent has written to its disk.
     pub(crate) stored_addresses: Arc<Mutex<BTreeSet<SocketAddr>>>,
@@ -105,7 +107,8 @@ impl Cell {
         self.ledger.state()
     }
 
-    /// Whether the cell has only one member. Its periodic checks can be rare: only an entry of the ledger adds another one.
+    /// Whether the cell has only one member. Periodic checks can then be infrequent, because only a ledger
+    /// entry can add another member.
     pub(crate) fn is_single_node(&self) -> bool {
         self.state().roster.len() <= 1 && self.ledger.voters().len() <= 1
     }
@@ -116,15 +119,16 @@ impl Cell {
         while !holds() && applied.changed().await.is_ok() {}
     }
 
-    /// Proposes an entry in covey's own name.
+    /// Proposes an entry on behalf of covey itself rather than a user.
     pub(crate) async fn propose(&self, command: Command) -> Result<Answer, ProposeError> {
         self.ledger.propose(&Entry::new(None, clock::now().wall_ms, command)).await
     }
 
-    /// The same, for a caller that only needs to know whether the ledger has changed.
+    /// Proposes an entry on behalf of covey itself, and returns whether it changed the ledger.
     ///
     /// # Errors
-    /// The ledger's refusal; or, if the entry may not be committed, what `failed` makes of the reason.
+    /// Returns the ledger's refusal. If the entry may not have been committed, returns the reason as
+    /// converted by `failed`.
     pub(crate) async fn commit(
         &self,
         command: Command,
@@ -136,12 +140,12 @@ impl Cell {
         }
     }
 
-    /// Whether this node leads the ledger, and a majority has answered just now.
+    /// Whether this node leads the ledger and has recently heard from a quorum.
     pub(crate) fn has_quorum(&self) -> bool {
         self.ledger.millis_since_quorum_ack().is_some_and(|age| age < MAX_QUORUM_AGE_MS)
     }
 
-    /// The nodes that are alive and no workers. This node may be one of them.
+    /// Returns the live nodes that are not workers, possibly including this node.
     pub fn full_nodes_alive(&self) -> BTreeSet<NodeId> {
         let mut alive = self.peers.alive();
         alive.retain(|node| {
@@ -150,7 +154,8 @@ impl Cell {
         alive
     }
 
-    /// The time since the first call that has seen the ledger's present activation, or since the agent's start.
+    /// Returns the time since this method first saw the ledger's current activation, or since the agent
+    /// started if the activation has not changed.
     pub fn activation_age(&self) -> Duration {
         let mut seen = locked(&self.activation);
         let present = self.state().activation;
@@ -160,19 +165,21 @@ impl Cell {
         seen.1.elapsed()
     }
 
-    /// Waits until this node's ledger has all that the placer's has now, one second at most.
+    /// Waits for at most one second until the local ledger has caught up with the placer's.
     pub async fn catch_up(&self) {
         let Some(placer) = self.placer().filter(|placer| *placer != self.me()) else { return };
         let mut applied = self.ledger.applied_index();
         let caught_up = async {
             if let Ok(PeerResponse::Diagnosis(there)) = self.peers.ask(placer, &PeerRequest::Diagnose).await {
+                // If the ledger has shut down, there is nothing left to wait for.
                 let _ = applied.wait_for(|here| *here >= there.applied).await;
             }
         };
+        // Catching up is best effort: after a timeout, the caller uses the ledger as it is.
         let _ = timeout(MAX_CATCH_UP, caught_up).await;
     }
 
-    /// Asks all other members that are alive. Also returns the names of those that are not.
+    /// Sends a request to all other live members. Also returns the names of the members that are not alive.
     pub(crate) fn ask_members(&self, question: &PeerRequest, within: Duration) -> (Asked, Vec<String>) {
         let ledger = self.state();
         let others = ledger.roster.iter().filter(|(node, _)| **node != self.me());
@@ -181,7 +188,7 @@ impl Cell {
         (asked, dead.into_iter().map(|(_, member)| member.name.clone()).collect())
     }
 
-    /// What another node has of the ledger. None: it has not answered within the time.
+    /// Queries the state of another node's ledger. Returns `None` if the node does not respond in time.
     pub async fn standing(&self, node: NodeId, within: Duration) -> Option<Standing> {
         match self.peers.ask_within(node, &PeerRequest::Recovery(RecoveryRequest::Standing), within).await {
             Ok(PeerResponse::Standing(standing)) => Some(standing),
@@ -189,17 +196,19 @@ impl Cell {
         }
     }
 
-    /// Whether the cell has admitted a node. A certificate alone does not say so: each former voter can issue one. Removed nodes are
-    /// refused by the transport, which first lets them learn of their removal.
+    /// Whether the cell has admitted a node. A certificate alone does not prove this, because any former
+    /// voter can issue one. Removed nodes are rejected by the transport instead, which first lets them learn
+    /// of their removal.
     pub fn is_admitted(&self, node: NodeId) -> bool {
         let ledger = self.state();
         let knows = |node: &NodeId| ledger.roster.contains_key(node) || ledger.removed.contains(node);
-        // A ledger without this node itself is too old to decide by.
+        // A ledger that does not even contain this node is too stale to reject anyone.
         knows(&node) || !knows(&self.me()) || self.ledger.voters().contains(&node)
     }
 
     /// Like [`Cell::is_admitted`], but waits a moment for a ledger that is behind.
     pub async fn await_member(&self, node: NodeId) -> bool {
+        // The condition is checked again below, which also covers a timeout.
         let _ = timeout(MAX_ROSTER_DELAY, self.wait_until(|| self.is_admitted(node))).await;
         self.is_admitted(node)
     }
@@ -222,7 +231,8 @@ impl Cell {
         clock::now().mono_ms < until || self.is_ahead_in_authority(member)
     }
 
-    /// Whether a member answers with another authority, and this node knows of no recovery or rotation that the member has missed.
+    /// Whether a member presents a different certificate authority, although this node knows of no recovery
+    /// or rotation that the member has missed.
     pub fn is_ahead_in_authority(&self, member: NodeId) -> bool {
         let is_behind = |it: &Arc<Rotation>| it.behind.contains(&member) || it.missed.contains(&member);
         self.peers.transport().has_other_authority(member)
@@ -230,12 +240,13 @@ impl Cell {
             && !self.state().rotation.as_ref().is_some_and(is_behind)
     }
 
-    /// Whether that holds for any member, so that the cell has probably gone on without this node.
+    /// Whether any member seems to have a newer certificate authority, which suggests that the cell has moved
+    /// on without this node.
     pub fn is_left_behind(&self) -> bool {
         self.state().roster.keys().any(|member| self.is_ahead_in_authority(*member))
     }
 
-    /// Whether this node trusts an authority that a recovery has made.
+    /// Whether this node trusts a certificate authority that was created by a recovery.
     pub fn has_new_authority(&self) -> bool {
         let ledger = self.state();
         let present = self.peers.transport().cell();
@@ -248,7 +259,7 @@ impl Cell {
     /// Records the active placer: another node that has opened a session, or this node.
     pub fn heard(&self, acting: Acting) {
         if acting.node != self.me() && acting.activation.cell == self.ledger.generation().number {
-            // That placer does the waiting.
+            // The other placer is now responsible for waiting for a newer cell generation.
             self.new_until.store(0, Ordering::Relaxed);
             self.unsure_until.store(0, Ordering::Relaxed);
         }
@@ -261,17 +272,19 @@ impl Cell {
         });
     }
 
-    /// Records that another process runs with this node's key, or tried to. Returns whether none was known.
+    /// Records that another process is running with this node's key, or has tried to. Returns true if no
+    /// duplicate was known before.
     pub fn saw_duplicate_node(&self) -> bool {
         let now = clock::now().mono_ms;
         self.duplicate_until.swap(now + DUPLICATE_NODE_EXPIRY_MS, Ordering::Relaxed) <= now
     }
 
+    /// Whether another process with this node's key was seen within the last minute.
     pub fn has_duplicate_node(&self) -> bool {
         clock::now().mono_ms < self.duplicate_until.load(Ordering::Relaxed)
     }
 
-    /// The newest placer that this node knows, with a notification of each change.
+    /// Subscribes to the newest placer that this node knows.
     pub fn acting(&self) -> watch::Receiver<Option<Acting>> {
         self.acting.subscribe()
     }
@@ -287,7 +300,7 @@ impl Cell {
         self.acting.borrow().map(|acting| acting.node).filter(|node| *node != self.me())
     }
 
-    /// The name of a node in the ledger. If it has none, its id.
+    /// Returns a node's name from the ledger, falling back to its ID.
     pub fn name(&self, node: NodeId) -> String {
         self.state().member_name(node)
     }

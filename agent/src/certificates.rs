@@ -1,6 +1,6 @@
-//! Certificates while the agent runs. The node's certificate is renewed long before it expires, or afterwards
-//! if the node was off. The key of the certificate authority is sent to each node that is about to become a
-//! voter.
+//! Manages certificates while the agent runs. The node's certificate is renewed long before it expires, or
+//! after expiry if the node was down. The certificate authority's key is sent to each node that is about to
+//! become a voter.
 
 use std::{
     collections::BTreeSet,
@@ -28,11 +28,11 @@ use crate::{
 
 /// Longest interval between checks: clocks can be changed, and machines can be suspended.
 const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(60);
-/// Pause between two attempts, before and after the certificate has expired. Half of a certificate's lifetime
-/// remains for the attempts before.
+/// The delay between renewal attempts while the certificate is still valid. Half of its lifetime is available
+/// for these attempts.
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 const EXPIRED_RETRY_INTERVAL: Duration = Duration::from_secs(5);
-/// Number of nodes that are asked in one attempt.
+/// The maximum number of nodes contacted in one attempt.
 const MAX_ASKED_NODES: usize = 8;
 
 /// A certificate could not be renewed, or the authority's key could not be sent.
@@ -50,9 +50,9 @@ pub enum CertificateError {
     Use(#[from] BindError),
     #[error("{0}")]
     Refused(Refusal),
-    #[error("no other node is here that could be asked")]
+    #[error("no other node is reachable")]
     Alone,
-    #[error("node {0} answered something else than was asked")]
+    #[error("unexpected response from node {0}")]
     Confused(NodeId),
     #[error(
         "the clock of this machine is probably wrong: it says {now}, and the certificate is valid from {from} on. Set the clock \
@@ -75,8 +75,8 @@ pub enum Due {
     Return,
 }
 
-/// The next step at the time `now`. `from` and `until`: the certificate's validity. `renew`: when it should
-/// be replaced.
+/// Returns the next step at the time `now` for a certificate that is valid between `from` and `until`, and
+/// should be replaced at `renew`.
 pub fn due(from: SystemTime, renew: SystemTime, until: SystemTime, now: SystemTime) -> Due {
     if now < from || now >= until {
         Due::Return
@@ -102,7 +102,7 @@ pub async fn keep(cell: Cell, held: IdentityHandle, removed: impl Fn(&str)) {
                 if let CertificateError::Join(JoinError::Removed { proof }) = &error {
                     removed(proof);
                 }
-                let why = format!("this node's certificate is not renewed: {error}");
+                let why = format!("cannot renew this node's certificate: {error}");
                 if why != told {
                     tracing::warn!("{why}");
                     told = why;
@@ -114,8 +114,8 @@ pub async fn keep(cell: Cell, held: IdentityHandle, removed: impl Fn(&str)) {
     }
 }
 
-/// Checks the certificate once. If a renewal is due, gets a new certificate and uses it. Returns the time
-/// until the next check, also with an error.
+/// Checks the certificate once, and renews it if that is due. Both the success and the error value include
+/// the time until the next check.
 pub async fn renew_if_due(
     cell: &Cell,
     held: &IdentityHandle,
@@ -136,12 +136,12 @@ pub async fn renew_if_due(
     let take = |certificate| -> Result<(), CertificateError> {
         Ok(cell.peers.transport().renew(&held.renewed(certificate)?)?)
     };
-    // The next check must wait: if the clock is far off, the new certificate is not valid either, and would
-    // be renewed without end.
+    // Always wait before the next check. If the clock is far off, the new certificate is invalid too, and we
+    // would renew it in a tight loop.
     new.and_then(take).map(|()| again).map_err(|error| (clock_behind(&identity).unwrap_or(error), again))
 }
 
-/// The error if the certificate was issued later than this machine's clock says.
+/// Returns an error if the certificate is not yet valid according to this machine's clock.
 fn clock_behind(identity: &Identity) -> Option<CertificateError> {
     let (from, _) = identity.credentials().ok()?.validity().ok()?;
     let now = SystemTime::now();
@@ -149,7 +149,8 @@ fn clock_behind(identity: &Identity) -> Option<CertificateError> {
     (now < from).then(|| CertificateError::ClockBehind { now: shown(now), from: shown(from) })
 }
 
-/// A new certificate of this authority, for a node whose present one is still valid. A voter issues its own, other nodes ask a voter.
+/// Obtains a new certificate from `authority` for a node whose current certificate is still valid. A voter
+/// issues its own; other nodes request one from a voter.
 pub(crate) async fn issued_by(
     cell: &Cell,
     held: &IdentityHandle,
@@ -163,7 +164,7 @@ pub(crate) async fn issued_by(
     from_others(cell, &key, authority).await
 }
 
-/// Asks other nodes for the next certificate.
+/// Requests a new certificate from other nodes.
 pub(crate) async fn from_others(
     cell: &Cell,
     key: &Key,
@@ -209,7 +210,8 @@ async fn returned(cell: &Cell, identity: &Identity) -> Result<String, Certificat
     }
 }
 
-/// Sends the authority's key to `node`, which is about to become a voter; during a rotation both keys. It is safe to repeat this.
+/// Sends the authority's key to `node`, which is about to become a voter. During a rotation, both keys are
+/// sent. This is idempotent.
 pub async fn hand_authority(
     cell: &Cell,
     held: &IdentityHandle,

@@ -1,5 +1,5 @@
-//! The agent's start and end, in four phases: [`open`] the data directory and join the cell, [`assemble`] the
-//! parts, start them, and end them after a signal or when a part fails.
+//! The agent's life cycle, in four phases: `open` the data directory and join the cell, `assemble` the
+//! components, start them, and shut them down after a signal or when one of them fails.
 
 mod assemble;
 mod duplicate_node;
@@ -40,12 +40,12 @@ pub use self::{
 };
 use crate::{config::Config, memory};
 
-/// For tests of upgrades: the ledger level that this agent knows, instead of the level in its build stamp.
+/// Lets upgrade tests override the ledger level in the agent's build stamp.
 const TEST_LEVEL: &str = "COVEY_TEST_LEDGER_LEVEL";
-/// For tests of the rules for large cells: the number of members from which they apply.
+/// Lets tests override the number of members at which a cell counts as large.
 const TEST_LARGE_CELL: &str = "COVEY_TEST_LARGE_CELL";
 
-/// What an agent reports once it answers requests.
+/// What an agent reports once it is serving requests.
 #[derive(Debug, Clone)]
 pub struct Ready {
     pub node: NodeInfo,
@@ -95,7 +95,9 @@ async fn run_until_end(config: Config, ready: Box<dyn FnOnce(Ready) + '_>) -> Re
     let mut next_binary = running.services.upgrades.next.subscribe();
     ready(report);
     let end = tokio::select! {
+        // A signal carries no data; only its arrival matters.
         _ = terminate.recv() => End::Told,
+        // Only the arrival of the signal matters.
         _ = interrupt.recv() => End::Told,
         () = running.services.left.notified() => End::Left,
         Some(end) = asked_to_end.recv() => end,
@@ -107,6 +109,7 @@ async fn run_until_end(config: Config, ready: Box<dyn FnOnce(Ready) + '_>) -> Re
         running.services.containers.is_agent_ending.store(true, Ordering::Relaxed);
     }
     running.requests.abort();
+    // A stale socket file is harmless, because the next agent replaces it.
     let _ = fs::remove_file(&config.socket);
     running.end(end).await
 }

@@ -1,5 +1,5 @@
-//! Keeps the daily sums of the history for a year, also those of nodes that are gone. The sums of a node belong on the first three
-//! live nodes from its id on. Each node that has them sends them there.
+//! Keeps the history's daily sums for a year, including those of nodes that are gone. A node's sums belong on
+//! the first three live nodes starting from its ID, and every node that has them sends them there.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -14,16 +14,17 @@ use wire::{
 
 use crate::{cell::Cell, recording::successors};
 
-/// The nodes that have the sums of a node, including itself while it is alive.
+/// The number of nodes that hold a node's sums, including that node while it is alive.
 const HOLDERS: usize = 3;
 const SUM_INTERVAL: Duration = Duration::from_secs(3_600);
-/// Holders compute new sums from their copies of the history. All are sent again, for those that have missed some days.
+/// How often all sums are resent. Holders compute new sums from their copies of the history, so this only
+/// helps those that have missed some days.
 const SEND_INTERVAL: Duration = Duration::from_secs(86_400);
 const RETRY_INTERVAL: Duration = Duration::from_secs(300);
-/// After a change of the members, by which time the roster and the other nodes know it too.
+/// The delay after a membership change, which lets the roster and the other nodes catch up.
 const SETTLE_TIME: Duration = Duration::from_secs(5);
 
-/// Never ends.
+/// Computes, expires and replicates the daily sums. Never returns.
 pub(crate) async fn keep(history: History, cell: Cell) {
     let mut members = cell.peers.watch();
     let mut summed_at = None::<Instant>;
@@ -81,7 +82,8 @@ async fn send(history: &History, cell: &Cell, origin: NodeId, to: NodeId) -> boo
     false
 }
 
-/// Stores sums that the node `from` has sent. It cannot change those of another node that is alive, and a worker those of no other.
+/// Stores sums sent by the node `from`. A full node may not change the sums of another live node, and a
+/// worker may change only its own.
 pub(crate) async fn store(
     history: &History,
     cell: &Cell,

@@ -10,7 +10,7 @@ use agent_core::{device::Device, event::Event};
 
 use crate::{config::Config, labels, node_handle::NodeHandle};
 
-/// How often the files of known devices are checked, and how often new devices are searched.
+/// How often the files of known devices are checked.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const SEARCH_INTERVAL: Duration = Duration::from_secs(30);
 const MAX_DEVICES: usize = 1024;
@@ -22,20 +22,22 @@ pub(crate) struct Sources {
     /// `/`, except in tests.
     root: PathBuf,
     declared: Vec<Device>,
-    /// The resources that the operator has declared, with devices or as a number. None are detected for them.
+    /// The resources that the operator has declared, either with devices or as a number. Device detection
+    /// skips them.
     manual: BTreeSet<String>,
 }
 
-/// Tells the node's core of each change.
+/// Watches the devices, and tells the node's core about each change.
 pub(crate) async fn watch(sources: Sources, node: NodeHandle) {
     let mut known = Vec::new();
     loop {
         let search = sources.clone();
-        // Warnings were given at the agent's start.
+        // The warnings were already reported at startup.
         let Ok(mut found) = tokio::task::spawn_blocking(move || search.find(&mut Vec::new())).await else {
             return;
         };
-        // No task ends because a CDI file is being rewritten.
+        // Keep known devices that are still present, so that no task is stopped because a CDI file is being
+        // rewritten.
         known.retain(|old: &Device| {
             sources.is_present(&old.path) && !found.iter().any(|new| overlap(old, new))
         });
@@ -67,7 +69,7 @@ fn device(resource: &str, path: &str) -> Device {
     }
 }
 
-/// Whether one of them gives access to the other.
+/// Whether either device's files give access to the other device.
 fn overlap(one: &Device, other: &Device) -> bool {
     one.files.values().any(|file| *file == other.path) || other.files.values().any(|file| *file == one.path)
 }
@@ -79,7 +81,8 @@ impl Sources {
         Sources { root: "/".into(), declared, manual: names.cloned().collect() }
     }
 
-    /// The devices that are present. Of several descriptions of one device, the first counts.
+    /// Returns the devices that are present. If a device is described more than once, the first description
+    /// wins.
     pub(crate) fn find(&self, warnings: &mut Vec<String>) -> Vec<Device> {
         for Device { resource, path, .. } in
             self.declared.iter().filter(|device| !self.is_present(&device.path))
@@ -108,19 +111,19 @@ impl Sources {
         all
     }
 
-    /// Render nodes only: `card*` controls the display.
+    /// Finds GPUs by their DRI render nodes. `card*` is skipped because it controls the display.
     fn dri(&self) -> Vec<Device> {
         let mut all = self.numbered("/dev/dri", "/dev/dri/renderD");
         all.retain_mut(|gpu| {
             let driver = self.drm(&gpu.path, "DRIVER=").unwrap_or_default();
             gpu.files.extend((driver == "amdgpu").then(|| ("/dev/kfd".into(), "/dev/kfd".into())));
-            // The first is found as /dev/nvidia*, the others cannot compute.
+            // NVIDIA GPUs are found as `/dev/nvidia*`, and the other drivers here do not support compute.
             !["nvidia", "virtio-pci", "virtio_gpu", "vmwgfx", ""].contains(&driver.as_str())
         });
         all
     }
 
-    /// The name that NVIDIA's driver gives, or the PCI id.
+    /// Returns a device's model: the name reported by NVIDIA's driver, or else the PCI ID.
     fn model(&self, path: &str) -> Option<String> {
         let Some(minor) = path.strip_prefix("/dev/nvidia") else {
             return self.drm(path, "PCI_ID=").map(|id| id.to_ascii_lowercase());
@@ -140,7 +143,7 @@ impl Sources {
         text.lines().find_map(|line| Some(line.strip_prefix(key)?.trim().into()))
     }
 
-    /// A GPU for each path in `dir` that is `prefix` and a number.
+    /// Returns a GPU for each path in `dir` that consists of `prefix` and a number.
     fn numbered(&self, dir: &str, prefix: &str) -> Vec<Device> {
         let is_numbered =
             |path: &&String| path.strip_prefix(prefix).is_some_and(|rest| rest.parse::<u32>().is_ok());

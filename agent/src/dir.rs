@@ -73,8 +73,8 @@ pub enum DirError {
     Unreadable { path: PathBuf, what: &'static str, why: String },
 }
 
-/// The files that make the directory that of a node in a cell. The identity is removed first: without it, the
-/// other files are not used.
+/// The files that tie the directory to a node in a cell. The identity is removed first, because the other
+/// files are not used without it.
 const OF_THE_CELL: [&str; 19] = [
     HTTP_KEYS,
     "identity.copy",
@@ -99,7 +99,7 @@ const OF_THE_CELL: [&str; 19] = [
 /// The node's key and certificates.
 pub(crate) const IDENTITY: &str = "identity.json";
 
-/// On a voter during a rotation: the keys of both authorities.
+/// The keys of both authorities, which a voter holds during a rotation.
 pub(crate) const ROTATION_KEYS: &str = "rotation.json";
 
 /// Marks a directory that has only what a worker may have.
@@ -108,13 +108,13 @@ pub(crate) const WORKER: &str = "worker";
 /// The hashes of the keys of the HTTP API.
 pub(crate) const HTTP_KEYS: &str = "http-keys.json";
 
-/// What this node had and the recovered cell lacks, until the placer has it.
+/// The changes that this node had and the recovered cell lacks. They are kept until the placer has them.
 pub(crate) const SURPLUS: &str = "surplus.json";
 
-/// The directory of the binaries that upgrades have brought.
+/// The directory for binaries received through upgrades.
 pub(crate) const BINARIES: &str = "binaries";
 
-/// Since when the node's version knows a higher level than the ledger has.
+/// Records since when this node's version has supported a higher level than the ledger's.
 pub(crate) const KNOWN_LEVEL: &str = "level.json";
 
 /// Marks the directory of a `covey dev`: no agent will be started with it again.
@@ -149,6 +149,7 @@ impl DataDir {
         &self.path
     }
 
+    /// Returns the path of `name` inside the data directory.
     pub fn join(&self, name: &str) -> PathBuf {
         self.path.join(name)
     }
@@ -175,14 +176,14 @@ pub(crate) fn has_node(dir: &Path) -> bool {
     has([IDENTITY, "identity.copy"]) && has(["ledger.redb", "agent.redb"])
 }
 
-/// Whether a file or its place on the disk is damaged, so that another attempt would fail too.
+/// Whether the error means that a file or the disk under it is damaged, so that a retry would fail too.
 pub(crate) fn is_damage(error: &io::Error) -> bool {
     use libc::{EBADMSG, EIO, EISDIR, ENOTDIR, EUCLEAN};
     matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof)
         || matches!(error.raw_os_error(), Some(EIO | EISDIR | ENOTDIR | EBADMSG | EUCLEAN))
 }
 
-/// The same for a database.
+/// Whether the error means that a database is damaged, so that a retry would fail too.
 pub(crate) fn is_database_damage(error: &redb::Error) -> bool {
     use redb::Error::{Corrupted, Io, TableTypeMismatch, UpgradeRequired};
     match error {
@@ -191,7 +192,7 @@ pub(crate) fn is_database_damage(error: &redb::Error) -> bool {
     }
 }
 
-/// The first entry that does not come from an agent whose first start was interrupted.
+/// Returns the first directory entry that cannot be a leftover from an agent's interrupted first start.
 fn foreign(path: &Path) -> Result<Option<String>, DirError> {
     for entry in fs::read_dir(path).map_err(io_error("list", path))? {
         let name = entry.map_err(io_error("list", path))?.file_name().to_string_lossy().into_owned();
@@ -209,7 +210,7 @@ pub(crate) fn lock(dir: &Path) -> Result<Flock<File>, DirError> {
     loop {
         match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
             Ok(mut lock) => {
-                // Only for the error message of other agents: the lock itself is held in the kernel.
+                // The PID only serves other agents' error messages. The lock itself is held by the kernel.
                 let _ = lock.set_len(0).and_then(|()| write!(*lock, "{}", std::process::id()));
                 return Ok(lock);
             }
@@ -219,6 +220,7 @@ pub(crate) fn lock(dir: &Path) -> Result<Flock<File>, DirError> {
             }
             Err((mut held, Errno::EWOULDBLOCK)) => {
                 let mut pid = String::new();
+                // If the PID cannot be read, the error message omits it.
                 let _ = held.read_to_string(&mut pid);
                 let by = if pid.is_empty() { pid } else { format!(" (pid {pid})") };
                 return Err(DirError::Locked { path: dir.to_path_buf(), by });
@@ -241,7 +243,7 @@ pub(crate) fn io_error(what: &'static str, path: &Path) -> impl FnOnce(io::Error
     move |source| DirError::Io { what, path: path.to_path_buf(), source }
 }
 
-/// Reads a JSON file; none if it does not exist.
+/// Reads a JSON file. Returns `None` if it does not exist.
 pub(crate) fn read_json<T: DeserializeOwned>(path: &Path, what: &'static str) -> Result<Option<T>, DirError> {
     let unreadable = |why| DirError::Unreadable { path: path.to_path_buf(), what, why };
     match fs::read(path) {
@@ -257,7 +259,7 @@ pub(crate) fn remove(path: &Path) -> Result<(), DirError> {
     if_found(fs::remove_file(path)).map(drop).map_err(io_error("remove", path))
 }
 
-/// None if the file does not exist.
+/// Turns a "not found" error into `None`.
 pub(crate) fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),

@@ -1,8 +1,9 @@
-//! Service discovery on this node: leads connections to service addresses to ready tasks, and resolves names.
+//! Service discovery on this node: routes connections from service addresses to ready tasks, and resolves
+//! names.
 //!
-//! It follows the list of services, the node's own tasks and the membership. `agent_core::services::routes` decides what
-//! changes, `oci::network` changes the packet rules, and a process of its own answers DNS questions ([`dns`]). All of that
-//! goes on without the agent.
+//! This module watches the service list, the node's own tasks and the membership.
+//! `agent_core::services::routes` decides what changes, `oci::network` updates the packet rules, and a
+//! separate process answers DNS queries (see `dns`). Routing and DNS keep working while the agent is down.
 
 mod dns;
 pub(crate) mod health;
@@ -45,7 +46,7 @@ use crate::{
     node_handle::NodeHandle, runner::Containers, task_dns::DnsState,
 };
 
-/// Time until rules that could not be written are tried again.
+/// The delay before a failed write of the packet rules is retried.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// Timeout when there is nothing to wait for. Its length does not matter.
 const IDLE: Duration = Duration::from_secs(3_600);
@@ -53,13 +54,13 @@ const IDLE: Duration = Duration::from_secs(3_600);
 /// A run that is about to be stopped, and the connections that it has not accepted yet.
 pub(crate) type Withdrawal = (RunId, AcceptQueue);
 
-/// What the part needs at its start.
+/// The settings that service discovery starts with.
 pub(crate) struct Settings {
     /// The node's data directory.
     pub(crate) dir: PathBuf,
     /// The node's address in the cell.
     pub(crate) addr: SocketAddr,
-    /// The range of service addresses. None: 240.x.0.0/16, with x from the cell's id.
+    /// The range of service addresses. Defaults to 240.x.0.0/16, where x is derived from the cell's ID.
     pub(crate) range: Option<Subnet>,
 }
 
@@ -72,9 +73,9 @@ pub(crate) struct Discovery {
     dns: Dns,
     routes: Routes,
     published: PublishedPorts,
-    /// The published ports in the packet rules. None: not known.
+    /// The published ports that are in the packet rules, or `None` if that is unknown.
     public: Option<Vec<PublicPort>>,
-    /// Changes that are in the packet rules, and the published ports among them, for [`end_connections`].
+    /// Passes applied route changes and newly published UDP ports to `end_connections`.
     applied: mpsc::Sender<(RouteChanges, Vec<PublicPort>)>,
     /// The range in use, once packet rules and DNS work.
     range: Option<Subnet>,
@@ -111,7 +112,7 @@ impl Discovery {
         }
     }
 
-    /// Runs until the node's loop ends. `withdrawals`: runs that are about to be stopped.
+    /// Runs until the node's loop ends. `withdrawals` receives the runs that are about to be stopped.
     pub(crate) async fn run(
         mut self,
         mut services: watch::Receiver<LocalServices>,
@@ -124,7 +125,8 @@ impl Discovery {
         thread::spawn(move || restore_rules(&containers, &journal));
         let mut withdrawn: Vec<Withdrawal> = Vec::new();
         loop {
-            // A withdrawal follows the change that it belongs to, so this update includes the changes of all these.
+            // A withdrawal is sent after its service change, so the update below covers every withdrawal
+            // collected here.
             withdrawn.extend(std::iter::from_fn(|| withdrawals.try_recv().ok()));
             let newest = services.borrow_and_update().clone();
             let handled = newest.ports.clone();
@@ -160,7 +162,8 @@ impl Discovery {
         }
     }
 
-    /// `handled`: the ports of tasks at the last update. Returns when to try again.
+    /// Brings the closed ports up to date. `handled` holds the task ports as of the last update. After a
+    /// failure, returns when to retry.
     async fn follow_closed_ports(&mut self, handled: BTreeMap<u16, bool>) -> Option<Instant> {
         if self.containers.firewall.is_current(&handled) {
             return None;
@@ -176,7 +179,7 @@ impl Discovery {
     fn next(&self) -> Instant {
         let now = Instant::now();
         let waits = self.routes.next_ms().map(instant_at);
-        // While names do not work, nothing is tried before `retry`.
+        // While name resolution is broken, nothing is attempted before `retry`.
         let ports = self.published.retry.filter(|_| self.retry.is_none());
         let zone = self.dns.next_write().filter(|_| self.retry.is_none() && self.range.is_some());
         [waits, self.retry, ports, zone].into_iter().flatten().min().unwrap_or(now + IDLE)
@@ -211,10 +214,11 @@ impl Discovery {
             Some(range) => range,
             None => self.enable().await?,
         };
-        // The packet rules must follow the tasks also while the disk is slow or full: a task that is stopped waits for them only shortly.
+        // Do not wait for the zone to be written. The packet rules must keep up even on a slow or full disk,
+        // because a stopping task waits only briefly for them.
         self.dns.follow(&services, &self.cell, range);
         if first {
-            // Tasks start once DNS is on, and ask at once.
+            // Tasks start as soon as DNS is on, and query it immediately.
             let failure = self.dns.finish_write().await;
             self.warn_of_dns(failure);
             self.routes.inherit(self.containers.networks.redirects(), clock::now().mono_ms);
@@ -239,6 +243,7 @@ impl Discovery {
             let applied = self.applied.clone();
             lost::end_when_silent(&self.cell, &mut changes, move |lost| _ = applied.send((lost, Vec::new())));
             let is_new = |port: &&PublicPort| port.udp && !before.iter().flatten().any(|old| old == *port);
+            // The receiving thread runs as long as this sender exists.
             let _ = self.applied.send((changes, public.iter().filter(is_new).cloned().collect()));
         }
         self.public = Some(public);
@@ -267,7 +272,8 @@ impl Discovery {
                 let network = ServiceNetwork { range, node, resolver: Some(resolver.clone()) };
                 match containers.networks.enable_services(&network) {
                     Ok(()) => {
-                        // Before the addresses lead anywhere. `follow_closed_ports` repeats it, and reports a failure.
+                        // Close the ports before any service address is routed. `follow_closed_ports` repeats
+                        // this and reports failures.
                         let _ = containers.firewall.close(&containers.networks, &[]);
                         return Ok(range);
                     }
@@ -304,15 +310,16 @@ impl Discovery {
     }
 }
 
-/// 240.x.0.0/16. No machine has routes to these addresses, which were reserved for the future; x is the same on all nodes
-/// unless one of them has.
+/// Returns the candidate ranges 240.x.0.0/16. These addresses are reserved for future use, so machines
+/// normally have no routes to them. All nodes use the same x unless one of them has a conflicting route.
 fn default_ranges(cell: &Cell) -> Vec<Subnet> {
     let id = cell.state().cell.as_ref().map(|cell| cell.id.0.clone()).unwrap_or_default();
     let first = u8::from_str_radix(id.get(..2).unwrap_or_default(), 16).unwrap_or(0);
     (0..4).map(|n| Subnet::of(Ipv4Addr::new(240, first.wrapping_add(n), 0, 0), 16)).collect()
 }
 
-/// Writes the changes into the packet rules. `first`: also removes the services of an earlier agent that are gone.
+/// Applies the changes to the packet rules. If `first` is set, also removes obsolete services left by an
+/// earlier agent.
 fn apply(
     networks: &Networks,
     range: Subnet,
@@ -321,7 +328,7 @@ fn apply(
 ) -> Result<(), network::Error> {
     let (ended, changed): (Vec<_>, Vec<_>) =
         changes.redirects.clone().into_iter().partition(|(_, to)| to.is_none());
-    // Before a new task listens on the port, it must not lead elsewhere any more.
+    // Remove old redirects first, so that a port is no longer routed elsewhere when a new task listens on it.
     networks.redirect(&ended)?;
     let mut services: Vec<Service> = changes.services.iter().map(|routes| service(range, routes)).collect();
     if first {
@@ -333,9 +340,11 @@ fn apply(
     networks.redirect(&changed)
 }
 
-/// Ends connections to tasks that have left, and from and to lost nodes. It reads the kernel's records of all connections, which
-/// takes seconds on a busy node. So it has its own thread: a task that is stopped cannot wait that long for new packet rules.
-/// It also leads the UDP clients that wait at published ports to the tasks.
+/// Terminates connections to tasks that have left, and from and to lost nodes. Also routes UDP clients that
+/// are waiting at published ports to the tasks.
+///
+/// This scans the kernel's connection tracking table, which takes seconds on a busy node. It runs on its own
+/// thread, because a stopping task cannot wait that long for new packet rules.
 fn end_connections(
     networks: &Networks,
     changes: &mpsc::Receiver<(RouteChanges, Vec<PublicPort>)>,
@@ -351,13 +360,13 @@ fn end_connections(
         let ended = networks.move_clients(&all.left).and_then(|_| networks.end_connections(&all.lost));
         let ended = ended.and_then(|_| networks.admit_clients(&public));
         if let Err(error) = ended.and_then(|_| networks.end_clients(&all.lost_clients, &TASK_PORTS)) {
-            // Names work nevertheless.
+            // Name resolution still works, so a warning is enough.
             journal.warn(error.to_string());
         }
     }
 }
 
-/// Puts the packet rules back when another program has removed them, such as `nft flush ruleset`.
+/// Restores the packet rules when another program removes them, for example with `nft flush ruleset`.
 fn restore_rules(containers: &Containers, journal: &Journal) {
     let mut monitor = match Monitor::new() {
         Ok(monitor) => monitor,
@@ -375,10 +384,10 @@ fn restore_rules(containers: &Containers, journal: &Journal) {
     }
 }
 
-/// Removes everything that only running tasks need. For a node on which none is left.
+/// Removes the service packet rules and the DNS responder from a node that has no running tasks left.
 pub(crate) fn clear(networks: &Networks, dir: &Path) {
     if let Err(error) = networks.disable_services() {
-        tracing::debug!("the packet rules of services stay: {error}");
+        tracing::debug!("cannot remove the packet rules of services: {error}");
     }
     dns::stop(dir);
 }

@@ -1,4 +1,5 @@
-//! Domains, on the placer: keeps the proxy's job and configuration, and orders certificates. `agent_core::domains` decides.
+//! Domains, on the placer: maintains the proxy's job and configuration, and orders certificates. The
+//! decisions are made in `agent_core::domains`.
 
 mod acme;
 
@@ -33,18 +34,18 @@ use crate::{
     task_dns::SUFFIX,
 };
 
-/// The secret of root that has the key of the ACME account.
+/// The name of root's secret that holds the ACME account key.
 const ACCOUNT: &str = "covey-acme-account";
-/// The longest time between two looks at the domains.
+/// The maximum interval between two checks of the domains.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
-/// The pause grows by this with each failure to keep the proxy.
+/// The retry delay grows by this much each time that updating the proxy fails.
 const RETRY_STEP: Duration = Duration::from_secs(5);
-/// The shortest time between two looks, however fast the ledger changes.
+/// The minimum interval between two checks, no matter how fast the ledger changes.
 const MIN_PAUSE: Duration = Duration::from_millis(200);
-const PROXY_WARNING: &str = "cannot keep the proxy of domains";
+const PROXY_WARNING: &str = "cannot update the domain proxy";
 const ORDER_WARNING: &str = "cannot order a certificate";
 
-/// Whether covey sets this secret itself, also after it was lost.
+/// Whether covey manages this secret itself, and recreates it if it is lost.
 pub(crate) fn is_own_secret(key: &SecretKey) -> bool {
     key.owner == ROOT && [ACCOUNT, proxy::CONFIGURATION].contains(&key.name.as_str())
 }
@@ -60,12 +61,12 @@ pub(crate) struct Keeper {
 }
 
 impl Keeper {
-    /// Keeps the proxy's job and configuration, as long as the agent runs.
+    /// Keeps the proxy's job and configuration up to date for the lifetime of the agent.
     pub(crate) async fn keep_proxy(mut self) {
         let mut last = Domains::default();
         let mut failures = 0_u32;
         loop {
-            // A failed image may be loaded at any time, which the ledger does not show.
+            // Poll after a failure: a missing image may be loaded at any time without a change to the ledger.
             let within = if failures == 0 { CHECK_INTERVAL } else { RETRY_STEP * failures.min(60) };
             last = self.changed(&last, within).await;
             let failure = self.update_proxy(&last).await.err();
@@ -102,8 +103,9 @@ impl Keeper {
                 self.journal.withdraw(PROXY_WARNING);
                 self.journal.withdraw(ORDER_WARNING);
             }
+            // This fails only when the ledger has shut down, and the agent is then exiting.
             let _ = role.wait_for(|role| role.is_leader()).await;
-            // Before it acts, a new leader may lack entries.
+            // Wait for the activation, because a new leader may lack entries until then.
             let _ = acting.wait_for(|acting| acting.is_some_and(|acting| acting.node == me)).await;
             applied.mark_unchanged();
             let list = self.services.borrow_and_update().list.clone();
@@ -112,7 +114,9 @@ impl Keeper {
                 return now;
             }
             tokio::select! {
+                // Only the wake-up matters. The channel closes when the agent shuts down.
                 _ = applied.changed() => {}
+                // This fails only when the node's loop has ended, and the agent is then exiting.
                 _ = self.services.changed(), if now.proxy.is_some() => {}
                 () = tokio::time::sleep_until(due) => {}
             }
@@ -168,7 +172,8 @@ impl Keeper {
         Ok(())
     }
 
-    /// The key of the ACME account. None: there is none, or it was lost with the cell's authority.
+    /// Returns the ACME account key, or `None` if there is none or it was lost along with the cell's
+    /// authority.
     fn account(&self) -> Result<Option<KeyPair>, Refusal> {
         let pem = self.read(ACCOUNT)?;
         let parse = |pem: Vec<u8>| KeyPair::from_pem(&String::from_utf8(pem).ok()?).ok();
@@ -181,7 +186,7 @@ impl Keeper {
         let (DomainStep::Order { .. }, Some(job)) = (&step, job) else {
             return self.propose(Command::Domain(name.into(), step)).await;
         };
-        // `keep_proxy` makes it.
+        // `keep_proxy` creates the account key.
         let Some(account) = self.account()? else { return Ok(()) };
         self.propose(Command::Domain(name.into(), step)).await?;
         let ordered =
@@ -211,7 +216,7 @@ impl Keeper {
         Ok(())
     }
 
-    /// The value of one of covey's own secrets. None: there is no such secret, or it is lost.
+    /// Reads one of covey's own secrets. Returns `None` if it does not exist or its value is lost.
     fn read(&self, name: &str) -> Result<Option<Vec<u8>>, Refusal> {
         let ledger = self.cell.state();
         let who = &self.identity;

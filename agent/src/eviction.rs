@@ -1,7 +1,9 @@
-//! Eviction: ends batch and free tasks when the node runs short, before production has to wait and before the kernel's OOM
-//! killer chooses. There are three evictors: [`memory`], [`disk`], and [`signals`] for the health figures that production
-//! reports. Each reads the machine and the newest [`Snapshot`](snapshot::Snapshot) of the tasks, asks the policy, and sends
-//! `Event::Evict` to the node's core.
+//! Evicts batch and free tasks when the node runs short of resources, before production suffers and before
+//! the kernel's OOM killer steps in.
+//!
+//! There are three evictors: `memory`, `disk`, and `signals` for the health metrics that production tasks
+//! report. Each reads the machine's state and the latest `Snapshot` of the tasks, consults its policy, and
+//! sends `Event::Evict` to the node's core.
 
 pub(crate) mod disk;
 pub(crate) mod memory;
@@ -21,7 +23,8 @@ use crate::machine::cgroup_band;
 /// The newest snapshot of the node's tasks. It is closed when the node's loop has ended.
 pub(crate) type Snapshots = watch::Receiver<Arc<Snapshot>>;
 
-/// The tasks that may be evicted for memory, with what they use now. One that cannot be measured counts with its reservation.
+/// Returns the candidates for memory eviction with their current usage. If a task cannot be measured, its
+/// reservation is used instead.
 fn by_memory<'a>(tree: &Tree, tasks: impl Iterator<Item = &'a Preemptible>) -> Vec<Candidate> {
     let measured = |task: &Preemptible| {
         let cgroup = tree.placement(cgroup_band(task.band), &task.run.to_string());

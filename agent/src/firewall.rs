@@ -14,21 +14,24 @@ use tokio::{sync::watch, time::timeout};
 
 use crate::{cell::Cell, sync::locked};
 
-/// How long a start waits for the node's loop to publish its ports. That has nearly always happened before.
+/// How long a start waits for the node's loop to publish its ports. They have nearly always been published
+/// already.
 const DECISION_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Both writers read the newest state while they hold the lock of the packet rules, so neither undoes the other's change.
+/// Manages the node's closed ports. Both writers (`runner` and `discovery`) read the latest state while
+/// holding the packet rules' lock, so neither undoes the other's change.
 pub(crate) struct Firewall {
     cell: Cell,
     services: watch::Receiver<LocalServices>,
-    /// None: the rules or the redirects have changed since the last `follow`, or that has failed.
+    /// The inputs of the last `follow`. `None` if that call failed, or if the rules or redirects have changed
+    /// since.
     followed: Mutex<Option<Inputs>>,
 }
 
-/// On what the result of `follow` depends, besides the rules and the redirects.
+/// Everything that the result of `follow` depends on, apart from the rules and the redirects.
 #[derive(PartialEq)]
 struct Inputs {
-    /// Only their ports.
+    /// The local services, with only the port fields filled in.
     services: LocalServices,
     handled: BTreeMap<u16, bool>,
     nodes: BTreeSet<IpAddr>,
@@ -57,8 +60,10 @@ impl Firewall {
         })
     }
 
-    /// Brings the closed ports and the nodes up to date. `handled`: the ports of tasks when redirects were last set; those that have
-    /// been given back since may still get one. Blocks.
+    /// Brings the closed ports and the node addresses up to date. Blocks.
+    ///
+    /// `handled` holds the task ports from when redirects were last set. Ports that have been released since
+    /// then may still get a redirect.
     pub(crate) fn follow(&self, networks: &Networks, handled: &BTreeMap<u16, bool>) -> Result<(), Error> {
         let written = networks.close_ports(|closed, redirects| {
             let is_in_use = |port| handled.contains_key(&port) || redirects.contains_key(&port);
@@ -92,7 +97,8 @@ impl Firewall {
         Inputs { services, handled: handled.clone(), nodes }
     }
 
-    /// The addresses of all members, dead or alive (PROTOCOL 222). The membership may know of a new one before the ledger's copy does.
+    /// Returns the addresses of all members, which may connect whether they are dead or alive (PROTOCOL 222).
+    /// The membership may learn of a new member before the ledger copy does.
     fn nodes(&self) -> BTreeSet<IpAddr> {
         let ledger = self.cell.state();
         let alive = self.cell.peers.members();
@@ -103,7 +109,8 @@ impl Firewall {
     }
 }
 
-/// Changes whenever a node is admitted or removed. The removal of a dead node changes nothing in the membership.
+/// Returns a value that changes whenever a node is admitted or removed. Watching the membership is not
+/// enough, because removing a dead node does not change it.
 pub(crate) fn roster_size(cell: &Cell) -> (usize, usize) {
     let ledger = cell.state();
     (ledger.roster.len(), ledger.removed.len())

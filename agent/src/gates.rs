@@ -1,4 +1,4 @@
-//! Reads the metrics of the tasks that an update judges by their gate, and tells the node's core the figures.
+//! Scrapes the tasks that an update's gate evaluates, and reports the metric values to the node's core.
 
 use std::{
     collections::BTreeMap,
@@ -22,10 +22,10 @@ use crate::{
 
 const READ_INTERVAL: Duration = Duration::from_secs(2);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
-/// Limits the memory for answers.
+/// The maximum number of concurrent scrapes, which limits the memory used for responses.
 const MAX_AT_ONCE: usize = 8;
 
-/// The figure that is to be sent, if there is a new one, and the meter for the next reading.
+/// A run, its new value if there is one, and the meter for the next reading.
 type Measured = (RunId, Option<Result<i64, String>>, Option<Meter>);
 
 /// Runs until the node's loop ends.
@@ -69,7 +69,7 @@ async fn read(source: GateSource, meter: Option<Meter>, address: Result<IpAddr, 
         Ok(text) => text,
         Err(why) => return (run, Some(Err(why)), Some(meter)),
     };
-    // A large answer takes longer than other parts of the agent can wait.
+    // Parsing a large response would block the agent's other tasks for too long.
     let read = spawn_blocking(move || {
         let mut meter = meter;
         let figure = meter.read(&text, clock::now().mono_ms).transpose();

@@ -6,7 +6,7 @@ use tokio::time::sleep;
 
 use crate::{journal::Journal, node_handle::NodeHandle, store::Store};
 
-/// What is newer is lost if the agent is killed.
+/// The interval between writes. Newer samples are lost if the agent is killed.
 const STORE_INTERVAL: Duration = Duration::from_secs(300);
 
 /// Runs until the node's loop ends.
@@ -18,7 +18,7 @@ pub(crate) async fn run(node: NodeHandle, store: Store, journal: Journal) {
     }
 }
 
-/// Stores it once. None: the node's loop has ended.
+/// Stores the usage history once. Returns `None` if the node's loop has ended.
 pub(crate) async fn write(node: &NodeHandle, store: &Store) -> Option<Result<(), String>> {
     let (jobs, exit_counts) = node.read(|core| core.history().to_records()).await?;
     Some(store.save_history(jobs, exit_counts).await)

@@ -1,7 +1,7 @@
-//! One GET request to a task, on a connection of its own: for health checks and for metrics.
+//! Sends a single GET request to a task on a new connection, for health checks and metrics.
 //!
-//! It uses hyper's connection and not a client with a pool. A node makes hundreds of checks a second, and each one must
-//! find out whether the task still accepts connections.
+//! This uses a bare hyper connection rather than a pooled client. A node makes hundreds of checks a second,
+//! and each one must find out whether the task still accepts connections.
 
 use std::{
     io,
@@ -30,7 +30,7 @@ const MAX_QUOTED_CHARS: usize = 40;
 /// A GET request. The caller sets the timeout.
 pub(crate) struct Get<'a> {
     pub(crate) to: SocketAddr,
-    /// The `host` header. `None`: the address.
+    /// The `host` header. Defaults to the address.
     pub(crate) host: Option<&'a str>,
     pub(crate) path: &'a str,
     pub(crate) user_agent: &'static str,
@@ -114,7 +114,8 @@ impl Get<'_> {
 }
 
 impl GetError {
-    /// Replaces hyper's error by one that helps the task's owner. `unparsed`: what the task has sent.
+    /// Replaces hyper's error with one that helps the task's owner. `unparsed` holds the bytes that the task
+    /// has sent.
     fn explained(self, unparsed: &[u8]) -> GetError {
         match self {
             GetError::Protocol(_) if unparsed.len() >= MAX_HEAD_BYTES => GetError::HeadTooLarge,

@@ -40,9 +40,9 @@ impl HttpsError {
 #[error("{0}")]
 struct UnusableFiles(String);
 
-/// What is needed to make keys.
+/// What the agent needs to issue keys for the HTTP API.
 pub(crate) struct Site {
-    /// `HOST:PORT`
+    /// The API's address as `HOST:PORT`.
     pub(crate) address: String,
     pub(crate) keys: Arc<Keys>,
 }
@@ -52,7 +52,7 @@ pub(crate) struct Port {
     pub(crate) tls: Tls,
 }
 
-/// Opens the port, if one is configured. `node`: its name and its address in the cell.
+/// Opens the HTTPS port, if one is configured. `node` holds the node's name and its address in the cell.
 pub(crate) fn open(
     config: &Http,
     dir: &DataDir,
@@ -107,7 +107,7 @@ fn open_at(
 
 fn self_sign(names: &[&str], certificate: &Path, key: &Path) -> Result<(), Cause> {
     let made = rcgen::generate_simple_self_signed(names.iter().map(ToString::to_string).collect::<Vec<_>>())?;
-    // The certificate is last: if it exists, both are complete.
+    // Write the certificate last, so that its presence implies that both files are complete.
     for (path, pem) in [(key, made.signing_key.serialize_pem()), (certificate, made.cert.pem())] {
         let temp = path.with_extension("tmp");
         let mut file = private_files::open_file(&temp)?;

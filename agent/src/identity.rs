@@ -24,7 +24,7 @@ pub use rotation::OtherAuthority;
 pub enum IdentityError {
     #[error(transparent)]
     Dir(#[from] DirError),
-    #[error("a key or certificate of this node: {0}")]
+    #[error("cannot use this node's key or certificate: {0}")]
     Make(#[from] TlsError),
     #[error("this is not the authority of this node's cell")]
     OtherAuthority,
@@ -37,7 +37,7 @@ pub enum IdentityError {
     OtherCell { dir: String, has: String, wanted: String },
     #[error(
         "{dir} belongs to the node `{has}`, not `{wanted}`: a node keeps the name by which its cell knows it. Leave out \
-         --name, or let the node leave and join anew"
+         --name, or let the node leave and join again"
     )]
     OtherName { dir: String, has: String, wanted: String },
     #[error("`{0}` cannot be a node's name: a letter, then letters, digits or '-', at most 63 (--name)")]
@@ -46,13 +46,13 @@ pub enum IdentityError {
     CellName(String),
 }
 
-/// `DIR/identity.json`, readable by root alone.
+/// The node's identity. It is stored in `DIR/identity.json`, which only root can read.
 #[serde_with::skip_serializing_none]
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
     pub version: u32,
     pub node: NodeId,
-    /// Unique in the cell.
+    /// The node's name, which is unique in the cell.
     pub name: String,
     /// The node's private key, PKCS#8 PEM. The node's id is the first 64 bits of the public key's SHA-256.
     pub key: String,
@@ -63,19 +63,21 @@ pub struct Identity {
     pub certificate: String,
     /// The certificate of the cell's certificate authority, PEM.
     pub authority: String,
-    /// During a rotation: the new authority until the node switches to it, then the old one.
+    /// The second authority during a rotation: the new one until the node switches to it, and then the old
+    /// one.
     pub other: Option<OtherAuthority>,
-    /// Only for a node that joined: the activation in force when the ledger admitted it (PROTOCOL 8).
+    /// The activation that was in force when the ledger admitted this node, which is its initial promise
+    /// (PROTOCOL 8). `None` for the node that created the cell.
     pub admitted: Option<Activation>,
-    /// Only for a node that joined: the addresses of members at that time, for the first start and whenever
-    /// no newer address is known.
+    /// The members' addresses at the time this node joined. They are used for the first start, and whenever
+    /// no newer address is known. Empty for the node that created the cell.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub members: Vec<SocketAddr>,
     /// The authority's proof that the cell has removed this node (see `removed`).
     pub removed: Option<String>,
 }
 
-/// Without the key, since debug output may be written to logs.
+/// Omits the private key, because debug output may be written to logs.
 impl fmt::Debug for Identity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut shown = f.debug_struct("Identity");
@@ -87,23 +89,24 @@ impl fmt::Debug for Identity {
     }
 }
 
-/// `AuthorityKey`, readable by root alone. Only voters and the second of two nodes have it, and copies of the ledger never contain it.
+/// The file with the `AuthorityKey`, which only root can read. Only voters and the second node of a two-node
+/// cell have it. Copies of the ledger never contain the key.
 const AUTHORITY: &str = "authority.json";
-/// The key of a node that has begun to join. If it has to begin again, it keeps its id in the cell.
+/// The file with the key of a node that has begun to join, so that the node keeps its ID if it has to retry.
 const JOINING: &str = "joining.json";
 
 #[derive(Serialize, Deserialize)]
 struct Joining {
     version: u32,
-    /// PKCS#8 PEM.
+    /// The private key in PKCS#8 PEM format.
     key: String,
 }
 
 impl Identity {
-    /// Reads the identity in `dir`; none if the node has not created or joined a cell yet.
+    /// Reads the identity in `dir`. Returns `None` if the node has not created or joined a cell yet.
     pub fn read(dir: &DataDir) -> Result<Option<Identity>, IdentityError> {
         let path = dir.join(IDENTITY);
-        // A node that leaves deletes its databases too.
+        // A node that leaves also deletes its databases. If they still exist, the identity file was lost.
         if !path.exists() && has_node(dir.path()) {
             tracing::warn!("{} is missing; its second copy replaces it", path.display());
             fs::rename(twice::copy_of(&path), &path).map_err(io_error("replace", &path))?;
@@ -111,7 +114,7 @@ impl Identity {
         Ok(twice::read(&path, "an identity", Identity::is_sound)?)
     }
 
-    /// Whether its key, its certificate and its names fit together.
+    /// Whether the key, the certificate and the names are consistent.
     fn is_sound(&self) -> bool {
         let fits = |it: Credentials| {
             (it.subject.node, &it.subject.name, &it.cell) == (self.node, &self.name, &self.cell)
@@ -150,7 +153,7 @@ impl Identity {
             let has = is.name;
             return Err(IdentityError::OtherName { dir, has, wanted: name.to_string() });
         }
-        // First: a damaged identity must not cost the authority its file.
+        // Check the identity first, so that a damaged identity cannot get the authority's file quarantined.
         is.credentials().map_err(damaged(dir, IDENTITY))?;
         if let Some(authority) = is.authority(dir)?
             && is.wants_renewal(now).map_err(damaged(dir, IDENTITY))?
@@ -221,7 +224,7 @@ impl Identity {
         let why = match twice::read(&path, "an authority", is_ours).map(|held| held.as_ref().map(open)) {
             Ok(None) => return Ok(None),
             Ok(Some(Ok(authority))) if *authority.cell() == self.cell => return Ok(Some(authority)),
-            // One of the two files is of another node, and nothing says which.
+            // One of the two files belongs to another node, and we cannot tell which.
             Ok(Some(Ok(_))) => return Err(damaged(dir, AUTHORITY)(TlsError::OtherAuthority)),
             Ok(Some(Err(why))) => why.to_string(),
             Err(DirError::Unreadable { why, .. }) => why,
@@ -271,8 +274,8 @@ impl Identity {
         if credentials.cell != *cell {
             return Err(IdentityError::OtherAuthority);
         }
-        // Fails if an earlier creation of a cell has left an authority: it would be taken for that of this
-        // cell.
+        // Fail if an earlier attempt to create a cell has left an authority behind, which would be mistaken
+        // for this cell's.
         made.authority(dir)?;
         made.write(dir.path())?;
         remove(&dir.join(JOINING))?;
@@ -282,7 +285,8 @@ impl Identity {
     fn wants_renewal(&self, now: SystemTime) -> Result<bool, TlsError> {
         let credentials = self.credentials()?;
         let (from, _) = credentials.validity()?;
-        // The certificate was issued while the clock was far ahead, so no node would accept it.
+        // `now < from` means that the certificate was issued while the clock was far ahead, so no node would
+        // accept it.
         Ok(now < from || now >= credentials.renew_at()?)
     }
 
@@ -313,8 +317,8 @@ pub(crate) fn host_name() -> String {
     name_of_host(&host)
 }
 
-/// A host's name up to the first dot, with `-` for other characters than letters and digits, and after `node-` if it begins with
-/// a digit. `node` if that is no valid name either.
+/// Derives a node name from a host name. Takes the part before the first dot, replaces anything but letters
+/// and digits with `-`, and prepends `node-` if it starts with a digit. Falls back to `node`.
 fn name_of_host(host: &str) -> String {
     let first = host.split('.').next().unwrap_or_default().replace(|c: char| !c.is_ascii_alphanumeric(), "-");
     let first = first.trim_matches('-');

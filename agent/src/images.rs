@@ -53,26 +53,28 @@ pub use self::{
 };
 use crate::{cell::Cell, journal::Journal, node_handle::NodeHandle, sync::locked};
 
-/// Blobs that are downloaded at the same time. Their stream windows take at most half of the connection's
-/// receive window (an eighth each). The other half is left for urgent messages.
+/// The maximum number of concurrent blob downloads. Each stream's window is an eighth of the connection's
+/// receive window, which leaves half of it for urgent messages.
 const MAX_INCOMING_BLOBS: usize = 4;
-/// Those of them that no node has. One is left, so that a slow registry delays no image that is in the cell.
+/// The maximum number of concurrent downloads of blobs that no node has. One slot stays free, so that a slow
+/// registry cannot delay an image that is already in the cell.
 const MAX_REGISTRY_BLOBS: usize = MAX_INCOMING_BLOBS - 1;
-/// Stored blobs that are sent to other nodes at the same time. Further requests wait briefly, and are then refused
-/// as busy.
+/// The maximum number of stored blobs sent to other nodes concurrently. Further requests wait briefly, and
+/// are then rejected as busy.
 const MAX_OUTGOING_BLOBS: usize = 8;
-/// Most image digests in a node's report.
+/// The maximum number of image digests in a node's report.
 const MAX_REPORTED_IMAGES: usize = 256;
 
 /// Timeouts and intervals of the communication with other nodes. Tests use shorter ones.
 #[derive(Debug, Clone, Copy)]
 pub struct Timing {
-    /// For the answer to a request.
+    /// How long to wait for the response to a request.
     pub request_timeout: Duration,
-    /// Time to wait for further answers once every blob is located. They give more nodes to choose from.
+    /// How long to wait for further responses once every blob is located, to have more sources to choose
+    /// from.
     pub extra_answers_timeout: Duration,
-    /// For the first byte of a blob, and for each chunk of it (see `transfer`). Also the interval in which the rate of
-    /// a node that passes on its pull is measured.
+    /// The timeout for a blob's first byte and for each chunk (see `transfer`). It is also the interval over
+    /// which the rate of a node that relays its pull is measured.
     pub chunk_timeout: Duration,
     /// Time until nodes are asked again for an image that none of them had. It doubles with each attempt, up to
     /// 32 times this value.
@@ -110,7 +112,7 @@ struct Inner {
     blob_locks: Mutex<BTreeMap<Digest, Weak<tokio::sync::Mutex<()>>>>,
     /// Blobs that this node pulls from a registry, or is about to.
     pulls: Mutex<BTreeMap<Digest, pull_claims::Pull>>,
-    /// The number of blobs that each node sends to this one now.
+    /// The number of blobs that each node is currently sending to this one.
     active_sources: Mutex<BTreeMap<NodeId, usize>>,
     incoming: Semaphore,
     from_registries: Semaphore,
@@ -149,6 +151,7 @@ impl Images {
         }))
     }
 
+    /// Returns this node's content store.
     pub fn store(&self) -> &Arc<Store> {
         &self.0.store
     }
@@ -180,7 +183,7 @@ impl Images {
         self.0.store.missing_blobs(digest).is_ok_and(|missing| missing.is_empty())
     }
 
-    /// Works on the store in a thread that may block.
+    /// Runs `work` on the store in a blocking thread.
     async fn blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Store) -> Result<T, content::Error> + Send + 'static,
@@ -198,7 +201,7 @@ impl Images {
         self.0.cell.name(node)
     }
 
-    /// The registry's name for messages, where nodes have theirs.
+    /// Returns a registry's name for messages that would otherwise name a node.
     fn registry_name(&self, reference: &Reference) -> String {
         format!("registry {}", self.0.registries.registry_host(reference))
     }
@@ -244,7 +247,7 @@ fn format_bytes(n: u64) -> String {
 }
 
 fn agent_ending<T>(_: T) -> Refusal {
-    invalid("the agent is ending")
+    invalid("the agent is shutting down")
 }
 
 fn invalid(error: impl std::fmt::Display) -> Refusal {

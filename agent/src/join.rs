@@ -1,5 +1,5 @@
-//! How a node joins a cell, and how it returns after its certificate has expired: the side of the node.
-//! `admit` is the side of the cell, and `asked` answers requests between its nodes about this.
+//! The node's side of joining a cell, and of returning after its certificate has expired. `admit` is the
+//! cell's side, and `requests` handles the related requests between nodes.
 
 mod admit;
 pub(crate) mod logins;
@@ -37,7 +37,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) const MISSED_HINT: &str = "if this node has missed `covey cell rotate`: make a token on a node that works, and run here \
      `covey recover trust HOST:PORT --token TOKEN`; it keeps its volumes and tasks";
 
-/// The reason why a node is not in the cell.
+/// Why a node could not join the cell.
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
     #[error(transparent)]
@@ -60,14 +60,17 @@ pub enum JoinError {
     Removed { proof: String },
     #[error("no address to join was given (--join HOST:PORT)")]
     NoAddress,
-    #[error("{0} answered something else than was asked")]
+    #[error("unexpected response from {0}")]
     Confused(SocketAddr),
 }
 
 /// Joins the cell of `token` through the first of `addresses` (`HOST:PORT`) that admits the node, and writes
-/// the identity that the cell has issued. `name`: none for the host's name. `cell`: the name that the cell
-/// must have. `setback` receives the reason of a failure before the next attempt. An interrupted join can be
-/// repeated: the node keeps its key, and so its id.
+/// the identity that the cell has issued.
+///
+/// `name` defaults to the host name. If `cell` is set, the cell must have that name. `setback` receives the
+/// reason for a failure before the next attempt.
+///
+/// An interrupted join can be retried, because the node keeps its key and therefore its ID.
 pub async fn join(
     dir: &DataDir,
     addresses: &[String],
@@ -105,7 +108,8 @@ pub async fn come_back(
     }
 }
 
-/// The same for a member that has missed a rotation: `identity.cell` and `secret` are those of a new token.
+/// Gets a new certificate for a member that has missed a rotation. `identity.cell` and `secret` must come
+/// from a new token.
 pub async fn rejoin(identity: &Identity, addresses: &[String], secret: String) -> Result<NewNode, JoinError> {
     let key = Key::from_pem(&identity.key).map_err(IdentityError::Make)?;
     match enter(addresses, &identity.cell, &key, &JoinCredentials::Rejoining { secret }, |_| {}).await? {
@@ -165,7 +169,7 @@ async fn enter(
     }
 }
 
-/// The refusal with its hint.
+/// Formats a refusal together with its hint.
 fn whole(refusal: &Refusal) -> String {
     match &refusal.hint {
         Some(hint) => format!("{refusal} ({hint})"),
@@ -174,7 +178,7 @@ fn whole(refusal: &Refusal) -> String {
 }
 
 enum Failed {
-    /// Another attempt cannot succeed.
+    /// The address belongs to another cell, so a retry cannot succeed.
     OtherCell(String),
     /// The member's certificate is expired, or not valid yet.
     Clock(SocketAddr),
@@ -188,7 +192,7 @@ async fn at(
     whom: &JoinCredentials,
 ) -> Result<(SocketAddr, JoinResponse), Failed> {
     let resolved = tokio::net::lookup_host(address).await;
-    let resolved = resolved.map_err(|e| Failed::Now(format!("{address} is no address (HOST:PORT): {e}")))?;
+    let resolved = resolved.map_err(|e| Failed::Now(format!("cannot resolve {address} (HOST:PORT): {e}")))?;
     let mut failed = Failed::Now(format!("{address} has no address"));
     for to in resolved {
         match request_join(to, cell, key, whom.clone()).await {

@@ -15,14 +15,14 @@ use wire::{EventRecord, EventsCall, diagnosis::NodeWarning, history::Query};
 
 use crate::sync::locked;
 
-/// Number of events that a follower can be behind. After that it misses some, and receives their number.
+/// How many events a follower can lag behind. Beyond that, it misses events and is told how many.
 const MAX_BUFFERED_EVENTS: usize = 1_024;
 /// Sequence numbers that are skipped at a start. If an agent is killed, followers may have received events
 /// that were not on disk yet, and their numbers must not be used again.
 const SKIPPED_NUMBERS: u64 = 1_000;
 /// The kind of an event that reports a limitation of the node.
 pub const WARNING: &str = "warning";
-/// Number of warnings that are kept for `covey doctor`: the newest ones.
+/// The number of recent warnings kept for `covey doctor`.
 const MAX_WARNINGS: usize = 32;
 
 /// A handle to the node's events; cheap to clone.
@@ -36,14 +36,15 @@ pub struct Journal {
 
 struct State {
     next: u64,
-    /// Oldest first, without duplicates.
+    /// The current warnings, oldest first and without duplicates.
     warnings: VecDeque<NodeWarning>,
 }
 
 impl Journal {
-    /// `last_seq`: the number of the last stored event.
+    /// Creates the journal. `last_seq` is the sequence number of the last stored event.
     pub fn new(node: &str, last_seq: u64, history: History) -> Journal {
-        // Not below the time, so that numbers also grow if the history was lost, or a new node has the name of an earlier one.
+        // Start at the current time or higher, so that numbers keep growing even if the history was lost or a
+        // new node reuses an old name.
         let next = (last_seq + SKIPPED_NUMBERS).max(clock::now().wall_ms);
         Journal {
             node: node.into(),
@@ -74,8 +75,8 @@ impl Journal {
         self.node(WARNING, text);
     }
 
-    /// Reports the result of something that is tried again and again. The first failure in a row adds the warning "WHAT: WHY", later ones
-    /// only update it, and a success withdraws it.
+    /// Reports the result of a repeated operation. The first failure adds the warning "WHAT: WHY", further
+    /// failures only update it, and a success withdraws it.
     pub fn warn_while(&self, what: &str, failure: Option<impl Display>) {
         let prefix = format!("{what}: ");
         let text = failure.map(|why| bounded(of_cell(WARNING, format!("{prefix}{why}"))).text);
@@ -93,7 +94,7 @@ impl Journal {
         }
     }
 
-    /// Ends a warning of [`Journal::warn_while`] about something that is no longer tried.
+    /// Withdraws a warning from `warn_while` when the operation is no longer attempted.
     pub fn withdraw(&self, what: &str) {
         self.warn_while(what, None::<&str>);
     }
@@ -122,11 +123,14 @@ impl Journal {
         let record = Arc::new(record);
         // Sent under the lock, so that followers and the history receive the events in order.
         self.history.add_event(EventRecord::clone(&record));
+        // This fails only if nobody is following the events.
         let _ = self.live.send(record);
     }
 
-    /// The selected events so far, oldest first, and a receiver of all later ones. An event may be in both. `owners`: those whose
-    /// jobs the reader may see; none: all.
+    /// Returns the matching events so far, oldest first, and a receiver for all later ones. An event may
+    /// appear in both.
+    ///
+    /// `owners` restricts the stored events to those owners' jobs; `None` means no restriction.
     pub async fn read(
         &self,
         call: EventsCall,

@@ -22,14 +22,15 @@ pub(crate) fn detect(capacity: &Resources) -> BTreeMap<String, String> {
     labels
 }
 
-/// `disk.rotating`: what the kernel says of the disk with the data directory.
+/// Detects `disk.rotating` for the disk that holds the data directory.
 pub(crate) fn of_disk(data: &Path) -> Option<(String, String)> {
     let disk = oci::cgroup::Disk::containing(data)?;
     let flag = fs::read_to_string(format!("/sys/dev/block/{disk}/queue/rotational")).ok()?;
     Some(("disk.rotating".into(), (flag.trim() == "1").to_string()))
 }
 
-/// `net.speed` of the interface with the node's address in Mbit/s, `net.public`, and the first public address of each family.
+/// Detects `net.speed` (in Mbit/s, for the interface with the node's address), `net.public`, and the first
+/// public address of each family.
 pub(crate) fn of_network(own: IpAddr) -> BTreeMap<String, String> {
     let addresses = nix::ifaddrs::getifaddrs().into_iter().flatten().filter_map(|interface| {
         let address = interface.address?;
@@ -42,10 +43,11 @@ pub(crate) fn of_network(own: IpAddr) -> BTreeMap<String, String> {
         labels.entry(format!("net.public.ipv{}", if ip.is_ipv4() { 4 } else { 6 })).or_insert(ip.to_string());
     }
     labels.insert("net.public".into(), (!labels.is_empty()).to_string());
-    // Unlike `net.public`, operators set this one too: the proxy of domains runs on the nodes that have it.
+    // Unlike `net.public`, the `public` label can also be set by operators. The domain proxy runs on the
+    // nodes that have it.
     labels
         .extend(labels.get("net.public").filter(|is| *is == "true").map(|is| ("public".into(), is.clone())));
-    // Virtual interfaces say -1, or nothing.
+    // Virtual interfaces report -1 or nothing.
     let speed =
         addresses.get(&own).and_then(|name| fs::read_to_string(format!("/sys/class/net/{name}/speed")).ok());
     let speed = speed.and_then(|text| text.trim().parse::<u32>().ok());
@@ -53,7 +55,7 @@ pub(crate) fn of_network(own: IpAddr) -> BTreeMap<String, String> {
     labels
 }
 
-/// Whether the internet routes the address.
+/// Whether the address is routable on the internet.
 fn is_public(ip: IpAddr) -> bool {
     match ip {
         IpAddr::V4(ip) => {
@@ -82,7 +84,7 @@ fn model(cpuinfo: &str) -> Option<String> {
     value(name)
 }
 
-/// A name with only the characters that a label may have. None: nothing is left.
+/// Converts a name into a valid label value. Returns `None` if no valid characters remain.
 pub(crate) fn value(name: &str) -> Option<String> {
     let word = |c: char| c.is_ascii_alphanumeric() || "._/+".contains(c);
     let words: Vec<&str> = name.split(|c| !word(c)).filter(|part| !part.is_empty()).collect();

@@ -1,5 +1,5 @@
-//! Limits of the kernel for the agent. It raises those that it can raise, and warns of the others that are
-//! too low. They never prevent its start.
+//! Kernel limits that affect the agent. It raises those that it can, and warns about others that are too low.
+//! A low limit never prevents startup.
 
 use std::fs;
 
@@ -37,7 +37,7 @@ fn raise_open_files() -> Result<(), String> {
             Ok(())
         }
         _ => Err(format!(
-            "only {} files may be open at once; with hundreds of tasks that is short (LimitNOFILE={MIN_OPEN_FILES} in a unit)",
+            "only {} files may be open at once, which is too few for hundreds of tasks (LimitNOFILE={MIN_OPEN_FILES} in a unit)",
             hard.max(soft)
         )),
     }

@@ -27,7 +27,7 @@ pub(crate) fn older_than(runs: Vec<(RunId, SystemTime)>, after: Duration) -> imp
 /// The file beside the log's segments that holds its [`Origin`].
 const JOB: &str = "job";
 
-/// Whose log it is. The run's id does not say that.
+/// Identifies the job that a log belongs to, which the run's ID alone does not reveal.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Origin {
     pub(crate) job: JobKey,
@@ -35,7 +35,7 @@ pub(crate) struct Origin {
     pub(crate) version: u64,
 }
 
-/// The origin of a log. `None`: the log has just been moved or deleted, or the file is damaged.
+/// Reads a log's origin. Returns `None` if the log has just been moved or deleted, or if the file is damaged.
 pub(crate) fn origin(log: &Path) -> Option<Origin> {
     serde_json::from_slice(&fs::read(log.join(JOB)).ok()?).ok()
 }
@@ -78,8 +78,8 @@ fn runs_where(
     wanted: impl Fn(TaskKey) -> bool,
 ) -> Result<Vec<(RunId, PathBuf)>, DirError> {
     let mut runs = BTreeMap::new();
-    // Logs move from the first to the second directory. In this order none is missed. A bundle may still exist
-    // when its log has moved.
+    // Logs move from `bundles` to `kept`, so scanning in this order misses none. A bundle may still exist
+    // after its log has moved.
     for (dir, below) in [(bundles, "log"), (kept, "")] {
         let found = list_runs(dir).map_err(io_error("list the logs in", dir))?;
         let found = found.into_iter().filter(|(run, _)| wanted(run.key));
@@ -96,7 +96,7 @@ pub(crate) fn list_runs(dir: &Path) -> io::Result<Vec<(RunId, SystemTime)>> {
     for entry in entries {
         let entry = entry?;
         let run = entry.file_name().to_str().and_then(|name| name.parse().ok());
-        // Deleted meanwhile.
+        // Skip entries that were deleted in the meantime.
         if let (Some(run), Ok(meta)) = (run, entry.metadata()) {
             runs.push((run, meta.modified().unwrap_or(SystemTime::UNIX_EPOCH)));
         }

@@ -1,4 +1,4 @@
-//! The machine under an agent: its capacity and its disk, read again and again, since both change while an agent runs.
+//! Reads the machine's capacity and disk space. Neither is cached, because both change while an agent runs.
 
 use std::path::Path;
 
@@ -10,8 +10,8 @@ use placement::{
     resources::{CPU, DISK, MEMORY, Resources},
 };
 
-/// The node's capacity: the least of the machine, of the agent's own cgroup, and of `limit`, the operator's setting.
-/// Resources that cannot be detected have the amount that the operator declares.
+/// Returns the node's capacity: the minimum of the machine's resources, the agent's own cgroup limits, and
+/// the operator's `limit`. Resources that cannot be detected get the amount that the operator declares.
 pub(crate) fn capacity(tree: &Tree, data: &Path, limit: &Resources) -> Resources {
     let detected = tree.capacity();
     let mut capacity = Resources::new(detected.cpu_milli, detected.memory_bytes);
@@ -37,22 +37,22 @@ pub(crate) fn capacity_warnings(capacity: &Resources, limit: &Resources) -> Vec<
     limit.0.iter().filter(|(name, amount)| **amount > capacity.get(name)).map(warning).collect()
 }
 
-/// The file system of a directory; none if it does not answer.
+/// Returns the size and free space of a directory's file system, or `None` if they cannot be queried.
 pub(crate) fn disk(path: &Path) -> Option<DiskSpace> {
     Some(DiskSpace { free: oci::disk::usable(path)?, size: oci::disk::size(path)? })
 }
 
-/// Whether the file system of a directory has less free than the agent keeps free.
+/// Whether a directory's file system has less free space than the agent tries to keep free.
 pub(crate) fn is_disk_short(path: &Path) -> bool {
     disk(path).is_some_and(|disk| disk.is_short())
 }
 
-/// Whether the file system of a directory has too little free for the files of one more container.
+/// Whether a directory's file system has too little free space for the files of one more container.
 pub(crate) fn is_disk_full(path: &Path) -> bool {
     oci::disk::usable(path).is_some_and(|free| free < 1 << 20)
 }
 
-/// Whether block IO on the disk of a directory is shared by weight; none if its disk cannot be told.
+/// Whether block IO on a directory's disk is shared by weight, or `None` if the disk cannot be determined.
 pub(crate) fn has_io_weights(tree: &Tree, path: &Path) -> Option<bool> {
     Some(tree.has_io_weights(cgroup::Disk::containing(path)?))
 }

@@ -43,9 +43,11 @@ use crate::{
 
 /// Interval between measurements.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(2);
-/// The interval while a task has a disk limit: it can exceed that limit until the next measurement.
+/// The measurement interval while any task has a disk limit. It is short because the task can exceed its
+/// limit between measurements.
 const DISK_LIMIT_INTERVAL: Duration = Duration::from_millis(500);
-/// Minimum of the interval for each task, so that many tasks cost no more than a few percent of a core.
+/// The interval is at least this long per task, so that measuring many tasks costs no more than a few percent
+/// of a core.
 const MIN_INTERVAL_PER_TASK: Duration = Duration::from_millis(8);
 /// Interval between memory measurements of an idle run, in milliseconds: the kernel may reclaim memory from
 /// it.
@@ -112,7 +114,7 @@ pub(crate) async fn run(containers: Arc<Containers>, node: NodeHandle, journal: 
     }
 }
 
-/// A run, its band and its disk limit.
+/// A run, its band, and its disk limit in bytes.
 type Running = (RunId, Band, Option<u64>);
 
 impl Known {
@@ -161,8 +163,8 @@ impl Known {
         events
     }
 
-    /// Measures the pressure of all bands that have tasks. None if it is not due: it is when [`PRESSURE_INTERVAL_MS`]
-    /// have passed, or when the set of bands has changed.
+    /// Measures the pressure of all bands that have tasks. Returns `None` unless `PRESSURE_INTERVAL_MS` has
+    /// passed or the set of bands has changed.
     fn look_at_bands(
         &mut self,
         tree: &Tree,

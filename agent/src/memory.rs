@@ -7,14 +7,15 @@ use std::{fs, future::pending, time::Duration};
 
 use tokio::{task::spawn_blocking, time::sleep};
 
-/// Number of the allocator's heaps. Threads sometimes wait for a heap, but none of them allocates all the
-/// time.
+/// The maximum number of allocator heaps (arenas). Threads occasionally contend for one, but no thread
+/// allocates constantly.
 const HEAPS: i32 = 2;
 /// Interval between checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
-/// Growth in bytes after which all free memory is returned. That takes milliseconds.
+/// The growth in bytes after which free memory is returned to the kernel, which takes a few milliseconds.
 const MIN_GROWTH_BYTES: u64 = 4 << 20;
-/// A small heap is trimmed sooner, after growing by this part of it. Otherwise freed memory would look like a leak for an hour.
+/// A small heap is trimmed sooner, once it has grown by its size divided by this number. Otherwise, freed
+/// memory would look like a leak for an hour.
 const HEAP_GROWTH_DIVISOR: u64 = 32;
 
 /// Limits the number of heaps. It must be called early, since existing heaps remain.
@@ -23,7 +24,7 @@ pub(crate) fn prepare() {
     unsafe { libc::mallopt(libc::M_ARENA_MAX, HEAPS) };
 }
 
-/// Returns free memory whenever the agent has grown. Never ends.
+/// Returns free memory to the kernel whenever the agent has grown. Runs for the lifetime of the agent.
 pub(crate) async fn keep() {
     let Some(mut least) = private_bytes() else { return pending().await };
     loop {

@@ -1,4 +1,5 @@
-//! The event `node_described`: the capacity and the labels of this node, so that the history tells what the cell was at any moment.
+//! The `node_described` event records this node's capacity and labels, so that the history shows what the
+//! cell looked like at any moment.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -13,19 +14,20 @@ use crate::{
     node_handle::NodeHandle,
 };
 
-/// It is repeated before the last one expires.
+/// How often the event is repeated, so that there is a new one before the last one expires.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(86_400);
-/// The history drops a longer detail, so labels are left out until it fits.
+/// The maximum size of the event's detail. The history drops a larger one, so labels are omitted until it
+/// fits.
 const MAX_DETAIL_BYTES: usize = 1_000;
 
-/// Writes the event.
+/// Writes the `node_described` event.
 #[derive(Default)]
 pub(crate) struct Describer {
     last: Option<(BTreeMap<String, Value>, Instant)>,
 }
 
 impl Describer {
-    /// Writes it if the node has changed, or the last one is old.
+    /// Writes the event if the node has changed or the last event is old.
     pub(crate) async fn check(&mut self, node: &NodeHandle, journal: &Journal, cell: &Cell) {
         let read = |core: &NodeCore| {
             let info = core.node_info();

@@ -22,22 +22,26 @@ impl NodeHandle {
         NodeHandle(inbox)
     }
 
-    /// Sends an event. After the loop's end, it is dropped.
+    /// Sends an event to the core. The event is dropped if the loop has ended.
     pub fn tell(&self, event: Event) {
+        // The loop only ends when the agent shuts down.
         let _ = self.0.send(NodeMsg::Event(event));
     }
 
+    /// Passes a message from a placer's session to the node's loop.
     pub fn session(&self, end: AgentEnd) {
+        // The loop only ends when the agent shuts down.
         let _ = self.0.send(NodeMsg::Session(end));
     }
 
-    /// The result of `look`; none once the loop has ended.
+    /// Runs `look` on the node's core and returns its result, or `None` if the loop has ended.
     pub async fn read<T: Send + 'static>(
         &self,
         look: impl FnOnce(&NodeCore) -> T + Send + 'static,
     ) -> Option<T> {
         let (tell, told) = oneshot::channel();
         let look = move |core: &NodeCore| {
+            // The caller may have stopped waiting.
             let _ = tell.send(look(core));
         };
         self.0.send(NodeMsg::Read(Box::new(look))).ok()?;

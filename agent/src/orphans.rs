@@ -33,7 +33,7 @@ use crate::{
     journal::Journal,
 };
 
-/// Time from SIGTERM to SIGKILL: the default of jobs.
+/// The time from SIGTERM to SIGKILL, which matches the default for jobs.
 pub(crate) const GRACE_PERIOD: Duration = Duration::from_secs(10);
 /// Interval between searches. It doubles from the first value to the last: the fork server of an agent that
 /// was just killed ends a moment after it.
@@ -71,12 +71,13 @@ fn home(origin: &BundleLocation) -> Home {
     }
 }
 
-/// From `DIR/bundles/RUN`.
+/// Derives the data directory from a bundle path of the form `DIR/bundles/RUN`.
 fn data_directory(origin: &BundleLocation) -> Option<PathBuf> {
     Some(container::under_root(&origin.root, origin.bundle.ancestors().nth(2)?))
 }
 
-/// Who owns what the node of this data directory has left. `emptied`: its bundles are gone.
+/// Determines who owns the leftovers of this data directory's node. `emptied` means that its bundles are
+/// gone.
 fn holder(data: &Path, emptied: bool) -> Home {
     if data.join(THROW_AWAY).exists() {
         // The directory of a `covey dev` that was killed: no agent will be started with it again.
@@ -100,7 +101,7 @@ impl Recorded {
 
 /// What is left of one node.
 struct Found {
-    /// Its cgroups.
+    /// The node's cgroups.
     tree: Option<OtherNode>,
     orphan: Orphan,
     /// The data directory. It was deleted, or exists again and holds another node.
@@ -201,14 +202,15 @@ pub(crate) fn remove_network(node: NodeId) -> Result<(), String> {
     let networks = Networks::new(node.0, None);
     networks.adopt([]).and_then(|()| networks.disable_services()).map_err(|error| error.to_string())?;
     if let Err(error) = networks.open_all_ports() {
-        // A kernel that lacks the features for these rules has none.
-        tracing::debug!("the packet rules of closed ports stay: {error}");
+        // A kernel that does not support these rules has none to remove.
+        tracing::debug!("cannot remove the packet rules of closed ports: {error}");
     }
     record::remove(node);
     Ok(())
 }
 
-/// Ends what orphaned nodes have left: at once if their data directory is now `own`, others after [`MIN_ORPHANED_TIME`].
+/// Periodically cleans up after orphaned nodes: immediately if their data directory is now `own`, and
+/// otherwise after `MIN_ORPHANED_TIME`.
 pub(crate) async fn keep(tree: Tree, own: PathBuf, journal: Journal) {
     let mut pause = SEARCH_INTERVALS[0];
     let mut since: BTreeMap<NodeId, Instant> = BTreeMap::new();

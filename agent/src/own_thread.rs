@@ -1,11 +1,11 @@
-//! Blocking work whose duration a user decides, such as waiting for his command. It must not use `spawn_blocking`: that has few
-//! threads, and starts, logs and measurements of all tasks need them.
+//! Runs blocking work whose duration a user controls, such as waiting for their command. Such work must not
+//! use `spawn_blocking`, whose few threads are needed for the starts, logs and measurements of all tasks.
 
 use std::{io, thread};
 
 use tokio::sync::oneshot;
 
-/// Runs `work` in a new thread. It goes on if the future is dropped.
+/// Runs `work` in a new thread. The work continues even if the future is dropped.
 pub(crate) async fn in_own_thread<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> io::Result<T> {

@@ -1,5 +1,7 @@
 //! The other nodes: which of them are alive, the last addresses of those that are not, and streams to them.
-//! Nothing is sent to or by a worker that its table forbids, and its answers are corrected here (PROTOCOL 270, 275).
+//!
+//! This module also enforces the table of what may be sent to or by a worker, and sanitizes a worker's
+//! responses (PROTOCOL 270, 275).
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -28,11 +30,11 @@ use wire::{
 
 use crate::sync::locked;
 
-/// Timeout of a request that is answered at once.
+/// The timeout for a request that should get an immediate response.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// The longest text of a whole ledger that is taken from another node.
+/// The maximum size of a serialized ledger accepted from another node.
 const MAX_LEDGER_BYTES: usize = 4 << 30;
-/// A third of the time after which an unused connection is closed.
+/// The keep-alive interval, which is a third of the idle timeout of a connection.
 const KEEP_OPEN_INTERVAL: Duration = Duration::from_secs(10);
 
 const NOT_FOR_WORKERS: &str = "the node is a worker, and is not trusted with this";
@@ -41,13 +43,13 @@ const NO_BACKUPS: &str = "volumes are not copied to or from a worker: a backup n
 /// A request to another node has failed.
 #[derive(Debug, thiserror::Error)]
 pub enum AskError {
-    #[error("node {0} is not here, and nobody knows its address")]
+    #[error("node {0} is down, and its address is unknown")]
     Unknown(NodeId),
     #[error(transparent)]
     Connect(#[from] ConnectError),
-    #[error("the answer of node {node} was interrupted: {source}")]
+    #[error("the response from node {node} was interrupted: {source}")]
     Frame { node: NodeId, source: FrameError },
-    #[error("node {0} ended its answer before it was whole")]
+    #[error("node {0} sent an incomplete response")]
     Closed(NodeId),
     #[error("node {node} has not answered within {} s", after.as_secs_f32())]
     Silent { node: NodeId, after: Duration },
@@ -56,13 +58,13 @@ pub enum AskError {
 }
 
 impl AskError {
-    /// The error with "it" as its subject, for a message that has already given the node's name.
+    /// Formats the error with "it" as the subject, for a message that has already named the node.
     pub fn of_it(self) -> String {
         match self {
-            AskError::Unknown(_) => "it is not here, and nobody knows its address".into(),
+            AskError::Unknown(_) => "it is down, and its address is unknown".into(),
             AskError::Connect(error) => error.without_name().to_string(),
-            AskError::Frame { source, .. } => format!("its answer was interrupted: {source}"),
-            AskError::Closed(_) => "it ended its answer before it was whole".into(),
+            AskError::Frame { source, .. } => format!("its response was interrupted: {source}"),
+            AskError::Closed(_) => "it sent an incomplete response".into(),
             AskError::Silent { after, .. } => format!("it has not answered within {} s", after.as_secs_f32()),
             AskError::Refused { refusal, .. } => format!("it refuses: {refusal}"),
         }
@@ -78,12 +80,12 @@ pub struct Peers {
     suspects: watch::Receiver<BTreeSet<NodeId>>,
     /// The last addresses of nodes, for when they are not alive.
     last: Arc<Mutex<BTreeMap<NodeId, SocketAddr>>>,
-    /// It says which nodes are workers.
+    /// The ledger, which says which nodes are workers.
     ledger: Arc<OnceLock<Arc<LedgerView>>>,
 }
 
 impl Peers {
-    /// `members`: the live members, without this node.
+    /// Creates the handle. `members` tracks the live members other than this node.
     pub fn new(me: NodeId, transport: Transport, members: watch::Receiver<BTreeMap<NodeId, Peer>>) -> Peers {
         Peers {
             me,
@@ -100,14 +102,15 @@ impl Peers {
         Peers { suspects, ..self }
     }
 
-    /// Takes the roles of nodes from this ledger, also in all clones.
+    /// Makes this handle and all its clones look up node roles in `ledger`.
     pub(crate) fn follow_roles(&self, ledger: Arc<LedgerView>) {
         self.ledger.get_or_init(|| ledger);
     }
 
     /// Whether another node is a worker: its certificate or the ledger says so (PROTOCOL 273).
     pub fn is_worker(&self, node: NodeId) -> bool {
-        // A worker that was off may know none of the present full nodes as such, and gets the ledger only from them.
+        // A worker that was down may have a ledger that lists all current full nodes as workers, yet it can
+        // only get a newer ledger from them. So it trusts a certificate that is newer than its ledger.
         let is_promoted_since = |ledger_ms| {
             let ledger_time = UNIX_EPOCH + Duration::from_millis(ledger_ms);
             self.is_worker_here()
@@ -123,20 +126,23 @@ impl Peers {
         self.transport.began_as_worker()
     }
 
-    /// `why`: for the user, if `node` is the worker.
+    /// Checks that the roles of this node and `node` allow a message. `why` is the explanation for the user
+    /// if `node` is a worker.
     fn check_passage(&self, node: NodeId, passage: Passage, why: &str) -> Result<(), AskError> {
         let roles = (self.is_worker_here(), self.is_worker(node));
         if passage.allows(roles) {
             return Ok(());
         }
         let refusal = match roles {
-            (true, _) => Refusal::new(ErrorCode::Denied, "this node is a worker, and may not ask that", None),
+            (true, _) => {
+                Refusal::new(ErrorCode::Denied, "this node is a worker, and may not make this request", None)
+            }
             _ => Refusal::new(ErrorCode::Denied, why, Some("`covey node promote NODE` makes it a full node")),
         };
         Err(AskError::Refused { node, refusal })
     }
 
-    /// The suspected members, with a notification of each change.
+    /// Subscribes to the set of suspected members.
     pub fn suspects(&self) -> watch::Receiver<BTreeSet<NodeId>> {
         self.suspects.clone()
     }
@@ -154,7 +160,7 @@ impl Peers {
         self.members.borrow().clone()
     }
 
-    /// The other nodes that are alive, with a notification of each change.
+    /// Subscribes to the set of other live nodes.
     pub fn watch(&self) -> watch::Receiver<BTreeMap<NodeId, Peer>> {
         self.members.clone()
     }
@@ -175,7 +181,7 @@ impl Peers {
         self.transport.is_silent(peer, how_long).await
     }
 
-    /// Whether this node and another one refuse each other's certificates by their clocks.
+    /// Whether this node and `node` reject each other's certificates because their clocks differ.
     pub fn has_clock_conflict(&self, node: NodeId) -> bool {
         self.transport.has_clock_conflict(node)
     }
@@ -200,13 +206,16 @@ impl Peers {
         // A connection to itself would look like that of a duplicate node.
         let peer = peer.filter(|_| node != self.me()).ok_or(AskError::Unknown(node))?;
         let stream = self.transport.open(peer, lane).await?;
-        // Only now is its certificate known.
+        // The peer's certificate, and hence its role, is known only after connecting.
         self.check_passage(node, lane.passage(), NOT_FOR_WORKERS)?;
         Ok(stream)
     }
 
-    /// Keeps a connection open to each of these nodes that is alive, and calls `then` after each check. Never returns. In a large
-    /// cell it sends nothing on a connection on which a packet has arrived since the last check (PROTOCOL 314).
+    /// Keeps a connection open to each of these nodes that is alive, and calls `then` after each check. Never
+    /// returns.
+    ///
+    /// In a large cell, no keep-alive is sent on a connection that has received a packet since the last check
+    /// (PROTOCOL 314).
     pub async fn keep_connected<F: Future<Output = ()>>(
         &self,
         nodes: impl Fn() -> BTreeSet<NodeId>,
@@ -227,16 +236,17 @@ impl Peers {
                 |id| before.get(&id).zip(received.get(&id)).is_some_and(|(before, now)| now > before);
             alive.iter().filter(|peer| !is_used(peer.id)).for_each(|peer| self.transport.keep_open(*peer));
             let then = timeout(KEEP_OPEN_INTERVAL, then(alive.iter().map(|peer| peer.id).collect()));
+            // If `then` times out, it runs again in the next round.
             let _ = tokio::join!(then, sleep(KEEP_OPEN_INTERVAL));
         }
     }
 
-    /// Sends a request that is answered at once, by one message.
+    /// Sends a request that gets a single, immediate response.
     pub async fn ask(&self, node: NodeId, question: &PeerRequest) -> Result<PeerResponse, AskError> {
         self.ask_within(node, question, REQUEST_TIMEOUT).await
     }
 
-    /// Sends a request that is answered by one message. `after`: the timeout.
+    /// Sends a request that gets a single response, with the timeout `after`.
     pub async fn ask_within(
         &self,
         node: NodeId,
@@ -251,7 +261,7 @@ impl Peers {
         Ok(answer)
     }
 
-    /// Sends the same request to all these nodes at once. `after`: the timeout.
+    /// Sends the same request to all these nodes concurrently, with the timeout `after`.
     pub(crate) fn ask_each(
         &self,
         nodes: impl IntoIterator<Item = NodeId>,
@@ -266,7 +276,8 @@ impl Peers {
         Asked(nodes.into_iter().map(ask).collect())
     }
 
-    /// Returns if `node` does not answer a ping, which is sent after `delay`. It ends the wait for an answer that may take long.
+    /// Pings `node` after `delay`, and completes only if it does not respond. Use this to stop waiting for a
+    /// slow request to a dead node.
     pub(crate) async fn fails_ping(&self, node: NodeId, delay: Duration, within: Duration) {
         sleep(delay).await;
         if self.ask_within(node, &PeerRequest::Ping, within).await.is_ok() {
@@ -274,7 +285,7 @@ impl Peers {
         }
     }
 
-    /// Sends a request that is answered in parts. The caller sets a timeout of its own.
+    /// Sends a request whose response has several parts. The caller is responsible for the timeout.
     pub async fn begin(&self, node: NodeId, question: &PeerRequest) -> Result<Answers, AskError> {
         let mut stream = self.open(node, StreamKind::PeerRequest).await?;
         let why = if matches!(question, PeerRequest::Backup(_)) { NO_BACKUPS } else { NOT_FOR_WORKERS };
@@ -284,11 +295,11 @@ impl Peers {
     }
 }
 
-/// Requests to several nodes. Dropping it cancels those that are open.
+/// Concurrent requests to several nodes. Dropping this cancels the pending ones.
 pub(crate) struct Asked(JoinSet<(NodeId, Result<PeerResponse, AskError>)>);
 
 impl Asked {
-    /// The next answer that arrives. None after the last.
+    /// Returns the next response to arrive, or `None` after the last one.
     pub(crate) async fn next(&mut self) -> Option<(NodeId, Result<PeerResponse, AskError>)> {
         loop {
             match self.0.join_next().await? {
@@ -299,15 +310,17 @@ impl Asked {
     }
 }
 
-/// An answer that arrives in parts.
+/// A response that arrives in parts.
 pub struct Answers {
     node: NodeId,
     pub stream: Stream,
 }
 
 impl Answers {
-    /// Says that nothing follows the request. That is sent with it, and saves two packets at the end of the answer.
+    /// Marks the request as complete. The end marker then travels with the request, which saves two packets
+    /// at the end of the response.
     pub fn after_whole_request(mut self) -> Answers {
+        // This is only an optimization, and the next read reports a broken stream.
         let _ = self.stream.outgoing.finish();
         self
     }
@@ -323,7 +336,7 @@ impl Answers {
         }
     }
 
-    /// As `next`, with all parts of a ledger joined into one. `patience`: for each of them.
+    /// Like `next`, but joins all parts of a ledger into one. `patience` is the timeout for each part.
     pub async fn next_joined(&mut self, patience: Duration) -> Result<PeerResponse, AskError> {
         let node = self.node;
         let mut whole = String::new();

@@ -17,7 +17,7 @@ pub enum PlacerMsg {
         node: NodeId,
         attempt: u64,
     },
-    /// The machine of a dead member does not answer.
+    /// The machine of a dead member does not respond.
     MachineSilent(NodeId),
     /// The result of this node's activation.
     Proposed {
@@ -30,7 +30,7 @@ pub enum PlacerMsg {
 #[derive(Debug, Clone)]
 pub struct AboutNode {
     pub rack: Option<String>,
-    /// The newest ledger level that it knows.
+    /// The highest ledger level that the agent supports.
     pub ledger_level: u32,
 }
 
@@ -42,7 +42,7 @@ pub struct PlacerHandle {
 }
 
 impl PlacerHandle {
-    /// The result of `look`; none once the loop has ended.
+    /// Runs `look` on the placer's core and returns its result, or `None` if the loop has ended.
     pub async fn read<T: Send + 'static>(
         &self,
         look: impl FnOnce(&PlacerCore) -> T + Send + 'static,
@@ -50,6 +50,7 @@ impl PlacerHandle {
         let (tell, told) = oneshot::channel();
         let look = move |core: &PlacerCore| {
             if !tell.is_closed() {
+                // The caller may have stopped waiting.
                 let _ = tell.send(look(core));
             }
         };

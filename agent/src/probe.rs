@@ -34,10 +34,10 @@ pub(crate) enum Target {
     },
 }
 
-/// The first pause after a failed check, if the task has not been healthy yet. Later it is a share of the time so far, up to the
-/// interval.
+/// The initial retry delay for a task that has not been healthy yet. It grows with the elapsed time, up to
+/// the check's interval.
 const FIRST_RETRY_INTERVAL: Duration = Duration::from_millis(10);
-/// The same for a command. It costs more, so its pause doubles.
+/// The initial retry delay for a command check. Commands are more expensive, so this delay doubles each time.
 const FIRST_COMMAND_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// The longest pause between attempts to connect to a port that does not listen yet.
 const MAX_CONNECT_INTERVAL: Duration = Duration::from_millis(500);
@@ -50,9 +50,11 @@ const MAX_COMMAND_BYTES: usize = 256 << 10;
 /// Length limit of an output line in a result, in characters.
 const MAX_SHOWN_CHARS: usize = 100;
 
-/// Runs a check repeatedly, with `interval` between the starts; a startup check only until its first success.
-/// `tell` receives one failure in each interval, and the first of consecutive successes. It returns false to end the checks.
-/// `good`: the last check before was a success, so that another one is not reported.
+/// Runs a check once per interval. A startup check ends with its first success.
+///
+/// `tell` receives at most one failure per interval, and only the first of consecutive successes. It returns
+/// false to stop the checks. `good` means that the previous check succeeded, so an initial success is not
+/// reported again.
 pub(crate) async fn watch(
     check: Check,
     health: Health,
@@ -68,7 +70,7 @@ pub(crate) async fn watch(
         _ => None,
     };
     if !good && command.is_none() {
-        // Few programs listen at the moment of their start.
+        // Few programs are listening right after they start.
         sleep(FIRST_RETRY_INTERVAL).await;
     }
     // Until the first success, checks are more frequent, so that a task that is ready soon is also reported
@@ -103,7 +105,7 @@ pub(crate) async fn watch(
     }
 }
 
-/// Runs a command in a container once, as a check does. An error says how it has failed.
+/// Runs a command in a container once, in the same way as a health check. The error describes how it failed.
 pub(crate) async fn run_command(
     exe: PathBuf,
     bundle: Bundle,
@@ -114,7 +116,7 @@ pub(crate) async fn run_command(
     if ok { Ok(()) } else { Err(text) }
 }
 
-/// The variables of a container's program.
+/// Returns the environment variables of a container's program.
 pub(crate) fn environment(bundle: &Bundle) -> Result<BTreeMap<String, String>, String> {
     let spec = bundle.spec().map_err(|error| error.to_string())?;
     let pairs = spec.process().iter().flat_map(|process| process.env().iter().flatten());
@@ -153,7 +155,8 @@ impl Command {
         Ok(Command { exe, bundle, exec: Arc::new(Exec { args, ..Exec::default() }), shown })
     }
 
-    /// A check that hangs is killed again and again, so it must leave no zombies.
+    /// Prepares the command for use as a health check. A hanging check is killed repeatedly, so it must not
+    /// leave zombies.
     fn into_check(mut self) -> Command {
         Arc::make_mut(&mut self.exec).kill_children_first = true;
         self
@@ -186,14 +189,18 @@ impl Command {
     }
 }
 
-/// The last line with text, shortened. Programs end with their error: curl after its progress, Python after its stack.
+/// Returns the last non-empty line, truncated. Programs print their error last: curl after its progress, and
+/// Python after its stack trace.
 fn last_line(output: &str) -> String {
     let line = output.trim_end().rsplit(['\n', '\r']).next().unwrap_or_default();
     line.chars().take(MAX_SHOWN_CHARS).collect()
 }
 
-/// Waits until enough of these ports are open. Where one is enough, it may be for UDP. A program that took long to start is seen soon
-/// after it listens: the pause between attempts is a share of the time so far. `pid`: of the container.
+/// Waits until enough of these ports are open. If one port is enough, it may be a UDP port. `pid` returns the
+/// container's PID.
+///
+/// The pause between attempts is a fraction of the elapsed time, so even a slow program is noticed soon after
+/// it starts listening.
 pub(crate) async fn until_open(
     addr: Ipv4Addr,
     ports: Vec<u16>,

@@ -19,18 +19,19 @@ use wire::{
 
 use crate::{cell::Cell, journal::Journal, machine, node_description::Describer, node_handle::NodeHandle};
 
-/// Tasks are measured no more often.
+/// The sampling interval, which matches how often tasks are measured.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
 /// The number of other nodes that have a copy.
 const KEEPERS: usize = 2;
-/// Pause after a round of copies, so that many events share the next one.
+/// The pause between replication rounds, which batches events.
 const COPY_INTERVAL: Duration = Duration::from_secs(1);
-/// The longest round. A new keeper needs many, and must not delay the other one.
+/// The time limit per keeper in one round. A new keeper needs many rounds to catch up, and must not delay the
+/// other keeper.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(6);
-/// For how long another node takes the place of a keeper that has failed three times in a row.
+/// How long a keeper that has failed three times in a row is replaced by another node.
 const AVOID_FOR: Duration = Duration::from_secs(600);
 const MAX_FAILURES: u32 = 3;
-/// The least time between two equal warnings.
+/// The minimum time between two identical warnings.
 const WARNING_INTERVAL: Duration = Duration::from_secs(3_600);
 
 /// Tells the history how much of the disk of `dir` it may use.
@@ -69,10 +70,10 @@ pub(crate) fn successors(cell: &Cell, of: NodeId, count: usize) -> Vec<NodeId> {
 /// The number of successors among which the keepers are chosen.
 pub(crate) const CANDIDATES: usize = 6;
 
-/// What is known about a candidate.
+/// The replication state of a candidate keeper.
 #[derive(Default)]
 struct Keeper {
-    /// Of its copies, by file number.
+    /// How far the keeper's copies extend, by file number.
     positions: BTreeMap<u64, Position>,
     failures: u32,
     avoided_until: Option<Instant>,
@@ -111,7 +112,7 @@ pub(crate) async fn copy_now(history: &History, cell: &Cell) {
     round(history, cell, &mut BTreeMap::new()).await;
 }
 
-/// Returns whether another round should follow soon.
+/// Runs one replication round. Returns whether another round should follow soon.
 async fn round(history: &History, cell: &Cell, known: &mut BTreeMap<NodeId, Keeper>) -> bool {
     let mut nodes = successors(cell, cell.me(), CANDIDATES);
     known.retain(|node, _| nodes.contains(node));
@@ -134,7 +135,7 @@ async fn round(history: &History, cell: &Cell, known: &mut BTreeMap<NodeId, Keep
     again
 }
 
-/// Returns whether the keeper has everything now.
+/// Sends a keeper the rows that it lacks. Returns whether it is now up to date.
 async fn copy(history: &History, cell: &Cell, to: NodeId, keeper: &mut Keeper) -> bool {
     while let Some(batch) = history.next_batch(keeper.positions.clone()).await {
         let file = batch.file;

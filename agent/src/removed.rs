@@ -1,13 +1,15 @@
-//! What a node does after its cell has removed it: it ends its tasks, starts no others, and reports the
+//! What a node does after its cell has removed it: it stops its tasks, starts no others, and reports the
 //! removal.
 //!
-//! The cell starts the tasks of a removed node elsewhere, so each task that the node still runs is a second
-//! copy. On the other hand, a single wrong answer must not end a node's tasks. So a node accepts its removal
-//! only with a proof that is signed by its cell's certificate authority. The placer has the proof signed
-//! together with the ledger entry that removes the node. Each member receives it with the ledger, and sends
-//! it to the node when it rejects the node's connection. A member with an outdated ledger does not have this
-//! entry, and rejects no connection. The id of a removed node is never used again. So the proof is valid for
-//! ever, and is stored in the node's identity.
+//! The cell restarts a removed node's tasks elsewhere, so any task that the node still runs is a duplicate.
+//! On the other hand, a single wrong response must not stop a node's tasks. A node therefore accepts its
+//! removal only with a proof signed by the cell's certificate authority.
+//!
+//! The placer includes the proof in the ledger entry that removes the node. Each member receives it with the
+//! ledger, and sends it to the node when it rejects the node's connection. A member with an outdated ledger
+//! lacks the entry, and does not reject the connection.
+//!
+//! A removed node's ID is never reused, so the proof is valid forever and is stored in the node's identity.
 
 use agent_core::{
     event::Event,
@@ -30,7 +32,7 @@ pub(crate) fn learn(held: &IdentityHandle, node: &NodeHandle, journal: &Journal,
         Ok(false) => {}
         Err(error) => {
             // The proof is sent again at the next attempt to connect to a member.
-            tracing::warn!("this node was removed from its cell, and that cannot be written down: {error}");
+            tracing::warn!("this node was removed from its cell, but cannot record that: {error}");
         }
     }
 }
@@ -47,8 +49,8 @@ pub(crate) fn begin(held: &IdentityHandle, node: &NodeHandle, journal: &Journal)
     node.tell(Event::NodeRemoved);
 }
 
-/// At the start of an agent whose node was removed earlier: marks all tasks as stopping, so that none is
-/// started again.
+/// Marks all tasks as stopping, so that none is restarted. Called when an agent starts on a node that was
+/// removed earlier.
 pub(crate) fn stop_all(records: &mut [TaskRecord]) {
     records.iter_mut().for_each(stop);
 }
@@ -65,17 +67,17 @@ fn stop(record: &mut TaskRecord) {
     }
 }
 
-/// Checks whether a removed node still answers a request. It answers those about its own state, and `covey
-/// leave`. All others need a decision of the cell.
+/// Checks whether a removed node may still serve a request. It serves requests about its own state, and
+/// `covey leave`; all others need a decision from the cell.
 ///
 /// # Errors
-/// `removed`, with a hint.
+/// Returns `removed`, with a hint.
 pub(crate) fn admits(held: &IdentityHandle, call: &Call) -> Result<(), Refusal> {
     let identity = held.identity();
     if call.rules().on_removed_node() || identity.removed.is_none() {
         return Ok(());
     }
     let message = format!("this node ({}) was removed from the cell {}", identity.name, identity.cell_name);
-    let hint = format!("give the command to a member of the cell (--node). Of this node: {HINT}");
+    let hint = format!("send the command to a member of the cell (--node). As for this node: {HINT}");
     Err(Refusal::new(ErrorCode::Removed, message, Some(&hint)))
 }

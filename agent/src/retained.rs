@@ -1,9 +1,9 @@
-//! The writable layers of ended containers, kept for a while, for `covey cp`: of each task the newest run's.
+//! Keeps the writable layer of each task's latest ended run for a while, so that `covey cp` can read it.
 //!
 //! ```text
-//! DIR/left/RUN/upper           the writable layer
-//!             /bundle.json     the layers below it, and its user ids
-//!             /rootfs          where all layers are mounted for reading
+//! DIR/left/RUN/upper: the writable layer
+//! DIR/left/RUN/bundle.json: the layers below it, and its user IDs
+//! DIR/left/RUN/rootfs: where all layers are mounted for reading
 //! ```
 
 use std::{
@@ -24,7 +24,7 @@ use crate::{
     sync::locked,
 };
 
-/// Most runs whose files are kept on a node.
+/// The maximum number of runs whose files are kept on a node.
 const MAX_RUNS: usize = 20;
 
 /// Access to the directory with the retained files.
@@ -36,7 +36,7 @@ pub struct RetainedFiles {
 }
 
 impl RetainedFiles {
-    /// The files below `root`. It is created when needed.
+    /// Creates a handle for the files below `root`, which is created when needed.
     pub fn new(root: PathBuf) -> RetainedFiles {
         RetainedFiles { root, deleting: Arc::default() }
     }
@@ -44,7 +44,7 @@ impl RetainedFiles {
     /// Retains the files of a run that has started, and deletes those beyond the limits.
     pub fn retain(&self, run: RunId, bundle: &Bundle) -> Result<(), DirError> {
         let upper = bundle.upper();
-        // Also of a run that wrote nothing, `covey cp` reads the files of the image.
+        // Keep even a run that wrote nothing, because `covey cp` can still read its image's files.
         let has_started = || bundle.state().is_ok_and(|state| state.is_some());
         if !fs::read_dir(&upper).is_ok_and(|mut entries| entries.next().is_some() || has_started()) {
             return Ok(());
@@ -54,7 +54,7 @@ impl RetainedFiles {
             container::delete_tree(&dir)?;
             private_files::create_directory(&dir)?;
             fs::copy(bundle.dir().join("bundle.json"), dir.join("bundle.json"))?;
-            // Last, since its presence makes the entry complete.
+            // Move the layer last, because its presence marks the entry as complete.
             fs::rename(&upper, Bundle::at(&dir).upper())
         };
         aside().map_err(io_error("move the files in", &upper))?;

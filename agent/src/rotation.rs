@@ -1,5 +1,5 @@
-//! Rotations of the cell's authority (docs/rotation.md). This file is the part of each node, and `lead` that of the placer.
-//! `agent_core::rotation` decides.
+//! Rotation of the cell's certificate authority (`docs/rotation.md`). This file contains what every node
+//! does, and `lead` what the placer does. The decisions are made in `agent_core::rotation`.
 
 pub(crate) mod lead;
 
@@ -23,15 +23,15 @@ use crate::{
 };
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
-/// A node that does not answer is asked again.
+/// How long to wait for a node's response before retrying.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a node is alone before it looks for the reason, and the time until it looks again.
+/// How long a node must be alone before it investigates why. It then checks again every `CHECK_INTERVAL`.
 const FIRST_CHECK_DELAY: Duration = Duration::from_secs(3);
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
-/// So many members are asked in each check.
+/// The maximum number of members queried in each check.
 const MAX_CHECKED_NODES: usize = 8;
 
-/// Follows the rotations in this node's ledger, until that is shut down.
+/// Follows the rotations in this node's ledger until the ledger is shut down.
 pub(crate) async fn follow(cell: Cell, who: IdentityHandle, journal: Journal) {
     let mut applied = cell.ledger.applied_index();
     let mut role = cell.ledger.role();
@@ -63,7 +63,7 @@ pub(crate) async fn follow(cell: Cell, who: IdentityHandle, journal: Journal) {
     }
 }
 
-/// Returns whether there was a move to make.
+/// Performs this node's next move in the rotation. Returns whether there was one.
 async fn make_move(
     cell: &Cell,
     who: &IdentityHandle,
@@ -87,7 +87,8 @@ async fn make_move(
     Ok(true)
 }
 
-/// A voter that was off may be elected before it has got the keys, so the other voters send them. Returns false if that has to be repeated.
+/// Sends the authority keys to the leader if it lacks them, because a voter that was down may be elected
+/// before it has received them. Returns false if this must be retried.
 async fn supply_leader(cell: &Cell, who: &IdentityHandle, ledger: &Ledger) -> bool {
     let role = *cell.ledger.role().borrow();
     let (Role::Follower { leader: Some(leader) }, Some(rotation)) = (role, ledger.rotation.as_deref()) else {
@@ -106,7 +107,7 @@ async fn supply_leader(cell: &Cell, who: &IdentityHandle, ledger: &Ledger) -> bo
     }
 }
 
-/// None: the node does not answer.
+/// Queries which authorities a node has. Returns `None` if it does not respond.
 async fn authorities_of(cell: &Cell, node: NodeId) -> Option<Authorities> {
     match cell.peers.ask_within(node, &PeerRequest::Authorities, ANSWER_TIMEOUT).await {
         Ok(PeerResponse::Authorities(has)) => Some(has),
@@ -114,7 +115,8 @@ async fn authorities_of(cell: &Cell, node: NodeId) -> Option<Authorities> {
     }
 }
 
-/// While this node sees no other member: says what to do if they have another authority. Runs until the ledger is shut down.
+/// While this node sees no other member, checks whether they use a different authority, and logs what to do
+/// about it. Runs until the ledger is shut down.
 pub(crate) async fn warn_if_missed(cell: Cell) {
     let mut members = cell.peers.watch();
     let mut applied = cell.ledger.applied_index();

@@ -80,7 +80,7 @@ pub struct Runner {
 /// The first and the longest interval between checks of a process. The interval
 /// doubles after each check.
 const CHECK_INTERVALS: [Duration; 2] = [Duration::from_millis(5), Duration::from_millis(200)];
-/// How long a signal is delayed at most.
+/// The maximum time by which a signal is delayed.
 const MAX_SIGNAL_DELAY: Duration = Duration::from_secs(1);
 
 fn tell(run: RunId, init: &Process, signal: i32) {
@@ -105,6 +105,7 @@ async fn poll_until<T>(check: impl Fn() -> Option<T>) -> T {
 /// handler yet, and the signal would be lost. After [`MAX_SIGNAL_DELAY`] the signal is sent in any case.
 async fn tell_when_heard(run: RunId, init: Process, signal: i32) {
     let heard = poll_until(|| container::accepts_signal(&init, signal).then_some(()));
+    // After the timeout, the signal is deliberately sent anyway.
     let _ = timeout(MAX_SIGNAL_DELAY, heard).await;
     tell(run, &init, signal);
 }
@@ -146,7 +147,7 @@ impl Runner {
             found.insert(run, state);
         }
         if let Err(error) = self.containers.networks.adopt(attached) {
-            tracing::warn!("private networks are not as they should be: {error}");
+            tracing::warn!("cannot restore private networks: {error}");
         }
         for (_, name) in self.containers.tree.list() {
             if let Ok(run) = name.parse::<RunId>() {
@@ -202,6 +203,7 @@ impl Runner {
         }
     }
 
+    /// Starts a run in the background. Its progress and result reach the node's loop as events.
     pub fn start(&mut self, start: StartRun) {
         if let Some(kill_at_ms) = start.kill_at_ms {
             self.containers.deadlines.set(start.run, kill_at_ms);
@@ -218,7 +220,8 @@ impl Runner {
         leases::renew(self.containers.clone(), run, kill_at_ms);
     }
 
-    /// Kills a run without a record before the node reports, since the placer then takes its lease for ended (PROTOCOL 122).
+    /// Kills a run that has no record. This must happen before the node reports, because the placer then
+    /// assumes that the run's lease has ended (PROTOCOL 122).
     pub fn kill_orphan(&self, run: RunId) {
         if let Some(init) = locked(&self.inits).get(&run) {
             tell(run, init, libc::SIGKILL);
@@ -228,6 +231,7 @@ impl Runner {
     /// Cancels a start if its shim was not spawned yet.
     pub fn abandon(&mut self, run: RunId) {
         if let Some(call_off) = self.starts.remove(&run) {
+            // If it is too late to cancel, the start completes and is reported as usual.
             let _ = call_off.send(());
         }
     }
@@ -282,6 +286,8 @@ impl Runner {
         });
     }
 
+    /// Starts a health check, replacing any earlier check of the same kind. Without a `port`, the check runs
+    /// in the container. `good` means that the run is already known to be healthy.
     pub fn probe(&mut self, run: RunId, check: Check, health: Health, port: Option<u16>, good: bool) {
         let node = self.node.clone();
         let of = match port {
@@ -319,6 +325,7 @@ impl Runner {
         }
     }
 
+    /// Stops a run's health checks, and stops waiting for its ports.
     pub fn unprobe(&mut self, run: RunId) {
         let probes = Check::ALL.into_iter().filter_map(|check| self.probes.remove(&(run, check)));
         self.awaited.remove(&run).into_iter().chain(probes).for_each(|task| task.abort());

@@ -10,17 +10,17 @@ use tokio::time::timeout;
 
 use crate::http_get::Get;
 
-/// Size limit of a response's body, in bytes. A larger one is rejected: a part of it would lack series, and so seem to be
-/// without errors.
+/// The maximum size of a response body, in bytes. A larger body is rejected rather than truncated, because
+/// missing series could hide errors.
 const MAX_BODY_BYTES: usize = 4 << 20;
 
-/// How a task is reached from this host, or why it is not.
+/// Returns the address at which this host reaches a run, or why it cannot.
 pub(crate) type AddressOf = Box<dyn Fn(RunId) -> Result<IpAddr, String> + Send + Sync>;
 
-/// Returns the body of the response.
+/// Fetches a task's metrics, and returns the response body.
 ///
 /// # Errors
-/// A sentence that names the request, and says why it has failed.
+/// The message names the request and says why it failed.
 pub(crate) async fn scrape(to: SocketAddr, path: &str, within: Duration) -> Result<String, String> {
     let get = Get { to, host: None, path, user_agent: "covey-metrics" };
     let why = match timeout(within, get.body(MAX_BODY_BYTES)).await {

@@ -24,9 +24,11 @@ use wire::{AuthorityKey, peer_request::PeerResponse};
 pub(crate) use self::cache::{SecretCache, Value};
 use crate::{cell::Cell, identity::IdentityHandle, placer_handle::PlacerHandle};
 
-/// Separates the key for secrets from other uses of the authority's key. Another text would make all secrets unreadable.
+/// Separates the key for secrets from other uses of the authority's key. Changing this string would make all
+/// secrets unreadable.
 const KEY_PURPOSE: &[u8] = b"covey secrets 1";
-/// An entry of a rotation ends after so many values, or bytes of ciphertext. With one more secret it has less than 3 MiB.
+/// The maximum number of values resealed in one ledger entry. An entry also ends once it exceeds
+/// `MAX_RESEALED_BYTES` of ciphertext, which keeps it below 3 MiB.
 const MAX_RESEALED: usize = 200;
 const MAX_RESEALED_BYTES: usize = 1 << 20;
 
@@ -40,10 +42,11 @@ pub fn seal(who: &IdentityHandle, value: &[u8]) -> Result<Sealed, Refusal> {
     Ok(Sealed { authority, text })
 }
 
-/// Seals the first of these values of the authority `old` to `new`, as many as fit into an entry. Returns them by their old ids. Blocks.
+/// Reseals as many of `values` as fit into one entry from the authority `old` to `new`. Returns them with
+/// their old IDs. Blocks.
 ///
 /// # Errors
-/// This node does not have both authorities.
+/// Fails if this node does not have both authorities.
 pub(crate) fn reseal<'a>(
     who: &IdentityHandle,
     old: &CellId,
@@ -57,7 +60,7 @@ pub(crate) fn reseal<'a>(
     for sealed in values.take(MAX_RESEALED) {
         let again = match decrypt(&from, &sealed.text) {
             Ok(value) => Sealed { authority: new.clone(), text: encrypt(&to, &value)? },
-            // A damaged value must not keep the old authority valid.
+            // Mark a damaged value as lost, so that it cannot block the retirement of the old authority.
             Err(_) => Sealed::lost(),
         };
         bytes += again.text.len();
@@ -69,15 +72,16 @@ pub(crate) fn reseal<'a>(
     Ok(resealed)
 }
 
-/// The value.
+/// Decrypts a sealed value.
 ///
 /// # Errors
-/// This node does not have the authority, or the value was sealed for another one.
+/// Fails if this node does not have the authority that the value was sealed for.
 pub fn open(who: &IdentityHandle, sealed: &Sealed) -> Result<Vec<u8>, Refusal> {
     decrypt(&cell_key(who, &sealed.authority)?, &sealed.text)
 }
 
-/// The command that gives a secret this value. The same value keeps its ciphertext, so that the ledger sees no change.
+/// Builds the command that sets a secret. An unchanged value keeps its ciphertext, so that the ledger sees no
+/// change.
 pub(crate) fn change(
     cell: &Cell,
     who: &IdentityHandle,
@@ -95,15 +99,15 @@ pub(crate) fn change(
     Ok(Command::SetSecret { secret, sealed, bytes: value.len() as u64, by_run })
 }
 
-/// Without the line break that `echo` and editors add.
+/// Strips the trailing line break that `echo` and editors add.
 pub(crate) fn one_line(value: &[u8]) -> &[u8] {
     value.strip_suffix(b"\r\n").or(value.strip_suffix(b"\n")).unwrap_or(value)
 }
 
-/// `NAME=value` for a process.
+/// Formats a secret as an environment variable, `NAME=value`.
 ///
 /// # Errors
-/// Why no variable can have this value.
+/// Fails if the value is not text or is too long.
 pub(crate) fn as_variable(name: &str, value: &[u8]) -> Result<Vec<u8>, &'static str> {
     let pair = [name.as_bytes(), b"=", one_line(value)].concat();
     if pair.contains(&0) || pair.len() > MAX_ARGUMENT_BYTES || str::from_utf8(&pair).is_err() {
@@ -127,7 +131,8 @@ fn find(cell: &Cell, who: &IdentityHandle, key: &SecretKey) -> Result<Arc<Secret
     Ok(record)
 }
 
-/// The placer's answer to a node that asks for a secret: it is sealed anew, and only for a task on that node (PROTOCOL 161).
+/// Handles a node's request for a secret on the placer. The secret is sealed to the node's key, and is given
+/// out only for a task on that node (PROTOCOL 161).
 pub(crate) async fn answer(
     (cell, who, placer): (&Cell, &IdentityHandle, &PlacerHandle),
     (node, task): (NodeId, TaskKey),
@@ -138,7 +143,7 @@ pub(crate) async fn answer(
     let has_task = placer.read(move |core| {
         let view = core.view()?.1.nodes.get(&node)?;
         let copy = view.tasks.get(&task)?;
-        // A worker does not keep a task by ignoring its stop, or by ending its session.
+        // A worker must not keep access to a task by ignoring its stop command or by closing its session.
         let has_lost = view.status != NodeStatus::Live
             || view.stops.get(&task).is_some_and(|stop| *stop >= copy.generation);
         (!is_worker || !has_lost).then_some(())

@@ -1,6 +1,7 @@
-//! Requests: authentication, and the selection of the node that answers. A client connects to any node, on
-//! its local socket or over the network. A request that only the placer or another node can answer is
-//! forwarded, in one hop. The modules in `server/` answer the requests.
+//! Authenticates requests, and routes each to the node that handles it.
+//!
+//! A client can connect to any node, through its local socket or over the network. A request that only the
+//! placer or another node can handle is forwarded in a single hop. The handlers are in `server/`.
 
 mod access;
 mod advise;
@@ -109,7 +110,7 @@ pub(crate) use self::{
 };
 pub(crate) use forwarded::{answer_forwarded, answer_peer_request};
 
-/// The parts of the agent that are needed to answer requests.
+/// The components of the agent that request handlers need.
 pub(crate) struct Services {
     pub(crate) node: NodeHandle,
     pub(crate) placer: PlacerHandle,
@@ -123,7 +124,7 @@ pub(crate) struct Services {
     pub(crate) audit: Audit,
     /// Limits the memory that clients' requests use.
     pub(crate) intake: Intake,
-    /// None: this node has no HTTPS port.
+    /// The HTTPS site, or `None` if this node has no HTTPS port.
     pub(crate) https: Option<crate::https::Site>,
     pub(crate) queries: past::Queries,
     pub(crate) statements: sql::Turns,
@@ -135,7 +136,7 @@ pub(crate) struct Services {
     pub(crate) upgrades: Arc<crate::upgrade::Upgrades>,
     pub(crate) backups: backups::State,
     pub(crate) worker_events: worker::QuietUntil,
-    /// This node's last diagnosis for `covey doctor`. Sending none makes the self-check run at once.
+    /// This node's last diagnosis for `covey doctor`. Sending `None` triggers an immediate self-check.
     pub(crate) examined: tokio::sync::watch::Sender<Option<wire::diagnosis::NodeDiagnosis>>,
     pub(crate) containers: Arc<Containers>,
     pub(crate) storage: Storage,
@@ -158,7 +159,7 @@ impl Services {
     }
 }
 
-/// Bytes that are read at most of a request that will be refused.
+/// The maximum number of bytes read from a request that will be refused.
 const MAX_REFUSED_BYTES: u64 = 64 << 10;
 /// How long to wait for a request that will be refused.
 const REFUSED_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
@@ -166,13 +167,13 @@ const REFUSED_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// Data from the client.
 type Incoming<'a> = &'a mut (dyn AsyncRead + Send + Unpin);
 
-/// The destination of a call's answer. A write error means that the client has disconnected; it ends the
+/// Where a call's response is written. A write error means that the client has disconnected, and ends the
 /// call.
 pub(crate) struct Out {
     write: Box<dyn AsyncWrite + Send + Unpin>,
-    /// A reply was sent.
+    /// Whether any reply has been sent.
     has_replied: bool,
-    /// A write was begun and not completed. If it was cancelled, the client cannot read anything after it.
+    /// Whether a write is incomplete. If it was cancelled, the client cannot parse anything that follows.
     is_writing: bool,
 }
 
@@ -218,7 +219,7 @@ impl Out {
         self.send(&Reply::Progress { what: what.into(), done, total }).await
     }
 
-    /// Waits for `work`, and shows the client after each `interval` that it goes on.
+    /// Waits for `work`, and sends the client a progress message after each `interval`.
     async fn during<F: Future>(
         &mut self,
         what: &str,
@@ -237,25 +238,25 @@ impl Out {
 
 fn too_large(bytes: usize) -> Refusal {
     let [has, most] = [bytes, frame::MAX_FRAME_BYTES].map(|bytes| bytes.div_ceil(1 << 20));
-    let message = format!("the answer has {has} MiB, and one may have {most}");
+    let message = format!("response too large: {has} MiB (limit {most} MiB)");
     Refusal::new(ErrorCode::TooLarge, message, Some("ask for less at a time: one job, or one task"))
 }
 
-/// How the answer to a call has ended.
+/// The outcome of handling a call.
 type Answered = Result<(), Stopped>;
-/// The placer's answer to a change.
+/// The placer's response to a change.
 type Decided<T> = Result<T, ForwardError>;
-/// The answer to another node's query.
+/// The response to another node's query.
 type PeerAnswer = Result<wire::peer_request::PeerResponse, Refusal>;
 
-/// The reason why a call ended before its answer was complete.
+/// Why a call ended before its response was complete.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Stopped {
     #[error(transparent)]
     Refused(#[from] Refusal),
     #[error(transparent)]
     Frame(FrameError),
-    #[error("this node does not place")]
+    #[error("this node is not the placer")]
     NotPlacer(Option<NodeId>),
 }
 
@@ -269,7 +270,7 @@ impl From<ForwardError> for Stopped {
     }
 }
 
-/// Serves a connection of the local socket. `web` is made at the first HTTP request.
+/// Serves a connection on the local socket. `web` is initialized by the first HTTP request.
 async fn answer(
     stream: UnixStream,
     services: &Arc<Services>,
@@ -375,6 +376,7 @@ async fn execute(
 /// Returns when the client disconnects. A client sends one frame, so any later data, usually the end of the
 /// stream, means that it has disconnected.
 async fn gone(read: Incoming<'_>) {
+    // Data, end of stream and an error all mean that the client is gone.
     let _ = read.read(&mut [0]).await;
 }
 

@@ -1,4 +1,5 @@
-//! Both ends of a session's stream (PROTOCOL 14). They convert frames to events and back, and decide nothing.
+//! Both ends of the ordered stream that carries a session between the placer and an agent (PROTOCOL 14). They
+//! only convert between frames and events, and make no decisions.
 
 use std::{
     sync::atomic::{AtomicBool, Ordering::Relaxed},
@@ -20,7 +21,7 @@ use wire::{
 
 use crate::standby::OwnReport;
 
-/// Interval of heartbeats from a placer that has nothing else to send: idle connections end after 30 s.
+/// The heartbeat interval of a placer that has nothing else to send. Idle connections time out after 30 s.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 /// In a large cell, the stream of a session that was replaced is kept for this long (PROTOCOL 315).
 const REPLACED_STREAM_DELAY: Duration = Duration::from_secs(10);
@@ -43,7 +44,7 @@ pub enum SessionError {
 /// An event from the agent's end of a session to the node's loop.
 #[derive(Debug)]
 pub enum AgentEnd {
-    /// A placer wants to open a session. The answer and all later messages are sent to `out`.
+    /// A placer wants to open a session. The response and all later messages are sent to `out`.
     Hello {
         hello: Hello,
         fresh: u64,
@@ -79,6 +80,7 @@ pub async fn agent_end<S: AsyncRead + AsyncWrite>(
     };
     frame::write(&mut write, &welcome).await?;
     let Welcome::Open { session, .. } = welcome else {
+        // The session was refused, so the stream is dropped even if it cannot be closed cleanly.
         let _ = write.shutdown().await;
         return Ok(());
     };
@@ -118,12 +120,13 @@ pub enum PlacerEnd {
     Closed { node: NodeId, session: SessionId },
 }
 
-/// How a placer opens a session.
+/// The parameters with which a placer opens a session.
 pub struct Opening {
     pub hello: Hello,
     /// The node's standby report, if the placer has one.
     pub standby: Option<Box<Base>>,
-    /// The cell is large: a session with reports needs no heartbeats (PROTOCOL 314).
+    /// Whether the cell is large. In a large cell, a session that carries reports needs no heartbeats
+    /// (PROTOCOL 314).
     pub is_large: bool,
 }
 
@@ -173,7 +176,7 @@ pub async fn placer_end<S: AsyncRead + AsyncWrite>(
     result
 }
 
-/// A random number that was not used before: one side's part of a session's id.
+/// Returns a new random number, which forms one side's half of a session id.
 pub fn fresh() -> u64 {
     let mut bytes = [0; 8];
     // The system's random generator cannot fail after the machine has booted. If it did, the part of the

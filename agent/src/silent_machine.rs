@@ -1,4 +1,5 @@
-//! Tells a machine that is off or cut off from one whose agent restarts or is slow (PROTOCOL 133).
+//! Distinguishes a machine that is off or disconnected from one whose agent is merely restarting or slow
+//! (PROTOCOL 133).
 
 use std::{io::ErrorKind, net::SocketAddr, time::Duration};
 
@@ -13,12 +14,13 @@ use crate::{peers::Peers, placer_handle::PlacerMsg};
 
 const _: () = assert!(MIN_SUSPICION_MS as u128 == gossip::membership::MIN_SUSPICION.as_millis());
 
-/// The kernel answers, so the load of the machine hardly matters.
+/// The timeout can be short because the kernel responds to the probe, so the machine's load hardly matters.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(150);
-/// Probes at a time. If more nodes are lost at once, the others are not probed.
+/// Limits concurrent probes. If more nodes than this are lost at once, the rest are not probed.
 static PROBES: Semaphore = Semaphore::const_new(32);
 
-/// Probes the machines of the members that these events call dead, and tells the placer of those that are silent.
+/// Probes the machines of the members that `events` report as dead, and notifies the placer of each one that
+/// is silent.
 pub(crate) fn probe_dead(events: &[PlacerEvent], peers: &Peers, tell: &UnboundedSender<PlacerMsg>) {
     for event in events {
         if let PlacerEvent::MemberDead(node) = *event
@@ -27,6 +29,7 @@ pub(crate) fn probe_dead(events: &[PlacerEvent], peers: &Peers, tell: &Unbounded
             let tell = tell.clone();
             tokio::spawn(async move {
                 if is_silent(addr).await == Some(true) {
+                    // Sending fails only if the placer's loop has ended, and then nobody needs the result.
                     let _ = tell.send(PlacerMsg::MachineSilent(node));
                 }
             });
@@ -34,8 +37,10 @@ pub(crate) fn probe_dead(events: &[PlacerEvent], peers: &Peers, tell: &Unbounded
     }
 }
 
-/// A kernel refuses a TCP connection to the agent's UDP port. It would answer UDP, too, but only once a second.
-/// None: too many probes are under way.
+/// Returns whether the machine at `addr` is silent, or `None` if too many probes are in flight.
+///
+/// The probe is a TCP connection to the agent's UDP port number, which a running kernel refuses. The kernel
+/// would also respond to UDP, but only once per second.
 pub(crate) async fn is_silent(addr: SocketAddr) -> Option<bool> {
     let _permit = PROBES.try_acquire().ok()?;
     Some(match timeout(PROBE_TIMEOUT, TcpStream::connect(addr)).await {

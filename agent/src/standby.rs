@@ -1,5 +1,6 @@
-//! Standby reports (PROTOCOL 310 to 312): a node of a large cell leaves its report with the voters, and a voter keeps those of all nodes.
-//! `agent_core::standby` says what they contain. A node of a small cell has none, and sends none.
+//! Standby reports (PROTOCOL 310 to 312): in a large cell, each node stores its report with the voters, so
+//! every voter has the reports of all nodes. `agent_core::standby` defines their contents. Small cells do not
+//! use standby reports.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,7 +20,7 @@ use crate::{peers::Peers, sync::locked};
 
 static MIN_MEMBERS: AtomicUsize = AtomicUsize::new(MIN_LARGE_CELL_MEMBERS);
 
-/// For tests: a cell with so many members is large.
+/// Sets the number of members from which a cell counts as large. For tests only.
 pub fn assume_large_from(members: usize) {
     MIN_MEMBERS.store(members, Relaxed);
 }
@@ -36,9 +37,10 @@ pub struct OwnReport(Arc<Mutex<Own>>);
 #[derive(Default)]
 struct Own {
     base: Option<Arc<Base>>,
-    /// The voters that have it, each with the task that holds the stream. The task ends if the voter loses the report.
+    /// The voters that have the report, each with the task that holds its stream open. The task ends if the
+    /// voter loses the report.
     streams: BTreeMap<NodeId, JoinHandle<()>>,
-    /// The placers that have opened a session since the last refresh, and so have used the report up.
+    /// The placers that have opened a session since the last refresh, and have therefore consumed the report.
     placers: BTreeSet<NodeId>,
     has_new_session: bool,
 }
@@ -49,7 +51,7 @@ impl OwnReport {
         locked(&self.0).base.clone()
     }
 
-    /// Notes that a placer opens a session.
+    /// Records that `placer` is opening a session.
     pub(crate) fn greeted_by(&self, placer: NodeId) {
         let mut own = locked(&self.0);
         if own.base.is_some() {
@@ -58,8 +60,11 @@ impl OwnReport {
         }
     }
 
-    /// Sends the report to those `voters` that lack it, and takes it from all others. Call it every few seconds. `read` is called only
-    /// if there are voters. The first call after a new session does nothing: the placer may still be opening the others.
+    /// Sends the report to the `voters` that lack it, and withdraws it from all other nodes. Call this every
+    /// few seconds.
+    ///
+    /// `read` is awaited only if there are voters. The first call after a new session does nothing, because
+    /// the placer may still be opening its other sessions.
     pub async fn refresh(
         &self,
         peers: &Peers,
@@ -104,13 +109,13 @@ async fn hold(peers: Peers, voter: NodeId, base: Arc<Base>) {
     }
 }
 
-/// The standby reports that this node keeps as a voter: at most one of each member. Clones share their state.
+/// The standby reports that this node stores as a voter, at most one per member. Clones share their state.
 #[derive(Clone, Default)]
 pub struct KeptReports(Arc<Mutex<Kept>>);
 
 #[derive(Default)]
 struct Kept {
-    /// Each with the number of its stream.
+    /// Each node's report, with the number of the stream that delivered it.
     reports: BTreeMap<NodeId, (u64, Box<Base>)>,
     streams: u64,
 }
@@ -127,6 +132,7 @@ impl KeptReports {
             tracing::debug!("keeps standby reports of {} nodes", kept.reports.len());
             number
         };
+        // This only waits for the stream to end. It does not matter how it ends.
         let _ = stream.read_at_most::<()>(0).await;
         let mut kept = locked(&self.0);
         if kept.reports.get(&from).is_some_and(|(newest, _)| *newest == number) {
@@ -134,12 +140,12 @@ impl KeptReports {
         }
     }
 
-    /// Removes the report of a node, for the session that this node opens as the placer.
+    /// Takes a node's report, for use in the session that this node opens as the placer.
     pub(crate) fn take(&self, node: NodeId) -> Option<Box<Base>> {
         locked(&self.0).reports.remove(&node).map(|(_, base)| base)
     }
 
-    /// The number of nodes of which it has a report.
+    /// Returns the number of stored reports.
     pub fn count(&self) -> usize {
         locked(&self.0).reports.len()
     }

@@ -1,5 +1,5 @@
-//! `DIR/agent.redb`: the state that the node must keep over restarts. One thread writes it; all changes that
-//! wait share one transaction.
+//! `DIR/agent.redb`: the node's state that must survive restarts. A single thread writes it, and batches all
+//! pending changes into one transaction.
 
 mod load;
 mod owners;
@@ -34,7 +34,7 @@ use crate::dir;
 
 /// Task key → `TaskRecord`.
 const TASKS: TableDefinition<&str, &[u8]> = TableDefinition::new("tasks");
-/// `promise`, `epoch`, `bad`, `learned`, `endings`: a JSON value each.
+/// One JSON value for each of the keys `promise`, `epoch`, `bad`, `learned` and `endings`.
 const META: TableDefinition<&str, &[u8]> = TableDefinition::new("meta");
 /// `OWNER/NAME` → the usage history of the job, in JSON.
 const HISTORY: TableDefinition<&str, &[u8]> = TableDefinition::new("history");
@@ -43,6 +43,7 @@ const OWNERS: TableDefinition<&str, u32> = TableDefinition::new("owners");
 /// Task key → a record that could not be decoded.
 const QUARANTINE: TableDefinition<&str, &[u8]> = TableDefinition::new("quarantine");
 
+/// An error while opening, reading or writing the node's store.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
     #[error(
@@ -60,7 +61,7 @@ pub enum StoreError {
 }
 
 impl StoreError {
-    /// `Full`, if that is the cause.
+    /// Converts the error to `Full` if it was caused by a full disk.
     fn or_full(self) -> StoreError {
         match self {
             StoreError::Open { path, source: redb::Error::Io(error) }
@@ -74,7 +75,7 @@ impl StoreError {
         }
     }
 
-    /// Whether the file's content is wrong, and not only its disk full or busy.
+    /// Returns whether the file is corrupt, as opposed to its disk being full or busy.
     pub fn is_damage(&self) -> bool {
         match self {
             StoreError::Open { source, .. } | StoreError::Read { source, .. } => {
@@ -92,23 +93,27 @@ pub struct StoredState {
     pub promise: Activation,
     /// Jobs whose tasks failed repeatedly on this node.
     pub failures: Vec<FailureRecord>,
-    /// The number of this start of the agent (PROTOCOL 22).
+    /// The epoch of this agent process. It increases with every start (PROTOCOL 22).
     pub epoch: u64,
-    /// The data directory was restored from a backup: it is older than the machine's own record (PROTOCOL 22).
+    /// Whether the data directory was restored from a backup, which is the case if its epoch is older than
+    /// the machine's own record (PROTOCOL 22).
     pub restored: bool,
-    /// It is the first start since the machine was switched on: the machine has no record of an earlier one.
+    /// Whether this is the first start since boot, meaning that the machine has no record of an earlier
+    /// start.
     pub after_boot: bool,
-    /// Records that could not be decoded, by key, and why. They are kept in a table of their own.
+    /// The key and error of each record that could not be decoded. These records are moved to a separate
+    /// table.
     pub quarantined: Vec<(String, String)>,
     /// The estimator's state, as it was saved.
     pub learned: Option<Vec<u8>>,
     /// The usage history of jobs, as it was saved.
     pub history: Vec<(String, Vec<u8>)>,
-    /// Recent ends of tasks with their causes, as they were saved.
+    /// Recent task exits and their causes, in serialized form.
     pub endings: Option<Vec<u8>>,
 }
 
-/// A handle of the writer thread. When the last one is dropped, the thread writes all that it was given, and ends.
+/// A handle to the writer thread. When the last handle is dropped, the thread finishes its pending writes and
+/// exits.
 #[derive(Clone)]
 pub struct Store {
     jobs: mpsc::Sender<Job>,
@@ -119,8 +124,10 @@ pub struct Store {
 pub type OnStored = Box<dyn Fn(Ticket, Result<(), String>) + Send>;
 
 impl Store {
-    /// Opens or creates the store, counts this start, and starts the thread. `durable` is false for temporary cells.
-    /// `known`: the last `epoch` that the machine has recorded outside of the data directory.
+    /// Opens or creates the store, increments the epoch and starts the writer thread.
+    ///
+    /// `durable` is false for temporary cells. `known` is the last epoch that the machine recorded outside
+    /// the data directory.
     pub fn open(
         path: &Path,
         durable: bool,
@@ -143,6 +150,7 @@ impl Store {
 
     /// Writes the changes. The result goes to [`OnStored`].
     pub fn write(&self, ticket: Ticket, changes: Vec<StoreChange>) {
+        // Sending fails only if the writer thread has panicked, which ends the agent.
         let _ = self.jobs.send(Job::Changes(ticket, changes));
     }
 
@@ -165,7 +173,8 @@ impl Store {
         self.request(Job::Flush).await
     }
 
-    /// The number of the owner's range of user ids on this node. It keeps it while it has a task here.
+    /// Returns the number of the owner's user id range on this node. The owner keeps the range as long as
+    /// they have a task here.
     pub async fn owner_id_range(&self, owner: String) -> Result<u32, String> {
         match self.owners.get(&owner) {
             Some(number) => Ok(number),
@@ -178,6 +187,7 @@ impl Store {
         job: impl FnOnce(oneshot::Sender<Result<T, String>>) -> Job,
     ) -> Result<T, String> {
         let (reply, result) = oneshot::channel();
+        // If sending fails, `reply` is dropped and the error is reported below.
         let _ = self.jobs.send(job(reply));
         result.await.unwrap_or_else(|_| Err("the store has ended".to_string()))
     }

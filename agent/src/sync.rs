@@ -4,7 +4,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::watch;
 
-/// Locks a mutex, also after a panic in another thread: none leaves a partial change under a lock.
+/// Locks a mutex, ignoring poisoning. This is safe because no thread leaves a partial change behind under a
+/// lock.
 pub(crate) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

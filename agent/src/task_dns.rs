@@ -1,4 +1,5 @@
-//! Which DNS server a task gets. `discovery` runs the responder and says whether it works; `runner` asks at each start.
+//! Chooses the DNS server for a task. `discovery` runs the responder and reports whether it works, and
+//! `runner` queries this module at each start.
 
 use std::{net::Ipv4Addr, sync::Arc, time::Duration};
 
@@ -8,40 +9,43 @@ use tokio::{sync::watch, time::timeout};
 
 use crate::store::Store;
 
-/// The domain of all cells.
+/// The DNS suffix that all cells share.
 pub(crate) const SUFFIX: &str = "covey.internal";
-/// A task that starts waits this long at most for the responder. Then it gets the host's DNS servers.
+/// How long a starting task waits for the responder before it falls back to the host's DNS servers.
 const START_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum DnsState {
     /// The agent has just started.
     Starting,
-    /// Names work. Service addresses are in this range.
+    /// Name resolution works. Service addresses are in the given range.
     On(Subnet),
-    /// This node cannot resolve names of jobs, and why.
+    /// This node cannot resolve job names, for the given reason.
     Off(String),
 }
 
-/// What the start of a task needs. Clones share their state.
+/// The DNS state that is needed to start a task. Clones share their state.
 #[derive(Clone)]
 pub(crate) struct TaskDns {
     pub(crate) state: Arc<watch::Sender<DnsState>>,
     store: Store,
-    /// Tasks on the node's network ask an address in this range, which belongs to their owner.
+    /// The range of DNS server addresses. A task on the node's network queries the address that belongs to
+    /// its owner.
     pub(crate) addresses: Subnet,
     pub(crate) cell_name: String,
 }
 
 impl TaskDns {
     pub(crate) fn new(store: Store, node: NodeId, cell_name: String) -> TaskDns {
-        // Agents that share a machine's network use different ones of 1,024 parts of 127.64.0.0/10, most likely.
+        // Pick one of the 1,024 subnets of 127.64.0.0/10, so that agents that share a machine's network are
+        // unlikely to collide.
         let [high, low] = (node.0 as u16).to_be_bytes();
         let addresses = Subnet::of(Ipv4Addr::new(127, 64 | high & 63, low << 4, 0), 20);
         TaskDns { state: Arc::new(watch::Sender::new(DnsState::Starting)), store, addresses, cell_name }
     }
 
-    /// The DNS server of the owner's tasks on the node's network. None: names do not work on this node.
+    /// Returns the DNS server for the owner's tasks on the node's network, or `None` if name resolution does
+    /// not work on this node.
     pub(crate) async fn server(&self, owner: &str, stack: Option<&str>) -> Option<Ipv4Addr> {
         let mut state = self.state.subscribe();
         let known = timeout(START_TIMEOUT, state.wait_for(|state| *state != DnsState::Starting)).await;
@@ -49,7 +53,7 @@ impl TaskDns {
         if on { self.address(owner, stack).await.ok() } else { None }
     }
 
-    /// The range of service addresses. None: they do not work on this node.
+    /// Returns the range of service addresses, or `None` if they do not work on this node.
     pub(crate) fn service_range(&self) -> Option<Subnet> {
         match *self.state.borrow() {
             DnsState::On(range) => Some(range),
@@ -57,7 +61,7 @@ impl TaskDns {
         }
     }
 
-    /// Why names do not work on this node.
+    /// Returns the reason why name resolution does not work on this node, if any.
     pub(crate) fn problem(&self) -> Option<String> {
         match &*self.state.borrow() {
             DnsState::Off(problem) => Some(problem.clone()),
@@ -65,12 +69,12 @@ impl TaskDns {
         }
     }
 
-    /// The content of `resolv.conf`. `host`: that of the host.
+    /// Builds a task's `resolv.conf` from `host`, the contents of the host's file.
     pub(crate) fn resolv_conf(&self, host: &str, server: Ipv4Addr, owner: &str) -> String {
         names::resolv_conf(host, server, owner, &self.cell_name, SUFFIX)
     }
 
-    /// Each owner has one, and so has each stack.
+    /// Returns the DNS server address of an owner or stack. Each has its own.
     pub(crate) async fn address(&self, owner: &str, stack: Option<&str>) -> Result<Ipv4Addr, String> {
         let name = stack.map_or_else(|| owner.to_string(), |stack| format!("{owner}/{stack}"));
         let number = self.store.owner_id_range(name).await?;

@@ -1,4 +1,4 @@
-//! Reads the metrics of the tasks that have the key `metrics`. `agent_core::scraped` decides what is kept of them.
+//! Scrapes the metrics of tasks that set the `metrics` key. `agent_core::scraped` decides what is retained.
 
 use std::{
     collections::BTreeMap,
@@ -31,19 +31,22 @@ use crate::{
 };
 
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
-/// Limits the memory for answers. It is for each owner, so that tasks that hang hold up only those of their own owner.
+/// The maximum number of concurrent scrapes, which bounds the memory for responses. The limit is per owner,
+/// so that hanging tasks delay only their owner's other tasks.
 const MAX_AT_ONCE: usize = 8;
-/// A new run is read at this interval until it has answered twice, which gives its counters a rate; at most so often.
+/// A new run is scraped at this interval until it has responded twice, which is enough to compute counter
+/// rates, but at most `MAX_START_READINGS` times.
 const START_INTERVAL: Duration = Duration::from_secs(2);
 const MAX_START_READINGS: u32 = 5;
-/// After an answer that was costly, the pause is this multiple of its CPU time. So no task takes more than 2 % of a core.
+/// After an expensive response, scraping pauses for this multiple of the CPU time spent on it, so that no
+/// task costs more than 2 % of a core.
 const PAUSE_FACTOR: u32 = 50;
 
-/// The tasks whose metrics this node reads. Without such tasks it has no timer.
+/// Scrapes the metrics of this node's tasks. No timer runs while there is nothing to scrape.
 #[derive(Default)]
 pub(crate) struct Scraper {
     targets: Mutex<BTreeMap<RunId, (Arc<Target>, AbortHandle)>>,
-    /// Held while an answer is parsed, so that this takes one thread at most.
+    /// Held while a response is parsed, so that parsing uses at most one thread.
     parsing: Arc<AsyncMutex<()>>,
 }
 
@@ -63,7 +66,7 @@ impl Target {
 }
 
 impl Scraper {
-    /// Follows the node's tasks until its loop ends.
+    /// Keeps the scrape targets in sync with the node's tasks until the node's loop ends.
     pub(crate) async fn run(self: Arc<Self>, mut tasks: Snapshots, address_of: AddressOf, cell: Cell) {
         let address_of = Arc::new(address_of);
         let mut readers = JoinSet::new();
@@ -101,7 +104,7 @@ impl Scraper {
         }
     }
 
-    /// Reads one run; does not return.
+    /// Scrapes one run periodically. Never returns.
     async fn follow(self: Arc<Self>, target: Arc<Target>, cell: Cell) {
         let interval = Duration::from_millis(target.source.metrics.interval_ms);
         let job = target.source.job.base();
@@ -112,7 +115,8 @@ impl Scraper {
             let is_new = answers < 2 && readings < MAX_START_READINGS;
             let due = next_tick(if is_new { interval.min(START_INTERVAL) } else { interval });
             sleep_until(due).await;
-            // The planned time counts: else two readings could be a little less than a rule's `for` apart.
+            // Use the scheduled time. With the actual time, two samples could be slightly less than a rule's
+            // `for` apart.
             let mono_ms = (due - *first.get_or_insert(due)).as_millis() as u64;
             let turn = target.turns.acquire().await;
             let answer = target.get().await;
@@ -136,7 +140,8 @@ impl Scraper {
         }
     }
 
-    /// A large answer takes longer than other parts of the agent can wait.
+    /// Runs `work` on a blocking thread, because parsing a large response would stall other parts of the
+    /// agent.
     async fn parse<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
         let turn = self.parsing.clone().lock_owned().await;
         let work = move || {
@@ -146,12 +151,13 @@ impl Scraper {
         spawn_blocking(work).await.ok()
     }
 
-    /// The kept series of a task; with `selector`, the present values of those that match.
+    /// Returns a task's retained series or, if `selector` is given, the current values of the matching
+    /// series.
     pub(crate) async fn of_task(&self, task: TaskKey, selector: Option<String>) -> TaskMetrics {
         let failed = |why: String| TaskMetrics { enabled: true, error: Some(why), ..TaskMetrics::default() };
         let target =
             locked(&self.targets).iter().rfind(|(run, _)| run.key == task).map(|(_, it)| it.0.clone());
-        let Some(target) = target else { return failed("no run of it with metrics is under way".into()) };
+        let Some(target) = target else { return failed("the task has no active run with metrics".into()) };
         let Some(selector) = selector else { return target.scraped.lock().await.document() };
         let _turn = target.turns.acquire().await;
         let answer = target.get().await;
@@ -159,7 +165,7 @@ impl Scraper {
         selected.unwrap_or_else(|| Err("the agent is ending".into())).unwrap_or_else(failed)
     }
 
-    /// What the rules say about the tasks of this node.
+    /// Returns the values of the alert rules for this node's tasks.
     pub(crate) async fn figures(&self) -> Vec<RuleFigures> {
         let targets: Vec<Arc<Target>> =
             locked(&self.targets).values().map(|(target, _)| target.clone()).collect();
@@ -171,7 +177,7 @@ impl Scraper {
     }
 }
 
-/// Of this thread.
+/// Returns the CPU time used by the current thread.
 fn cpu_time() -> Duration {
     clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID).map(Duration::from).unwrap_or_default()
 }

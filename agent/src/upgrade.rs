@@ -1,6 +1,11 @@
-//! `covey upgrade` on a node (docs/upgrades.md). `binary` reads what a file is, `files` keeps binaries in the data directory,
-//! `launch` hands over to one, `switch` changes this node's binary in its turn, and `roll` gives the turns while this node is the
-//! placer. `level` follows the ledger's level.
+//! The node's side of `covey upgrade` (docs/upgrades.md).
+//!
+//! - `binary` identifies a binary.
+//! - `files` stores binaries in the data directory.
+//! - `launch` hands over to a stored binary.
+//! - `switch` replaces this node's binary when its turn comes.
+//! - `roll` assigns the turns while this node is the placer.
+//! - `level` tracks the ledger's level.
 
 mod binary;
 pub(crate) mod files;

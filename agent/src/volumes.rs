@@ -42,14 +42,16 @@ use crate::{node_handle::NodeHandle, sync::locked};
 pub(crate) use copies::relative_path;
 pub(crate) use rename::Renamer;
 
-/// `OWNER/NAME` → index → its volumes. The form of the node's report.
+/// Volumes by `OWNER/NAME` and index, as they appear in the node's report.
 type VolumesByJob = BTreeMap<String, BTreeMap<u32, IndexVolumes>>;
 
-/// Time between two measurements of the volumes' sizes: a thousand times as long as one takes, within these bounds.
+/// The lower bound on the interval between size measurements. The interval is 1,000 times the duration of a
+/// measurement, up to `MAX_MEASURE_INTERVAL`.
 const MIN_MEASURE_INTERVAL: Duration = Duration::from_secs(20);
 const MAX_MEASURE_INTERVAL: Duration = Duration::from_secs(300);
 
-/// The most named volumes of one owner on a node. All are in the node's report, which must fit in one message.
+/// The maximum number of named volumes per owner on a node. They all appear in the node's report, which must
+/// fit in one message.
 pub(crate) const MAX_VOLUMES_PER_OWNER: usize = 1_000;
 
 const LAST_USE_FILE: &str = ".used";
@@ -61,7 +63,7 @@ pub struct Volumes {
     changed: Arc<Notify>,
     /// Held while a run starts to use volumes, and while volumes are removed.
     starts: Arc<tokio::sync::Mutex<()>>,
-    /// The last measured size, by the directory of an index.
+    /// The last measured size in bytes of each index directory.
     sizes: Arc<Mutex<BTreeMap<PathBuf, u64>>>,
 }
 
@@ -72,7 +74,7 @@ struct LastUse {
 }
 
 impl Volumes {
-    /// The volumes below `root`. It is created when needed.
+    /// Manages the volumes under `root`, which is created on demand.
     pub fn new(root: PathBuf) -> Volumes {
         Volumes { root, changed: Arc::default(), starts: Arc::default(), sizes: Arc::default() }
     }
@@ -86,7 +88,8 @@ impl Volumes {
         self.index_dir(job, index).join(name)
     }
 
-    /// Whether the volume exists, or its owner may have another one here. Blocks on the disk.
+    /// Returns whether the volume exists or its owner may create another one on this node. Performs blocking
+    /// I/O.
     pub(crate) fn has_room_for(&self, job: &JobKey, index: u32, name: &str) -> bool {
         let below = |(_, dir): (String, PathBuf)| subdirectories(&dir);
         let jobs = || subdirectories(&self.root.join(encode_component(&job.owner))).into_iter();
@@ -94,8 +97,8 @@ impl Volumes {
             || jobs().flat_map(below).flat_map(below).count() < MAX_VOLUMES_PER_OWNER
     }
 
-    /// Records that a copy of this generation is about to mount volumes. Blocks on the disk: not for async
-    /// code.
+    /// Records that a copy of this generation is about to mount volumes. Performs blocking I/O, so do not
+    /// call it from async code.
     pub fn mark_used(&self, job: &JobKey, index: u32, generation: Generation) -> io::Result<()> {
         let _starts = self.starts.blocking_lock();
         let dir = self.index_dir(job, index);
@@ -122,7 +125,7 @@ impl Volumes {
         self.changed.notify_one();
     }
 
-    /// All volumes, without those that are being created or deleted.
+    /// Lists all volumes, except those that are being created or deleted.
     pub fn list(&self) -> VolumesByJob {
         let sizes = locked(&self.sizes).clone();
         let mut all = VolumesByJob::new();
@@ -196,11 +199,13 @@ pub(crate) async fn report(volumes: Volumes, node: NodeHandle) {
             due =
                 Instant::now() + (begun.elapsed() * 1_000).clamp(MIN_MEASURE_INTERVAL, MAX_MEASURE_INTERVAL);
         }
-        // Only after the report: a task may be waiting for it, and measuring can take long.
+        // Measure only after reporting, because measuring can be slow and a task may be waiting for the
+        // report.
         let here = volumes.clone();
         if spawn_blocking(move || here.measure_new()).await.unwrap_or_default() {
             continue;
         }
+        // Both a notification and a timeout lead to the next report.
         let _ = timeout_at(due, volumes.changed.notified()).await;
     }
 }
@@ -241,6 +246,7 @@ fn encode_component(text: &str) -> String {
         match byte {
             b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'_' => out.push(char::from(byte)),
             other => {
+                // Writing to a `String` cannot fail.
                 let _ = write!(out, "%{other:02x}");
             }
         }

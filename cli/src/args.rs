@@ -123,12 +123,12 @@ fn endpoint(text: &str) -> Result<String, String> {
     text.parse().map(|node: HostPort| node.to_string())
 }
 
-/// Parses a count. The error of the standard library speaks of digits, this one says what is accepted.
+/// Parses a count. Unlike the standard library's error about digits, the error says what is accepted.
 fn number<T: FromStr>(text: &str) -> Result<T, &'static str> {
     text.parse().map_err(|_| "must be a whole number, 0 or more, and not too large")
 }
 
-/// Parses a number within `bounds`. `error` names what the number is, and the bounds.
+/// Parses a number within `bounds`. `error` should state what the number is and what the bounds are.
 fn number_within<T: FromStr + PartialOrd>(
     text: &str,
     bounds: impl std::ops::RangeBounds<T>,
@@ -137,7 +137,8 @@ fn number_within<T: FromStr + PartialOrd>(
     text.parse().ok().filter(|number| bounds.contains(number)).ok_or(error)
 }
 
-/// `events --node` takes both: `HOST:PORT` is the node that is asked, a plain name selects the events of that node.
+/// Lets `events --node` take two forms: `HOST:PORT` selects the node to query, and a plain name filters the
+/// events by node.
 fn endpoint_or_node_name(node: Arg) -> Arg {
     let parse = |text: &str| if text.contains(':') { endpoint(text) } else { Ok(text.to_owned()) };
     let node = node.help("Only events that this node has written; HOST:PORT: send the request there");
@@ -164,7 +165,7 @@ pub(crate) enum Verb {
     /// List, stop and remove the jobs of a Compose file together
     #[command(subcommand, after_help = "Examples:\n  covey stack ls\n  covey stack stop shop")]
     Stack(stack::Stack),
-    /// Print the JSON Schema of job files, with which editors complete and check them
+    /// Print the JSON Schema of job files, for completion and validation in editors
     #[command(after_help = "Examples:\n  covey schema > job.schema.json\n  covey schema --markdown | less")]
     Schema {
         /// Print a reference of all keys as Markdown
@@ -179,7 +180,7 @@ pub(crate) enum Verb {
         /// Also list jobs that have ended
         #[arg(short, long)]
         all: bool,
-        /// Only jobs with these labels: team=shop,tier!=db. Also knows owner, kind, band and state
+        /// Only jobs with these labels: team=shop,tier!=db. Also takes owner, kind, band and state
         #[arg(short = 'l', long, value_name = "SELECTOR")]
         selector: Option<Selector>,
     },
@@ -204,22 +205,23 @@ pub(crate) enum Verb {
     Set(update::Set),
     Diff(update::Diff),
     Trigger(update::Trigger),
-    /// Stop the update or the schedule of a job for now: tasks that run stay as they are
+    /// Pause a job's update or schedule; running tasks are not affected
     #[command(after_help = "Example: covey pause web")]
     Pause(update::OfJob),
-    /// Continue the update of a job that was paused or has halted, or its schedule
+    /// Resume a job's paused or halted update, or its schedule
     ///
-    /// Failures of the new version that happened before do not count any more. The times of a schedule during the pause get no runs.
+    /// Earlier failures of the new version no longer count. Scheduled runs that were due during the pause are
+    /// skipped.
     #[command(after_help = "Example: covey resume web")]
     Resume(update::OfJob),
-    /// Pass the present stage of an update, or approve it
+    /// Pass or approve the current stage of an update
     #[command(after_help = "Example: covey promote web")]
     Promote(update::OfJob),
-    /// Give up the update of a job: all tasks get the old version again
+    /// Abort a job's update and roll all tasks back to the old version
     #[command(after_help = "Example: covey abort web")]
     Abort(update::OfJob),
     Rollback(update::Rollback),
-    /// List the versions of a job: who, when, what was changed, and how it ended
+    /// List a job's versions with their author, time, changes and outcome
     #[command(after_help = "Example: covey history web")]
     History(update::OfJob),
     /// Stop a job, or one of its tasks
@@ -231,8 +233,8 @@ pub(crate) enum Verb {
     Stop(select::Stop),
     /// Remove a job that has ended
     ///
-    /// The cell forgets the job and its versions. Logs and files of its tasks are deleted in time, as those of other ended tasks.
-    /// Its volumes are kept, unless you add --volumes.
+    /// The cell forgets the job and its versions. The logs and files of its tasks are deleted later, like
+    /// those of any ended task. Its volumes are kept unless you add --volumes.
     #[command(after_help = "Example: covey rm etl")]
     Rm(Rm),
     /// Restart the tasks of a job, or one of them
@@ -258,13 +260,13 @@ pub(crate) enum Verb {
     Cp(attach::Cp),
     PortForward(attach::PortForward),
     Endpoints(Endpoints),
-    /// Show what is wrong in the cell, or why a job or task does not run, and what helps
+    /// Explain problems in the cell, or why a job or task does not run, with fixes
     ///
-    /// Without an argument: all problems of the cell, one for each cause, worst first.
+    /// Without an argument, lists all problems in the cell, one per cause, worst first.
     ///
-    /// For a job, each fix is a command that needs no job file. It was tried on a copy of the cell's state: no task of the job that is like
-    /// this one waits after it. Changes of nodes come first, then those with which the job gets less, then those at the cost of
-    /// other jobs.
+    /// For a job, each suggested fix is a command that needs no job file. covey has tried it on a copy of the
+    /// cell's state, and checked that no similar task of the job is left waiting. Changes to nodes are listed
+    /// first, then fixes that give the job less, then fixes at the expense of other jobs.
     #[command(after_help = "Examples:\n  covey why\n  covey why web\n  covey why web/2\n  covey why --fit")]
     Why {
         /// The job, or the task
@@ -283,7 +285,8 @@ pub(crate) enum Verb {
         after_help = "Examples:\n  covey whatif crash n2\n  covey whatif run web.toml\n  covey whatif more web\n  covey whatif --snapshot cell.json drain n2"
     )]
     Whatif {
-        /// Use a file of `covey snapshot save`, without an agent. Without a command: what would move or wait as it is
+        /// Use a file from `covey snapshot save`, not an agent. With no command, show what would move or wait
+        /// now
         #[arg(long, global = true, value_name = "FILE")]
         snapshot: Option<PathBuf>,
         #[command(subcommand)]
@@ -311,7 +314,7 @@ pub(crate) enum Verb {
     /// warnings of its agent. Exits with 1 if something is wrong; notes and hints do not count.
     #[command(after_help = "Example: covey doctor")]
     Doctor,
-    /// Set, list and delete the rules of alerts, and their receivers
+    /// Set, list and delete alert rules and receivers
     #[command(subcommand, after_help = "Examples:\n  covey alert set alerts.toml\n  covey alert ls")]
     Alert(alert::Alert),
     Ui(Ui),
@@ -335,20 +338,22 @@ pub(crate) enum Verb {
     Node(cell::Node),
     Cell(cell::Cell),
     Freeze(freeze::Freeze),
-    /// End the freeze: all that has waited goes on
+    /// End the freeze and resume waiting work
     ///
-    /// The times of a schedule during the freeze count as missed: the key `missed` of its job says which get a run.
+    /// Scheduled runs that were due during the freeze count as missed. The job's `missed` key decides which
+    /// of them still run.
     #[command(after_help = "Example: covey thaw")]
     Thaw,
     Grant(cell::Grant),
-    /// List users, or end the access of one
+    /// List users, or revoke their access
     #[command(subcommand, after_help = "Examples:\n  covey user ls\n  covey user rm ann")]
     User(access::User),
-    /// Show and set what the tasks of an owner may ask for
+    /// Show and set what an owner's tasks may request
     ///
-    /// A job is refused when it is submitted if its owner's tasks in its band would ask for more than the quota. A quota binds where
-    /// it is set: resources and bands that it does not name are unbounded, and the band free needs none. Production and monitoring
-    /// need a quota or a right (`covey grant`). A quota that shrinks or expires ends nothing that runs.
+    /// A job is rejected at submission if its owner's tasks in that band would request more than the quota.
+    /// Resources and bands without a quota are unlimited, and the free band needs none. The production and
+    /// monitoring bands require a quota or a right (`covey grant`). Reducing a quota or letting it expire
+    /// does not stop running tasks.
     #[command(
         subcommand,
         after_help = "Examples:\n  covey quota ls\n  covey quota set ann production cpu=20 memory=64GiB"
@@ -376,8 +381,8 @@ pub(crate) enum Verb {
 
 /// List the tasks of one job, or of all jobs
 ///
-/// Tasks that have ended are only shown with --all, with --json, or if a job is named. A reason that is cut ends with …;
-/// `covey why` and -o wide show all of it.
+/// Tasks that have ended are shown only with --all, with --json, or if you name a job. A truncated reason
+/// ends with …; `covey why` and -o wide show it in full.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  covey tasks\n  covey tasks web -o wide")]
 pub(crate) struct Tasks {
@@ -409,16 +414,18 @@ impl Wide {
 
 /// Print the logs of a task, or of all tasks of a job
 ///
-/// The task's stdout goes to stdout and its stderr to stderr, byte for byte; on a terminal, control codes other than colours
-/// and those that redraw a line are replaced. -f follows the log over restarts of the task and
-/// of the agent, until the task has ended for good. --since is accurate to a few seconds.
+/// The task's stdout goes to stdout and its stderr to stderr, byte for byte. On a terminal, control codes are
+/// replaced, except for colours and codes that redraw a line. -f follows the log across restarts of the task
+/// and the agent, until the task has ended for good. --since is accurate to a few seconds.
 ///
-/// --previous prints the run before the last restart, move or update, or that of an earlier job of this name.
+/// --previous prints the run before the last restart, move or update, or the run of an earlier job with the
+/// same name.
 ///
-/// Of a job with several tasks, each line begins with the task's name, and --tail counts for each task. Of a job with a schedule, the
-/// newest run is shown; others by their name, such as backup.17.
+/// If the job has several tasks, each line starts with the task's name, and --tail applies to each task. For
+/// a scheduled job, the newest run is shown. To see another run, give its name, such as backup.17.
 ///
-/// With --json the `items` are pieces of the log, each with its `stream` and `text`; with -f each is printed on a line of its own.
+/// With --json, the `items` are pieces of the log, each with its `stream` and `text`. With -f, each item is
+/// printed on its own line.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  covey logs web\n  covey logs web/0\n  covey logs -f --tail 20 web/0\n  covey logs --since 10m web/0\n  covey logs \
@@ -444,9 +451,9 @@ pub(crate) struct Logs {
 
 /// List where the ready tasks of a job listen
 ///
-/// Only tasks whose health checks succeed are listed; without checks, those whose ports accept connections. Other tasks reach
-/// the job by its name: `http://web` or `db:5432`. With -f a line is printed for each change, for load balancers: with --json it
-/// has the job's complete list.
+/// A task is listed if its health checks succeed or, if it has none, if its ports accept connections. Other
+/// tasks reach the job by its name: `http://web` or `db:5432`. With -f, a line is printed for each change,
+/// which is useful for load balancers. With --json, that line contains the job's complete list.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  covey endpoints web\n  covey endpoints -f --json web")]
 pub(crate) struct Endpoints {
@@ -460,7 +467,7 @@ pub(crate) struct Endpoints {
 
 /// List events of jobs and nodes
 ///
-/// Events are kept for a week, also those of deleted jobs and of nodes that are gone.
+/// Events are kept for a week, even for deleted jobs and for nodes that are gone.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  covey events --job web --since 10m\n  covey events web/0 -n 20\n  covey events -f --json",
@@ -475,7 +482,7 @@ pub(crate) struct Events {
     pub(crate) job: Option<JobName>,
     #[arg(from_global)]
     pub(crate) node: Vec<String>,
-    /// Only events of this node, and what others say about it, such as that it is gone
+    /// Only events from or about this node, such as reports that it is gone
     #[arg(long, value_name = "NODE")]
     pub(crate) about: Option<String>,
     /// Only newer events: an age (10m) or a time (2026-05-04T12:00:00Z)

@@ -1,5 +1,5 @@
-//! Tests of the book in `docs`: its reference is what the code says, and it names only verbs and options that exist. `UPDATE=1` writes
-//! the reference. `test-vms/book` runs the commands.
+//! Tests that the reference pages in `docs` match the code, and that the book mentions only verbs and options
+//! that exist. `UPDATE=1` regenerates the reference. `test-vms/book` runs the book's commands.
 #![allow(clippy::unwrap_used)]
 
 mod agent_file;
@@ -15,7 +15,7 @@ fn path(file: &str) -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("..").join(file)
 }
 
-/// A text as one line of a table or paragraph.
+/// Escapes text as a single line of Markdown, for a table or paragraph.
 fn markdown(text: &str) -> String {
     let line = text.split_whitespace().collect::<Vec<_>>().join(" ");
     let escaped = |(n, part): (usize, &str)| match n % 2 {
@@ -39,7 +39,8 @@ fn the_reference_is_up_to_date() {
     }
 }
 
-/// Why a command in a sentence cannot be. It may lack arguments, and have placeholders.
+/// Returns the parse error if a command quoted in prose uses an unknown verb or option. Missing arguments and
+/// placeholders are allowed.
 fn unknown_part(command: &str) -> Option<String> {
     let is_plain = |word: &&str| !word.contains(['|', '…', '[', '<', '>']) && *word != "VERB";
     let error = Cli::try_parse_from(command.split_whitespace().take_while(is_plain)).err()?;

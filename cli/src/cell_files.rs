@@ -20,17 +20,17 @@ const MAX_FILE_BYTES: u64 = 64 << 20;
 const MAX_ROWS: usize = 500_000;
 const MAX_COLUMNS: usize = 100;
 const MAX_AMOUNT: u64 = 1 << 32;
-/// An error shows so many invalid lines, and counts the others.
+/// How many invalid lines an error lists. The rest are only counted.
 const MAX_SHOWN_ERRORS: usize = 3;
 const AMOUNT_COLUMNS: [&str; 3] = ["name", "cpu_milli", "memory_mib"];
 
-/// The error for a file with which a simulation of placement cannot run.
+/// Returns the error for an invalid input file of the placement simulation.
 pub(crate) fn invalid(path: &Path, why: &str) -> Failure {
     let hint = "`covey simulate placement --help` describes the CSV files";
     Failure::new(ErrorCode::Invalid, format!("{}: {why}", path.display()), Some(hint))
 }
 
-/// One line, by the names of the columns.
+/// The fields of one line, by column name.
 type Fields<'a> = BTreeMap<&'a str, &'a str>;
 
 pub(crate) fn nodes(path: &Path) -> Result<Vec<Node>, Failure> {
@@ -68,7 +68,7 @@ fn wrong(column: &str, text: &str, wanted: &str) -> String {
     format!("{column:.40} is `{text:.40}`: must be {wanted}")
 }
 
-/// Reads all lines. `make` gets the name, the amounts and the other fields of each.
+/// Reads all rows, calling `make` with each row's name, resource amounts and remaining fields.
 fn read<T>(
     path: &Path,
     required: &[&str],

@@ -90,7 +90,7 @@ pub(crate) fn run(cli: Cli, out: &Output) -> Result<(), Failure> {
                 freeze::note(&session);
             }
             if session.endpoint.nodes() != before && node.is_none() {
-                // The next command begins with a node that answered.
+                // Make the next command start with a node that responded.
                 context::save_node_order(&before, &session.endpoint.nodes());
             }
             done
@@ -98,7 +98,7 @@ pub(crate) fn run(cli: Cli, out: &Output) -> Result<(), Failure> {
     }
 }
 
-/// How often the event loop runs other tasks before the program ends.
+/// How many times to yield to other tasks before the program exits.
 const CLOSE_YIELDS: u32 = 8;
 
 /// Runs `work` on an event loop with one thread: starting more would take longer than most requests.
@@ -107,8 +107,8 @@ fn block_on<T>(work: impl Future<Output = T>) -> Result<T, Failure> {
     let runtime = runtime.map_err(Failure::system("start the event loop"))?;
     Ok(runtime.block_on(async {
         let done = work.await;
-        // The background tasks of QUIC connections send their close messages. Without these a node would count each connection
-        // as open for half a minute, and the number of a user's connections is limited.
+        // Let the QUIC background tasks send their close messages. Otherwise the node would count each
+        // connection against the user's limit for another half minute.
         for _ in 0..CLOSE_YIELDS {
             yield_now().await;
         }
@@ -204,7 +204,7 @@ async fn request(verb: Verb, session: &Session) -> Result<(), Failure> {
     }
 }
 
-/// What the verb does, to complete "cannot …" in errors.
+/// Describes the verb's action, to complete "cannot …" in error messages.
 pub(crate) fn describe(verb: &Verb) -> String {
     match verb {
         Verb::Agent(_) => "run the agent".into(),

@@ -1,4 +1,5 @@
-//! Jobs from Compose files. The crate `compose` converts them; this reads the disk, asks the cell and builds images.
+//! Loads jobs from Compose files. The `compose` crate does the conversion, while this module reads the disk,
+//! queries the cell and builds images.
 
 mod build;
 mod disk;
@@ -39,7 +40,7 @@ use crate::{
     session::Session,
 };
 
-/// More errors are not shown.
+/// The maximum number of errors to show.
 const MAX_ERRORS: usize = 20;
 /// How many images are looked up at a time.
 const PARALLEL_IMAGES: usize = 4;
@@ -47,15 +48,15 @@ const PARALLEL_IMAGES: usize = 4;
 pub(crate) struct Request<'a> {
     pub(crate) files: &'a [String],
     pub(crate) options: &'a ComposeOptions,
-    /// None: the user.
+    /// The owner of the jobs, or `None` for the current user.
     pub(crate) owner: Option<&'a String>,
-    /// They apply to each job.
+    /// Overrides that apply to every job.
     pub(crate) sets: &'a [DocumentOverride],
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Purpose {
-    /// Nothing is built, and the cell need not answer.
+    /// The jobs are only displayed, so nothing is built and the cell need not be reachable.
     Show,
     Run,
 }
@@ -72,12 +73,13 @@ pub(crate) struct Converted {
     pub(crate) places: Places,
 }
 
-/// Where in the files the jobs come from.
+/// The source locations of the converted jobs.
 #[derive(Default)]
 pub(crate) struct Places(Vec<compose::Job>);
 
 impl Places {
-    /// Puts the file and the line before a refusal of the cell that names a port, a domain or a job of the stack.
+    /// Prefixes a refusal from the cell with a file and line, if it names one of the stack's ports, domains
+    /// or jobs.
     pub(crate) fn add_to(&self, failure: Failure) -> Failure {
         let Failure::Refused(mut refusal) = failure else { return failure };
         let words = refusal.message.split([' ', ',', '`']).map(|word| word.trim_end_matches(':'));
@@ -101,10 +103,10 @@ impl Places {
     }
 }
 
-/// Whether these are Compose files.
+/// Returns whether the paths are Compose files.
 ///
 /// # Errors
-/// Only some of them are.
+/// Fails if Compose files are mixed with other files.
 pub(crate) fn is_compose(paths: &[String]) -> Result<bool, Failure> {
     match paths.iter().filter(|path| path.ends_with(".yaml") || path.ends_with(".yml")).count() {
         0 => Ok(false),
@@ -127,7 +129,8 @@ pub(crate) async fn read(
     let mut facts = Facts::default();
     let disk = RealDisk::default();
     facts.volumes.extend(cell.iter().flat_map(|(_, volumes)| volumes.iter().cloned()));
-    // The files are checked before anything is built. The port of a domain may still come from the image.
+    // Validate the files before building anything. Skip `domain` for now, because its port may come from the
+    // image.
     let draft = compose::convert(&input, &disk, &facts).map_err(failure)?;
     check(&draft, |key| key != "domain")?;
     let jobs = match cell {
@@ -183,12 +186,12 @@ pub(crate) async fn read(
     })
 }
 
-/// With the absolute path of the first file.
+/// Returns the converter's input and the absolute path of the first file.
 fn input(request: &Request<'_>) -> Result<(Input, PathBuf), Failure> {
     let first = request.files.first().map_or("", String::as_str);
     let unreadable = |source| JobFileError::Read { file: first.to_owned(), source };
     let absolute = path::absolute(first).map_err(unreadable)?;
-    // Not the file's own link: its directory names the stack.
+    // Resolve only the directory. If the file is a symbolic link, the link's own directory names the stack.
     let directory = absolute.parent().unwrap_or(&absolute).canonicalize().map_err(unreadable)?;
     let variables =
         env::vars_os().filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
@@ -216,7 +219,7 @@ async fn ask_cell(owner: &str, session: &Session) -> Result<(Vec<JobSummary>, Ve
     Ok((jobs.items.into_iter().filter(|job| job.owner == owner).collect(), volumes.collect()))
 }
 
-/// The jobs that belong to another stack and have not ended. `jobs`: all of the owner.
+/// Returns the active jobs that belong to other stacks. `jobs` lists all of the owner's jobs.
 async fn jobs_of_other_stacks(
     stack: &Stack,
     jobs: &[JobSummary],
@@ -239,7 +242,7 @@ async fn jobs_of_other_stacks(
     Ok(others)
 }
 
-/// No job of another stack, or of none, is replaced.
+/// Checks that the stack would not replace a job of another stack, or a standalone job that is not stopped.
 fn check_names(stack: &Stack, jobs: &[JobSummary]) -> Result<(), Failure> {
     for job in &stack.jobs {
         let Some(other) = jobs.iter().find(|other| other.name == job.name) else { continue };
@@ -255,7 +258,7 @@ fn check_names(stack: &Stack, jobs: &[JobSummary]) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Pulls the images of services with `pull_policy: always`, so that their tags mean what the registry has now.
+/// Pulls the images of services with `pull_policy: always`, so that their tags match the registry.
 async fn pull_images(stack: &Stack, purpose: Purpose, session: &Session) -> Result<(), Failure> {
     let images: BTreeMap<_, _> =
         stack.jobs.iter().filter(|job| job.pulls).map(|job| (&job.image, job)).collect();
@@ -275,7 +278,7 @@ async fn pull_images(stack: &Stack, purpose: Purpose, session: &Session) -> Resu
     Ok(())
 }
 
-/// Returns when the nodes have loaded the archive as the image `name`.
+/// Uploads an archive and waits until the nodes have loaded it as the image `name`.
 async fn send_image(archive: &Path, name: &str, session: &Session) -> Result<(), Failure> {
     let call = |bytes: u64| {
         say!("sending the image {} ({} MiB)", printable(name), bytes.div_ceil(1 << 20));
@@ -319,7 +322,7 @@ async fn describe_images(
     if errors.is_empty() { Ok(all) } else { Err(Failure::Configuration(errors)) }
 }
 
-/// Checks the documents as a node would. `counts`: whether an error in this key of a job does.
+/// Validates the documents as a node would. `counts` selects the top-level keys whose errors are reported.
 fn check(stack: &Stack, counts: impl Fn(&str) -> bool) -> Result<(), Failure> {
     let invalid = |job: &compose::Job| {
         let error = Job::from_submission(&job.document).err()?;

@@ -1,5 +1,5 @@
-//! Jobs from files of any kind: TOML and JSON as they are, configurations in Starlark (`.star`) by evaluating them, Compose files by
-//! converting them.
+//! Loads jobs from any kind of file. TOML and JSON files are read directly, Starlark configurations (`.star`)
+//! are evaluated, and Compose files are converted.
 
 use std::{
     collections::BTreeMap,
@@ -28,13 +28,13 @@ use crate::{
     session::Session,
 };
 
-/// More calls that led to an error are not shown.
+/// The maximum number of call sites to show for an error.
 const MAX_CALLS: usize = 3;
 
 /// A job to submit.
 pub(crate) struct Described {
     pub(crate) file: JobFile,
-    /// The configuration that describes it. None: a file of its own.
+    /// The configuration that defines the job, or `None` for a plain job file.
     pub(crate) origin: Option<Origin>,
 }
 
@@ -42,7 +42,7 @@ pub(crate) fn is_configuration(path: &str) -> bool {
     Path::new(path).extension().is_some_and(|end| end == "star")
 }
 
-/// The jobs of all files. `sets` are overrides of job files, and arguments of configurations.
+/// Loads the jobs from all files. `sets` act as overrides for job files, and as arguments for configurations.
 pub(crate) async fn read(
     paths: &[String],
     sets: &[DocumentOverride],
@@ -73,7 +73,7 @@ pub(crate) async fn read(
     }
 }
 
-/// For commands that only say what a run would change.
+/// Notes that secret values are not compared. For commands that only preview a run's changes.
 pub(crate) fn note_uncompared_secrets(stack: &Converted) {
     if !stack.secrets.is_empty() {
         say!("note: the values of secrets are not compared; a new value restarts the tasks that use it");
@@ -95,10 +95,11 @@ pub(crate) fn arguments(sets: &[DocumentOverride]) -> Result<BTreeMap<String, St
     sets.iter().map(argument).collect()
 }
 
-/// Evaluates a configuration in a process of its own. `facts`: a file with the facts of a cell, instead of those of the real one.
+/// Evaluates a configuration in a separate process. If `facts` is given, the cell's facts are read from that
+/// file instead of the real cell.
 ///
 /// # Errors
-/// It cannot be read, or has problems.
+/// Fails if the configuration cannot be read or has problems.
 pub(crate) async fn evaluate(
     path: &str,
     arguments: BTreeMap<String, String>,
@@ -112,7 +113,7 @@ pub(crate) async fn evaluate(
     let work = spawn_blocking(move || {
         let mut cell = || {
             let (tell, told) = mpsc::channel();
-            // If nobody answers, this program is ending.
+            // If sending fails, this program is exiting, which `recv` reports below.
             let _ = ask.send(tell);
             told.recv().unwrap_or_else(|_| Err("covey is ending".to_owned()))
         };
@@ -125,7 +126,7 @@ pub(crate) async fn evaluate(
             Some(facts) => Ok(facts.clone()),
             None => ask_cell(session).await.map_err(|why| why.to_string()),
         };
-        // The evaluation may have been ended.
+        // Sending fails only if the evaluation has already ended.
         let _ = tell.send(facts);
     }
     let found = work.await.map_err(|why| failed(path, why.to_string()))?.map_err(|why| match why {
@@ -140,7 +141,7 @@ fn failed(path: &str, why: String) -> Failure {
     Failure::Arguments(format!("{path} cannot be read: {why}"))
 }
 
-/// An error with its place, as those of job files.
+/// Converts a problem to an error with a source location, in the same form as for job files.
 pub(crate) fn explain(problem: &Problem, found: &Found) -> JobFileError {
     let Problem { message, hint, place, calls } = problem;
     let text = |file: &str| found.files.iter().find(|known| known.name == file).map_or("", |file| &file.text);

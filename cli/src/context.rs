@@ -24,7 +24,7 @@ pub(crate) use self::login::Login;
 
 /// The name that stands for this machine's agent, which is reached by its socket.
 pub(crate) const LOCAL: &str = "local";
-/// Stored addresses of nodes. No command tries more.
+/// The maximum number of node addresses that a context stores and a command tries.
 pub(crate) const MAX_NODES: usize = 16;
 
 /// A cell that the user has logged in to.
@@ -35,13 +35,13 @@ pub(crate) struct Context {
     pub(crate) cell_name: String,
     pub(crate) principal: Principal,
     pub(crate) role: Role,
-    /// `HOST:PORT`, in the order in which they are tried.
+    /// The nodes' addresses as `HOST:PORT`, in the order in which they are tried.
     pub(crate) nodes: Vec<String>,
-    /// PKCS#8 PEM.
+    /// The user's private key, in PKCS#8 PEM format.
     pub(crate) key: String,
-    /// PEM.
+    /// The user's certificate, in PEM format.
     pub(crate) certificate: String,
-    /// PEM.
+    /// The certificate of the cell's authority, in PEM format.
     pub(crate) authority: String,
 }
 
@@ -101,7 +101,7 @@ impl ContextStore {
         ContextStore { dir }
     }
 
-    /// The name of the selected context. `None`: this machine's agent.
+    /// Returns the name of the selected context, or `None` if commands go to this machine's agent.
     pub(crate) fn current(&self) -> Result<Option<String>, ContextError> {
         let name = read(&self.dir.join("current"))?.map(|text| text.trim().to_owned());
         Ok(name.filter(|name| !name.is_empty() && name != LOCAL))

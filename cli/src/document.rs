@@ -1,13 +1,15 @@
-//! Documents as nodes send them. `--json` prints them unchanged, tables and decisions read them by their types in
-//! `wire::documents`.
+//! Helpers for the JSON documents that nodes send. `--json` prints them unchanged, while other code parses
+//! them into the types in `wire::documents`.
 
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::failure::Failure;
 
+/// Parses a document, or returns the default value if it is not a JSON object.
+///
 /// # Errors
-/// A field has another type than this version expects.
+/// Fails if a field has a different type than this version expects.
 pub(crate) fn read<T: DeserializeOwned + Default>(document: &Value) -> Result<T, Failure> {
     if !document.is_object() {
         // There is nothing to show.
@@ -16,25 +18,27 @@ pub(crate) fn read<T: DeserializeOwned + Default>(document: &Value) -> Result<T,
     parse(document)
 }
 
+/// Parses a document.
+///
 /// # Errors
-/// It is another document, or a field has another type than this version expects.
+/// Fails if it is the wrong kind of document, or if a field has a different type than this version expects.
 pub(crate) fn parse<T: DeserializeOwned>(document: &Value) -> Result<T, Failure> {
     T::deserialize(document).map_err(invalid)
 }
 
-/// The error for an answer that cannot be read.
+/// Returns the error for a response that cannot be parsed.
 pub(crate) fn invalid(what: impl std::fmt::Display) -> Failure {
     Failure::invalid_answer("the node", what)
 }
 
-/// Removes the other items of a list.
+/// Keeps only the list items for which `stays` returns true.
 pub(crate) fn retain(list: &mut Value, stays: impl Fn(&Value) -> bool) {
     if let Some(items) = items_mut(list) {
         items.retain(stays);
     }
 }
 
-/// The items of a list, to change them and to keep fields that this version does not know.
+/// Returns a list's items as raw JSON, so that editing them preserves fields unknown to this version.
 pub(crate) fn items_mut(list: &mut Value) -> Option<&mut Vec<Value>> {
     list.get_mut("items").and_then(Value::as_array_mut)
 }

@@ -13,7 +13,7 @@ use wire::Request;
 
 use crate::context::{Login, MAX_NODES};
 
-/// For the DNS lookup of a node's name.
+/// The timeout for resolving a node's host name.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Where requests go.
@@ -22,16 +22,16 @@ pub(crate) enum Endpoint {
     Remote(Box<RemoteCell>),
 }
 
-/// The nodes of a cell. Any of them can answer a request.
+/// The nodes of a remote cell, any of which can serve a request.
 pub(crate) struct RemoteCell {
     me: Arc<Login>,
-    /// `HOST:PORT`, the one that answered last first.
+    /// The nodes' addresses as `HOST:PORT`, starting with the one that responded most recently.
     nodes: Mutex<Vec<String>>,
-    /// The last node that has not accepted a request.
+    /// The most recent node that failed to accept a request.
     failed: watch::Sender<String>,
 }
 
-/// The error of a node that was tried, with its address. Most errors already contain it.
+/// Prefixes an error with the node's address, unless it already contains it, as most do.
 pub(crate) fn failed_attempt(node: &str, why: String) -> String {
     if why.contains(node) { why } else { format!("{node}: {why}") }
 }
@@ -46,7 +46,7 @@ pub(crate) enum SendError {
 }
 
 impl SendError {
-    /// Whether a retry can help. `reached`: whether an agent answered before.
+    /// Returns whether a retry might help. `reached` says whether an agent has responded before.
     pub(crate) fn is_temporary(&self, reached: bool) -> bool {
         use gossip::frame::FrameError;
         match self {
@@ -73,13 +73,14 @@ impl Endpoint {
         }
     }
 
-    /// The file with the credential, if this is the socket of the task in which the command runs.
+    /// Returns the credential file if the command runs inside a task and this endpoint is that task's socket.
     pub(crate) fn task_credential(&self) -> Option<PathBuf> {
         let Endpoint::Socket(socket) = self else { return None };
         env::var_os(CREDENTIAL_VARIABLE).map(PathBuf::from).filter(|file| file.parent() == socket.parent())
     }
 
-    /// The nodes of the cell, the one that answered last first. Empty if requests go to this machine's agent.
+    /// Returns the cell's nodes, starting with the one that responded most recently. Empty if requests go to
+    /// this machine's agent.
     pub(crate) fn nodes(&self) -> Vec<String> {
         match self {
             Endpoint::Socket(_) => Vec::new(),
@@ -87,7 +88,7 @@ impl Endpoint {
         }
     }
 
-    /// Adds addresses to those that are tried last.
+    /// Appends new addresses to the list of nodes to try.
     pub(crate) fn add_nodes(&self, addresses: impl Iterator<Item = String>) {
         if let Endpoint::Remote(remote) = self {
             let mut nodes = remote.nodes.lock();
@@ -96,8 +97,8 @@ impl Endpoint {
         }
     }
 
-    /// Returns when the node that has answered last does not accept a later request. That is long before its open connections
-    /// time out.
+    /// Completes when the most recently used node fails to accept a later request. This detects a failure
+    /// long before its open connections time out.
     pub(crate) fn node_failure(&self) -> impl Future<Output = ()> + use<> {
         let watched = match self {
             Endpoint::Socket(_) => None,
@@ -157,7 +158,7 @@ impl RemoteCell {
         }
     }
 
-    /// Sets `other_authority` if a node answers with one.
+    /// Tries each node in turn. Sets `other_authority` if a node presents a different certificate authority.
     async fn send_to_any(
         &self,
         request: &Request,

@@ -1,4 +1,4 @@
-//! The errors of commands: their exit texts, hints, and JSON documents.
+//! Command errors, with their messages, hints and JSON documents.
 
 use std::{
     fmt::Display,
@@ -31,10 +31,10 @@ pub(crate) enum Failure {
     Arguments(String),
     #[error(transparent)]
     JobFile(#[from] JobFileError),
-    /// Errors in a configuration, the first ones first.
+    /// The errors in a configuration, in order.
     #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))]
     Configuration(Vec<JobFileError>),
-    /// In the options or the configuration file of the agent.
+    /// An error in the agent's options or configuration file.
     #[error(transparent)]
     Config(#[from] Box<ConfigError>),
     #[error(transparent)]
@@ -58,13 +58,13 @@ pub(crate) enum Failure {
     Output(#[from] io::Error),
     #[error("{message}")]
     Unsettled { message: String, hint: String },
-    /// `covey doctor` has printed them.
+    /// `covey doctor` found problems and has already printed them.
     #[error("the cell has {wrong} problem{}", if *wrong == 1 { "" } else { "s" })]
     ProblemsFound { wrong: usize },
-    /// The error of each is printed.
+    /// Some jobs could not be changed. Their errors have already been printed.
     #[error("{wrong} job{} not changed", if *wrong == 1 { " was" } else { "s were" })]
     JobsNotChanged { wrong: usize },
-    /// `covey render --test` has printed them.
+    /// `covey render --test` had failures and has already printed them.
     #[error("{failed} test{} failed", if *failed == 1 { "" } else { "s" })]
     TestsFailed { failed: usize },
     #[error(transparent)]
@@ -74,7 +74,7 @@ pub(crate) enum Failure {
     CommandExited(u8),
     #[error("interrupted: {goes_on}")]
     Interrupted { goes_on: String, hint: String },
-    /// An error of this program on which no decision depends.
+    /// Any other client-side error that no code needs to match on.
     #[error("{message}")]
     Other { code: ErrorCode, message: String, hint: Option<String> },
 }
@@ -100,7 +100,8 @@ pub(crate) enum ConfigError {
     NoJoin,
 }
 
-/// `waited_s`: how long the client tried to reconnect; 0 if the request cannot be repeated.
+/// Describes a lost connection. `waited_s` is how long the client tried to reconnect, or 0 if the request
+/// cannot be retried.
 fn lost_error(place: &str, why: &str, waited_s: u64) -> String {
     match waited_s {
         0 => format!("the connection to {place} broke: {why}"),
@@ -125,17 +126,18 @@ impl Failure {
         Failure::Other { code, message: message.into(), hint: hint.map(String::from) }
     }
 
-    /// For `map_err`. `what` completes "cannot …".
+    /// Returns a `map_err` adapter for system errors. `what` completes "cannot …".
     pub(crate) fn system(what: &'static str) -> impl Fn(io::Error) -> Failure + Copy {
         move |source| Failure::new(ErrorCode::Io, format!("cannot {what}: {source}"), None)
     }
 
-    /// For `map_err`. `verb` is what cannot be done with the file.
+    /// Returns a `map_err` adapter for file errors. `verb` names the operation that failed.
     pub(crate) fn file(verb: &str, path: &Path) -> impl Fn(io::Error) -> Failure + Copy {
         move |source| Failure::new(ErrorCode::Io, format!("cannot {verb} {}: {source}", path.display()), None)
     }
 
-    /// The command only works on the node itself, and the request would have gone to another machine.
+    /// Returns the error for a command that works only on the node itself, but would have been sent to
+    /// another machine.
     pub(crate) fn local_only(message: &str) -> Self {
         let hint = "run the command on the node itself, after `covey context use local`";
         Failure::new(ErrorCode::Invalid, message, Some(hint))
@@ -148,7 +150,7 @@ impl Failure {
         Failure::new(ErrorCode::Protocol, message, Some(hint))
     }
 
-    /// The connection to the node broke in the middle of a stream.
+    /// Returns the error for a connection that broke in the middle of a stream.
     pub(crate) fn stream_broke(why: impl Display) -> Self {
         Failure::ConnectionLost { place: "the node".to_owned(), why: why.to_string(), waited_s: 0 }
     }
@@ -205,7 +207,8 @@ impl Failure {
         Refusal { code, message: self.to_string(), hint: hint.map(String::from) }
     }
 
-    /// The text for people: what was attempted, why it failed, what to do. `action` completes "cannot …".
+    /// Returns the human-readable text, which says what was attempted, why it failed and what to do. `action`
+    /// completes "cannot …".
     pub(crate) fn explain(&self, action: &str) -> String {
         let mut text = match self {
             Failure::JobFile(why) if why.excerpt().is_some() => return why.explain(),
@@ -217,7 +220,7 @@ impl Failure {
             {
                 format!("covey: cannot read {}: {source}", printable(file))
             }
-            // The message has several lines, made by this program: `printable` would join them.
+            // This program built the message, so it is safe. `printable` would join its lines.
             Failure::Unsettled { message, .. } => format!("covey: {message}"),
             Failure::Interrupted { .. } | Failure::ProblemsFound { .. } | Failure::JobsNotChanged { .. } => {
                 format!("covey: {self}")

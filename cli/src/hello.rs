@@ -1,8 +1,11 @@
-//! `hello`: the HTTP test server of the image `hello:1`. Tests, benchmarks and demos use it as the program in a container: it
-//! answers requests, uses CPU, memory and disk, fails health checks and writes logs on request, and shuts down
-//! gracefully. It is the `covey` binary under another name, so no second program is built or embedded.
+//! `hello`, the HTTP test server in the image `hello:1`.
 //!
-//! `make bench` measures the start of containers with it. So it starts fast, and has one thread until a request needs more.
+//! Tests, benchmarks and demos run it in containers. It serves requests and shuts down gracefully. On
+//! request, it consumes CPU, memory and disk, fails health checks or writes logs. It is the `covey` binary
+//! under another name, so no second program has to be built or embedded.
+//!
+//! `make bench` uses it to measure container startup, so it starts quickly and stays single-threaded until a
+//! request needs more threads.
 
 mod antagonist;
 mod args;
@@ -30,19 +33,21 @@ use routes::State;
 /// How long `/exit` waits for other open requests. SIGTERM waits for them without a limit.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// At the exit, a connection that was accepted gets this long to send its first request. Go's `net/http` allows 5 s.
+/// During shutdown, an accepted connection has this long to send its first request. Go's `net/http` allows 5
+/// s.
 const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Why the server exits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Ending {
-    /// SIGTERM or SIGINT: after the open requests, with exit code 0.
+    /// SIGTERM or SIGINT. The server finishes its open requests and exits with code 0.
     Signal(&'static str),
     /// `/exit?code=N`.
     Code(u8),
 }
 
-/// Runs the server until SIGTERM, SIGINT or `/exit`. Exit code 2: invalid arguments; 1: it could not start.
+/// Runs the server until SIGTERM, SIGINT or `/exit`. Exits with 2 for invalid arguments, and with 1 if it
+/// could not start.
 pub(crate) fn main() -> ExitCode {
     if env::args().nth(1).as_deref() == Some(antagonist::FORK_BOMB) {
         antagonist::fork_bomb();
@@ -128,7 +133,8 @@ async fn serve(
             },
             accepted = listener.accept() => match accepted {
                 Ok((stream, _)) => {
-                    // Otherwise Nagle's algorithm delays an answer of two writes by 40 ms.
+                    // Best effort. Without this, Nagle's algorithm delays a response that takes two writes by
+                    // 40 ms.
                     let _ = stream.set_nodelay(true);
                     connections.spawn(connection(stream, state.clone(), ending.clone()));
                 }
@@ -161,11 +167,13 @@ async fn connection(
 ) {
     let mut first = [0];
     let too_late = async {
+        // A closed channel also means that the server is exiting.
         let _ = ending.wait_for(Option::is_some).await;
         tokio::time::sleep(FIRST_REQUEST_TIMEOUT).await;
     };
     tokio::select! {
         biased;
+        // If the connection has failed, hyper notices that below.
         _ = stream.peek(&mut first) => {}
         () = too_late => return,
     }
@@ -175,12 +183,16 @@ async fn connection(
         std::pin::pin!(http1::Builder::new().timer(TokioTimer::new()).serve_connection(io, service));
     // An error means that the client has disconnected.
     tokio::select! {
-        // A request that has arrived is read first: hyper closes a connection without one at once.
+        // Read a request that has already arrived first, because hyper immediately closes an idle connection
+        // on shutdown.
         biased;
+        // The connection is over, with or without an error.
         _ = connection.as_mut() => return,
+        // A closed channel also means that the server is exiting.
         _ = ending.wait_for(Option::is_some) => {}
     }
     connection.as_mut().graceful_shutdown();
+    // An error means that the client has disconnected.
     let _ = connection.await;
 }
 
@@ -191,7 +203,8 @@ async fn tick(state: Arc<State>, period: Duration) {
     for number in 1u64.. {
         timer.tick().await;
         let state = state.clone();
-        // A full pipe blocks the write, so it runs on another thread than the answers.
+        // A full pipe blocks the write, so keep it off the thread that serves requests. A lost line shows as
+        // a gap in the numbers.
         let _ = tokio::task::spawn_blocking(move || state.write_line(&format!("tick {number}"))).await;
     }
 }
@@ -212,6 +225,7 @@ fn variable(name: &str) -> String {
 /// Writes a line to stdout. Errors are ignored: the server also runs with a closed stdout.
 fn say(line: &str) {
     let mut out = std::io::stdout().lock();
+    // There is nowhere to report a failure to.
     let _ = out.write_all(format!("{line}\n").as_bytes()).and_then(|()| out.flush());
 }
 

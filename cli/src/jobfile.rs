@@ -1,5 +1,5 @@
-//! Reads job files, TOML or JSON, into the document that is submitted. Errors of the syntax and of the job's values have the
-//! file, line and column, an excerpt of the line, and a hint.
+//! Parses TOML or JSON job files into the document that is submitted. Syntax and validation errors include
+//! the file, line and column, an excerpt of the line, and a hint.
 
 mod excerpt;
 pub(crate) mod files;
@@ -22,13 +22,13 @@ use crate::printable::printable;
 
 pub use self::{excerpt::Excerpt, overrides::DocumentOverride, toml::to_toml};
 
-/// In bytes. A limit, so that a wrong file name cannot fill the memory.
+/// The maximum size of a job file in bytes, so that naming the wrong file cannot exhaust memory.
 pub const MAX_SIZE: u64 = 1 << 20;
 
 /// A valid job file.
 #[derive(Debug)]
 pub struct JobFile {
-    /// The document of the file, with the overrides of the command line.
+    /// The file's document, with command-line overrides applied.
     pub document: Value,
     /// The job that the document describes.
     pub job: Job,
@@ -43,13 +43,13 @@ pub enum JobFileError {
     TooLong { file: String },
     #[error("{file} is not a text file: byte {at} is not UTF-8")]
     NotText { file: String, at: usize },
-    /// At a position of the file.
+    /// An error at a known position in the file.
     #[error("{file}:{}:{}: {message}", excerpt.line, excerpt.column)]
     InText { file: String, excerpt: Box<Excerpt>, message: String, hint: Option<String> },
-    /// In an argument that overrides a value of the document.
+    /// An error in an argument that overrides a value in the document.
     #[error("{argument}: {message}")]
     Argument { argument: String, message: String, hint: Option<String> },
-    /// In a configuration, without a position.
+    /// An error in a configuration that has no source position.
     #[error("{message}")]
     Configuration { message: String, hint: Option<String> },
 }
@@ -69,7 +69,8 @@ impl JobFileError {
         }
     }
 
-    /// The text for people, with the line and the hint. Begins with FILE:LINE:COLUMN, so that editors can jump there.
+    /// Returns the human-readable text, with the excerpt and the hint. It starts with `FILE:LINE:COLUMN`, so
+    /// that editors can jump there.
     pub fn explain(&self) -> String {
         let mut text = printable(&self.to_string()).into_owned();
         if let Some(excerpt) = self.excerpt() {
@@ -90,13 +91,14 @@ impl JobFileError {
     }
 }
 
-/// Reads the job file at `path` (`-`: standard input) and applies the overrides.
+/// Reads the job file at `path`, or standard input for `-`, and applies the overrides.
 pub fn read(path: &Path, sets: &[DocumentOverride]) -> Result<JobFile, JobFileError> {
     let (file, text) = read_text(path)?;
     parse_in(path.parent(), &file, &text, sets)
 }
 
-/// Reads the file of `covey alert set` in the same way, and returns its document.
+/// Reads and validates a file for `covey alert set`, and returns its document. A path of `-` means standard
+/// input.
 pub fn read_alerts(path: &Path) -> Result<Value, JobFileError> {
     let (file, text) = read_text(path)?;
     let (document, located) = parse_text(&file, &text)?;
@@ -104,7 +106,7 @@ pub fn read_alerts(path: &Path) -> Result<Value, JobFileError> {
     Ok(document)
 }
 
-/// The name of a file for errors, and its text.
+/// Returns the file's name for error messages, and its text.
 fn read_text(path: &Path) -> Result<(String, String), JobFileError> {
     let (file, bytes) = match path == Path::new("-") {
         true => ("standard input".to_owned(), read_limited(io::stdin(), MAX_SIZE)),
@@ -131,7 +133,7 @@ pub fn parse(file: &str, text: &str, sets: &[DocumentOverride]) -> Result<JobFil
     parse_in(None, file, text, sets)
 }
 
-/// `directory`: where the files are that the job names in `from`. None: it may name none.
+/// Parses a job file. Paths in `from` keys are relative to `directory`, and are not allowed if it is `None`.
 fn parse_in(
     directory: Option<&Path>,
     file: &str,
@@ -145,7 +147,8 @@ fn parse_in(
     finish(document, sets, located)
 }
 
-/// The document of a text, and a function that finds the place of an error in it.
+/// Parses text into a document. Also returns a function that maps an error in the document to its source
+/// position.
 fn parse_text(
     file: &str,
     text: &str,
@@ -165,7 +168,7 @@ fn parse_text(
     }))
 }
 
-/// The job of a document that the command line describes. `argument` is named in errors.
+/// Builds a job from a document that was specified on the command line. Errors refer to `argument`.
 pub fn from_document(
     document: Value,
     argument: &str,
@@ -179,7 +182,8 @@ pub fn from_document(
     finish(document, sets, error)
 }
 
-/// Applies the overrides and reads the job. `error` makes an error of one that no override causes.
+/// Applies the overrides and validates the job. `error` converts any error that was not caused by an
+/// override.
 fn finish(
     mut document: Value,
     sets: &[DocumentOverride],

@@ -1,10 +1,16 @@
-//! The command-line client: parses arguments, sends requests to an agent, prints JSON documents, tables and sentences. It
-//! decides nothing about jobs.
+//! The `covey` command-line client. It parses arguments, sends requests to an agent, and prints the responses
+//! as JSON, tables or sentences.
+//!
+//! `args` defines the verbs and `commands` implements them. A command sends its requests through a `Session`,
+//! prints through an `Output`, and reports errors as a `Failure`. `jobfile` parses job files.
+//!
+//! This crate must not duplicate decisions that belong to a node, such as where a task runs.
 
 /// Prints a message to stderr. A closed pipe is not an error.
 macro_rules! say {
     ($($part:tt)*) => {{
         use std::io::Write as _;
+        // If stderr is unwritable, there is nowhere left to report that.
         let _ = writeln!(std::io::stderr(), $($part)*);
     }};
 }
@@ -42,8 +48,8 @@ use clap::{
 
 use crate::{args::Cli, failure::Failure, output::Output};
 
-/// Parses the arguments (the program's name first) and runs the command. Exit code 0: success, 1: failure, 2: invalid
-/// arguments.
+/// Parses the arguments, which start with the program's name, and runs the command. The exit code is 0 for
+/// success, 1 for failure and 2 for invalid arguments.
 pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     let args: Vec<OsString> = args.into_iter().collect();
     if let [_, verb, step @ ..] = args.as_slice()
@@ -59,7 +65,8 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         Ok(cli) => {
             let out = Output::new(cli.global.json);
             let action = commands::describe(&cli.verb);
-            // `exec` and `run IMAGE` exit with the code of their command, so its own failures need another one (as docker's).
+            // `exec` and `run IMAGE` pass on their command's exit code, so covey's own failures use 125, as
+            // Docker's do.
             let failed = match &cli.verb {
                 args::Verb::Exec(_) => 125,
                 args::Verb::Run(run) if run.is_image() => 125,
@@ -71,10 +78,11 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         Err(why) => {
             let why = with_usual_verb(with_harmless_suggestions(why), &args);
             let code = why.exit_code();
-            // It fails only if nobody reads the output any more.
+            // Printing fails only if nobody is reading the output any more.
             let _ = why.print();
             if code != 0 && args.iter().any(|arg| arg == "--json") {
                 let text = why.render().to_string();
+                // The exit code still reports the failure.
                 let _ = Output::new(true).print_json(&Failure::Arguments(text).document());
             }
             u8::try_from(code).map_or(ExitCode::FAILURE, ExitCode::from)
@@ -82,11 +90,11 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     }
 }
 
-/// Verbs that stop or delete something. Nobody should be led to them by a typing error.
+/// Verbs that stop or delete something. They must never be suggested as the correction of a typo.
 const DESTRUCTIVE: [&str; 9] =
     ["freeze", "stop", "restart", "rm", "prune", "drain", "leave", "logout", "upgrade"];
 
-/// Removes these verbs from the suggestions for an unknown verb.
+/// Removes destructive verbs from the suggestions for an unknown verb.
 fn with_harmless_suggestions(mut error: clap::Error) -> clap::Error {
     if let Some(ContextValue::Strings(verbs)) = error.remove(ContextKind::SuggestedSubcommand) {
         let verbs: Vec<String> =
@@ -98,7 +106,7 @@ fn with_harmless_suggestions(mut error: clap::Error) -> clap::Error {
     error
 }
 
-/// What people try who know other tools, and what it is called here.
+/// Verbs that people know from other tools, with their covey equivalents.
 const USUAL_VERBS: [(&[&str], &str); 17] = [
     (&["ps", "ls", "list", "get", "status"], "jobs"),
     (&["describe", "inspect"], "job NAME"),
@@ -119,14 +127,15 @@ const USUAL_VERBS: [(&[&str], &str); 17] = [
     (&["version"], "--version"),
 ];
 
-/// Verbs that take no name, and what shows the thing of that name.
+/// Verbs that take no name, with the commands to suggest if someone gives one.
 const NAMED: [(&[&str], &str); 3] = [
     (&["node", "nodes"], "'covey nodes -o wide' for all nodes, or 'covey events --about NAME'"),
     (&["usage", "top"], "'covey usage --by job' (or node, owner, task), or 'covey advise NAME' for a job"),
     (&["jobs"], "'covey job NAME'"),
 ];
 
-/// For one of those, suggests its command in place of verbs with a similar spelling.
+/// If the command matches `USUAL_VERBS` or `NAMED`, suggests the right command instead of similarly spelled
+/// verbs.
 fn with_usual_verb(mut error: clap::Error, args: &[OsString]) -> clap::Error {
     let is_typed = |words: &&str| {
         words.split(' ').zip(1usize..).all(|(word, at)| args.get(at).is_some_and(|arg| arg == word))
@@ -150,7 +159,7 @@ fn with_usual_verb(mut error: clap::Error, args: &[OsString]) -> clap::Error {
 fn report(out: &Output, action: &str, result: Result<(), Failure>, failed: u8) -> ExitCode {
     let Err(why) = result else { return ExitCode::SUCCESS };
     match why {
-        // The reader of the output has ended, as `head` does.
+        // The reader, such as `head`, has closed the pipe.
         Failure::Output(why) if why.kind() == std::io::ErrorKind::BrokenPipe => ExitCode::SUCCESS,
         Failure::CommandExited(code) => ExitCode::from(code),
         why => {
@@ -162,6 +171,7 @@ fn report(out: &Output, action: &str, result: Result<(), Failure>, failed: u8) -
             if !out.is_json() {
                 say!("{}", why.explain(action));
             } else if !has_printed {
+                // The exit code still reports the failure.
                 let _ = out.print_json(&why.document());
             }
             if matches!(why, Failure::Arguments(_)) { ExitCode::from(2) } else { ExitCode::from(failed) }

@@ -6,7 +6,8 @@ use std::{env, ffi::OsStr, path::Path, process::ExitCode};
 mod hello;
 
 fn main() -> ExitCode {
-    // First of all, before any thread exists: every start of a container passes here, so it must cost no time.
+    // Dispatch first, before any thread exists. Every container start passes through here, so it must be
+    // fast.
     let name = env::args_os().next();
     if name.as_deref().map(Path::new).and_then(Path::file_name) == Some(OsStr::new("hello")) {
         return hello::main();

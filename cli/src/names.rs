@@ -104,7 +104,7 @@ impl FromStr for VolumeName {
     }
 }
 
-/// `KEY=VALUE` sets a label, `KEY-` (no value here) removes it.
+/// A label change. `KEY=VALUE` sets a label, and `KEY-` removes it, which is represented by `None`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct LabelChange(pub(crate) String, pub(crate) Option<String>);
 

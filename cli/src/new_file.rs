@@ -1,4 +1,5 @@
-//! A file that a command saves. Only its owner can read it, and an older one stays until it is complete.
+//! Atomically writes a command's output file. Only the owner can read it, and any existing file is kept until
+//! the new one is complete.
 
 use std::{
     fs::{self, File},
@@ -8,15 +9,17 @@ use std::{
 
 use tempfile::NamedTempFile;
 
-/// It has a temporary name until `finish`, and is deleted if it is dropped before.
+/// A file that has a temporary name until `finish`, and is deleted if it is dropped before then.
 pub(crate) struct NewFile {
     pub(crate) path: PathBuf,
     temporary: NamedTempFile,
 }
 
 impl NewFile {
+    /// Creates a temporary file next to `path`.
+    ///
     /// # Errors
-    /// `path` is not a regular file, or its directory cannot be written.
+    /// Fails if `path` exists but is not a regular file, or if its directory is not writable.
     pub(crate) fn create(path: &Path) -> io::Result<NewFile> {
         if fs::symlink_metadata(path).is_ok_and(|there| !there.is_file()) {
             return Err(io::Error::other("it is not a regular file"));
@@ -26,7 +29,7 @@ impl NewFile {
         Ok(NewFile { path: path.to_owned(), temporary })
     }
 
-    /// For writing.
+    /// Returns the file to write to.
     pub(crate) fn file(&self) -> &File {
         self.temporary.as_file()
     }

@@ -100,11 +100,13 @@ pub(crate) use self::{
 pub(crate) use crate::printable::printable;
 use crate::{document, failure::Failure};
 
-/// The user whose jobs are shown without their owner: the one that has logged in; `root` on the local socket, where it is not set.
+/// The logged-in user, whose jobs are shown without an owner prefix. It is unset on the local socket, where
+/// the user is `root`.
 static CURRENT_USER: OnceLock<String> = OnceLock::new();
 
 /// Sets the user that has logged in. Called at most once, before anything is printed.
 pub(crate) fn set_current_user(principal: &str) {
+    // This fails only on a second call, and the first value then stays in effect.
     let _ = CURRENT_USER.set(principal.to_owned());
 }
 
@@ -141,8 +143,8 @@ impl Output {
         Ok(write_now(io::stdout(), &bytes)?)
     }
 
-    /// Prints the document with `--json`, otherwise the text that `show` makes of it. `--json` prints it as the node sent it, also
-    /// with fields that this version does not know.
+    /// Prints the document with `--json`, and otherwise the text that `show` renders from it. The JSON is
+    /// printed as the node sent it, including fields that this version does not know.
     pub(crate) fn print<T: DeserializeOwned + Default>(
         &self,
         document: &Value,
@@ -165,7 +167,7 @@ impl Output {
     }
 }
 
-/// A list that this command has put together, and not the placer.
+/// Wraps items that the client assembled itself in a `List`.
 pub(crate) fn list_of<T>(items: Vec<T>) -> List<T> {
     let as_of = humantime::format_rfc3339_millis(SystemTime::now()).to_string();
     List { as_of, coverage: Coverage::default(), items }
@@ -202,7 +204,7 @@ fn hidden_note(what: &str, hidden: usize, failed: usize, ways: &str) -> String {
     }
 }
 
-/// A text of a document, for a terminal; `-` if it is empty.
+/// Sanitizes a document's text for the terminal. Empty text becomes `-`.
 fn text(text: impl ToString) -> String {
     match text.to_string() {
         text if text.is_empty() => "-".to_owned(),
@@ -210,23 +212,23 @@ fn text(text: impl ToString) -> String {
     }
 }
 
-/// `-` if there is no value.
+/// Sanitizes an optional value for the terminal. `None` becomes `-`.
 fn optional(value: Option<impl ToString>) -> String {
     value.map_or_else(|| "-".to_owned(), text)
 }
 
-/// Names of a document, for a terminal.
+/// Sanitizes names for the terminal and joins them with `separator`.
 pub(crate) fn joined(names: impl IntoIterator<Item = impl ToString>, separator: &str) -> String {
     let names = names.into_iter().map(|name| printable(&name.to_string()).into_owned());
     names.collect::<Vec<_>>().join(separator)
 }
 
-/// The same for a list of `KEY=VALUE`.
+/// Formats pairs as `KEY=VALUE`, sanitizes them for the terminal and joins them with `separator`.
 pub(crate) fn pairs(all: impl IntoIterator<Item = (impl Display, impl Display)>, separator: &str) -> String {
     joined(all.into_iter().map(|(key, value)| format!("{key}={value}")), separator)
 }
 
-/// Names with commas, but of a long list only the first `most`.
+/// Joins the first `most` names with commas, and says how many more there are.
 fn first_names(names: impl IntoIterator<Item = impl ToString>, most: usize) -> String {
     let mut names = names.into_iter();
     let first = names.by_ref().take(most).map(text).collect::<Vec<_>>().join(", ");
@@ -247,7 +249,7 @@ fn full_name(owner: &str, job: &str, index: Option<u32>) -> String {
     }
 }
 
-/// The same for a task that is given as `OWNER/JOB/INDEX`.
+/// Formats a task given as `OWNER/JOB/INDEX`, omitting the owner if that is the current user.
 fn task_name(task: &str) -> String {
     task.split_once('/').map_or_else(|| text(task), |(owner, rest)| full_name(owner, rest, None))
 }

@@ -1,4 +1,4 @@
-//! Requests to an agent. They survive a restart of the agent, and the failure of a node.
+//! Sends requests to an agent, retrying them across agent restarts and node failures.
 
 use std::{
     cell::{Cell, RefCell},
@@ -29,29 +29,30 @@ use crate::{
 /// How long to reconnect after a broken connection. A restart of the agent takes a second or two.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const RECONNECT_INTERVAL: Duration = Duration::from_millis(50);
-/// A node that sends nothing for this time has failed: a working one would have reported that no placer answers.
+/// A node that is silent for this long has failed. A working node would at least have reported that no placer
+/// responds.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Where requests go, and where their answers are printed.
+/// A command's endpoint for requests, together with the output for its responses.
 pub(crate) struct Session {
     pub(crate) out: Output,
-    /// Requests that are sent to it directly are not repeated.
+    /// The endpoint. Requests that are sent to it directly are not retried.
     pub(crate) endpoint: Arc<Endpoint>,
-    /// Starts with 128 random bits, so that no two requests share an id.
+    /// The next request id. It starts at a random 128-bit value, so that no two requests share an id.
     next_id: Cell<u128>,
-    /// What the last answer with that field has said.
+    /// The `frozen` field of the last response that had one.
     frozen: RefCell<Option<Frozen>>,
 }
 
 impl Session {
-    /// `json`: whether `--json` was given.
+    /// Creates a session. `json` says whether `--json` was given.
     pub(crate) fn new(endpoint: Endpoint, json: bool) -> Result<Self, Failure> {
         let next_id = Cell::new(u128::from_be_bytes(random_bits()?));
         let out = Output::new(json);
         Ok(Session { out, endpoint: Arc::new(endpoint), next_id, frozen: RefCell::default() })
     }
 
-    /// The cell's freeze, if an answer has named one.
+    /// Returns the cell's freeze, if a response has reported one.
     pub(crate) fn frozen(&self) -> Option<Frozen> {
         self.frozen.borrow().clone()
     }
@@ -61,12 +62,12 @@ impl Session {
         matches!(*self.endpoint, Endpoint::Socket(_))
     }
 
-    /// Sends a request that is answered by one document.
+    /// Sends a request whose response is a single document.
     pub(crate) async fn ask(&self, call: impl Into<Call>) -> Result<Value, Failure> {
         self.ask_with_progress(call, |_, _, _| ()).await
     }
 
-    /// The answer to a request, by its type.
+    /// Sends a request and parses the response as a `T`.
     pub(crate) async fn read<C: Declaration<Response: DeserializeOwned + Default>>(
         &self,
         call: C,
@@ -74,7 +75,7 @@ impl Session {
         document::read(&self.ask(call).await?)
     }
 
-    /// Prints the answer to a request, as [`Output::print`] does.
+    /// Sends a request and prints the response with [`Output::print`].
     pub(crate) async fn show<C: Declaration<Response: DeserializeOwned + Default>>(
         &self,
         call: C,
@@ -83,8 +84,8 @@ impl Session {
         self.out.print(&self.ask(call).await?, text)
     }
 
-    /// Sends a request that is answered by one document, after reports of its progress. If the connection breaks, the request is
-    /// repeated with the same id, so that it takes effect only once.
+    /// Sends a request whose response is a single document, preceded by progress reports. If the connection
+    /// breaks, the request is retried with the same id, so that it takes effect only once.
     pub(crate) async fn ask_with_progress(
         &self,
         call: impl Into<Call>,
@@ -105,7 +106,7 @@ impl Session {
         }
     }
 
-    /// The same with a progress bar of bytes.
+    /// Like `ask_with_progress`, but shows the progress as a bar of transferred bytes.
     pub(crate) async fn ask_with_bar(&self, call: impl Into<Call>) -> Result<Value, Failure> {
         let bar = output::bar("{bar:30} {bytes}/{total_bytes} {msg}");
         let show = |what: &str, done, total| {
@@ -137,7 +138,8 @@ impl Session {
         }
     }
 
-    /// The next reply of an answer that has no long pauses.
+    /// Reads the next reply of a response that should have no long pauses. A remote node times out after
+    /// `ANSWER_TIMEOUT`.
     async fn next_reply(&self, answer: &mut ReplyStream) -> Result<Option<Reply>, SendError> {
         if self.is_local() {
             return Ok(answer.next().await?);
@@ -146,8 +148,10 @@ impl Session {
         Ok(timeout(ANSWER_TIMEOUT, answer.next()).await.map_err(|_| ClientError::from(silent()))??)
     }
 
-    /// Opens a stream to a task (exec, cp, port-forward). Returns the node's first document, and the two directions of the stream.
-    /// It is never repeated: it is unknown what a command did before the connection broke.
+    /// Opens a stream to a task (exec, cp, port-forward). Returns the node's first document and the two
+    /// halves of the stream.
+    ///
+    /// The request is never retried, because it is unknown what a command did before the connection broke.
     pub(crate) async fn open_stream(&self, call: impl Into<Call>) -> Result<(Value, StreamHalves), Failure> {
         let failed = |why: SendError| Failure::from_send_error(&self.endpoint, why);
         let mut answer = self.endpoint.send(&self.request(call)).await.map_err(failed)?;
@@ -157,8 +161,9 @@ impl Session {
         }
     }
 
-    /// Reads an answer of many replies to its end, or until `read` needs no more. If the connection breaks, `call` is sent again:
-    /// `read` can change it, so that it continues where the answer stopped.
+    /// Passes each reply of a streamed response to `read`, until the response ends or `read` breaks. If the
+    /// connection is lost, `call` is sent again. `read` can update the call so that it resumes where the
+    /// response stopped.
     pub(crate) async fn follow(
         &self,
         call: impl Into<Call>,
@@ -187,7 +192,8 @@ impl Session {
         }
     }
 
-    /// Calls `take` with each document of an answer, until that breaks. After a broken connection the answer begins again.
+    /// Calls `take` with each document of a response, until `take` breaks. After a reconnect, the response
+    /// starts over.
     pub(crate) async fn each_item(
         &self,
         call: impl Into<Call>,
@@ -232,7 +238,8 @@ struct Outage {
 impl Outage {
     /// Waits until the next attempt. Fails if another attempt cannot help, or after `RECONNECT_TIMEOUT`.
     async fn wait_to_retry(&mut self, endpoint: &Endpoint, why: SendError) -> Result<(), Failure> {
-        // The node of a task has an agent, which may be restarting.
+        // Inside a task, an agent is known to exist, so a failed first connection may just mean that it is
+        // restarting.
         if !why.is_temporary(self.reached || endpoint.task_credential().is_some()) {
             return Err(Failure::from_send_error(endpoint, why));
         }

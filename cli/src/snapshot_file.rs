@@ -14,7 +14,7 @@ use wire::snapshot::{CellSnapshot, FORMAT, MAX_SNAPSHOT_BYTES, SnapshotHeader};
 
 use crate::{failure::Failure, jobfile::read_limited};
 
-/// It may have been edited.
+/// Reads a snapshot without verifying its checksum, so the file may have been edited.
 pub(crate) fn read(path: &Path) -> Result<CellSnapshot, Failure> {
     Ok(parse(&bytes(path)?, path)?)
 }
@@ -24,7 +24,7 @@ pub(crate) fn bytes(path: &Path) -> Result<Vec<u8>, Failure> {
     read.map_err(Failure::file("read", path))
 }
 
-/// `path` is for errors.
+/// Parses a snapshot. `path` is used only in error messages.
 pub(crate) fn parse(bytes: &[u8], path: &Path) -> Result<CellSnapshot, Refusal> {
     #[derive(Deserialize)]
     struct Any {
@@ -51,13 +51,14 @@ pub(crate) fn parse(bytes: &[u8], path: &Path) -> Result<CellSnapshot, Refusal> 
     known.ok_or_else(|| invalid(newer, Some("use that version")))
 }
 
-/// For `covey simulate placement`: the nodes that have reported, and the tasks that should run, oldest job first.
+/// Extracts the input for `covey simulate placement`: the nodes that have reported, and the tasks that should
+/// run, oldest job first.
 pub(crate) fn workload(snapshot: CellSnapshot) -> (Vec<Node>, Vec<Task>) {
     let CellSnapshot { ledger, reports, .. } = snapshot;
     let mut nodes = Vec::new();
     for mut node in reports.into_iter().map(|report| report.node) {
         node.labels.extend(ledger.roster.get(&node.id).into_iter().flat_map(|member| member.labels.clone()));
-        // Simulated tasks have no constraints, and so no `tolerate`.
+        // Drop the taint, because simulated tasks have no constraints and so cannot tolerate it.
         node.labels.remove(placement::node::TAINT);
         nodes.push(Node { name: node.name, capacity: node.capacity, labels: node.labels });
     }

@@ -15,7 +15,7 @@ use crate::failure::Failure;
 /// The required columns, in the order in which `row` uses them.
 const COLUMNS: [&str; 8] =
     ["time_s", "node", "task", "band", "cpu_limit_milli", "cpu_milli", "memory_limit_mib", "memory_mib"];
-/// In bytes. A longer line means that the file is not a trace.
+/// The maximum line length in bytes. A longer line means that the file is not a trace.
 const MAX_LINE_LENGTH: u64 = 64 << 10;
 /// The largest accepted amount. Larger ones lose accuracy in single precision.
 const MAX_AMOUNT: f64 = 1e15;

@@ -1,4 +1,4 @@
-//! Sends a file to a node: an image's archive, or a binary.
+//! Uploads a file, such as an image archive or a binary, to a node.
 
 use std::{future::pending, io, path::Path};
 
@@ -14,7 +14,8 @@ use crate::{failure::Failure, session::Session};
 
 const BUFFER_BYTES: usize = 256 << 10;
 
-/// `call` gets the file's size in bytes. Returns the node's last document.
+/// Uploads a file and returns the node's final document. `call` builds the request from the file's size in
+/// bytes.
 pub(crate) async fn send<C: Into<Call>>(
     path: &Path,
     call: impl FnOnce(u64) -> C,
@@ -26,8 +27,9 @@ pub(crate) async fn send<C: Into<Call>>(
     let (mut document, (mut from, mut to)) = session.open_stream(call(bytes)).await?;
     let sending = async {
         let mut file = BufReader::with_capacity(BUFFER_BYTES, file.take(bytes));
-        // After a failure the node says why, or the connection has ended.
+        // If sending fails, the node reports the reason or the connection ends, and `answer` sees either.
         let _ = copy_buf(&mut file, &mut to).await;
+        // A broken connection is reported by `answer`.
         let _ = to.flush().await;
         pending().await
     };

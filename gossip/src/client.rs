@@ -23,7 +23,8 @@ use crate::{
     transport::{self, JoinError, OnRenewal, Renewals},
 };
 
-/// For connecting to an agent on the same machine. Over the network, `transport` has its own timeout.
+/// The timeout for connecting to an agent on the same machine. `transport` has its own timeout for network
+/// connections.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A request failed or was refused.
@@ -47,7 +48,7 @@ pub struct ReplyStream {
     incoming: Box<dyn AsyncRead + Send + Sync + Unpin>,
 }
 
-/// The read half of a stream, with the renewals of its connection.
+/// The read half of a stream. It keeps the connection's certificate renewal handler alive.
 struct Incoming {
     stream: quinn::RecvStream,
     _renewals: Option<Renewals>,
@@ -70,14 +71,14 @@ pub async fn send(socket: &Path, request: &Request) -> Result<ReplyStream, Clien
     Ok(stream)
 }
 
-/// The same on the socket of a task. The first frame is the text of the file `credential`.
+/// Sends `request` on a task's socket. The first frame is the contents of the file `credential`.
 pub async fn send_as_task(
     socket: &Path,
     credential: &Path,
     request: &Request,
 ) -> Result<ReplyStream, ClientError> {
     let mut stream = connect(socket).await?;
-    // Only now: an agent that starts renews it before it listens.
+    // Read the credential only after connecting, because a starting agent renews it before it listens.
     let text = std::fs::read_to_string(credential).map_err(|why| {
         let message = format_args!("cannot read the task's credential {}: {why}", credential.display());
         Refusal::new(ErrorCode::Denied, message, None)
@@ -95,8 +96,8 @@ async fn connect(socket: &Path) -> Result<ReplyStream, ClientError> {
     Ok(ReplyStream { outgoing: Box::new(outgoing), incoming: Box::new(incoming) })
 }
 
-/// Sends `request` to the node that listens on `to`, as the principal of `me`.
-/// For a client that follows rotations of the cell's authority, `take` gets its new certificates while the replies are read.
+/// Sends `request` to the node at `to`, authenticated with `me`. If the cell's authority is rotated while the
+/// replies are being read, `take` receives the client's new certificate.
 pub async fn send_to(
     to: SocketAddr,
     me: &ClientCredentials,
@@ -109,7 +110,7 @@ pub async fn send_to(
     Ok(ReplyStream { outgoing: Box::new(stream.outgoing), incoming })
 }
 
-/// Both directions of a stream that continues with parts (`gossip::parts`): from the node, and to it.
+/// The read and write halves of a stream that goes on to carry parts (`gossip::parts`).
 pub type StreamHalves = (Box<dyn AsyncRead + Send + Unpin>, Box<dyn AsyncWrite + Send + Unpin>);
 
 impl ReplyStream {

@@ -1,4 +1,5 @@
-//! Runs a `Membership` over a `Transport`, on its own thread, so that a busy agent does not look dead. Decides nothing.
+//! Runs a `Membership` over a `Transport`. It has its own thread, so that a busy agent does not look dead.
+//! The driver only does I/O and makes no decisions.
 
 mod state_sync;
 
@@ -25,10 +26,10 @@ use crate::{
     transport::{BindError, Event, Stream, StreamKind, Transport},
 };
 
-/// Incoming streams that wait for the agent. More are refused.
+/// The maximum number of incoming streams queued for the agent. Further streams are dropped.
 const MAX_INCOMING: usize = 256;
-/// Events that wait for the agent. Invalid messages may fill half of it. If the agent falls behind further, events are
-/// lost; `members` is always up to date.
+/// The capacity of the agent's event queue, of which invalid messages may fill half. If the queue is full,
+/// events are dropped, but `members` always stays up to date.
 const MAX_EVENTS: usize = 4096;
 /// Time to send the last packets after leaving.
 const LEAVE_DELAY: Duration = Duration::from_millis(100);
@@ -39,25 +40,25 @@ pub struct Settings {
     pub me: Credentials,
     /// The address to listen on.
     pub listen: SocketAddr,
-    /// The address that other nodes use. None: the one it listens on.
+    /// The address that other nodes should use. Defaults to the listen address.
     pub advertise: Option<SocketAddr>,
-    /// Must be greater than in any earlier start of this node.
+    /// The node's epoch, which must be greater than at any earlier start.
     pub epoch: u64,
-    /// Seed of the random numbers.
+    /// The seed for the random number generator.
     pub seed: u64,
-    /// Addresses of members, or their last known ones.
+    /// The current or last known addresses of members.
     pub seeds: Vec<SocketAddr>,
 }
 
 /// Membership changes, in order.
 #[derive(Debug)]
 pub enum MembershipEvent {
-    /// A member is alive, or has another address or epoch than before.
+    /// A member is alive, or its address or epoch has changed.
     Up(Peer),
     /// A member is dead or has left.
     Down(Peer),
-    /// Another process uses this node's key, from a copy of its data directory. `first`: it started before this one. If
-    /// not, it will be told about this one.
+    /// Another process is using this node's key, from a copy of its data directory. `first` says whether that
+    /// process started before this one. If it did not, it will be told about this one.
     DuplicateNode { addr: SocketAddr, first: bool },
     /// A member sent an invalid message.
     InvalidMessage(InvalidMessage),
@@ -72,7 +73,8 @@ pub enum StartError {
     Thread(io::Error),
 }
 
-/// A running membership. After it is dropped, the other nodes find out by themselves.
+/// A handle to the running membership thread. Dropping it stops the thread without notifying the other nodes,
+/// which then detect the failure.
 pub struct Driver {
     /// The transport, for all other messages between nodes.
     pub transport: Transport,
@@ -80,9 +82,9 @@ pub struct Driver {
     pub events: mpsc::Receiver<MembershipEvent>,
     /// All other members that are alive.
     pub members: watch::Receiver<BTreeMap<NodeId, Peer>>,
-    /// Those of them that are suspected.
+    /// The live members that are currently suspected.
     pub suspects: watch::Receiver<BTreeSet<NodeId>>,
-    /// Streams that other nodes opened, except those of the membership, and refused connections.
+    /// Rejected connections, and the streams that other nodes have opened, except membership streams.
     pub incoming: mpsc::Receiver<Event>,
     commands: mpsc::UnboundedSender<DriverCommand>,
     thread: Option<JoinHandle<()>>,
@@ -115,6 +117,7 @@ pub fn start(settings: Settings) -> Result<Driver, StartError> {
             let me = Peer::new(settings.me.subject.node, addr, settings.epoch);
             let begun = Instant::now();
             let membership = Membership::new(me, settings.seed, Duration::ZERO);
+            // This cannot fail, because `start` is blocked on the receiver.
             let _ = ready.send(Ok(transport.clone()));
             let (seen, heard) = mpsc::channel(16);
             let members_loop = MembershipLoop {
@@ -156,14 +159,17 @@ impl Driver {
 
     /// Leaves the cell: tells the other members, and waits until they have been told.
     pub fn leave(self) {
+        // Sending fails only if the thread has already ended.
         let _ = self.commands.send(DriverCommand::Leave);
     }
 }
 
 impl Drop for Driver {
     fn drop(&mut self) {
+        // Sending fails only if the thread has already ended, as it does after `leave`.
         let _ = self.commands.send(DriverCommand::Stop);
         if let Some(thread) = self.thread.take() {
+            // If the thread panicked, the panic hook has already reported it.
             let _ = thread.join();
         }
     }
@@ -180,7 +186,8 @@ struct MembershipLoop {
     incoming: mpsc::Sender<Event>,
     /// Results of state syncs.
     seen: state_sync::Seen,
-    /// Results of the search for a duplicate of this node: its address, and whether it is there and started first.
+    /// Pending checks for a duplicate of this node. Each yields the suspected duplicate and, if it exists,
+    /// whether it started first.
     sought: JoinSet<(Peer, Option<bool>)>,
 }
 
@@ -209,7 +216,7 @@ impl MembershipLoop {
                 },
                 event = events.recv() => match event {
                     Some(event) => self.event(event),
-                    // No connection is accepted any more, so this node is of no use to others.
+                    // The transport no longer accepts connections, so other nodes cannot use this one.
                     None => return,
                 },
                 Some((from, seen)) = heard.recv() => match self.transport.shows_worker(from) {
@@ -231,13 +238,14 @@ impl MembershipLoop {
             Event::Stream { kind: StreamKind::StateSync, stream, from } => {
                 tokio::spawn(state_sync::answer(from, stream, self.local_state(), self.seen.clone()));
             }
-            // If the agent is too slow, streams are lost. The node still counts as alive.
+            // If the agent falls behind, drop the stream rather than block, so that the node still counts as
+            // alive.
             other => drop(self.incoming.try_send(other)),
         }
     }
 
-    /// If no duplicate was found, or one that started later, this node takes a greater epoch. A duplicate then learns
-    /// of this node and that it started first.
+    /// Handles the result of a check for a duplicate. If there is none, or it started later, this node takes
+    /// a higher epoch. Any duplicate then learns that this node exists and started first.
     fn found(&mut self, later: Peer, there: Option<bool>) {
         if let Some(first) = there {
             let _ = self.changes.try_send(MembershipEvent::DuplicateNode { addr: later.addr, first });
@@ -294,6 +302,8 @@ impl MembershipLoop {
         };
         let nonsense = matches!(changes, MembershipEvent::InvalidMessage(_));
         if !nonsense || self.changes.capacity() > MAX_EVENTS / 2 {
+            // If the queue is full, the event is dropped rather than blocking failure detection. `members`
+            // stays up to date.
             let _ = self.changes.try_send(changes);
         }
     }

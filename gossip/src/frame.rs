@@ -19,7 +19,7 @@ pub enum FrameError {
     Malformed(#[source] serde_json::Error),
 }
 
-/// Errors of QUIC have the reason only in their source.
+/// Formats an error with its source, because QUIC errors give the reason only there.
 fn with_cause(error: &std::io::Error) -> String {
     match std::error::Error::source(error) {
         Some(cause) => format!("{error}: {cause}"),

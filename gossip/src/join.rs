@@ -22,11 +22,12 @@ use crate::{
     transport::{self, JoinError, Stream},
 };
 
-/// For the client to send its request, and to receive the response.
+/// How long the member waits for the client to send its request, and to receive the response.
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);
-/// For the response: the member may have to find the placer first, which may have to wait for a majority.
+/// How long the client waits for the response. The member may first have to find the placer, which in turn
+/// may have to wait for a quorum.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
-/// The largest difference between the clocks of a new node and of the cell. Certificates tolerate no more.
+/// The maximum clock skew between a new node and the cell, which is the most that certificates tolerate.
 const MAX_CLOCK_OFFSET: Duration = Duration::from_secs(3600);
 /// What to do about a wrong clock.
 pub const SET_CLOCK: &str = "set the clock (timedatectl set-ntp true, or chrony), and join again";
@@ -48,7 +49,8 @@ pub enum RequestJoinError {
     Key(#[from] TlsError),
 }
 
-/// Sends a join request to the member at `to`. The secret in `credentials` is only sent to a member of `cell`.
+/// Sends a join request to the member at `to`. The secret in `whom` is sent only if the peer is a member of
+/// `cell`.
 pub async fn request_join(
     to: SocketAddr,
     cell: &CellId,
@@ -66,6 +68,7 @@ pub async fn request_join(
     let talk = async {
         // A member that refuses the request early resets the stream, so writing fails. Its response can still be read.
         let wrote = stream.write(&join).await;
+        // This fails only if the stream is already closed. The read below determines the outcome.
         let _ = stream.outgoing.finish();
         match (stream.read_at_most(MAX_RESPONSE_BYTES).await, wrote) {
             (Ok(Some(joined)), _) => Ok(joined),
@@ -94,6 +97,7 @@ pub async fn answer<Deciding: Future<Output = JoinResponse>>(
         },
     };
     stream.write(&joined).await?;
+    // The response has been written, and nothing more can be done if the client does not acknowledge it.
     let _ = timeout(MESSAGE_TIMEOUT, stream.finish()).await;
     Ok(())
 }
@@ -136,7 +140,7 @@ fn now_ms() -> u64 {
     u64::try_from(now.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// PROTOCOL 190.
+/// Rejects a joining node whose clock is too far from the cell's (PROTOCOL 190).
 fn check_clock(theirs_ms: u64, own_ms: u64) -> Result<(), Refusal> {
     let offset = Duration::from_millis(theirs_ms.abs_diff(own_ms));
     if offset <= MAX_CLOCK_OFFSET {

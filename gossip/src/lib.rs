@@ -1,5 +1,10 @@
-//! Membership (SWIM) and communication between nodes and clients. Uses the data types of `placement` and makes no
-//! decisions.
+//! Cell membership and authenticated communication between nodes and clients.
+//!
+//! `membership::Membership` is the pure SWIM state machine, and `driver::Driver` runs it over the QUIC
+//! `transport::Transport`. `tls` and `token` provide certificates and join tokens, and `join` exchanges a
+//! token for a certificate. `client` sends requests, and `frame` and `parts` encode the messages on a stream.
+//!
+//! The crate uses the data types of `placement`, but must not know what a message causes its receiver to do.
 
 pub mod client;
 pub mod driver;

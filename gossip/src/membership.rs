@@ -1,10 +1,15 @@
-//! Cell membership: SWIM, implemented by foca, with some additions. Pure: the time is an argument, and actions are
-//! returned.
+//! Cell membership, based on foca's implementation of SWIM. The module is pure: time is passed in, and
+//! actions are returned.
 //!
-//! The additions: announcements each second until a member answers, also to members of earlier runs; a full state sync
-//! with one member every ten seconds, since gossip alone leaves views incomplete for minutes after many nodes have
-//! joined (`reunion`); gossip as soon as there is news; a node that was paused does not blame the others; and verdicts
-//! that depend on the health of both sides (`verdict`, `suspicion`).
+//! It extends SWIM in these ways:
+//!
+//! - A node announces itself every second until a member responds, including to members known from earlier
+//!   runs.
+//! - A node does a full state sync with one member every ten seconds (`reunion`). Gossip alone leaves views
+//!   incomplete for minutes after many nodes have joined.
+//! - Updates are gossiped as soon as they occur.
+//! - A node that was paused does not blame the others for missed probes.
+//! - Verdicts take the health of both sides into account (`verdict`, `suspicion`).
 
 mod hearsay;
 mod packet;
@@ -39,18 +44,18 @@ pub type Now = Duration;
 pub enum Input {
     /// The time of `wake_at()` has come.
     Wake,
-    /// A datagram from the node `from`, which its certificate proves.
+    /// A datagram from the node `from`, as authenticated by its certificate.
     Datagram { from: NodeId, bytes: Vec<u8> },
-    /// Addresses of present or former members. Announcements are sent to them until one answers. Replaces earlier
-    /// addresses.
+    /// Addresses of current or former members, replacing any given earlier. Announcements are sent to them
+    /// until one responds.
     Announce(Vec<SocketAddr>),
     /// Another member's `state()`.
     State(Vec<MemberState>),
-    /// As `Datagram`, from a worker.
+    /// A datagram from a worker, whose claims about other members are trusted less.
     WorkerDatagram { from: NodeId, bytes: Vec<u8> },
-    /// As `State`, from a worker.
+    /// A worker's `state()`, which is trusted less than a full node's.
     WorkerState(Vec<MemberState>),
-    /// There is no node at the address of this duplicate of the own id. This node takes a greater epoch.
+    /// The given duplicate of this node's id is absent or started later, so this node takes a higher epoch.
     Supersede(Peer),
     /// This node leaves the cell. The others are told, and nothing more is done.
     Leave,
@@ -59,9 +64,10 @@ pub enum Input {
 /// Actions and events of a membership.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Output {
-    /// Send a datagram. It may be lost. If `to.known_id()` is none, it is for any node that listens there.
+    /// Send a datagram, which may be lost. If `to.known_id()` is `None`, it is meant for whichever node
+    /// listens at that address.
     Datagram { to: Peer, bytes: Vec<u8> },
-    /// A member is alive, or has another address or epoch than before.
+    /// A member is alive, or its address or epoch has changed.
     Up(Peer),
     /// A member is dead or has left.
     Down(Peer),
@@ -69,8 +75,8 @@ pub enum Output {
     SyncState { with: Peer },
     /// This member will be probed next. Opening a connection now saves the handshake then.
     Preconnect(Peer),
-    /// The other members know this node's id with a greater epoch: from a copy of its data directory that runs
-    /// elsewhere, or from this directory before it was restored from a backup. Reported once for each.
+    /// Other members know this node's id with a higher epoch. Either a copy of its data directory is running
+    /// elsewhere, or the directory was restored from a backup. Each duplicate is reported once.
     DuplicateNode(Peer),
     /// An invalid datagram or state was dropped.
     InvalidMessage(InvalidMessage),
@@ -103,11 +109,11 @@ enum Due {
 pub struct Membership {
     foca: MyFoca,
     rng: ChaCha8Rng,
-    /// Ordered by time, then by order of scheduling.
+    /// Scheduled work, ordered by time and then by the order of scheduling.
     due: BTreeMap<(Duration, u64), Due>,
     asked: u64,
     ticks: u64,
-    /// How long this node was paused so far. Its own time does not include this.
+    /// The total time for which this node has been paused. `own_time` excludes it.
     paused: Duration,
     seeds: Vec<SocketAddr>,
     alive: BTreeMap<NodeId, Peer>,
@@ -120,14 +126,15 @@ pub struct Membership {
     suspicions: Suspicions,
     /// The identity and incarnation in which this node was last suspected.
     refuted: Option<(Peer, u16)>,
-    /// The earliest time of the next round of gossip. None: it is scheduled.
+    /// The earliest time for the next round of gossip, or `None` if one is already scheduled.
     gossip_at: Option<Duration>,
     /// The outputs for the input that is being handled.
     out: Vec<Output>,
 }
 
 impl Membership {
-    /// `me` is what other members see; `seed` is for random choices.
+    /// Creates a membership. `me` is the identity that other members see, and `seed` seeds the random
+    /// choices.
     pub fn new(me: Peer, seed: u64, now: Now) -> Membership {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let foca = Foca::new(me, timing::config(1), ChaCha8Rng::seed_from_u64(rng.next_u64()), PostcardCodec);
@@ -166,12 +173,12 @@ impl Membership {
         self.alive.values()
     }
 
-    /// The live members that have not answered a probe, and have not refuted that yet.
+    /// Returns the live members that have missed a probe and not yet refuted the suspicion.
     pub fn suspects(&self) -> impl Iterator<Item = &NodeId> {
         self.suspicions.open.keys()
     }
 
-    /// Equal on two members if both see the same members alive.
+    /// Returns a hash of the live members. Two nodes with the same view have the same digest.
     pub fn digest(&self) -> u64 {
         let me = self.me();
         let mut all = self.alive.clone();
@@ -210,13 +217,16 @@ impl Membership {
             Input::State(seen) => self.apply_state(seen, now),
             Input::Supersede(later) if later.order() > self.me().order() && later.id == self.me().id => {
                 let me = Peer { epoch: later.epoch.saturating_add(1), rejoins: 0, ..self.me() };
+                // The new identity differs from the old one, so only encoding could fail.
                 let _ = self.call_foca(now, |foca, effects| foca.change_identity(me, effects));
-                // Announces itself to the known members: they ignore its messages until they know the new epoch.
+                // Announce the new identity, because members ignore this node's messages until they know the
+                // new epoch.
                 self.active = false;
                 self.announce(now);
             }
             Input::Supersede(_) => {}
             Input::Leave => {
+                // If the others are not told, they detect the departure as a failure.
                 let _ = self.call_foca(now, |foca, effects| foca.leave_cluster(effects));
                 self.left = true;
                 self.due.clear();
@@ -234,6 +244,7 @@ impl Membership {
                     self.gossip_at = Some(now + timing::GOSSIP_INTERVAL);
                     let has_news = self.foca.updates_backlog() > 0;
                     if has_news {
+                        // A failed round is like lost datagrams, which SWIM tolerates.
                         let _ = self.call_foca(now, |foca, effects| foca.gossip(effects));
                     }
                 }
@@ -242,8 +253,8 @@ impl Membership {
         mem::take(&mut self.out)
     }
 
-    /// The time without pauses of this node. Otherwise a machine that was paused would find all its probes unanswered
-    /// and declare the whole cell dead.
+    /// Returns the current time minus the time for which this node was paused. Otherwise a paused machine
+    /// would find all its probes unanswered and declare the whole cell dead.
     fn own_time(&mut self, now: Now) -> Duration {
         let own = now.saturating_sub(self.paused);
         let Some(((next, _), _)) = self.due.first_key_value() else { return own };
@@ -295,8 +306,8 @@ impl Membership {
         self.detect_duplicate();
     }
 
-    /// foca stores the greatest epoch of every id, including this node's own: as a dead one, whatever other members
-    /// say.
+    /// Reports a duplicate if foca knows this node's id with a higher epoch. foca keeps the highest epoch of
+    /// every id, and stores such an entry for this node as dead, whatever other members say.
     fn detect_duplicate(&mut self) {
         let me = self.me();
         let own = self.foca.iter_membership_state().map(|member| *member.id()).find(|peer| peer.id == me.id);
@@ -314,7 +325,8 @@ impl Membership {
     fn timer(&mut self, timer: Timer<Peer>, now: Duration) {
         let probes = matches!(timer, Timer::ProbeRandomMember(_));
         let sent = self.out.len();
-        // Errors mean that a timer is obsolete, or that a probe was cut short. foca has started the next one then.
+        // An error means that the timer is obsolete or that a probe was cut short. In that case foca has
+        // already started the next probe.
         let _ = self.call_foca(now, |foca, effects| foca.handle_timer(timer, effects));
         if probes
             && let Some(Output::Datagram { to, .. }) = self.out.get(sent..).unwrap_or_default().last()
@@ -324,7 +336,8 @@ impl Membership {
         }
     }
 
-    /// foca probes its list in order and shuffles it at the end. After the last one the next is unknown.
+    /// Returns the member that foca will probe after `probed`. foca goes through its list in order and
+    /// shuffles it at the end, so the last member's successor is unknown.
     fn probed_after(&self, probed: NodeId) -> Option<Peer> {
         let mut list = self.foca.iter_membership_state().skip_while(|m| m.id().id != probed).skip(1);
         list.find(|member| member.state() != State::Down).map(|member| *member.id())
@@ -364,7 +377,7 @@ impl Membership {
         self.update_suspicions(now);
         while let Some((after, timer)) = effects.to_schedule() {
             match timer {
-                // A probe of this node has failed.
+                // A probe sent by this node has failed.
                 Timer::ChangeSuspectToDown { member_id, .. } => self.check(member_id.id, now),
                 timer => self.schedule(now + after, Due::Foca(timer)),
             }
@@ -378,6 +391,7 @@ impl Membership {
         }
         if self.alive.len() + 1 != self.configured_for {
             self.configured_for = self.alive.len() + 1;
+            // Only `max_transmissions` changes, which foca allows at run time.
             let _ = self.foca.set_config(timing::config(self.configured_for));
         }
         result
@@ -391,7 +405,7 @@ impl Membership {
                     self.sync_soon(now);
                 }
                 if peer.rejoins > 0 {
-                    // It was declared dead while it was alive.
+                    // The member was wrongly declared dead.
                     self.suspicions.note_slow(peer.id, now);
                 }
             }

@@ -14,11 +14,12 @@ use crate::frame::FrameError;
 
 /// Maximum length of a part.
 pub const MAX_PART_BYTES: usize = 64 << 10;
-/// Maximum amount of input that was sent and is not acknowledged by `Taken`.
+/// Maximum amount of input that may be in flight without a `Taken` acknowledgement.
 pub const INPUT_WINDOW_BYTES: usize = 1 << 20;
 
 const HEADER_BYTES: usize = 5;
 
+/// One message on a stream that is attached to a task.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Part {
     /// Client → node: input.
@@ -47,7 +48,7 @@ impl Part {
     /// Encodes the part.
     ///
     /// # Errors
-    /// It is too long.
+    /// Fails if the payload is longer than `MAX_PART_BYTES`.
     pub fn encode(&self) -> Result<Vec<u8>, FrameError> {
         let (kind, bytes) = match self {
             Part::In(bytes) => (1, bytes.clone()),
@@ -67,7 +68,7 @@ impl Part {
         Ok([&[kind][..], &(bytes.len() as u32).to_be_bytes(), &bytes].concat())
     }
 
-    /// `None`: the kind is unknown.
+    /// Decodes a payload, or returns `None` if its kind is unknown.
     fn decode(kind: u8, bytes: &[u8]) -> Result<Option<Part>, FrameError> {
         use serde::de::Error as _;
         let garbled = FrameError::Malformed;
@@ -106,7 +107,7 @@ impl<R: AsyncRead + Unpin> Parts<R> {
         Parts { from, held: Vec::new() }
     }
 
-    /// The next part; `None` if the stream ended after a complete part.
+    /// Reads the next part, or returns `None` if the stream ended after a complete part.
     pub async fn next(&mut self) -> Result<Option<Part>, FrameError> {
         loop {
             while self.held.len() >= HEADER_BYTES {

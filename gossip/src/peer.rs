@@ -6,17 +6,19 @@ use placement::ids::NodeId;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// A member of the cell. Each packet contains several of them, so it has at most 64 bytes of postcard.
+/// A member of the cell. Each packet contains several peers, so the postcard encoding is kept to at most 64
+/// bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct Peer {
     #[serde(with = "eight_bytes")]
     #[schemars(with = "NodeId")]
     pub id: NodeId,
-    /// Number of starts of its agent, stored on its disk. A greater epoch replaces a smaller one, whatever the address.
+    /// How many times the node's agent has started, as stored on its disk. A higher epoch supersedes a lower
+    /// one, regardless of the address.
     pub epoch: u64,
-    /// How often it was wrongly declared dead in this epoch and rejoined.
+    /// How many times the node has rejoined in this epoch after being wrongly declared dead.
     pub rejoins: u32,
-    /// The address on which it listens.
+    /// The address that the node listens on.
     #[schemars(with = "String")]
     pub addr: SocketAddr,
 }
@@ -25,23 +27,24 @@ pub struct Peer {
 const UNKNOWN_ID: NodeId = NodeId(0);
 
 impl Peer {
-    /// A node with its id, its address and its epoch.
+    /// Creates the identity of a node that has not had to rejoin in this epoch.
     pub fn new(id: NodeId, addr: SocketAddr, epoch: u64) -> Peer {
         Peer { id, epoch, rejoins: 0, addr }
     }
 
-    /// Any node that listens on `addr`. Only a target of announcements, never a member.
+    /// Creates a placeholder for whichever node listens on `addr`. It is only used as the target of
+    /// announcements and never becomes a member.
     pub fn unknown_at(addr: SocketAddr) -> Peer {
         Peer::new(UNKNOWN_ID, addr, 0)
     }
 
-    /// Its id, unless this is `unknown_at` an address.
+    /// Returns the node's id, or `None` for a placeholder created by `unknown_at`.
     pub fn known_id(&self) -> Option<NodeId> {
         (self.id != UNKNOWN_ID).then_some(self.id)
     }
 
-    /// Orders the identities of one node; the greatest counts. The address only decides between two processes with the
-    /// same key.
+    /// Returns a key that orders the identities of one node; the greatest wins. The address only breaks ties
+    /// between two processes with the same private key.
     pub(crate) fn order(&self) -> (u64, u32, SocketAddr) {
         (self.epoch, self.rejoins, self.addr)
     }
@@ -72,7 +75,8 @@ impl foca::Identity for Peer {
     }
 }
 
-/// An id is random: as a varint it would need ten bytes, and as JSON text seventeen.
+/// Encodes a node id as eight fixed bytes. Ids are random, so a varint would need ten bytes and the text form
+/// seventeen.
 mod eight_bytes {
     use super::NodeId;
     use serde::{Deserialize, Deserializer, Serialize, Serializer};

@@ -33,7 +33,7 @@ pub(crate) use subject::{is_of_worker, key_of};
 pub(crate) use verify::Clients;
 pub use verify::{Servers, validity};
 
-/// ALPN protocol between members of the cell, which both have certificates.
+/// ALPN protocol for connections on which both sides have a certificate of the cell.
 pub const ALPN: &[u8] = wire::PROTOCOL.as_bytes();
 /// ALPN protocol for clients with a token and no certificate. They may only join. It is the same in all major versions,
 /// so that a member can tell a client of another version why it is refused.
@@ -44,11 +44,11 @@ pub(crate) const ALPN_JOIN: &[u8] = b"covey-join/1";
 pub enum TlsError {
     #[error("{what} cannot be read: {source}")]
     Pem { what: &'static str, source: rustls::pki_types::pem::Error },
-    #[error("{what} cannot be made: {source}")]
+    #[error("cannot create {what}: {source}")]
     Make { what: &'static str, source: rcgen::Error },
     #[error(transparent)]
     PublicKey(#[from] BadPublicKey),
-    #[error("the authority's certificate is not of its key, or of a cell of another name")]
+    #[error("the authority's certificate does not match its key or the cell's name")]
     OtherAuthority,
     #[error(transparent)]
     Subject(#[from] BadSubject),
@@ -63,18 +63,18 @@ pub struct Credentials {
     pub cell: CellId,
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
-    /// During a rotation: those of the other authority.
+    /// The credentials issued by the other authority, during a rotation.
     other: Option<Box<Credentials>>,
 }
 
 impl Credentials {
-    /// Whether the certificate is that of a worker.
+    /// Whether the certificate was issued to a worker.
     pub fn is_of_worker(&self) -> bool {
         self.chain.first().is_some_and(is_of_worker)
     }
 
-    /// From the node's key (PKCS#8), its certificate and the authority's certificate, all PEM. Whether the certificate
-    /// has expired is not checked here; the peers do that.
+    /// Parses the node's key (PKCS#8), its certificate and the authority's certificate, all in PEM. Checking
+    /// for expiry is left to the peers.
     pub fn new(key: &str, certificate: &str, authority: &str) -> Result<Credentials, TlsError> {
         let owner = Key::from_pem(key)?.node();
         let key = from_pem(key, "the node's key")?;
@@ -88,7 +88,8 @@ impl Credentials {
         Ok(Credentials { subject, cell, chain: vec![certificate, authority], key, other: None })
     }
 
-    /// Also accepts clients of a second authority, and shows them its certificate (PROTOCOL 291).
+    /// Adds credentials from a second authority. During a rotation, a node accepts clients of both
+    /// authorities and presents the matching certificate to each (PROTOCOL 291).
     pub fn with_other(self, other: Credentials) -> Credentials {
         Credentials { other: Some(Box::new(other)), ..self }
     }
@@ -99,7 +100,7 @@ impl Credentials {
         identified.map(drop).map_err(|source| TlsError::Tls { what: "the new certificate", source })
     }
 
-    /// These, and those of the other authority.
+    /// Iterates over these credentials and, during a rotation, the ones from the other authority.
     fn all(&self) -> impl Iterator<Item = &Credentials> {
         [self].into_iter().chain(self.other.as_deref())
     }
@@ -140,8 +141,8 @@ impl Credentials {
         validity(&self.chain[0], self.authority())
     }
 
-    /// When to renew the certificate: after half of its lifetime. Spread over up to a tenth of it, so that nodes which
-    /// joined together do not renew together forever.
+    /// Returns when to renew the certificate: halfway through its lifetime, plus a per-node jitter of up to a
+    /// tenth of the lifetime. The jitter keeps nodes that joined together from always renewing together.
     pub fn renew_at(&self) -> Result<SystemTime, TlsError> {
         let (from, until) = self.validity()?;
         let life = until.duration_since(from).unwrap_or_default();
@@ -149,7 +150,7 @@ impl Credentials {
         Ok(from + life / 2 + (life / 10_000) * apart)
     }
 
-    /// Derives a secret for one purpose. It is the same after a restart.
+    /// Derives a secret for one purpose from the node's key. The secret is stable across restarts.
     pub(crate) fn derived(&self, purpose: &str) -> hmac::Tag {
         hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, self.key.secret_der()), purpose.as_bytes())
     }
@@ -159,7 +160,8 @@ impl Credentials {
     }
 }
 
-/// A node's certificates, each with the end of the server names that clients of its authority use. All others get the first.
+/// Selects a node's certificate by server name. Each certificate is paired with the name suffix that clients
+/// of its authority use, and the first certificate is the default.
 #[derive(Debug)]
 struct ByServerName(Vec<(String, Arc<CertifiedKey>)>);
 
@@ -171,7 +173,8 @@ impl ResolvesServerCert for ByServerName {
     }
 }
 
-/// The configuration for connecting to members, with a certificate and that of its authority (`chain`).
+/// Builds the configuration for connecting to members. `chain` holds the client's certificate, followed by
+/// the authority's.
 fn member_config(
     chain: &[CertificateDer<'static>],
     key: &PrivateKeyDer<'static>,
@@ -181,18 +184,19 @@ fn member_config(
     client_config(Arc::new(Servers::of(authority, cell)?), Some((chain.to_vec(), key.clone_key())))
 }
 
-/// The configuration for a client with only a token: the server must show an authority with this fingerprint, and a
-/// certificate issued by it.
+/// Builds the configuration for a client that only has a token. The server must present an authority with
+/// this fingerprint, and a certificate issued by that authority.
 pub fn join_config(cell: &CellId) -> Result<ClientConfig, TlsError> {
     client_config(Arc::new(Servers::pinned(cell.clone())), None)
 }
 
-/// Without an `own` chain and key, the client can only join.
+/// Builds a client configuration. Without its `own` certificate chain and key, the client can only join.
 pub(crate) fn client_config(
     verifier: Arc<Servers>,
     own: Option<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)>,
 ) -> Result<ClientConfig, TlsError> {
-    let (what, protocol) = if own.is_some() { ("the own certificate", ALPN) } else { ("to join", ALPN_JOIN) };
+    let (what, protocol) =
+        if own.is_some() { ("the client certificate", ALPN) } else { ("to join", ALPN_JOIN) };
     let tls = |source| TlsError::Tls { what, source };
     let builder = ClientConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS13]);
     let builder = builder.map_err(tls)?.dangerous().with_custom_certificate_verifier(verifier);
@@ -209,7 +213,8 @@ fn from_pem<T: PemObject>(pem: &str, what: &'static str) -> Result<T, TlsError> 
     T::from_pem_slice(pem.as_bytes()).map_err(|source| TlsError::Pem { what, source })
 }
 
-/// Passed explicitly. The process's default panics if a dependency adds a second provider.
+/// Returns the crypto provider. It is always passed explicitly, because using the process default panics if a
+/// dependency enables a second provider.
 fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }

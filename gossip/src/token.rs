@@ -20,7 +20,7 @@ pub enum BadToken {
         "this is not a join token: one begins with `covey1.` (`covey token` on a member prints a new one)"
     )]
     NotAToken,
-    #[error("this token is for a newer covey (it begins with `{0}`): upgrade this machine's first")]
+    #[error("this token is for a newer covey (it begins with `{0}`): upgrade covey on this machine first")]
     Newer(String),
     #[error(
         "the token is damaged: its {0} must be {1} hex digits. Copy it again, or get a new one with `covey token`"
@@ -29,7 +29,7 @@ pub enum BadToken {
 }
 
 impl Token {
-    /// `secret` must be random.
+    /// Creates a token from `secret`, which must be random.
     pub fn new(cell: CellId, secret: [u8; 16]) -> Token {
         Token { cell, secret: hex(&secret) }
     }
@@ -39,7 +39,8 @@ impl Token {
         &self.secret
     }
 
-    /// The hash that is stored: SHA-256 in hex. Sufficient for 128 random bits; a password would need more.
+    /// Returns the hex-encoded SHA-256 hash that the ledger stores. Unlike a password, a random 128-bit
+    /// secret needs nothing stronger.
     pub fn hash(secret: &str) -> String {
         hex(digest(&SHA256, secret.as_bytes()).as_ref())
     }

@@ -58,28 +58,32 @@ use conflicts::Conflicts;
 use connection_limit::ConnectionLimit;
 use links::Links;
 
-/// For the other side to acknowledge the close of a connection.
+/// How long to wait for peers to acknowledge that their connections are closed.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Unused connections are closed: 36 KiB on each side are too much for a full mesh.
+/// Idle connections are closed after this time. At 36 KiB on each side, a full mesh would use too much
+/// memory.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
-/// For establishing a connection. A LAN needs a millisecond; each lost first packet adds three times `INITIAL_RTT`.
+/// Timeout for establishing a connection. This takes a millisecond on a LAN, and each lost initial packet
+/// adds three times `INITIAL_RTT`.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// Typical for a LAN. With quinn's default (333 ms) a lost handshake would be repeated only after a second.
+/// The initial round-trip estimate, chosen for a LAN. With quinn's default (333 ms), a lost handshake packet
+/// would only be retransmitted after a second.
 const INITIAL_RTT: Duration = Duration::from_millis(20);
 /// Maximum number of datagrams that wait for a connection. More are dropped: they would arrive too late.
 const MAX_WAITING_DATAGRAMS: usize = 256;
 /// Maximum number of concurrent streams that the other side may open.
 const MAX_STREAMS: u32 = 256;
-/// Unread bytes of a connection: of a client with a certificate, and of one that has shown none (yet).
+/// Receive window for a client with a certificate. Unauthenticated clients get the smaller
+/// `STRANGER_WINDOW_BYTES`.
 const CLIENT_WINDOW_BYTES: u32 = 8 << 20;
 const STRANGER_WINDOW_BYTES: u32 = 32 << 10;
-/// For packets that wait to be read. A new placer gets the full reports of hundreds of nodes at once.
+/// Size of the socket's receive buffer. A new placer receives full reports from hundreds of nodes at once.
 const SOCKET_BUFFER_BYTES: usize = 4 << 20;
 
 /// Why a connection was closed. The other side receives this code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CloseCode {
-    /// This node stops, or does not need the connection any more.
+    /// This node is stopping or no longer needs the connection.
     Done = 0,
     /// The client has no certificate, and does not use the protocol for joining.
     NotAMember = 1,
@@ -118,15 +122,15 @@ pub enum Event {
         kind: StreamKind,
         stream: Stream,
     },
-    /// A principal opened a stream for a request. It may open no other kind.
+    /// A principal opened a request stream, the only kind that principals may open.
     Request {
         from: Principal,
         /// The SHA-256 of the key in its certificate, as the ledger stores it.
         key: String,
         stream: Stream,
     },
-    /// A principal is connected with a certificate of another authority than this node's present one. `answer` takes a new certificate
-    /// for this key; it is dropped if he may not have one.
+    /// A principal is connected with a certificate that was not issued by this node's current authority. Send
+    /// a new certificate for the key to `answer`, or drop `answer` if the principal is not entitled to one.
     OldLogin {
         from: Principal,
         key: PublicKey,
@@ -158,15 +162,17 @@ pub struct Transport {
 
 struct Shared {
     endpoint: Endpoint,
-    /// The runtime that serves all connections, whoever opened them: a busy agent must not look dead.
+    /// The runtime that serves all connections, no matter who opened them, so that a busy agent does not
+    /// appear dead.
     runtime: Handle,
     trusted: watch::Sender<Trusted>,
     links: Links,
     waiting: Arc<Semaphore>,
     begun: Instant,
-    /// The sender is owned by the task that accepts connections, so the receiver notices when that ends.
+    /// A weak handle. The accept loop owns the real sender, so the receiver notices when that loop ends.
     events: mpsc::WeakSender<Event>,
-    /// Removed nodes, with the proofs of their removal: their certificates remain valid for some time.
+    /// Removed nodes and the proofs of their removal. The list is needed because their certificates remain
+    /// valid for some time.
     revoked: watch::Sender<BTreeMap<NodeId, Option<String>>>,
     /// Limits the connections of principals.
     open: ConnectionLimit,
@@ -175,18 +181,20 @@ struct Shared {
 }
 
 impl Transport {
-    /// Listens on `addr`. Must be called within a tokio runtime, which then serves all connections. The receiver
-    /// delivers the events. If it is not read, the senders are held back. It ends when no more connections are
-    /// accepted.
+    /// Listens on `addr`. Must be called within a tokio runtime, which then serves all connections.
+    ///
+    /// The returned receiver delivers events and applies backpressure if it is not read. It closes when the
+    /// transport stops accepting connections.
     pub fn bind(addr: SocketAddr, me: &Credentials) -> Result<(Transport, mpsc::Receiver<Event>), BindError> {
         let port = |source| BindError::Port { addr, source };
         let socket = std::net::UdpSocket::bind(addr).map_err(port)?;
-        // The kernel may give less (net.core.rmem_max). Then more packets are lost and sent again.
+        // The kernel may grant less (`net.core.rmem_max`), which only causes more packet loss and
+        // retransmissions.
         let _ = UdpSocketState::new((&socket).into())
             .and_then(|state| state.set_recv_buffer_size((&socket).into(), SOCKET_BUFFER_BYTES));
         let runtime = quinn::default_runtime().ok_or_else(|| port(io::Error::other("no tokio runtime")))?;
-        // The key is the same after a restart. So packets of connections from before the restart are answered with a
-        // reset, and the other nodes need not wait for a timeout.
+        // The reset key is stable across restarts. Packets for connections from before a restart therefore
+        // get a stateless reset, and peers need not wait for a timeout.
         let reset = hmac::Key::new(hmac::HMAC_SHA256, me.derived("covey quic reset").as_ref());
         let mut config = EndpointConfig::new(Arc::new(reset));
         config.cid_generator(|| Box::new(RandomIds));
@@ -210,7 +218,7 @@ impl Transport {
         Ok((transport, receiver))
     }
 
-    /// The address on which it listens.
+    /// Returns the address that the transport listens on.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
         self.shared.endpoint.local_addr()
     }
@@ -223,6 +231,7 @@ impl Transport {
     /// Sends a datagram, after connecting if necessary. It may be lost. Never blocks.
     pub fn datagram(&self, to: Peer, bytes: Bytes) {
         if let Some(connection) = self.shared.links.get(&to) {
+            // Datagrams are unreliable, and SWIM tolerates their loss.
             let _ = connection.send_datagram(bytes);
             return;
         }
@@ -231,6 +240,7 @@ impl Transport {
         self.shared.runtime.spawn(async move {
             // If the node cannot be reached, the datagram is lost. SWIM handles that.
             if let Ok(connection) = transport.connection(to).await {
+                // A failed send is just another lost datagram.
                 let _ = connection.send_datagram(bytes);
             }
             drop(place);
@@ -245,12 +255,14 @@ impl Transport {
         }
     }
 
-    /// Opens a connection, or keeps it from its idle timeout: sends an empty datagram, which the other side drops. Never blocks.
+    /// Opens a connection or keeps it from timing out, by sending an empty datagram that the peer discards.
+    /// Never blocks.
     pub fn keep_open(&self, to: Peer) {
         self.datagram(to, Bytes::new());
     }
 
-    /// The number of packets that have arrived on the open connection to a member. None: there is none.
+    /// Returns the number of packets received on the connection to a member, or `None` if no connection is
+    /// open.
     pub fn received_packets(&self, from: Peer) -> Option<u64> {
         Some(self.shared.links.get(&from)?.stats().udp_rx.datagrams)
     }
@@ -288,6 +300,7 @@ impl Transport {
     /// Closes all connections and waits until the other nodes have been told. Does not wait for unreachable ones.
     pub async fn close(&self) {
         self.shared.endpoint.close(VarInt::from_u32(CloseCode::Done as u32), b"the agent stops");
+        // Unreachable peers never acknowledge the close, so a timeout is expected.
         let _ = tokio::time::timeout(CLOSE_TIMEOUT, self.shared.endpoint.wait_idle()).await;
     }
 
@@ -295,7 +308,7 @@ impl Transport {
     async fn connection(&self, to: Peer) -> Result<Connection, ConnectError> {
         let attempt = self.shared.links.attempt(&to);
         let _turn = attempt.lock().await;
-        // Its connection may not be closed yet.
+        // The connection to a revoked node may still be open, so check this first.
         if to.known_id().is_some_and(|node| self.is_revoked(node)) {
             return Err(ConnectError::Removed { to: to.to_string() });
         }
@@ -331,7 +344,7 @@ impl Transport {
     }
 }
 
-/// Connects to the server of this `name`. Errors call it `to`.
+/// Connects to `addr` with the TLS server name `name`. Error messages refer to the server as `to`.
 async fn connect(
     endpoint: &Endpoint,
     config: ClientConfig,
@@ -355,13 +368,14 @@ fn binding(connection: &Connection) -> Option<Binding> {
     Some(Binding(bytes))
 }
 
-/// quinn's default ids depend on the process. Packets of an earlier process would be dropped without a reset.
+/// Generates purely random connection ids. quinn's default ids are tied to the process, so packets meant for
+/// an earlier process would be dropped without a reset.
 struct RandomIds;
 
 impl ConnectionIdGenerator for RandomIds {
     fn generate_cid(&mut self) -> ConnectionId {
         let mut id = [0; 8];
-        // Without random numbers TLS does not work either.
+        // If the random number generator fails, the TLS handshake fails too.
         let _ = SystemRandom::new().fill(&mut id);
         ConnectionId::new(&id)
     }
@@ -378,7 +392,8 @@ impl ConnectionIdGenerator for RandomIds {
 fn server(me: &Credentials) -> Result<ServerConfig, BindError> {
     let mut config = ServerConfig::with_crypto(Arc::new(QuicServerConfig::try_from(me.server_config()?)?));
     let mut settings = settings();
-    // A window can only grow, and it is announced before the client is known.
+    // Start with the smallest window: it is announced before the client is authenticated, and it can only
+    // grow.
     settings.receive_window(VarInt::from_u32(STRANGER_WINDOW_BYTES));
     config.transport_config(Arc::new(settings));
     Ok(config)

@@ -21,31 +21,33 @@ use crate::processor::ARCHITECTURE;
 use crate::reference::Reference;
 
 const CHUNK_BYTES: usize = 1 << 20;
-/// Part of the stamp: must change when the image is built in another way.
+/// Part of the build stamp. Increase it whenever the way the image is built changes.
 const FORMAT_VERSION: u32 = 1;
 
-/// The input of such an image. Equal input gives an equal digest on every machine.
+/// The input for a single-executable image. The same input gives the same digest on every machine.
 #[derive(Debug, Clone)]
 pub struct Binary<'a> {
     /// The executable; it must not need other files.
     pub exe: &'a Path,
-    /// Its name in the image's root directory, and the entrypoint: `hello` becomes `/hello`.
+    /// The executable's name in the image's root directory, which is also the entrypoint: `hello` becomes
+    /// `/hello`.
     pub name: &'a str,
     /// Default arguments.
     pub cmd: &'a [&'a str],
 }
 
-/// Build the image, unpack it and name it `reference`. Does nothing if it exists and the executable has not changed.
+/// Builds the image, unpacks it and tags it as `reference`. Does nothing if the image exists and the
+/// executable has not changed.
 ///
-/// Nothing is flushed to disk, so that the first task need not wait for it. The image can be rebuilt, and is after
-/// the next boot (`content::LocalBuild`).
+/// Nothing is flushed to disk, so that the first task starts sooner. This is safe because the image is
+/// rebuilt after the next boot (`content::LocalBuild`).
 pub fn image_from_binary(
     store: &Store,
     binary: &Binary<'_>,
     reference: &Reference,
 ) -> Result<LoadedImage, Error> {
     let exe = File::open(binary.exe).map_err(Error::io("open the executable", binary.exe))?;
-    let meta = exe.metadata().map_err(Error::io("look at the executable", binary.exe))?;
+    let meta = exe.metadata().map_err(Error::io("stat the executable", binary.exe))?;
     let stamp = format!(
         "{FORMAT_VERSION} {}:{} {} {}.{:09} {:?} {:?}",
         meta.dev(),
@@ -78,7 +80,7 @@ struct BuiltImage {
     /// The digest of the manifest.
     digest: Digest,
     size: u64,
-    /// Paths relative to the store.
+    /// The paths of the image's blobs and layer, relative to the store.
     content: Vec<PathBuf>,
 }
 
@@ -137,7 +139,7 @@ fn write_layer(
     match fs::rename(dir.path(), &path) {
         // The same layer exists already; equal names mean equal content.
         Err(_) if path.is_dir() => {}
-        renamed => renamed.map_err(Error::io("name the layer", &path))?,
+        renamed => renamed.map_err(Error::io("rename the layer to", &path))?,
     }
     Ok((Descriptor::new(LAYER_TAR, digest, size), path))
 }
@@ -145,7 +147,7 @@ fn write_layer(
 fn write_archive(exe: &Executable<'_>, path: &Path) -> Result<((Digest, u64), File), Error> {
     let Executable { binary, len, .. } = *exe;
     let mut header = Header::new_ustar();
-    header.set_path(binary.name).map_err(Error::io("name in the archive the executable", binary.exe))?;
+    header.set_path(binary.name).map_err(Error::io("set the archive name of the executable", binary.exe))?;
     header.set_entry_type(EntryType::Regular);
     header.set_size(len);
     header.set_mode(0o755);

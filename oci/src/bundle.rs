@@ -35,13 +35,13 @@ pub const VERSION: u32 = 1;
 /// What the shim needs besides the runtime spec.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BundleConfig {
-    /// [`VERSION`].
+    /// The format version. See [`VERSION`].
     pub version: u32,
     /// The run's name: `[a-z0-9.-]+`.
     pub run: String,
     /// The image's unpacked layers, topmost first.
     pub layers: Vec<PathBuf>,
-    /// The id mapping of the container's user namespace; `None`: no user namespace.
+    /// The id mapping of the container's user namespace, or `None` to run without one.
     pub idmap: Option<IdMap>,
     /// `USER[:GROUP]` as the image or the job names them. The shim looks them up in the container's own files.
     pub user: Option<String>,
@@ -51,7 +51,8 @@ pub struct BundleConfig {
     pub limits: Limits,
     /// Maximum disk usage of each of stdout and stderr, in bytes.
     pub log_cap_bytes: u64,
-    /// The container's address and ports in the node's private network; `None`: the host's network, or none at all.
+    /// The container's address and ports in the node's private network. `None` if it uses the host's network
+    /// or has no network.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub network: Option<Attachment>,
     /// Files, directories and devices of the host. The spec mounts them from [`bind_source`].
@@ -66,8 +67,8 @@ pub struct BundleConfig {
     pub init_processes: bool,
 }
 
-/// Where the shim prepares the `n`-th bind of a bundle, in its own mount namespace: the container's root may have no
-/// access to the parent directories of the source.
+/// Returns where the shim stages a bundle's `n`-th bind mount, in its own mount namespace. Staging is needed
+/// because the container's root user may not be able to traverse the source's parent directories.
 pub fn bind_source(n: usize) -> PathBuf {
     PathBuf::from(format!("/sys/binds/{n}"))
 }
@@ -84,7 +85,7 @@ pub struct IdMap {
 /// State of a running container, written by the shim.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct State {
-    /// [`VERSION`].
+    /// The format version. See [`VERSION`].
     pub version: u32,
     /// The shim that waits for the container.
     pub shim: Process,
@@ -110,21 +111,21 @@ pub struct Failure {
 /// How a run ended. Exactly one of `code`, `signal` and `error` is set.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExitRecord {
-    /// [`VERSION`].
+    /// The format version. See [`VERSION`].
     pub version: u32,
     /// The exit code of the container's first process.
     pub code: Option<i32>,
-    /// The signal that killed it.
+    /// The signal that killed the container's first process.
     pub signal: Option<i32>,
-    /// The run was killed because of its memory. The shim does not know: [`crate::container::exit_record`] sets this
+    /// Whether the run was OOM-killed. The shim cannot tell, so [`crate::container::exit_record`] sets this
     /// from the cgroup's counters.
     #[serde(default)]
     pub oom: bool,
     /// Time of the exit, in milliseconds since 1970.
     pub finished_at_ms: u64,
-    /// The container did not start.
+    /// Why the container failed to start.
     pub error: Option<Failure>,
-    /// Log bytes that could not be stored (a full disk), of both streams together.
+    /// The number of log bytes from both streams that could not be stored because the disk was full.
     #[serde(default)]
     pub log_bytes_lost: u64,
 }
@@ -135,7 +136,7 @@ pub struct ExitRecord {
 pub enum Announcement {
     /// The container's program was executed.
     Started(State),
-    /// It was not. Only the bundle directory is left.
+    /// The container failed to start. Only the bundle directory is left.
     Failed(Failure),
 }
 
@@ -176,14 +177,14 @@ pub enum Error {
     /// A file operation failed.
     #[error("cannot {op} {path}: {source}")]
     Io {
-        /// For the message: read, write or create.
+        /// The operation for the error message: read, write or create.
         op: &'static str,
         /// The file.
         path: PathBuf,
         /// The cause.
         source: io::Error,
     },
-    /// Invalid JSON, or another document than expected.
+    /// The file is not valid JSON or is not the expected document.
     #[error("{path} cannot be parsed: {source}")]
     Parse {
         /// The file.
@@ -198,7 +199,7 @@ pub enum Error {
     Newer {
         /// The file.
         path: PathBuf,
-        /// Its version.
+        /// The file's format version.
         found: u32,
     },
     /// Not an OCI runtime spec.
@@ -226,10 +227,11 @@ impl Bundle {
     /// Create the directory with its documents. An existing directory is an error.
     pub fn create(dir: impl Into<PathBuf>, config: &BundleConfig, spec: &Spec) -> Result<Bundle, Error> {
         let bundle = Bundle { dir: dir.into() };
-        // Other users may pass (on the host, a container's root is one), but cannot list it.
+        // Other users, including a container's root as seen from the host, may traverse the directory but not
+        // list it.
         create_dir(&bundle.dir, 0o711)?;
         create_dir(&bundle.upper(), 0o755)?;
-        // Not atomically: nothing reads them before all are written.
+        // These writes need not be atomic, because nothing reads the files until all of them are written.
         bundle.write("config.json", spec, overwrite)?;
         bundle.write("bundle.json", config, overwrite)?;
         Ok(bundle)
@@ -239,7 +241,7 @@ impl Bundle {
     pub fn dir(&self) -> &Path {
         &self.dir
     }
-    /// The directory of the log segments, created for the first one.
+    /// The directory for log segments. It is created along with the first segment.
     pub fn log(&self) -> PathBuf {
         self.dir.join("log")
     }
@@ -268,7 +270,7 @@ impl Bundle {
     pub fn config(&self) -> Result<BundleConfig, Error> {
         self.read("bundle.json")
     }
-    /// Record new limits of a run, and its cgroups, which may be more than before.
+    /// Records a run's new limits and its cgroups, which may now span more hierarchies.
     pub fn change_limits(&self, cgroup: &Placement, limits: &Limits) -> Result<(), Error> {
         let config = BundleConfig { cgroup: cgroup.clone(), limits: *limits, ..self.config()? };
         self.write("bundle.json", &config, replace)
@@ -280,11 +282,12 @@ impl Bundle {
         let text = fs::read(&path).map_err(|source| Error::Io { op: "read", path: path.clone(), source })?;
         serde_json::from_slice(&text).map_err(|source| Error::Spec { path, source })
     }
-    /// The link to a file with secret variables of the container, each `NAME=value` and a zero byte. Most runs have none.
+    /// The link to a file with the container's secret environment variables, as NUL-terminated `NAME=value`
+    /// entries. Most runs have no such link.
     pub fn secret_variables(&self) -> PathBuf {
         self.dir.join("secrets")
     }
-    /// Read `config.json`, and add the secret variables. Only for the start of a process.
+    /// Reads `config.json` and adds the secret variables. Only use this to start a process.
     pub(crate) fn spec_with_secrets(&self) -> Result<Spec, Error> {
         let mut spec = self.spec()?;
         let path = self.secret_variables();
@@ -311,7 +314,7 @@ impl Bundle {
     }
     /// Write `state.json`, as a hard link to the lock file, which exists and is empty. This saves an inode.
     pub(crate) fn write_state(&self, lock: &File, state: &State) -> Result<(), Error> {
-        // Complete before it gets its name.
+        // Write before linking, so that readers never see a partial file.
         self.write("state.json", state, |path, text| {
             lock.write_all_at(text, 0).and_then(|()| fs::hard_link(self.lock(), path))
         })
@@ -320,11 +323,14 @@ impl Bundle {
     pub fn create_lease(&self, kill_at_ms: u64) -> Result<(), Error> {
         self.write_lease(kill_at_ms, true)
     }
-    /// Change that time. It needs no disk space. An error if the run has no lease, or that has ended.
+    /// Moves the lease's deadline to `kill_at_ms`. This needs no disk space.
+    ///
+    /// # Errors
+    /// Fails if the run has no lease or its lease has expired.
     pub fn renew_lease(&self, kill_at_ms: u64) -> Result<(), Error> {
         self.write_lease(kill_at_ms, false)
     }
-    /// Whether the shim has seen the end of the run's lease.
+    /// Whether the shim has seen the run's lease expire.
     pub fn has_lost_lease(&self) -> bool {
         self.dir.join(OsStr::from_bytes(waiter::lease::ENDED_FILE.to_bytes())).exists()
     }
@@ -337,7 +343,7 @@ impl Bundle {
     /// Reserve disk space for the exit record, so that it can be written even when the disk is full.
     pub(crate) fn reserve_exit_record(&self) -> Result<(), Error> {
         let path = self.dir.join("exit.json.tmp");
-        // Written, not preallocated: most runs end before the page cache is written to disk.
+        // Write zeros instead of preallocating, because most runs end before the page cache is written back.
         let written = open(&path, true).and_then(|mut file| file.write_all(&[0; 4096]));
         written.map_err(|source| Error::Io { op: "reserve", path, source })
     }
@@ -361,7 +367,7 @@ impl Bundle {
         let path = self.dir.join(name);
         let text = fs::read(&path).map_err(|source| Error::Io { op: "read", path: path.clone(), source })?;
         let parse = |source| Error::Parse { path: path.clone(), source };
-        // The version first: the rest of a newer document may have another shape.
+        // Check the version first, because a newer document may have a different structure.
         let found = serde_json::from_slice::<Versioned>(&text).map_err(parse)?.version;
         if found > VERSION {
             return Err(Error::Newer { path, found });
@@ -369,7 +375,7 @@ impl Bundle {
         serde_json::from_slice(&text).map_err(parse)
     }
 
-    /// Without a flush, since a power failure ends the run anyway.
+    /// Writes a JSON document without flushing it, since a power failure ends the run anyway.
     fn write(
         &self,
         name: &str,
@@ -394,7 +400,7 @@ fn create_dir(dir: &Path, mode: u32) -> Result<(), Error> {
     made.map_err(|source| Error::Io { op: "create", path: dir.into(), source })
 }
 
-/// Not truncated before writing: a full disk would not give the reserved space back.
+/// Opens a file for writing without truncating it. On a full disk, truncating would lose the reserved space.
 fn open(path: &Path, create: bool) -> io::Result<File> {
     File::options().create(create).truncate(false).write(true).mode(0o600).open(path)
 }

@@ -53,7 +53,7 @@ pub const UNIFIED: &str = "unified";
 /// The directory of the preemptible bands (batch and free) in a node's tree.
 pub const PREEMPTIBLE: &str = "spare";
 
-/// The v1 controller of devices.
+/// The name of the v1 devices controller.
 const DEVICES: &str = "devices";
 
 /// How long killed processes may take to end.
@@ -65,14 +65,14 @@ pub enum Error {
     /// A file operation failed.
     #[error("cannot {op} cgroup {path}: {source}")]
     Io {
-        /// For the message: make, join, write …
+        /// The operation for the error message, such as make, join or write.
         op: &'static str,
         /// The directory or file.
         path: PathBuf,
         /// The cause.
         source: io::Error,
     },
-    /// The memory limit is below the usage of a container that was only built.
+    /// The memory limit is below what the container uses before it has even started.
     #[error("a memory limit of {limit} bytes is less than starting a container takes ({path}): {source}")]
     MemoryTooSmall {
         /// The limit.
@@ -99,7 +99,7 @@ pub enum Error {
     Unkillable {
         /// The directory.
         path: PathBuf,
-        /// Some of them.
+        /// Some of the remaining processes.
         pids: Vec<i32>,
     },
 }
@@ -114,13 +114,13 @@ impl Error {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Band {
-    /// Monitoring of the others.
+    /// Tasks that monitor the other bands.
     Monitoring,
     /// Services for users.
     Production,
     /// Batch work, preemptible.
     Batch,
-    /// Uses what is left, preemptible.
+    /// Preemptible work that uses leftover resources.
     Free,
 }
 
@@ -148,8 +148,9 @@ impl Band {
         if self.is_prod() { tree.join(self.name()) } else { tree.join(PREEMPTIBLE).join(self.name()) }
     }
 
-    /// CPU weight among its siblings, on the scale of cgroup v2 (100 is the kernel's default). An idle cgroup
-    /// (`cpu.idle`) has the weight 0.3; these weights leave it one percent beside busy production.
+    /// Returns the band's CPU weight among its siblings, on the cgroup v2 scale (the kernel's default is
+    /// 100). An idle cgroup (`cpu.idle`) has a weight of 0.3, so these weights leave it one percent when
+    /// production is busy.
     fn weight(self) -> u64 {
         match self {
             Band::Monitoring => 40,
@@ -172,7 +173,7 @@ pub struct Limits {
     /// Block IO.
     #[serde(default, skip_serializing_if = "IoLimits::is_unlimited")]
     pub io: IoLimits,
-    /// Idle CPU class: it runs only when no other run of its band needs the CPU.
+    /// Whether the run is in the idle CPU class, and only gets CPU time that no other run in its band needs.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub yields: bool,
 }
@@ -180,11 +181,12 @@ pub struct Limits {
 /// Where the cgroups of one run are.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Placement {
-    /// By v1 controller, or [`UNIFIED`]: the absolute path of the directory that holds the bands in that hierarchy.
+    /// The absolute path of the directory that holds the bands in each hierarchy, keyed by v1 controller or
+    /// [`UNIFIED`].
     pub trees: BTreeMap<String, PathBuf>,
     /// The run's band.
     pub band: Band,
-    /// The run's name; in a group, `GROUP/RUN`.
+    /// The run's name, or `GROUP/RUN` if it is in a group.
     pub run: String,
 }
 
@@ -227,11 +229,11 @@ impl Placement {
         self.dirs().iter().try_for_each(|dir| create(dir))
     }
 
-    /// Create the run's cgroups, and allow these devices beside the default ones. Only for a placement of
-    /// [`Tree::placement_with_devices`].
+    /// Creates the run's cgroups and allows these devices in addition to the defaults. The placement must
+    /// come from [`Tree::placement_with_devices`].
     pub fn allow_devices(&self, more: &[Device]) -> Result<(), Error> {
         self.create()?;
-        // If no mechanism works, nothing is forbidden either.
+        // On a host without a working mechanism, devices are not restricted in the first place.
         devices::by_any_mechanism(|hierarchy, restrict| Some(restrict(&self.dir(hierarchy)?, more)))
     }
 
@@ -240,8 +242,9 @@ impl Placement {
         CgroupProcs::open(&self.dir(UNIFIED), "cgroup.procs")
     }
 
-    /// Open the run's v1 cgroups, for a process with one thread. A thread that moves itself through `tasks` does not wait on
-    /// current kernels. Any other move waits for an RCU grace period, of about ten milliseconds, after a quiet time.
+    /// Opens the run's v1 cgroups for a single-threaded process to join. On current kernels, a thread can
+    /// move itself through `tasks` without blocking. After an idle period, any other kind of move waits about
+    /// ten milliseconds for an RCU grace period.
     pub(crate) fn v1_tasks(&self) -> Result<CgroupProcs, Error> {
         let unified = self.dir(UNIFIED);
         CgroupProcs::open(self.dirs().iter().filter(|dir| Some(*dir) != unified.as_ref()), "tasks")
@@ -264,9 +267,9 @@ impl Placement {
         self.dirs().iter().flat_map(|dir| pids_in(dir)).collect()
     }
 
-    /// Kill all processes of the run and wait until they have ended. An empty or missing cgroup is no error.
+    /// Kills all processes of the run and waits for them to exit. An empty or missing cgroup is not an error.
     pub fn kill(&self) -> Result<(), Error> {
-        // `cgroup.kill` is atomic where the kernel has it. Everywhere else: one by one, until no new processes
+        // `cgroup.kill` is atomic. On kernels without it, processes are killed one by one until no new ones
         // appear.
         let at_once = |_: &mut _| _ = self.dir(UNIFIED).map(|dir| fs::write(dir.join("cgroup.kill"), "1"));
         let pauses = Duration::from_micros(200)..=Duration::from_millis(20);
@@ -281,14 +284,15 @@ impl Placement {
         self.dirs().iter().all(|dir| if_found(fs::remove_dir(dir)).is_ok())
     }
 
-    /// Remove the run's cgroups, which must have no processes. Missing ones are no error.
+    /// Removes the run's cgroups, which must be empty. Missing cgroups are ignored.
     pub fn remove(&self) -> Result<(), Error> {
         self.dirs().iter().try_for_each(|dir| remove_tree(dir))
     }
 }
 
-/// Kill the processes of `list` until it is empty or `patience` is over. Returns those that are left. `prepare` begins each
-/// round, and may leave processes for a later one. The pause after a round doubles within `pauses`.
+/// Kills the processes returned by `list` until none remain or `patience` runs out, and returns the
+/// survivors. `prepare` runs at the start of each round and may defer processes to a later one. The pause
+/// between rounds doubles within the range `pauses`.
 fn kill_in_rounds(
     list: impl Fn() -> BTreeSet<i32>,
     patience: Duration,
@@ -304,10 +308,12 @@ fn kill_in_rounds(
         }
         prepare(&mut left);
         let held: Vec<_> = left.iter().filter_map(|&pid| Some((pid, pidfd::open(pid).ok()?))).collect();
-        // Listed again after the pidfd is open: this excludes another process that has reused the pid.
+        // List the processes again after opening the pidfds, to guard against pid reuse.
         let still = list();
         for (_, fd) in held.iter().filter(|(pid, _)| still.contains(pid)) {
+            // The process may have exited already, and survivors are retried in the next round.
             let _ = pidfd::signal(fd, libc::SIGKILL);
+            // This only speeds up freeing the memory, and older kernels do not support it.
             let _ = pidfd::release_memory(fd);
         }
         std::thread::sleep(pause);
@@ -315,12 +321,13 @@ fn kill_in_rounds(
     }
 }
 
-/// The node's tree, from `tree` itself or from its directory of preemptible bands.
+/// Returns the root of the node's tree, given either that root or its directory of preemptible bands.
 fn node_tree(tree: &Path) -> &Path {
     tree.parent().filter(|_| tree.ends_with(PREEMPTIBLE)).unwrap_or(tree)
 }
 
-/// Open files of cgroups, through which a process can join them later, from a mount namespace without cgroups.
+/// Open cgroup files that let a process join the cgroups later, from a mount namespace in which they are not
+/// mounted.
 #[derive(Default)]
 pub(crate) struct CgroupProcs(Vec<(File, PathBuf)>);
 
@@ -385,7 +392,7 @@ fn field(text: &str, key: &str) -> Option<u64> {
     value.trim().split(' ').next()?.parse().ok()
 }
 
-/// The total in the text of a PSI file, in microseconds.
+/// Parses the total `some` stall time from a PSI file, in microseconds.
 pub(crate) fn stalled(pressure: &str) -> Option<u64> {
     let some = pressure.lines().find(|line| line.starts_with("some "))?;
     some.rsplit_once("total=")?.1.trim().parse().ok()
@@ -402,7 +409,7 @@ pub(crate) fn read_record(path: &Path) -> Option<String> {
     reread(&File::open(path).ok()?)
 }
 
-/// The same for a file that stays open: each read generates it anew.
+/// Reads up to 8 KiB from the start of an open kernel file. The kernel regenerates the contents on each read.
 fn reread(file: &File) -> Option<String> {
     let mut buffer = [0; 8 << 10];
     let length = file.read_at(&mut buffer, 0).ok()?;

@@ -41,13 +41,13 @@ pub enum Error {
     NoAnnouncement {
         /// The bundle directory.
         bundle: String,
-        /// What it sent, if anything.
+        /// What the shim sent, if anything.
         said: String,
     },
-    /// An error of the bundle's documents.
+    /// The bundle's documents could not be read or written.
     #[error(transparent)]
     Bundle(#[from] bundle::Error),
-    /// An error of the run's cgroups.
+    /// An operation on the run's cgroups failed.
     #[error(transparent)]
     Cgroup(#[from] cgroup::Error),
 }
@@ -65,7 +65,8 @@ pub fn parse_announcement(bundle: &Path, said: &[u8]) -> Result<Announcement, Er
 pub struct LiveRun {
     /// The shim's pid.
     pub shim: i32,
-    /// Readable (poll) when the shim has ended. Then there is an exit record, or the shim was killed.
+    /// Becomes readable when the shim exits. At that point there is an exit record, unless the shim was
+    /// killed.
     pub shim_pidfd: OwnedFd,
     /// The shim's record. `None` while the container is being started, and when the recorded processes are not those
     /// that run now.
@@ -81,7 +82,7 @@ impl LiveRun {
             |source| Error::Io { step: format!("determine whether the shim of {shown} is running"), source };
         let Some(shim) = lock_holder(bundle).map_err(failed)? else { return Ok(None) };
         let Some(shim_pidfd) = pidfd::if_alive(pidfd::open(shim)).map_err(failed)? else { return Ok(None) };
-        // Checked again now that the pidfd is open: the pid may have been reused before.
+        // Check again now that the pidfd is open, in case the pid was reused in between.
         if lock_holder(bundle).map_err(failed)? != Some(shim) {
             return Ok(None);
         }
@@ -120,7 +121,7 @@ pub fn exit_record(bundle: &Bundle) -> Result<Option<ExitRecord>, Error> {
     Ok(Some(record))
 }
 
-/// Remove a run: kill what is left of its processes and remove its cgroups and directory. Can be repeated.
+/// Removes a run: kills its remaining processes and deletes its cgroups and directory. This is idempotent.
 pub fn remove(bundle: &Bundle) -> Result<(), Error> {
     stop(bundle)?;
     delete_tree(bundle.dir())
@@ -130,7 +131,9 @@ pub fn remove(bundle: &Bundle) -> Result<(), Error> {
 /// Kill the run's processes and remove its cgroups.
 fn stop(bundle: &Bundle) -> Result<(), Error> {
     if let Some(live) = LiveRun::find(bundle)? {
+        // The shim may have exited already.
         let _ = pidfd::signal(&live.shim_pidfd, libc::SIGKILL);
+        // The wait is best effort. The container's processes are killed below either way.
         let _ = poll(&mut [PollFd::new(live.shim_pidfd.as_fd(), PollFlags::POLLIN)], 5_000u16);
     }
     // Without the config, an earlier removal was interrupted and only files are left. An unreadable one was lost in a

@@ -42,7 +42,7 @@ pub enum CopyResult {
     Done(CopyStats),
     /// An error occurred. Incomplete files were removed from the destination.
     Failed {
-        /// For the user.
+        /// The error to show to the user.
         #[serde(flatten)]
         failure: Failure,
         /// A file or directory does not exist.
@@ -57,7 +57,7 @@ pub enum Error {
     /// A file operation failed.
     #[error("cannot {op} {}: {source}", path.display())]
     Io {
-        /// For the message: read, write, make …
+        /// The operation for the error message, such as read, write or make.
         op: &'static str,
         /// The file.
         path: PathBuf,
@@ -73,10 +73,10 @@ pub enum Error {
     /// An entry has a path through a symbolic link.
     #[error("the archive's entry {} would be written through a symbolic link; name that link as the destination", .0.display())]
     ThroughSymlink(PathBuf),
-    /// A directory is in the place of a file.
-    #[error("{} is a directory, but a file is copied", .0.display())]
+    /// A file would overwrite a directory.
+    #[error("{} is a directory, but the source is a file", .0.display())]
     IsDirectory(PathBuf),
-    /// Something else is in the place of a directory.
+    /// A directory was expected, but the path is something else.
     #[error("{} exists and is not a directory", .0.display())]
     NotADirectory(PathBuf),
     /// The file was changed while it was read.
@@ -93,10 +93,10 @@ impl Error {
     }
 }
 
-/// Write the file or directory `path` of a container to the stdout of the returned command. A [`CopyResult`]
-/// follows on its stderr.
+/// Writes the file or directory `path` from a container to the stdout of the returned command. A
+/// [`CopyResult`] follows on stderr.
 ///
-/// `ended`: the container has exited, and `bundle` has its config and its writable layer.
+/// Set `ended` if the container has exited and `bundle` still holds its config and writable layer.
 pub fn copy_out(exe: &Path, bundle: &Bundle, path: &Path, ended: bool) -> Result<RunningCommand, ExecError> {
     spawn_request(exe, &ExecRequest { ended, ..request(bundle, Operation::Send(path.into())) })
 }

@@ -1,7 +1,8 @@
 //! Deletes directories that a container has written to.
 //!
-//! They may still change: a container that has ended can have passed a descriptor of its files to another one. So nothing below the
-//! top is reached by a path, in which a directory could have become a link. Each call names one entry of an open directory.
+//! Their contents may still change, because an exited container may have passed a file descriptor to another
+//! container. A directory could then be swapped for a symbolic link, so nothing below the top is accessed by
+//! path. Each system call names a single entry of an open directory.
 
 use std::ffi::{CStr, CString};
 use std::fs;
@@ -19,11 +20,11 @@ const OPEN: OFlag = OFlag::O_RDONLY.union(OFlag::O_DIRECTORY).union(OFlag::O_CLO
 /// Directories up to this depth are deleted in place. Enough for what the kernel leaves in overlayfs's `work`.
 const MAX_DEPTH_IN_PLACE: usize = 4;
 
-/// Delete `dir` and everything in it. A missing directory is no error. No container may be able to replace `dir` itself.
+/// Deletes `dir` and everything in it. A missing directory is not an error. The caller must ensure that no
+/// container can replace `dir` itself.
 ///
-/// A container can nest directories without limit: a recursive deletion would exhaust the stack or the file
-/// descriptors. So directories below the first few levels are moved up before they are emptied, which keeps the
-/// recursion short.
+/// A container can nest directories arbitrarily deep, so plain recursion could exhaust the stack or the file
+/// descriptors. Directories below the first few levels are therefore moved up before they are emptied.
 pub fn delete(dir: &Path) -> io::Result<()> {
     match empty(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound && !dir.exists() => Ok(()),
@@ -31,7 +32,7 @@ pub fn delete(dir: &Path) -> io::Result<()> {
     }
 }
 
-/// Delete the content of `dir` in the same way.
+/// Like `delete`, but keeps `dir` itself.
 pub(crate) fn empty(dir: &Path) -> io::Result<()> {
     let mut top = Dir::open(dir, OPEN, Mode::empty())?;
     let mut heap = Heap { top: top.as_raw_fd(), dir: None, count: 0 };
@@ -51,10 +52,11 @@ fn open(parent: RawFd, name: &CStr) -> nix::Result<Dir> {
     Dir::openat(Some(parent), name, OPEN | OFlag::O_NOFOLLOW, Mode::empty())
 }
 
-/// Takes the deeper directories that are not empty. Their names in it count from 1.
+/// A holding area for deeply nested, non-empty directories. They are moved into it and numbered from 1.
 struct Heap {
     top: RawFd,
-    /// Its directory, and the name of that in `top`. Most containers need none.
+    /// The holding directory and its name in `top`. It is created on demand, since most containers do not
+    /// need one.
     dir: Option<(CString, Dir)>,
     count: u64,
 }
@@ -95,7 +97,7 @@ impl Heap {
     }
 }
 
-/// With a name that is free: a container can create any.
+/// Creates a directory with an unused name. The container may already have taken any fixed name.
 fn new_directory(parent: RawFd) -> io::Result<(CString, Dir)> {
     let mut number = 0_u64;
     loop {

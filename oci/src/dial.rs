@@ -11,14 +11,14 @@ use nix::sched::{CloneFlags, setns};
 
 use crate::bundle::Process;
 
-/// For each address.
+/// Connection timeout for each address.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Connect to a TCP port in the network namespace of `init`, a container's first process: on its loopback addresses,
-/// or else (in a network of its own) on any of its addresses. Blocking.
+/// Connects to a TCP port in the network namespace of `init`, a container's first process. Tries the loopback
+/// addresses first, and then all other addresses if the container has its own network. This call blocks.
 ///
 /// # Errors
-/// `NotFound`: the process has ended. Otherwise the error of the first address.
+/// Fails with `NotFound` if the process has exited, and otherwise with the error for the first address.
 pub fn dial(init: &Process, port: u16) -> io::Result<TcpStream> {
     let there = File::open(format!("/proc/{}/ns/net", init.pid))?;
     if !init.exists() {

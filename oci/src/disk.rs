@@ -16,7 +16,7 @@ use nix::sys::statfs::{OVERLAYFS_SUPER_MAGIC, statfs};
 const MAX_DEPTH: usize = 512;
 /// An empty file counts as one block, because it takes an inode.
 const MIN_FILE_BYTES: u64 = 4096;
-/// Maximum number of file descriptors of a run that are looked at.
+/// Maximum number of a run's file descriptors to inspect.
 const MAX_DESCRIPTORS: usize = 20_000;
 
 /// Disk usage in bytes of everything below these directories; a file with several hard links counts once. A missing
@@ -32,7 +32,8 @@ pub fn used(dirs: &[&Path]) -> u64 {
 pub fn used_by_deleted(pids: &BTreeSet<i32>) -> u64 {
     let tables = pids.iter().filter_map(|pid| fs::read_dir(format!("/proc/{pid}/fd")).ok());
     let descriptors = tables.flatten().flatten().take(MAX_DESCRIPTORS).map(|entry| entry.path());
-    // The name is asked first: other calls wait for the file's file system, which may be a server that does not answer.
+    // Check the name first. The other calls go to the file's file system, which could be an unresponsive
+    // server.
     let is_deleted = |fd: &Path| {
         fs::read_link(fd).is_ok_and(|name| name.as_os_str().as_bytes().ends_with(b" (deleted)"))
             && statfs(fd).is_ok_and(|of| of.filesystem_type() == OVERLAYFS_SUPER_MAGIC)
@@ -51,7 +52,7 @@ pub fn free(path: &Path) -> Option<u64> {
     Some(stat.blocks_available() as u64 * stat.fragment_size() as u64)
 }
 
-/// As [`free`], but less if a smaller part of the inodes is free: without them the space cannot be used.
+/// Like [`free`], but scaled down if inodes are scarcer than space, since space is useless without inodes.
 pub fn usable(path: &Path) -> Option<u64> {
     let stat = nix::sys::statvfs::statvfs(path).ok()?;
     // Some file systems, such as btrfs, have no fixed number of inodes, and report 0.
@@ -67,8 +68,10 @@ pub fn size(path: &Path) -> Option<u64> {
     Some(stat.blocks().saturating_sub(kept_back) as u64 * stat.fragment_size() as u64)
 }
 
-/// What images may take of the file system of `path`, in bytes: a twentieth of it stays free, at most 8 GiB. Nothing
-/// if less than a twentieth of its inodes is free. `None` if it has no size, such as ramfs.
+/// Returns how many more bytes images may use on the file system of `path`. 5% of the file system, up to 8
+/// GiB, is kept free.
+///
+/// Returns 0 if fewer than 5% of the inodes are free, and `None` if the file system has no size, like ramfs.
 pub fn room(path: &Path) -> Option<u64> {
     let stat = nix::sys::statvfs::statvfs(path).ok()?;
     if stat.files_available() < stat.files() / 20 {

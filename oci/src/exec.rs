@@ -63,14 +63,16 @@ pub struct Exec {
     pub args: Vec<String>,
     /// `NAME=value`, added to the task's environment; replaces variables of the same name.
     pub env: Vec<String>,
-    /// The working directory; `None`: that of the task.
+    /// The working directory. Defaults to the task's.
     pub cwd: Option<PathBuf>,
-    /// `USER[:GROUP]`; `None`: that of the task.
+    /// `USER[:GROUP]` to run as. Defaults to the task's user.
     pub user: Option<String>,
     /// Use a terminal of this size instead of pipes.
     pub terminal: Option<WindowSize>,
-    /// If it must be killed, children end before their parents, which reap them. Otherwise they become zombies of a task that reaps no
-    /// orphans. Only for checks: a script goes on for a moment, as if its command had failed.
+    /// When killing the command, kill children before their parents so that they get reaped. Otherwise they
+    /// remain as zombies in a task that does not reap orphans.
+    ///
+    /// Only use this for health checks, because a script briefly keeps running as if its command had failed.
     #[serde(default)]
     pub kill_children_first: bool,
 }
@@ -87,11 +89,11 @@ pub struct WindowSize {
 /// A running command. Dropping `handle` kills it.
 #[derive(Debug)]
 pub struct RunningCommand {
-    /// The pid of its first process on the host.
+    /// The host pid of the command's first process.
     pub pid: i32,
-    /// Its standard streams, in blocking mode.
+    /// The command's standard streams, in blocking mode.
     pub io: CommandIo,
-    /// Waits for its end, and sends signals.
+    /// The handle for waiting on the command and sending it signals.
     pub handle: CommandHandle,
 }
 
@@ -100,22 +102,24 @@ pub struct RunningCommand {
 pub enum CommandIo {
     /// Three pipes.
     Pipes {
-        /// The write end of its stdin; close it at the end of the input.
+        /// The write end of the command's stdin. Close it to end the input.
         stdin: OwnedFd,
-        /// The read end of its stdout.
+        /// The read end of the command's stdout.
         stdout: OwnedFd,
-        /// The read end of its stderr.
+        /// The read end of the command's stderr.
         stderr: OwnedFd,
     },
-    /// The terminal's master, for input and output. Reading fails with `EIO` after the end.
+    /// The terminal's master side, for input and output. Reading fails with `EIO` once the command has
+    /// exited.
     Terminal(OwnedFd),
 }
 
-/// Execute a command in the container of `bundle`. `exe` is a covey binary. Returns when the program was executed.
-/// Blocking.
+/// Executes a command in the container of `bundle`, using the covey binary `exe` as a helper. Blocks until
+/// the program has started.
 ///
 /// # Errors
-/// The container does not run, or it has no such program, user or directory. No process is left then.
+/// Fails if the container is not running or has no such program, user or directory. No process is left
+/// behind.
 pub fn spawn(exe: &Path, bundle: &Bundle, exec: &Exec) -> Result<RunningCommand, Error> {
     let operation = Operation::Program(exec.args.clone());
     spawn_request(
@@ -124,7 +128,7 @@ pub fn spawn(exe: &Path, bundle: &Bundle, exec: &Exec) -> Result<RunningCommand,
     )
 }
 
-/// As [`spawn`], for any kind of request.
+/// Like [`spawn`], but for any kind of request.
 pub(crate) fn spawn_request(exe: &Path, request: &ExecRequest) -> Result<RunningCommand, Error> {
     let bundle = &Bundle::at(&request.bundle);
     if !request.ended {
@@ -163,7 +167,7 @@ fn check_running(bundle: &Bundle) -> Result<(), Error> {
     state.map(drop).ok_or_else(|| Error::NotRunning(bundle.exit_record().ok().flatten()))
 }
 
-/// Waits for the end of a command. Dropping it earlier kills the command.
+/// A handle for waiting until a command exits. Dropping it before then kills the command.
 #[derive(Debug)]
 pub struct CommandHandle {
     control: OwnedFd,
@@ -203,7 +207,7 @@ impl CommandHandle {
         }
     }
 
-    /// To send signals from another thread than the one that waits.
+    /// Returns a handle for sending signals while another thread waits.
     pub fn signals(&self) -> io::Result<Signals> {
         Ok(Signals(self.control.try_clone()?))
     }
@@ -212,7 +216,7 @@ impl CommandHandle {
     pub fn wait(mut self) -> Result<ExitStatus, Error> {
         let said = message::receive(&self.control);
         if let Some(mut child) = self.child.take() {
-            // The helper ends after this message.
+            // The helper exits after this message, and only needs to be reaped.
             let _ = child.wait();
         }
         match said.map_err(Error::Helper)? {
@@ -224,6 +228,7 @@ impl CommandHandle {
 
 impl Drop for CommandHandle {
     fn drop(&mut self) {
+        // If this fails, the helper has already closed its end.
         let _ = shutdown(self.control.as_raw_fd(), Shutdown::Write);
         if let Some(mut child) = self.child.take() {
             // Reaped in the background: the helper needs a moment to kill the command.
@@ -239,16 +244,18 @@ pub struct Signals(OwnedFd);
 impl Signals {
     /// Signal the command's process group, as a terminal does. No effect if it has ended.
     pub fn send(&self, signal: i32) {
+        // If the helper is gone, there is nothing left to signal.
         let _ = message::send(&self.0, &AgentMessage::Signal(signal), &[]);
     }
 
     /// Kill the command; [`CommandHandle::wait`] returns.
     pub fn hang_up(&self) {
+        // If this fails, the helper has already closed its end.
         let _ = shutdown(self.0.as_raw_fd(), Shutdown::Write);
     }
 }
 
-/// Change the size of a terminal, by its master.
+/// Resizes a terminal through its master side.
 pub fn resize(terminal: &OwnedFd, size: WindowSize) -> io::Result<()> {
     let size = libc::winsize { ws_row: size.rows, ws_col: size.columns, ws_xpixel: 0, ws_ypixel: 0 };
     // SAFETY: the request reads one winsize.
@@ -258,9 +265,9 @@ pub fn resize(terminal: &OwnedFd, size: WindowSize) -> io::Result<()> {
 /// The result of [`run`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Output {
-    /// `None`: the timeout was over, and the command was killed.
+    /// The exit status, or `None` if the command timed out and was killed.
     pub status: Option<ExitStatus>,
-    /// The beginning of its stdout, then that of its stderr.
+    /// The beginning of the command's stdout, followed by the beginning of its stderr.
     pub text: Vec<u8>,
 }
 
@@ -280,6 +287,7 @@ pub fn run(exe: &Path, bundle: &Bundle, exec: &Exec, patience: Duration, most: u
         let late =
             scope.spawn(move || told.recv_timeout(patience).inspect_err(|_| signals.hang_up()).is_err());
         let status = end.wait();
+        // The receiver is only gone if the timeout has already fired.
         let _ = tell.send(());
         let late = late.join().unwrap_or(false);
         (out.join(), err.join(), status.map(|status| Some(status).filter(|_| !late)))
@@ -292,7 +300,9 @@ pub fn run(exe: &Path, bundle: &Bundle, exec: &Exec, patience: Duration, most: u
 fn read_limited(pipe: OwnedFd, most: u64) -> Vec<u8> {
     let mut file = std::fs::File::from(pipe);
     let mut kept = Vec::new();
+    // A read error only cuts the captured output short.
     let _ = file.by_ref().take(most).read_to_end(&mut kept);
+    // The rest is only drained so that the command does not block on a full pipe.
     let _ = io::copy(&mut file, &mut io::sink());
     kept
 }

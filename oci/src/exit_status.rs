@@ -1,4 +1,4 @@
-//! How a process ended, and the one text that tells it.
+//! The exit status of a process, and the standard way to describe it.
 
 use std::fmt;
 use std::os::unix::process::ExitStatusExt as _;
@@ -8,17 +8,17 @@ use serde::{Deserialize, Serialize};
 
 use crate::bundle::ExitRecord;
 
-/// How a process ended: one of the two is set.
+/// How a process ended. One of the two fields is set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExitStatus {
-    /// Its exit code.
+    /// The process's exit code.
     pub code: Option<i32>,
-    /// The signal that killed it.
+    /// The signal that killed the process.
     pub signal: Option<i32>,
 }
 
 impl ExitStatus {
-    /// Whether it exited with code 0.
+    /// Whether the process exited with code 0.
     pub fn is_success(self) -> bool {
         self.code == Some(0)
     }
@@ -36,7 +36,7 @@ impl From<process::ExitStatus> for ExitStatus {
     }
 }
 
-/// Without a subject: "exited with code 1", "was killed by signal 9".
+/// Formats a phrase without a subject, such as "exited with code 1" or "was killed by signal 9".
 impl fmt::Display for ExitStatus {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (self.code, self.signal) {
@@ -47,7 +47,7 @@ impl fmt::Display for ExitStatus {
     }
 }
 
-/// Without a subject, as [`ExitStatus`].
+/// Formats a phrase without a subject, like [`ExitStatus`].
 impl fmt::Display for ExitRecord {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.error {

@@ -1,7 +1,10 @@
-//! Images and containers of one node. All calls block. This crate knows nothing of cells and jobs.
+//! The container runtime of a single node: images, root file systems, cgroups, networks, logs and shims.
 //!
-//! Begin with [`bundle`] (the directory that describes a container) and [`shim`] (the process that runs it); for
-//! images with [`content`].
+//! For containers, start with [`bundle`], the directory that describes a run, and [`shim`], the process that
+//! runs it. `container::ForkServer` starts shims, `cgroup::Tree` manages the node's cgroups, and
+//! `network::Networks` manages its private networks. For images, start with the `Store` in [`content`].
+//!
+//! All calls block. This crate must not know about cells, jobs or tokio.
 
 // Images.
 pub mod binary;

@@ -89,7 +89,7 @@ fn list<const N: usize>(dir: &Path, streams: [Stream; N]) -> Result<[Vec<Segment
         let entry = entry.map_err(failed)?;
         let name = entry.file_name();
         for (stream, segments) in streams.iter().zip(&mut lists) {
-            // Without metadata it was deleted since it was listed.
+            // Metadata is missing if the segment was deleted since it was listed.
             if let Some(offset) = name.to_str().and_then(|name| stream.segment_offset(name))
                 && let Ok(meta) = entry.metadata()
             {
@@ -101,7 +101,8 @@ fn list<const N: usize>(dir: &Path, streams: [Stream; N]) -> Result<[Vec<Segment
     Ok(lists)
 }
 
-/// `None`: a segment was deleted meanwhile, list them again.
+/// Reads up to `most` contiguous bytes from `start`. Returns `None` if a segment was deleted in the meantime,
+/// so that the caller lists the segments again.
 fn read_at(
     dir: &Path,
     stream: Stream,
@@ -118,7 +119,7 @@ fn read_at(
         }
         if offset > at {
             if !chunk.bytes.is_empty() {
-                // A gap: the next chunk reports it.
+                // Stop at the gap, which the next chunk will report.
                 break;
             }
             chunk.offset = offset;
@@ -146,8 +147,8 @@ fn read_part(mut file: &File, at: u64, most: u64, bytes: &mut Vec<u8>) -> io::Re
     file.seek(SeekFrom::Start(at)).and_then(|_| file.take(most).read_to_end(bytes))
 }
 
-/// The offset of the last `lines` lines, searched backwards. `None`: a segment was deleted meanwhile, list them
-/// again.
+/// Searches backwards for the offset of the last `lines` lines. Returns `None` if a segment was deleted in
+/// the meantime, so that the caller lists the segments again.
 fn tail(dir: &Path, stream: Stream, segments: &[Segment], lines: usize) -> Result<Option<u64>, Error> {
     const BLOCK: u64 = 64 * 1024;
     let end = segments.last().map_or(0, |&(offset, length)| offset + length);

@@ -12,9 +12,9 @@ use crate::platform::{self, Platform};
 /// An image for several architectures.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Variants {
-    /// The digest of its index.
+    /// The digest of the image's index.
     pub index: Digest,
-    /// The digests of its manifests, for those of [`crate::processor::ARCHITECTURES`] that it has.
+    /// The manifest digest for each of [`crate::processor::ARCHITECTURES`] that the image supports.
     pub manifests: BTreeMap<String, Digest>,
 }
 
@@ -33,13 +33,13 @@ pub enum Error {
     NoPlatform { wanted: String, available: String },
     #[error("its manifest has the type {0:?}, which is not an image")]
     MediaType(String),
-    #[error("its manifest is in schema version 1, which is obsolete since 2015: push the image again")]
+    #[error("its manifest is in schema version 1, which has been obsolete since 2015: push the image again")]
     Schema1,
     #[error("its manifest cannot be read: {0}")]
     Unreadable(#[from] serde_json::Error),
 }
 
-/// The fields that tell the type. Older documents have no media type.
+/// The fields that identify a document's type. Older documents have no media type.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct About {
@@ -80,7 +80,7 @@ pub fn select(document: &[u8], architecture: &str) -> Result<Selected, Error> {
         .collect();
     match (platform::best_match(&candidates, architecture), candidates.as_slice()) {
         (Some(best), _) => Ok(*best),
-        // The only entry, without a platform: the image's config will tell.
+        // Accept a sole entry without a platform. The image's config will reveal its architecture.
         (None, [(platform, only)]) if *platform == unnamed() => Ok(*only),
         _ => Err(Error::NoPlatform {
             wanted: architecture.into(),

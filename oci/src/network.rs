@@ -1,18 +1,20 @@
-//! Private networks for containers, published ports, and service addresses. Begin with [`Networks`].
+//! Private networks for containers, published ports, and service addresses. Start with [`Networks`].
 //!
 //! ```text
-//!  other hosts ── the node's links ── [routes, table of rules] ─┬─ link ══ eth0 in a namespace
-//!                                                               └─ link ══ eth0 in another
+//! other hosts ── the node's links ── [routes, table of rules] ── one link per container ══ eth0 in its namespace
 //! ```
-//! Each node has a subnet and a table of packet rules, which also leads service addresses to their endpoints
-//! ([`Service`]). Their names, and those of the links, contain the node's id, so that several agents on one machine do not
-//! conflict. The table exists while there is a container or services are enabled. No state is stored: the agent reads
-//! the addresses from the bundles, and the endpoints from the table. Network namespaces have no names: each exists as
-//! long as the agent or a process holds it, and its link, address and route vanish with it. So a power failure leaves
-//! nothing, and [`Networks::adopt`] removes what a killed agent has left.
 //!
-//! Packets are forwarded by the kernel with connection tracking, without a process in between, also while the agent
-//! does not run.
+//! Each node has a subnet and a table of packet rules, which also routes service addresses to their endpoints
+//! ([`Service`]). Table and link names contain the node's id, so that several agents can share a machine. The
+//! table exists while there is a container or services are enabled.
+//!
+//! No state is stored separately: the agent reads addresses from the bundles and endpoints from the table.
+//! Network namespaces are anonymous. Each exists as long as the agent or another process holds it, and its
+//! link, address and route disappear with it. A power failure therefore leaves nothing behind, and
+//! [`Networks::adopt`] cleans up after a killed agent.
+//!
+//! The kernel forwards packets using connection tracking. No proxy process is involved, so traffic keeps
+//! flowing while the agent is down.
 
 mod access;
 mod closed;
@@ -76,7 +78,7 @@ pub struct Attachment {
 }
 
 impl Attachment {
-    /// Gives up the published ports. Returns where they led.
+    /// Releases the published ports and returns the endpoints that they were forwarded to.
     fn take_ports(&mut self) -> Vec<SocketAddrV4> {
         let endpoints = self.forwards().map(|(_, to)| to).collect();
         self.ports.clear();
@@ -92,7 +94,7 @@ impl Attachment {
         self.subnet().gateway()
     }
 
-    /// Where the node's published ports lead.
+    /// Returns each published node port with the endpoint that it is forwarded to.
     fn forwards(&self) -> impl Iterator<Item = (u16, SocketAddrV4)> {
         self.ports.iter().map(|p| (p.port, SocketAddrV4::new(self.address, p.inside)))
     }
@@ -109,28 +111,28 @@ pub struct Networks {
 
 #[derive(Default)]
 struct State {
-    /// By run. Exited runs stay until they are detached, without ports.
+    /// Attachments by run name. A run that has exited stays here, without ports, until it is detached.
     attached: BTreeMap<String, Attachment>,
-    /// Those of them whose closed sockets still send.
+    /// The attached runs whose closed sockets still have data to send.
     lingering: BTreeMap<String, detach::Lingering>,
     active: Option<ActiveNetwork>,
     services: Option<ServiceNetwork>,
-    /// Ports whose endpoints have stopped, and the endpoints that get their late connections.
+    /// Maps ports whose endpoints have stopped to the endpoints that receive their late connections.
     redirects: BTreeMap<u16, SocketAddrV4>,
-    /// The endpoints to which they lead, and led before the last of them changed: a packet that was redirected just before the change
-    /// must still be translated when it leaves. Otherwise its connection never gets an answer.
+    /// The current redirect targets, and the targets from before the last change. A packet redirected just
+    /// before a change must still be translated when it leaves, or its connection would never get a reply.
     siblings: BTreeSet<SocketAddrV4>,
-    /// The same for public ports. None: there is no such port.
+    /// The current and previous targets of public ports, or `None` if there are no public ports.
     targets: Option<BTreeSet<SocketAddrV4>>,
-    /// Forwarding is enabled on the links that the machine had at the last look.
+    /// Whether forwarding is enabled on all links that existed at the last check.
     is_forwarding: bool,
-    /// Opened when it is first needed.
+    /// The main table of packet rules, opened on first use.
     table: Option<Table>,
-    /// The same for the table of closed ports.
+    /// The table for closed ports, opened on first use.
     closed: Option<Table<closed::Layout>>,
 }
 
-/// What exists as long as a container is attached.
+/// State that only exists while a container is attached.
 struct ActiveNetwork {
     subnet: Subnet,
     mtu: u32,
@@ -159,13 +161,14 @@ impl Networks {
         }
     }
 
-    /// Let containers reach this of the node.
+    /// Sets what containers may reach on the node.
     pub fn with_access(self, access: NodeAccess) -> Networks {
         Networks { access, ..self }
     }
 
-    /// Take over the runs that an earlier agent attached, and its services, and remove everything else it has left.
-    /// Must be called once, before anything else. `runs`: name, attachment, and whether the run is still running.
+    /// Takes over the runs and services of an earlier agent, and removes anything else that it left behind.
+    /// Must be called once, before any other operation. Each item of `runs` is a run's name, its attachment,
+    /// and whether it is still running.
     pub fn adopt(&self, runs: impl IntoIterator<Item = (String, Attachment, bool)>) -> Result<(), Error> {
         let state = &mut *self.state.lock();
         let mut needed = Vec::new();
@@ -197,8 +200,8 @@ impl Networks {
         Ok(())
     }
 
-    /// Attach the network namespace of a run. Equal values of `near` give the same address, if it is free. A port that
-    /// had another owner gets this one.
+    /// Attaches a run's network namespace. The same `near` value yields the same address, if it is free.
+    /// Ports that belong to another run are reassigned to this one.
     pub fn attach(
         &self,
         run: &str,
@@ -231,22 +234,25 @@ impl Networks {
         state.attached.insert(run.to_string(), attachment.clone());
         if let Err(error) = linked.and_then(|()| self.write(state, Change::default())) {
             if let Some(active) = &mut state.active {
+                // A leftover link disappears with its namespace.
                 let _ = links::remove(&mut active.host, &link);
             }
             state.attached.remove(run);
+            // The original error matters more, and the next write brings the table up to date.
             let _ = self.release(state);
             return Err(error);
         }
         Ok(attachment)
     }
 
-    /// The address of an attached run. The node's own programs reach all of its ports there.
+    /// Returns the address of an attached run. Programs on the node can reach all of the run's ports there.
     pub fn address(&self, run: &str) -> Option<Ipv4Addr> {
         self.state.lock().attached.get(run).map(|attachment| attachment.address)
     }
 
-    /// Put the packet rules and the route to services back if somebody has removed them, and adapt forwarding to new
-    /// links and to `ip_forward`. Returns whether the rules were missing. [`Monitor`] tells when to call it.
+    /// Restores the packet rules and the service route if something removed them, and adapts forwarding to
+    /// new links and to `ip_forward`. Returns whether the rules were missing. [`Monitor`] signals when to
+    /// call this.
     pub fn restore(&self) -> Result<bool, Error> {
         let mut state = self.state.lock();
         let closed = state.closed.as_mut().map_or(Ok(false), Table::restore);
@@ -286,7 +292,7 @@ impl Networks {
         self.write(state, Change::default())
     }
 
-    /// Bring the table to what the state says, and to `change` in the same step.
+    /// Updates the table to match `state`, and applies `change` in the same transaction.
     fn write(&self, state: &mut State, mut change: Change) -> Result<(), Error> {
         let table = match &mut state.table {
             Some(table) => table,
@@ -315,7 +321,8 @@ impl Networks {
             forwarding::disable(table)?;
             return table.update(layout, &change);
         }
-        // It stays enabled as long as the table: connections outlive the redirect that has led them elsewhere.
+        // Once enabled, forwarding stays on for the life of the table, because connections outlive the
+        // redirect that routed them.
         let needed =
             subnet.is_some() || publishes || !state.redirects.is_empty() || forwarding::has_uplinks(table);
         let links = match needed && !state.is_forwarding {

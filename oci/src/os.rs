@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 use std::{fs, io};
 
-/// `None` instead of the error for a missing file.
+/// Turns a "not found" error into `Ok(None)`.
 pub(crate) fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -13,7 +13,7 @@ pub(crate) fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
-/// `None` instead of the error with this number.
+/// Turns the error `errno` into `Ok(None)`.
 pub(crate) fn tolerate<T>(errno: i32, result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Err(error) if error.raw_os_error() == Some(errno) => Ok(None),
@@ -26,22 +26,22 @@ pub(crate) fn remove_all(path: &Path) -> io::Result<()> {
     if fs::symlink_metadata(path)?.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) }
 }
 
-/// A path by descriptor number, which no symbolic link can redirect.
+/// Returns the `/proc/self/fd` path of an open file, which no symbolic link can redirect.
 pub(crate) fn fd_path(file: &impl AsRawFd) -> String {
     format!("/proc/self/fd/{}", file.as_raw_fd())
 }
 
-/// A path of mountinfo, which writes space, tab, newline and backslash in octal.
+/// Decodes a path from mountinfo, which escapes space, tab, newline and backslash in octal.
 pub(crate) fn unescaped(text: &str) -> PathBuf {
     text.replace("\\040", " ").replace("\\011", "\t").replace("\\012", "\n").replace("\\134", "\\").into()
 }
 
-/// The result of a system call that sets `errno`.
+/// Converts the return value of a system call that sets `errno` into a `Result`.
 pub(crate) fn done(result: impl Into<i64>) -> io::Result<()> {
     if result.into() < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
 }
 
-/// The same for a call that returns a descriptor.
+/// Converts the return value of a system call into an owned file descriptor, or the error in `errno`.
 ///
 /// # Safety
 /// The descriptor must have no other owner.

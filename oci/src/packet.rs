@@ -1,4 +1,4 @@
-//! Packets of a Unix socket, with up to three file descriptors attached.
+//! Sends and receives Unix socket packets with up to three file descriptors attached.
 
 use std::io::{self, IoSlice, IoSliceMut};
 use std::os::fd::{AsRawFd, FromRawFd as _, OwnedFd, RawFd};

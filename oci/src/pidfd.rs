@@ -23,9 +23,9 @@ pub fn open(pid: i32) -> io::Result<OwnedFd> {
     })
 }
 
-/// Free the memory of a killed process at once. The process would do so itself, but only when it gets the CPU, and a
-/// preemptible one may wait for that while others need its memory. Since Linux 5.15; fails when there is nothing to
-/// free.
+/// Frees the memory of a killed process immediately. The process would otherwise have to be scheduled first,
+/// and a preemptible one may wait for the CPU while others need its memory. Needs Linux 5.15, and fails if
+/// there is nothing to free.
 pub(crate) fn release_memory(process: &OwnedFd) -> io::Result<()> {
     // SAFETY: a plain system call.
     done(unsafe { libc::syscall(libc::SYS_process_mrelease, process.as_raw_fd(), 0) })
@@ -38,12 +38,12 @@ pub fn signal(process: &OwnedFd, signal: i32) -> io::Result<()> {
     done(unsafe { libc::syscall(libc::SYS_pidfd_send_signal, process.as_raw_fd(), signal, none, 0) })
 }
 
-/// `None` instead of the error for a process that has ended.
+/// Turns the error for a process that has exited (`ESRCH`) into `Ok(None)`.
 pub(crate) fn if_alive<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     tolerate(libc::ESRCH, result)
 }
 
-/// A process, identified by pid and start time: a later process with the same pid is another one.
+/// A process, identified by its pid and start time so that pid reuse is detected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Process {
     /// The pid in the host's pid namespace.
@@ -55,7 +55,7 @@ pub struct Process {
 impl Process {
     /// Open a pidfd; `None` if the process has ended. Never refers to a later process with the same pid.
     pub fn open_pidfd(&self) -> io::Result<Option<OwnedFd>> {
-        // Checked again now that the pidfd is open: the pid may have been reused before.
+        // Check after opening the pidfd, because the pid may have been reused before that.
         Ok(if_alive(open(self.pid))?.filter(|_| self.exists()))
     }
 
@@ -67,7 +67,7 @@ impl Process {
         Some(Process { pid, start_time })
     }
 
-    /// Whether this process exists; a zombie does.
+    /// Whether the process still exists, even as a zombie.
     pub fn exists(&self) -> bool {
         Process::from_pid(self.pid).as_ref() == Some(self)
     }

@@ -1,21 +1,23 @@
-//! What depends on the processor. The only other such code is the module `processor` of the crate `waiter`, which cannot use
-//! this crate. Page sizes are asked from the kernel, and system call numbers come from `libc`.
+//! Architecture-specific definitions. The only other such code is the `processor` module of the `waiter`
+//! crate, which cannot depend on this crate. Page sizes are queried from the kernel, and system call numbers
+//! come from `libc`.
 
 use oci_spec::runtime::Arch;
 
-/// The architectures for which covey is built, as images name them.
+/// The architectures that covey is built for, in OCI notation.
 pub const ARCHITECTURES: [&str; 2] = ["amd64", "arm64"];
 
-/// That of this machine.
+/// This machine's architecture, in OCI notation.
 pub const ARCHITECTURE: &str = THIS.architecture;
 
 pub(crate) struct Processor {
     architecture: &'static str,
-    /// `e_machine` in the header of its programs.
+    /// The `e_machine` value in the ELF header of native programs.
     pub(crate) elf_machine: u16,
-    /// Its own, and that of its 32-bit programs: images with those are not rare.
+    /// The native architecture and its 32-bit counterpart, since images with 32-bit programs are fairly
+    /// common.
     pub(crate) seccomp_architectures: [Arch; 2],
-    /// The harmless system calls that only these two have.
+    /// Harmless system calls that only exist on the architectures in `seccomp_architectures`.
     pub(crate) own_calls: &'static str,
 }
 
@@ -44,14 +46,16 @@ compile_error!("covey runs on x86_64 and aarch64; docs/architectures.md says how
 /// The last two are the same on x86 and ARM.
 pub(crate) const SIGTIMEDWAIT_CALLS: [libc::c_long; 3] = [libc::SYS_rt_sigtimedwait, 177, 421];
 
-/// Detects the processor's features now, so that forked processes know them. In a virtual machine each `cpuid` instruction is a
-/// slow exit to the hypervisor. On other processors the kernel passes the features to each program.
+/// Detects CPU features now, so that forked processes inherit the cached result. In a virtual machine, each
+/// `cpuid` instruction is a slow exit to the hypervisor. On architectures other than x86, the kernel passes
+/// the features to each program.
 pub(crate) fn detect_features() {
     #[cfg(target_arch = "x86_64")]
+    // The call is only made to fill the standard library's cache.
     let _ = std::is_x86_feature_detected!("avx2");
 }
 
-/// The names of an `e_machine` of ELF: that of images, and that of `std::env::consts::ARCH`.
+/// Returns the OCI name and the `std::env::consts::ARCH` name for an ELF `e_machine` value.
 pub(crate) fn elf_machine_names(machine: u16) -> Option<(&'static str, &'static str)> {
     Some(match machine {
         3 => ("386", "x86"),

@@ -23,16 +23,16 @@ pub struct Quotas {
     next: AtomicU32,
 }
 
-/// Our projects start here: administrators number theirs from 1.
+/// The first project id that covey uses. Administrators number their projects from 1.
 const FIRST_PROJECT: u32 = 1 << 30;
-/// An upper bound of the starts per second over years.
+/// An upper bound on container starts per second, averaged over years.
 const PROJECTS_PER_SECOND: u64 = 8;
 
-/// For `quotactl`: commands, and the quota type.
+/// The `quotactl` commands and the quota type.
 const GET_STATE: u32 = 0x5805;
 const SET: u32 = 0x0080_0008;
 const PROJECTS: u32 = 2;
-/// Flag of the state: project limits are enforced.
+/// The state flag that says project limits are enforced.
 const ENFORCED: u16 = 1 << 5;
 /// The unit of limits, in bytes.
 const BLOCK: u64 = 1024;
@@ -91,7 +91,7 @@ impl Quotas {
     pub fn set_limit(&self, project: u32, bytes: Option<u64>) -> io::Result<()> {
         // SAFETY: all zeroes is a valid value.
         let mut limits: libc::dqblk = unsafe { std::mem::zeroed() };
-        // 0 is no limit.
+        // 0 means no limit.
         limits.dqb_bhardlimit = bytes.map_or(0, |bytes| (bytes / BLOCK).max(1));
         limits.dqb_valid = libc::QIF_BLIMITS;
         quotactl(&self.fs, SET, project, (&raw mut limits).cast())
@@ -112,7 +112,7 @@ fn set_project(dir: &File, project: u32) -> io::Result<()> {
 /// `quotactl_fd`, since Linux 5.14: unlike quotactl(2) it needs no device path.
 fn quotactl(on: &File, command: u32, id: u32, about: *mut libc::c_void) -> io::Result<()> {
     let command = command << 8 | PROJECTS;
-    // SAFETY: `about` points at what the command takes.
+    // SAFETY: `about` points to the structure that the command expects.
     done(unsafe { libc::syscall(libc::SYS_quotactl_fd, on.as_raw_fd(), command, id, about) })
 }
 

@@ -27,6 +27,7 @@ pub struct Reference {
     digest: Option<Digest>,
 }
 
+/// The text is not a valid image reference.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ParseError {
     #[error("image reference is empty: expected name[:tag][@sha256:…]")]
@@ -41,7 +42,7 @@ pub enum ParseError {
     #[error("image reference {text:?}: {host:?} is not a registry's host[:port]")]
     Host { text: String, host: String },
     #[error(
-        "image reference {text:?}: {tag:?} is not a tag (letters, digits, _ . -; at most {MAX_TAG_BYTES}, first no . or -)"
+        "image reference {text:?}: {tag:?} is not a tag (letters, digits, _ . -; at most {MAX_TAG_BYTES}, not starting with . or -)"
     )]
     Tag { text: String, tag: String },
     #[error("image reference {text:?}: {source}")]

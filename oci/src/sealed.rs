@@ -1,9 +1,10 @@
-//! Executes covey's binary so that the new process cannot be used to change it.
+//! Executes covey's binary in such a way that the new process cannot be used to overwrite it.
 //!
-//! The processes that build or enter a container are forks of such a process. A program in the container can make them
-//! execute `/proc/self/exe`, keep that file open, and write to it later (CVE-2019-5736). So the file is on a read-only mount
-//! that belongs to no mount namespace, which nobody can make writable. That copies nothing, and shims still share their pages
-//! with the agent. Linux before 5.12 has no such mounts; there it is a sealed copy in memory.
+//! The processes that build or enter a container are forks of that process. A program in the container can
+//! make them execute `/proc/self/exe`, keep the file open, and write to it later (CVE-2019-5736). The binary
+//! is therefore executed from a detached read-only mount, which nobody can make writable. This copies
+//! nothing, so shims still share their pages with the agent. Linux before 5.12 lacks such mounts, and uses a
+//! sealed in-memory copy instead.
 
 use std::fs::File;
 use std::io;
@@ -30,7 +31,7 @@ impl SealedBinary<'_> {
         Ok(SealedBinary { path, file: file.into() })
     }
 
-    /// The command must be spawned while this value exists.
+    /// Returns a command that runs the binary. It must be spawned while this value is alive.
     pub(crate) fn command(&self) -> Command {
         let mut command = Command::new(format!("/proc/self/fd/{}", self.file.as_raw_fd()));
         command.arg0(self.path);

@@ -55,7 +55,8 @@ timerfd_gettime timerfd_gettime64 timerfd_settime timerfd_settime64 times tkill 
 uname unlink unlinkat uretprobe utime utimensat utimensat_time64 utimes vfork vmsplice wait4 waitid waitpid write
 writev chroot mknod mknodat";
 
-/// `socketcall` is how older 32-bit programs use sockets. A filter cannot read its arguments, so it would open all families.
+/// System calls that fail with `EPERM`. They include `socketcall`, which older 32-bit programs use for
+/// sockets. A filter cannot read its arguments, so allowing it would allow every address family.
 const REFUSED: &str = "\
 acct add_key bpf create_module delete_module fanotify_init finit_module fsconfig fsmount fsopen fspick
 get_kernel_syms init_module io_uring_enter io_uring_register io_uring_setup ioperm iopl kcmp
@@ -73,12 +74,13 @@ const PERSONALITIES: [u64; 5] = [0, 0x8, 0x20000, 0x20008, 0xffff_ffff];
 
 /// Sockets to the hypervisor and other virtual machines; network namespaces do not isolate them.
 const AF_VSOCK: u64 = 40;
-/// The kernel's cryptography: few programs use it, and many exploits did.
+/// The kernel's crypto API, which few programs need and many exploits have used.
 const AF_ALG: u64 = 38;
 /// The number of socket families that this list knows.
 const AF_MAX: u64 = 46;
 
-/// Calls that a granted capability needs. The kernel then checks the capability only.
+/// Returns the system calls that a granted capability needs. They are then only subject to the kernel's
+/// capability check.
 fn opened(by: Capability) -> &'static str {
     match by {
         Capability::Bpf => "bpf",
@@ -125,7 +127,8 @@ fn profile_on(processor: &Processor, granted: &[Capability]) -> Result<LinuxSecc
         rules.push(only_if(allow("personality")?, compare(LinuxSeccompOperator::ScmpCmpEq, domain)?));
     }
     if !opened.contains("socket") {
-        // Not "all but these": the filter compares 64 bits, of which the kernel ignores the upper half.
+        // Use an allowlist. A denylist could be bypassed, because the filter compares all 64 bits while the
+        // kernel ignores the upper half.
         rules.push(only_if(allow("socket")?, compare(LinuxSeccompOperator::ScmpCmpLt, AF_ALG)?));
         for family in AF_ALG..AF_MAX {
             let rule = if [AF_ALG, AF_VSOCK].contains(&family) { refuse } else { allow };
@@ -163,8 +166,8 @@ fn compare(op: LinuxSeccompOperator, value: u64) -> Result<LinuxSeccompArg, OciS
     LinuxSeccompArgBuilder::default().index(0_usize).op(op).value(value).build()
 }
 
-/// The condition `argument & mask == value`. libcontainer 0.7 expects the mask in `valueTwo`, where runc and Docker
-/// expect the value. Interpreted by those, this rule allows less, not more.
+/// Builds the condition `argument & mask == value`. libcontainer 0.7 expects the mask in `valueTwo`, where
+/// runc and Docker expect the value. Under their interpretation the rule is stricter, never more permissive.
 fn masked(mask: u64, value: u64) -> Result<LinuxSeccompArg, OciSpecError> {
     let op = LinuxSeccompOperator::ScmpCmpMaskedEq;
     LinuxSeccompArgBuilder::default().index(0_usize).op(op).value(value).value_two(mask).build()

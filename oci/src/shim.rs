@@ -51,12 +51,13 @@ pub fn main(mut args: impl Iterator<Item = OsString>) -> ExitCode {
     }
 }
 
-/// Runs the waiter and exits, if this process has its arguments. On x86-64 that has happened before `main` (see [`waiter`]).
+/// Runs the waiter and exits if this process was started with the waiter's arguments. On x86-64, this has
+/// already happened before `main` (see [`waiter`]).
 fn wait() {
     let texts: Vec<CString> =
         std::env::args_os().filter_map(|arg| CString::new(arg.into_vec()).ok()).collect();
     let arguments: Vec<_> = texts.iter().map(|text| text.as_ptr()).collect();
-    // SAFETY: they are C strings, and `texts` outlives the call.
+    // SAFETY: the arguments point to C strings in `texts`, which outlives the call.
     unsafe { waiter::run_if_waiter(&arguments) }
 }
 

@@ -1,5 +1,5 @@
-//! Builds the OCI runtime spec of a container, with safe defaults. It depends on the host only by [`HostFeatures`].
-//! Begin with [`build`].
+//! Builds a container's OCI runtime spec with safe defaults. The spec only depends on the host through
+//! [`HostFeatures`]. Start with [`build`].
 
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
@@ -14,15 +14,15 @@ use oci_spec::runtime::{
 use crate::bundle::{Bind, IdMap, bind_source};
 use crate::seccomp;
 
-/// For images without a `PATH`.
+/// The search path for images that do not set `PATH`.
 pub const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// Limit of open files (and sockets) in a container, if the host allows as many.
 const MAX_OPEN_FILES: u64 = 1_048_576;
-/// The same for an agent without `CAP_SYS_RESOURCE`: some sandboxes allow no more.
+/// The limit on open files if the agent lacks `CAP_SYS_RESOURCE`. Some sandboxes allow no more than this.
 const MAX_OPEN_FILES_UNPRIVILEGED: u64 = 20_000;
 
-/// Docker's default set without `MKNOD`: images for other people's machines do not need to create devices.
+/// Docker's default capabilities, without `MKNOD`. Portable images do not need to create devices.
 const CAPABILITIES: [Capability; 13] = [
     Capability::Chown,
     Capability::DacOverride,
@@ -64,20 +64,21 @@ const READ_ONLY_PATHS: [&str; 5] = ["/proc/bus", "/proc/fs", "/proc/irq", "/proc
 pub struct SpecInput {
     /// The program and its arguments.
     pub args: Vec<String>,
-    /// `NAME=value`; the last one of each name counts. `PATH` is added if it is missing.
+    /// Environment variables as `NAME=value`. The last value for each name wins, and `PATH` is added if it is
+    /// missing.
     pub env: Vec<String>,
     /// The working directory; created if the image lacks it.
     pub cwd: PathBuf,
     /// The host name in the container.
     pub hostname: String,
-    /// The id mapping of a user namespace; `None`: the host's user namespace.
+    /// The id mapping for a user namespace, or `None` to stay in the host's.
     pub idmap: Option<IdMap>,
     /// The root file system is mounted read-only.
     pub read_only: bool,
     /// Added to the kernel's OOM score: processes with a higher score are killed first when the *host* is out of
     /// memory.
     pub oom_score_adj: i32,
-    /// The path of the container's network namespace (see `network`); `None`: the host's network.
+    /// The path of the container's network namespace (see `network`), or `None` for the host's network.
     pub network: Option<PathBuf>,
     /// Read-only files of the host: their paths on the host and in the container (see `network::files`).
     pub etc: Vec<(PathBuf, PathBuf)>,
@@ -94,7 +95,7 @@ pub struct SpecInput {
 pub struct Tmpfs {
     /// The path in the container.
     pub target: PathBuf,
-    /// Its maximum size.
+    /// The maximum size in bytes.
     pub bytes: u64,
 }
 
@@ -143,7 +144,7 @@ pub fn build(input: &SpecInput, host: &HostFeatures) -> Result<Spec, OciSpecErro
     Ok(spec)
 }
 
-/// The same without a seccomp filter. For comparisons with other runtimes.
+/// Like `build`, but without a seccomp filter, for comparisons with other runtimes.
 pub fn build_without_seccomp(input: &SpecInput, host: &HostFeatures) -> Result<Spec, OciSpecError> {
     let granted: HashSet<Capability> = input.capabilities.iter().copied().collect();
     let capabilities: HashSet<Capability> = granted.iter().copied().chain(CAPABILITIES).collect();
@@ -151,7 +152,8 @@ pub fn build_without_seccomp(input: &SpecInput, host: &HostFeatures) -> Result<S
         .bounding(capabilities.clone())
         .effective(capabilities.clone())
         .permitted(capabilities)
-        // These two keep the granted capabilities when a user other than root executes a program.
+        // The inheritable and ambient sets preserve the granted capabilities when a non-root user executes a
+        // program.
         .inheritable(granted.clone())
         .ambient(granted)
         .build()?;
@@ -211,7 +213,7 @@ pub(crate) fn take_namespace(spec: &mut Spec, which: fn(&LinuxNamespace) -> bool
     namespaces.iter().position(which).map(|at| namespaces.remove(at))
 }
 
-/// The last value of each name, in the order of first appearance.
+/// Adds the default `PATH` and removes duplicates. Each variable keeps its first position and its last value.
 pub(crate) fn environment(given: &[String]) -> Vec<String> {
     let name = |entry: &str| entry.split('=').next().unwrap_or_default().to_string();
     let mut env = vec![format!("PATH={DEFAULT_PATH}")];

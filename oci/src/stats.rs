@@ -8,18 +8,19 @@ use crate::cgroup::{self, Band, Placement, Tree, UNIFIED, read_keyed, read_numbe
 /// Totals since the start; `None` if the host does not provide them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counters {
-    /// Time for which the CPU quota throttled it, in microseconds.
+    /// Time spent throttled by the CPU quota, in microseconds.
     pub throttled_us: Option<u64>,
-    /// The highest memory usage so far with page cache, in bytes.
+    /// The peak memory usage including page cache, in bytes.
     pub memory_peak: Option<u64>,
-    /// Bytes read and written by the disk, without the page cache. On v1 only where block IO is limited.
+    /// Bytes read from and written to disk, excluding page cache hits. On v1, this is only available where
+    /// block IO is limited.
     pub io_bytes: Option<u64>,
     /// Time for which some process waited for CPU, memory and IO, in microseconds (PSI).
     pub stalled_us: [Option<u64>; 3],
 }
 
 impl Counters {
-    /// `dir` gives the directory in a hierarchy, if there is one.
+    /// Reads the counters. `dir` returns the cgroup's directory in a given hierarchy, if it has one.
     fn read(dir: impl Fn(&str) -> Option<PathBuf>) -> Counters {
         let v2 = dir(UNIFIED);
         let v2_file = |name| v2.as_ref().map(|dir| dir.join(name));
@@ -63,8 +64,9 @@ impl Placement {
         }
     }
 
-    /// Memory usage without inactive page cache, in bytes, from two files; `memory.stat` is the more expensive one. Includes tmpfs.
-    /// If only `memory.stat` cannot be read, page cache is included. `None` as for [`Placement::cpu_us`].
+    /// Returns the memory usage in bytes, including tmpfs but excluding inactive page cache. This reads two
+    /// files, of which `memory.stat` is the more expensive. If only that file is unreadable, page cache is
+    /// included. Returns `None` in the same cases as [`Placement::cpu_us`].
     pub fn memory_working_set(&self) -> Option<u64> {
         let (dir, usage, inactive) = match self.dir("memory") {
             Some(dir) => (dir, "memory.usage_in_bytes", "total_inactive_file"),
@@ -72,8 +74,8 @@ impl Placement {
         };
         let used = read_number(&dir.join(usage))?;
         let inactive = read_keyed(&dir.join("memory.stat"), inactive).unwrap_or(0);
-        // The files are not read at the same time, so that the cache may be slightly larger than the usage; much
-        // larger is invalid.
+        // The two files are not read atomically, so the cache may slightly exceed the usage. A much larger
+        // value is bogus.
         Some(if inactive > used.saturating_mul(2) { used } else { used.saturating_sub(inactive) })
     }
 
@@ -82,7 +84,7 @@ impl Placement {
         self.dirs().iter().any(|dir| dir.exists())
     }
 
-    /// Totals besides CPU time and the present memory. Reads up to six files.
+    /// Returns all counters other than CPU time and current memory usage. Reads up to six files.
     pub fn counters(&self) -> Counters {
         Counters::read(|hierarchy| self.dir(hierarchy))
     }

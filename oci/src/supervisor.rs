@@ -17,17 +17,18 @@ use serde::{Deserialize, Serialize};
 use crate::bundle;
 use crate::exit_status::ExitStatus;
 
-/// Its path in the container, and its first argument.
+/// The supervisor's path in the container, which is also its first argument.
 pub const PATH: &str = "/.covey/init";
-/// The prefix of its messages on stderr. If the supervisor ends a run, the last line of the log says why.
+/// The prefix of the supervisor's messages on stderr. If the supervisor ends a run, the last line of the log
+/// says why.
 pub const MESSAGE_PREFIX: &str = "covey: ";
 
 /// The prefix of the supervisor's process name (`/proc/PID/comm`) once the main process was started. The supervisor's
 /// age at that time follows, in milliseconds.
 const MAIN_STARTED_PREFIX: &str = "main+";
 
-/// The delay before a side process is restarted: it doubles from the first value to the second, and is reset after a
-/// run longer than the third.
+/// The initial delay before a side process is restarted. The delay doubles up to `MAX_RESTART_DELAY`, and is
+/// reset once the process has run for longer than `RESET_DELAY_AFTER`.
 const MIN_RESTART_DELAY: Duration = Duration::from_millis(500);
 const MAX_RESTART_DELAY: Duration = Duration::from_secs(30);
 const RESET_DELAY_AFTER: Duration = Duration::from_secs(60);
@@ -36,11 +37,11 @@ const RESET_DELAY_AFTER: Duration = Duration::from_secs(60);
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Processes {
     pub main: Vec<String>,
-    /// Run one after the other; each must succeed.
+    /// Processes that run in sequence before the main process. Each must succeed.
     pub init: Vec<NamedProcess>,
-    /// Run beside the main process, restarted when they end.
+    /// Processes that run alongside the main process and are restarted when they exit.
     pub side: Vec<NamedProcess>,
-    /// Run after the main process, one after the other.
+    /// Processes that run in sequence after the main process.
     pub last: Vec<NamedProcess>,
     /// The grace period for side processes to end, and the timeout of each final process. If the container was told
     /// to stop, all of them share it.
@@ -64,7 +65,8 @@ pub fn main(args: impl Iterator<Item = OsString>) -> ExitCode {
     ExitCode::from(Supervisor::new().run(processes))
 }
 
-/// The age of the supervisor `init` when it started the main process. `None`: it has not done so yet, or has ended.
+/// Returns how long the supervisor `init` took to start the main process, or `None` if it has not done so yet
+/// or has exited.
 pub fn main_started_after(init: &bundle::Process) -> Option<Duration> {
     let name = std::fs::read_to_string(format!("/proc/{}/comm", init.pid)).ok()?;
     let ms = name.trim_end().strip_prefix(MAIN_STARTED_PREFIX)?.parse().ok()?;
@@ -89,7 +91,7 @@ enum WaitResult {
 }
 
 struct Supervisor {
-    /// Blocked in the supervisor and waited for; not blocked in the children.
+    /// The signals that the supervisor blocks and waits for. They are unblocked in its children.
     signals: SigSet,
     /// When the container was last told to stop.
     told_to_stop: Option<Instant>,
@@ -101,6 +103,7 @@ impl Supervisor {
         for fault in [Signal::SIGSEGV, Signal::SIGBUS, Signal::SIGILL, Signal::SIGFPE] {
             signals.remove(fault);
         }
+        // This cannot fail with valid arguments.
         let _ = sigprocmask(SigmaskHow::SIG_SETMASK, Some(&signals), None);
         Supervisor { signals, told_to_stop: None }
     }
@@ -128,6 +131,7 @@ impl Supervisor {
             Err(why) => return fail(127, format!("the main process {why}")),
         };
         if let Ok(name) = CString::new(format!("{MAIN_STARTED_PREFIX}{}", begun.elapsed().as_millis())) {
+            // This cannot fail for a valid C string.
             let _ = prctl::set_name(&name);
         }
         let now = Instant::now();
@@ -141,7 +145,8 @@ impl Supervisor {
         self.wait_for_all(still, Instant::now() + step_timeout(grace, self.told_to_stop, steps));
         // Kill everything else in this pid namespace, also children of the main process.
         signal(-1, libc::SIGKILL);
-        // SAFETY: nothing is written. It fails when no children are left.
+        // SAFETY: the status pointer is null, so nothing is written. The call fails once no children are
+        // left.
         while unsafe { libc::waitpid(-1, std::ptr::null_mut(), 0) } > 0 {}
         for (steps, last) in (1..steps).rev().zip(&processes.last) {
             let most = step_timeout(grace, self.told_to_stop, steps);
@@ -154,8 +159,10 @@ impl Supervisor {
         ended.shell_code()
     }
 
-    /// Wait until the process `main` has ended, and run `sides` meanwhile. With a timeout (final processes, which have no
-    /// sides) it is killed after that, and gets no signals: it runs because the container is being stopped.
+    /// Waits for the process `main` to exit, and keeps `sides` running in the meantime.
+    ///
+    /// `most` is the timeout for a final process, which has no side processes and is killed when the timeout
+    /// expires. Signals are not forwarded to it, because it runs as part of stopping the container.
     fn wait_for(&mut self, main: i32, most: Option<Duration>, sides: &mut [Side]) -> ExitStatus {
         let mut until = most.map(|most| Instant::now() + most);
         loop {
@@ -213,7 +220,8 @@ impl Supervisor {
                 -1 if nix::errno::Errno::last() == nix::errno::Errno::EAGAIN => return WaitResult::Timeout,
                 -1 => {}
                 number => {
-                    // Images name all kinds of stop signals, but none of these.
+                    // Images use many different stop signals, so treat every signal except these as a request
+                    // to stop.
                     if ![libc::SIGWINCH, libc::SIGCONT, libc::SIGHUP, libc::SIGUSR2].contains(&number) {
                         self.told_to_stop = Some(Instant::now());
                     }
@@ -229,7 +237,7 @@ impl Supervisor {
         let mut command = Command::new(program);
         command.args(args);
         let open = || Ok(sigprocmask(SigmaskHow::SIG_SETMASK, Some(&SigSet::empty()), None)?);
-        // SAFETY: a single system call between fork and exec.
+        // SAFETY: the closure only makes a single system call between fork and exec.
         let child = unsafe { command.pre_exec(open) }.spawn();
         child.map(|child| child.id() as i32).map_err(|why| format!("cannot be started: {program}: {why}"))
     }
@@ -282,7 +290,8 @@ fn reap() -> Vec<(i32, ExitStatus)> {
 }
 
 fn signal(pid: i32, number: i32) {
-    // SAFETY: no memory is involved. A process that has ended needs no signal.
+    // SAFETY: `kill` takes no pointers. Its result is ignored, because a process that has exited needs no
+    // signal.
     unsafe { libc::kill(pid, number) };
 }
 

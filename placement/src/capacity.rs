@@ -1,27 +1,28 @@
-//! The free capacity of a node. Production tasks get what the limits of other production tasks leave; batch and free
-//! tasks get what the predicted usage of all tasks leaves.
+//! Computes a node's free capacity. Production tasks can have whatever is not taken by the limits of other
+//! production tasks. Batch and free tasks can have whatever is not taken by the predicted usage of all tasks.
 //!
-//! Production never relies on reclaimed resources, and the usage of batch and free tasks does not reduce what
-//! production gets: their CPU and memory are reclaimed when production needs them (docs/design.md, Overcommit).
-//! Resources that cannot be reclaimed from a running task (disk, ports, devices) belong to the task that has them, in
-//! any band.
+//! Production never relies on reclaimed resources, and batch and free tasks do not reduce its share, because
+//! their CPU and memory are reclaimed when production needs them (docs/design.md, Overcommit). Resources that
+//! cannot be reclaimed from a running task (disk, ports, devices) belong to that task, whatever its band.
 
 use crate::{
     job::Band,
     resources::{CPU, MEMORY, Resources},
 };
 
-/// A node's capacity, and how much of it is allocated, as production and as the other bands count it.
+/// A node's capacity and how much of it is allocated, tracked separately for production and for the other
+/// bands.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct FreeCapacity {
     capacity: Resources,
-    /// Sum of the limits of production tasks. For resources that cannot be reclaimed: of all tasks.
+    /// The sum of the limits of production tasks. For resources that cannot be reclaimed, it includes all
+    /// tasks.
     prod: Resources,
     /// The predicted usage of all tasks, or the sum of their limits without a prediction.
     all: Resources,
     predicted: bool,
-    /// Resources that are short on the node, so that only production may have more of them, and the amount that is
-    /// reserved.
+    /// The reserved amount of each resource that the node is short of. Only production may get more of these
+    /// resources.
     reserved_for_prod: Resources,
 }
 
@@ -31,6 +32,7 @@ pub(crate) fn is_reclaimable(resource: &str) -> bool {
 }
 
 impl FreeCapacity {
+    /// Creates the free capacity of an empty node.
     pub fn new(capacity: &Resources) -> Self {
         FreeCapacity { capacity: capacity.clone(), ..FreeCapacity::default() }
     }
@@ -50,8 +52,8 @@ impl FreeCapacity {
         self.reserved_for_prod = short.clone();
     }
 
-    /// Whether the node accepts no task of the band, however small: the first resource that is reserved for production,
-    /// and the reserved amount.
+    /// If the node accepts no task of this band at all, returns the first resource that is reserved for
+    /// production and the reserved amount.
     pub fn reserved_from(&self, band: Band) -> Option<(&str, u64)> {
         let (name, reserved) = self.reserved_for_prod.0.iter().next().filter(|_| !band.is_prod())?;
         Some((name, *reserved))
@@ -66,8 +68,8 @@ impl FreeCapacity {
         }
     }
 
-    /// Releases what a present task holds, as if it had ended. Without a prediction its limits are released, else its
-    /// `reservation`.
+    /// Releases an existing task's resources as if it had ended. With a prediction, the predicted usage drops
+    /// by `reservation`. Otherwise, the task's limits are released.
     pub fn release(&mut self, band: Band, limit: &Resources, reservation: &Resources) {
         for (name, amount) in &limit.0 {
             let reclaimable = is_reclaimable(name);
@@ -84,7 +86,7 @@ impl FreeCapacity {
         self.capacity.get(resource).saturating_sub(self.held(band, resource))
     }
 
-    /// How much of a resource a new task of the band cannot get. It may be more than the capacity.
+    /// Returns how much of a resource is unavailable to a new task of the band. This may exceed the capacity.
     pub(crate) fn held(&self, band: Band, resource: &str) -> u64 {
         match band.is_prod() {
             true => self.prod.get(resource),
@@ -93,14 +95,15 @@ impl FreeCapacity {
         }
     }
 
-    /// The same for all resources.
+    /// Returns how much of each resource a new task of the band can get.
     pub fn all_available(&self, band: Band) -> Resources {
         let shut = self.reserved_from(band).is_some();
         let of = |name: &str| if shut { 0 } else { self.available(band, name) };
         self.capacity.0.keys().map(|name| (name.as_str(), of(name))).collect()
     }
 
-    /// The first resource, by name, of which less is available than requested: (name, requested, available).
+    /// Returns the first resource, in name order, that is insufficient for `wanted`, as `(name, requested,
+    /// available)`.
     pub fn first_shortage<'a>(&self, band: Band, wanted: &'a Resources) -> Option<(&'a str, u64, u64)> {
         let of = |(name, amount): (&'a alloc::string::String, &u64)| {
             (name.as_str(), *amount, self.available(band, name))

@@ -16,15 +16,17 @@ use crate::{
 pub enum Change {
     /// The copy is up to date.
     None,
-    /// In place, without an effect on the process: its priority, or the name or the index of the image.
+    /// An in-place change that does not affect the process, such as its priority or its image's name or
+    /// index.
     Metadata,
-    /// In place, applied to the running process: limits and similar settings.
+    /// An in-place change that is applied to the running process, such as new limits.
     InPlace,
     /// Needs a new run.
     Restart,
 }
 
-/// The change that is required to get from `old` to `new`. Ignored are `restart_at`, and what only the updates of the job need.
+/// Returns the change needed to get from `old` to `new`. It ignores `restart_at` and the fields that only
+/// matter to job updates.
 pub fn required_change(old: &TaskSpec, new: &TaskSpec) -> Change {
     let mut bare = new.clone();
     bare.restart_at = old.restart_at;
@@ -45,7 +47,7 @@ pub fn required_change(old: &TaskSpec, new: &TaskSpec) -> Change {
     if bare == *old {
         return Change::Metadata;
     }
-    // They may be devices, which a container gets at its start.
+    // Countable resources may be devices, which a container only gets when it starts.
     if old.limit.countable().ne(new.limit.countable()) {
         return Change::Restart;
     }
@@ -65,7 +67,8 @@ pub fn required_change(old: &TaskSpec, new: &TaskSpec) -> Change {
     if bare == *old { Change::InPlace } else { Change::Restart }
 }
 
-/// The differences, for people: `cpu 250m → 500m, priority 150 → 160`. Leaves out what needs a new run.
+/// Describes the differences for users, such as `cpu 250m → 500m, priority 150 → 160`. Changes that need a
+/// new run are omitted.
 pub fn describe(old: &TaskSpec, new: &TaskSpec) -> String {
     let mut words = Vec::new();
     let names: BTreeSet<&String> = old.limit.0.keys().chain(new.limit.0.keys()).collect();
@@ -113,7 +116,7 @@ pub fn describe(old: &TaskSpec, new: &TaskSpec) -> String {
     words.join(", ")
 }
 
-/// By how much `new` exceeds `old`.
+/// Returns how much `new` exceeds `old` for each resource.
 pub fn growth(old: &Resources, new: &Resources) -> Resources {
     let mut more = new.clone();
     more.sub(old);

@@ -20,16 +20,18 @@ use crate::{
 /// Nodes assign ports from 20000 to 31999.
 pub(crate) const MAX_PORTS_PER_NODE: u32 = 12_000;
 
-/// The name of this bound in obstacles and refusals.
+/// The resource name under which the per-node task limit appears in obstacles and refusals.
 pub const TASKS: &str = "tasks";
 
-/// A node that has so many tasks and allocs takes none of this band: each slows its agent down, however small its limits are.
+/// Returns the number of tasks and allocs at which a node stops accepting this band. Every task slows the
+/// agent down, no matter how small its limits are.
 pub fn max_tasks_per_node(band: Band) -> usize {
     if band.is_prod() { 2_000 } else { 1_000 }
 }
 
 impl NodeView {
-    /// Why the node accepts no task of the band now, whatever the task needs. `free`: its [`NodeView::free_capacity`].
+    /// Returns why the node currently accepts no task of this band at all. `free` must be the node's
+    /// [`NodeView::free_capacity`].
     pub fn unavailable(&self, band: Band, free: &FreeCapacity) -> Option<Infeasible> {
         match self.status {
             NodeStatus::Live if self.draining => Some(Infeasible::Draining),
@@ -49,7 +51,8 @@ impl NodeView {
         }
     }
 
-    /// One plan may offer more. The node refuses those.
+    /// Whether the node has reached its task limit. A single plan may overshoot the limit, in which case the
+    /// node refuses the extra offers.
     fn has_most_tasks(&self, band: Band) -> bool {
         let tasks = &self.tasks;
         let most = max_tasks_per_node(band).saturating_sub(self.offers.len());
@@ -57,23 +60,23 @@ impl NodeView {
     }
 }
 
-/// The name of the job that answers for all domains.
+/// The name of the proxy job that serves all domains.
 pub const PROXY_JOB: &str = "covey-proxy";
 
 impl Job {
-    /// Whether its tasks need what no worker gets: the keys of all domains, the password of the store for backups, or the right to
-    /// speak in their owner's name.
+    /// Whether the job's tasks need something that workers never get: the keys of all domains, the backup
+    /// store's password, or the right to act on their owner's behalf.
     pub fn needs_full_node(&self) -> bool {
         self.name == PROXY_JOB || self.backup.schedule.is_some() || self.task.container.identity.is_some()
     }
 
-    /// `require`, and the constraint that follows from [`Job::needs_full_node`].
+    /// Returns the `require` constraints, plus the one implied by [`Job::needs_full_node`].
     pub(crate) fn constraints(&self) -> impl Iterator<Item = Cow<'_, Constraint>> {
         let full_node = || Constraint { label: ROLE.into(), op: Op::Ne, values: Vec::from([WORKER.into()]) };
         self.require.iter().map(Cow::Borrowed).chain(self.needs_full_node().then(full_node).map(Cow::Owned))
     }
 
-    /// Whether it may run on workers at all.
+    /// Whether the job may run on workers at all.
     pub fn allows_workers(&self) -> bool {
         self.constraints().all(|c| c.label != ROLE || satisfies(&c, Some(WORKER)))
     }
@@ -84,7 +87,7 @@ impl Job {
             && untolerated(&self.tolerate, label(TAINT)).next().is_none()
     }
 
-    /// The reasons why it does not allow the node.
+    /// Returns the constraints and taints that keep the job off this node.
     pub(crate) fn unmet_on(&self, node: &NodeView) -> impl Iterator<Item = Infeasible> {
         let unmet = self.constraints().filter(|c| !satisfies(c, node.label(&c.label)));
         let unmet = unmet.map(|unmet| Infeasible::UnmetConstraint {
@@ -98,7 +101,7 @@ impl Job {
     }
 }
 
-/// The taints in a value of the label `taint` that are not among `tolerate`.
+/// Returns the taints in a `taint` label value that `tolerate` does not cover.
 pub(crate) fn untolerated<'n>(tolerate: &[String], taints: Option<&'n str>) -> impl Iterator<Item = &'n str> {
     let taints = taints.into_iter().flat_map(|all| all.split('+')).filter(|taint| !taint.is_empty());
     taints.filter(|taint| !tolerate.iter().any(|one| one == taint || one == "*"))
@@ -119,8 +122,8 @@ pub fn satisfies(constraint: &Constraint, value: Option<&str>) -> bool {
     }
 }
 
-/// Compares numbers and versions by their numeric parts: 5.9 < 5.19 = 5.19.0 < 6.1.0-18-amd64. None if one has no
-/// numeric part.
+/// Compares numbers and versions by their numeric parts, so that `5.9 < 5.19 = 5.19.0 < 6.1.0-18-amd64`.
+/// Returns `None` if either has no numeric part.
 fn compare(a: &str, b: &str) -> Option<Ordering> {
     let parts = |s: &str| -> Option<Vec<u64>> {
         let digits = |p: &str| p.chars().take_while(char::is_ascii_digit).collect::<String>().parse().ok();
@@ -136,7 +139,8 @@ fn compare(a: &str, b: &str) -> Option<Ordering> {
     Some(parts(a)?.cmp(&parts(b)?))
 }
 
-/// Collects the obstacles of many nodes and merges equal ones. Of the shortages of one resource it keeps the smallest.
+/// Collects the obstacles on many nodes and merges equal ones. For each resource, only the smallest shortage
+/// is kept.
 #[derive(Debug, Default)]
 pub struct Obstacles {
     of: BTreeMap<Kind, Obstacle>,
@@ -151,6 +155,8 @@ enum Kind {
 }
 
 impl Obstacles {
+    /// Records an obstacle, and the node that it applies to if one is given. Nodes beyond `MAX_NAMED_NODES`
+    /// are only counted.
     pub fn add(&mut self, reason: Infeasible, node: Option<&str>) {
         let entry = self.of.entry(kind(&reason)).or_insert_with(|| Obstacle::everywhere(reason.clone()));
         if free(&reason) > free(&entry.reason) {
@@ -162,7 +168,8 @@ impl Obstacles {
         }
     }
 
-    /// Adds an existing obstacle with its nodes. Those that are only counted are taken for the same ones.
+    /// Merges in an existing obstacle with its nodes. Nodes that are only counted, not named, are assumed to
+    /// be the same in both.
     pub fn merge(&mut self, obstacle: Obstacle) {
         let Some(known) = self.of.get_mut(&kind(&obstacle.reason)) else {
             self.of.insert(kind(&obstacle.reason), obstacle);
@@ -189,7 +196,8 @@ fn kind(reason: &Infeasible) -> Kind {
     }
 }
 
-/// Sort key: nodes whose capacity is large enough first, then those with the most free.
+/// Returns a ranking key that prefers nodes with enough total capacity, and then those with the most free
+/// capacity.
 fn free(reason: &Infeasible) -> (bool, u64) {
     match reason {
         Infeasible::InsufficientResource { wanted, free, capacity, .. } => (capacity >= wanted, *free),

@@ -1,4 +1,5 @@
-//! The hash function FNV-1a (Fowler, Noll, Vo). It is the same on all nodes and in all versions, and does not resist attacks.
+//! The FNV-1a hash function (Fowler, Noll, Vo). It is stable across nodes and versions, but is not
+//! cryptographically secure.
 
 /// FNV-1a with 64 bits.
 pub fn fnv1a(bytes: impl IntoIterator<Item = u8>) -> u64 {

@@ -1,7 +1,8 @@
-//! What a cell does next if all goes well: the planner and the ledger run on a copy of the state until nothing is left to do.
+//! Predicts what a cell will do if all goes well, by running the planner and the ledger on a copy of the
+//! state until nothing is left to do.
 //!
-//! Nodes accept every order and are equally fast. New tasks become ready and use their whole limits. Tasks that fail now go on
-//! failing, no task ends by itself, and no time passes.
+//! The simulated nodes accept every order and are equally fast. New tasks become ready and use their full
+//! limits. Tasks that are failing keep failing, no task exits on its own, and no time passes.
 
 mod nodes;
 
@@ -17,10 +18,11 @@ use crate::{
     view::View,
 };
 
-/// More plans than the update of the largest job needs, task by task.
+/// Maximum number of plans in a forecast. This is more than enough to update the largest job one task at a
+/// time.
 const MAX_PLANS: usize = 100_000;
 
-/// Says whether a computation may go on. The caller has the clock.
+/// A callback that says whether a computation may continue, since only the caller has a clock.
 pub type HasTime<'a> = &'a dyn Fn() -> bool;
 
 /// A copy of a cell's state. Changes have no effect on the cell.
@@ -30,24 +32,25 @@ pub struct Forecast {
     /// The jobs of `ledger`.
     pub intent: Intent,
     pub view: View,
-    /// The generation of the next copy: above those of all real placers.
+    /// The generation for the next simulated copy, which is higher than any from a real placer.
     next: Generation,
     /// Index of the last entry of the real ledger.
     copied_at: u64,
 }
 
 impl Forecast {
-    /// `intent` is that of the ledger, or an earlier or empty one: only what differs is read again.
+    /// Creates a forecast. `intent` serves as a cache and may be current, outdated or empty. Only jobs that
+    /// differ from the ledger are parsed again.
     pub fn new(ledger: Ledger, intent: &Intent, view: View) -> Forecast {
         let intent = Intent::read(&ledger, intent);
         let next = Generation { cell: intent.cell, activation: ledger.applied + 1, seq: 0 };
         Forecast { copied_at: ledger.applied, ledger, intent, view, next }
     }
 
-    /// Applies a command to the ledger, as if an admin had given it.
+    /// Applies a command to the ledger as if an admin had issued it.
     ///
     /// # Errors
-    /// The ledger refuses it.
+    /// Fails if the ledger rejects the command.
     pub fn apply(&mut self, command: Command) -> Result<(), Refusal> {
         self.ledger.try_command(self.view.wall_ms, command.clone())?;
         if let Command::Drain { node, .. } | Command::DrainWithin { node, .. } | Command::Label { node, .. } =
@@ -65,12 +68,14 @@ impl Forecast {
         Ok(())
     }
 
-    /// Completes the orders that are on their way, then carries out plans until one is empty. Returns that plan, which says what still
-    /// waits. `observe` sees each plan before it is carried out. None: the time was not enough.
+    /// Completes the orders in flight, and then executes plans until one is empty. Returns that final plan,
+    /// which lists what is still waiting, or `None` if time ran out. `observe` is called with each plan
+    /// before it is executed.
     pub fn settle(&mut self, has_time: HasTime<'_>, mut observe: impl FnMut(&Plan)) -> Option<Plan> {
         nodes::finish_orders(&mut self.view, &self.intent);
         let mut planner = Planner::default();
-        // A stop takes longer than orders and entries do, and a start still longer. The placer sees their results in that order.
+        // Stops take longer than orders and ledger entries, and starts take longer still, so the placer sees
+        // their results in that order.
         let mut stopping = Vec::new();
         let mut starting = Vec::new();
         for _ in 0..MAX_PLANS {
@@ -130,7 +135,7 @@ impl Forecast {
         nodes::begin_orders(&mut self.view, plan, &mut self.next)
     }
 
-    /// An update that began in this forecast waits neither for a time nor for an approval.
+    /// Returns a step that skips a wait or approval stage, if the update began within this forecast.
     fn skip_pause(&self, wanted: &DesiredJob) -> Option<PlannedStep> {
         let update = wanted.record.open_update().filter(|update| update.id > self.copied_at)?;
         let stage = wanted.job.as_ref().ok()?.update.stages.get(update.stage as usize)?;

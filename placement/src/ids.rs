@@ -56,13 +56,14 @@ impl FromStr for NodeId {
 #[serde(transparent)]
 pub struct CellId(pub String);
 
-/// The user, program or node that makes a request. `root` is root on the local socket, and a name with `/` is a task.
+/// The user, program or node that makes a request. `root` is the root user on the local socket, and a name
+/// containing `/` is a task.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(transparent)]
 pub struct Principal(pub String);
 
-/// Makes requests idempotent: the client chooses it at random, once for each operation. The same id again has no
-/// further effect.
+/// An idempotency key, which the client chooses at random for each operation. Repeating a request with the
+/// same id has no further effect.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct RequestId(pub String);
@@ -71,9 +72,9 @@ impl RequestId {
     /// The maximum length of a request id.
     pub const MAX_BYTES: usize = 128;
 
-    /// Reads an id as the ledger stores it. Earlier builds committed ids of any length. A longer one is replaced by its
-    /// SHA-256 in hex when a ledger or an entry is read: such a ledger shrinks, and every voter still recognises the
-    /// same repeated requests.
+    /// Deserializes an id from the ledger, replacing an overlong one with its hex-encoded SHA-256 hash.
+    /// Earlier builds committed ids of any length. Hashing them on read shrinks such a ledger, and all voters
+    /// still agree on which requests are repeats.
     pub(crate) fn deserialize_bounded<'de, D: Deserializer<'de>>(d: D) -> Result<Self, D::Error> {
         let id = String::deserialize(d)?;
         if id.len() <= RequestId::MAX_BYTES {
@@ -83,7 +84,7 @@ impl RequestId {
     }
 }
 
-/// A job's name for people: owner and name.
+/// A job's user-facing identifier: its owner and name.
 #[derive(
     Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema, Display, Default,
 )]
@@ -94,18 +95,20 @@ pub struct JobKey {
 }
 
 impl JobKey {
-    /// A run of this job's schedule. No name in a job file has a dot.
+    /// Returns the key of a scheduled run of this job. It cannot collide with another job, because names in
+    /// job files contain no dots.
     pub fn run(&self, number: u64) -> JobKey {
         JobKey { owner: self.owner.clone(), name: format!("{}.{number}", self.name) }
     }
 
-    /// The keys of all its runs.
+    /// Returns the key range that covers all scheduled runs of this job.
     pub fn runs(&self) -> core::ops::Range<JobKey> {
-        // `/` follows `.`.
+        // `/` is the character after `.` in ASCII.
         self.run(0)..JobKey { owner: self.owner.clone(), name: format!("{}/", self.name) }
     }
 
-    /// For a scheduled run the job with the schedule, else the job itself. Volumes, usage profiles and quota go by it.
+    /// Returns the scheduled job that a run belongs to, or the job itself if it is not a run. Volumes, usage
+    /// profiles and quota use this key.
     pub fn base(&self) -> JobKey {
         JobKey { owner: self.owner.clone(), name: base_name(&self.name).into() }
     }
@@ -121,15 +124,15 @@ pub fn base_name(name: &str) -> &str {
 #[schemars(with = "String")]
 #[derive(SerializeDisplay, DeserializeFromStr)]
 pub struct Uid {
-    /// The cell generation in which it was created.
+    /// The cell generation in which the job was created.
     pub cell: u64,
-    /// The ledger index of the entry that created it.
+    /// The index of the ledger entry that created the job.
     pub index: u64,
-    /// Its position among the jobs that the entry created. 0: the first.
+    /// The job's zero-based position among the jobs created by that entry.
     pub part: u32,
 }
 
-/// `CELL.INDEX`, or `CELL.INDEX+PART`.
+/// Formats the uid as `CELL.INDEX` or `CELL.INDEX+PART`.
 impl fmt::Display for Uid {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}.{}", self.cell, self.index)?;
@@ -168,7 +171,7 @@ impl FromStr for TaskKey {
     }
 }
 
-/// Orders the successive placements of a task (PROTOCOL 3): those of a later placer are always greater.
+/// Orders the successive placements of a task. A later placer's generations are always greater (PROTOCOL 3).
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize, JsonSchema,
 )]
@@ -195,7 +198,7 @@ impl From<Generation> for [u64; 3] {
 }
 
 impl Generation {
-    /// The placer that made it.
+    /// Returns the activation of the placer that issued this generation.
     pub fn placer(&self) -> Activation {
         Activation { cell: self.cell, index: self.activation }
     }

@@ -1,4 +1,4 @@
-//! What a job keeps of an image, and on which architectures that image runs (docs/architectures.md).
+//! How a job pins an image, and which architectures the image runs on (docs/architectures.md).
 
 use alloc::{
     collections::BTreeMap,
@@ -19,14 +19,15 @@ pub enum Architecture {
 }
 
 impl Architecture {
+    /// All supported architectures.
     pub const ALL: [Architecture; 2] = [Architecture::Amd64, Architecture::Arm64];
 
-    /// As images name it.
+    /// Returns the name used in images, such as `amd64`.
     pub fn name(self) -> &'static str {
         self.into()
     }
 
-    /// By the name that images use, or by that of the kernel.
+    /// Parses an architecture from the name that images use or the name that the kernel uses.
     pub fn named(name: &str) -> Option<Architecture> {
         name.parse().ok()
     }
@@ -37,13 +38,15 @@ pub(crate) fn is_same_value(label: &str, a: &str, b: &str) -> bool {
     a == b || label == ARCH && Architecture::named(a).is_some_and(|a| Architecture::named(b) == Some(a))
 }
 
-/// What the name of an image was resolved to, as the ledger stores it: `DIGEST amd64=MANIFEST arm64=MANIFEST` (PROTOCOL 200).
+/// The digests that an image name was resolved to, one manifest per architecture, as the ledger stores them:
+/// `DIGEST amd64=MANIFEST arm64=MANIFEST` (PROTOCOL 200).
 ///
-/// `DIGEST` is that of the image's index; of an image without one, that of its manifest. A digest alone is short for a manifest for amd64.
+/// `DIGEST` identifies the image's index, or its manifest if it has no index. A bare digest is shorthand for
+/// an amd64 manifest.
 #[derive(Debug, Clone, Copy)]
 pub struct Pinned<'a>(pub &'a str);
 
-/// The text of a [`Pinned`].
+/// Builds the text of a [`Pinned`].
 pub fn pin(digest: &str, manifests: impl IntoIterator<Item = (Architecture, String)>) -> String {
     let manifests: BTreeMap<Architecture, String> = manifests.into_iter().collect();
     if manifests.len() == 1 && manifests.get(&Architecture::Amd64).is_some_and(|only| only == digest) {
@@ -60,7 +63,7 @@ impl<'a> Pinned<'a> {
         self.0.split_once(' ').map_or(self.0, |(digest, _)| digest)
     }
 
-    /// Whether it is a digest alone.
+    /// Whether this is a bare digest, without per-architecture manifests.
     pub fn is_plain(self) -> bool {
         !self.0.contains(' ')
     }
@@ -83,18 +86,18 @@ impl<'a> Pinned<'a> {
         self.manifests().next().map_or(self.digest(), |(_, manifest)| manifest)
     }
 
-    /// Whether its digest is that of an index.
+    /// Whether the digest refers to an index.
     pub fn is_index(self) -> bool {
         self.digest() != self.first_manifest()
     }
 
-    /// The architecture of a node with this label `arch`, if the image has no variant for it. Allocs and simulated jobs have no
-    /// digest, and run on any node.
+    /// Returns the architecture in a node's `arch` label if the image has no variant for it. Allocs and
+    /// simulated jobs have no digest and run on any node.
     pub fn lacks(self, label: Option<&str>) -> Option<Architecture> {
         Architecture::named(label?).filter(|of| self.0.starts_with("sha256:") && self.manifest(*of).is_none())
     }
 
-    /// Whether it runs the same as `other`, wherever that runs.
+    /// Whether this image has the same manifest as `other` for every architecture that `other` supports.
     pub fn includes(self, other: Pinned<'_>) -> bool {
         other.manifests().all(|(of, manifest)| self.manifest(of) == Some(manifest))
     }

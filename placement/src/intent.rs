@@ -24,7 +24,7 @@ use crate::{
     task::{Report, TaskSpec},
 };
 
-/// Why a task whose job a recovery has lost is left alone.
+/// The reason given for leaving a task alone when its job was lost in a recovery.
 pub const HELD: &str = "held after a recovery: see `covey doctor`";
 
 /// The ledger's jobs with their parsed documents. Parsing is expensive; `Intent::read` parses only what changed.
@@ -35,13 +35,14 @@ pub struct Intent {
     /// Index of the last entry applied.
     pub applied: u64,
     pub jobs: BTreeMap<JobKey, Arc<DesiredJob>>,
-    /// The nodes that a recovery has not heard, and that have neither returned nor been declared off.
+    /// The nodes that did not respond during a recovery, and have neither returned nor been declared off
+    /// since.
     pub unheard: BTreeSet<NodeId>,
     pub freeze: Option<Freeze>,
     /// When the last freeze ended, in milliseconds since 1970.
     pub thawed_ms: u64,
     by_uid: BTreeMap<Uid, JobKey>,
-    /// The jobs that may need a step by the clock (`crate::timed`).
+    /// The jobs that may need a time-triggered step (`crate::timed`).
     pub(crate) timed: BTreeSet<JobKey>,
     pub recoveries: Arc<Recoveries>,
     /// Which node has the volumes of each task.
@@ -52,24 +53,26 @@ pub struct Intent {
 #[derive(Debug, Clone, PartialEq)]
 pub struct DesiredJob {
     pub key: JobKey,
-    /// Shared with the ledger.
+    /// The job's record, shared with the ledger.
     pub record: Arc<JobRecord>,
-    /// The present version. Or why its document cannot be read.
+    /// The current version, or the error from parsing its document.
     pub job: Result<Job, String>,
     changes: Changes,
-    /// While an update is open: the version of the indexes that it has not released.
+    /// During an update, the old version that unreleased indexes keep.
     settled: Option<SettledVersion>,
-    /// The newest version that the ledger knows. It may have been taken back.
+    /// The newest version that the ledger knows, even if it was rolled back.
     newest: Version,
-    /// Whether an update can go back to the present version.
+    /// Whether an update can roll back to the current version.
     pub passed: bool,
-    /// The first time of its schedule that has no run yet, in milliseconds since 1970. None also while it is paused.
+    /// The next scheduled time that has no run yet, in milliseconds since the Unix epoch. `None` if there is
+    /// none or the schedule is paused.
     pub next_run_ms: Option<u64>,
-    /// Ports to which `publish` or `domain` lead, each with the port that the old version has instead.
+    /// The target ports of `publish` and `domain`, each paired with the port that the old version uses
+    /// instead.
     pub moved_ports: Vec<(u16, u16)>,
 }
 
-/// The version to which an open update can go back.
+/// The version that an update in progress can roll back to.
 #[derive(Debug, Clone, PartialEq)]
 struct SettledVersion {
     version: Version,
@@ -78,13 +81,13 @@ struct SettledVersion {
     changes: Changes,
 }
 
-/// For each other version: the change that its copies need.
+/// Maps every other version to the change that its copies need.
 type Changes = BTreeMap<Version, Changed>;
 
 #[derive(Debug, Clone, PartialEq)]
 struct Changed {
     default: Change,
-    /// For indexes with an override in one of the two versions.
+    /// The change for each index that has an override in either version.
     indexes: BTreeMap<u32, Change>,
 }
 
@@ -92,12 +95,13 @@ struct Changed {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
     Wanted,
-    /// It should not, and why: the reason that is sent with the stop.
+    /// The task should not run. The reason is sent with the stop command.
     Unwanted(&'static str),
-    /// Its completion is committed.
+    /// The task's completion is committed.
     Finished,
-    /// This placer cannot decide it (PROTOCOL 18, 28, or an unreadable document). Copies are left alone, and their name
-    /// stays in use.
+    /// This placer cannot decide, because the job is newer than its ledger (PROTOCOL 18), is held after a
+    /// recovery (PROTOCOL 28), or has an unreadable document. Copies are left alone, and their name stays in
+    /// use.
     Unmanaged(&'static str),
 }
 
@@ -111,7 +115,7 @@ impl Intent {
         intent
     }
 
-    /// Reads all but the jobs.
+    /// Reads everything from the ledger except the jobs.
     fn read_cell(&mut self, ledger: &Ledger) {
         self.cell = ledger.cell.as_ref().map_or(0, |c| c.generation);
         self.applied = ledger.applied;
@@ -122,7 +126,8 @@ impl Intent {
         self.thawed_ms = ledger.thawed_ms;
     }
 
-    /// Reads the jobs in which `ledger` differs from `before`, from which this was read. Returns their keys.
+    /// Brings an intent that was read from `before` up to date with `ledger`. Returns the keys of the jobs
+    /// that changed.
     pub fn update(&mut self, before: &Ledger, ledger: &Ledger) -> Vec<JobKey> {
         self.read_cell(ledger);
         let changes = ledger.jobs.changes_since(&before.jobs);
@@ -141,14 +146,15 @@ impl Intent {
         }
     }
 
-    /// From jobs that were parsed before.
+    /// Builds an intent from already parsed jobs.
     pub fn from_jobs(cell: u64, applied: u64, jobs: BTreeMap<JobKey, Arc<DesiredJob>>) -> Intent {
         let by_uid = jobs.values().map(|w| (w.record.uid, w.key.clone())).collect();
         let timed = jobs.values().filter(|job| job.is_timed()).map(|job| job.key.clone()).collect();
         Intent { cell, applied, jobs, by_uid, timed, ..Intent::default() }
     }
 
-    /// The names of the jobs that were added, changed or removed since `before`, from which this one was read.
+    /// Returns the keys of the jobs that were added, changed or removed since `before`. This intent must have
+    /// been derived from `before`.
     pub fn changed_since<'a>(&'a self, before: &'a Intent) -> impl Iterator<Item = &'a JobKey> {
         let changed = self
             .jobs
@@ -157,7 +163,7 @@ impl Intent {
         changed.map(|(key, _)| key).chain(before.jobs.keys().filter(|key| !self.jobs.contains_key(key)))
     }
 
-    /// Adds a job, or replaces the one of its name.
+    /// Adds a job, replacing any job with the same name.
     pub fn insert(&mut self, job: Arc<DesiredJob>) {
         self.remove(&job.key);
         self.by_uid.insert(job.uid(), job.key.clone());
@@ -165,12 +171,13 @@ impl Intent {
         self.jobs.insert(job.key.clone(), job);
     }
 
+    /// Removes a job and returns it, if it exists.
     pub fn remove(&mut self, job: &JobKey) -> Option<Arc<DesiredJob>> {
         self.timed.remove(job);
         self.jobs.remove(job).inspect(|old| _ = self.by_uid.remove(&old.uid()))
     }
 
-    /// The job with this uid. None if the ledger has only an older or newer job of that name, or none.
+    /// Looks up a job by uid. An older or newer job with the same name does not match.
     pub fn by_uid(&self, uid: Uid) -> Option<&DesiredJob> {
         self.by_uid.get(&uid).and_then(|key| self.jobs.get(key)).map(|w| &**w)
     }
@@ -194,9 +201,10 @@ impl Intent {
 }
 
 impl DesiredJob {
+    /// Parses a job's record and compares its versions. A parse error is stored in the `job` field.
     pub fn read(key: &JobKey, record: &Arc<JobRecord>) -> DesiredJob {
         let parse = |document: &Value| Job::from_document(document).map_err(|e| e.to_string());
-        // Of a schedule, only the runs have tasks.
+        // A scheduled job has no tasks itself. Only its runs do.
         let job = parse(&record.document)
             .map(|job| if record.schedule.is_some() { Job { count: 0, ..job } } else { job });
         let settled = record.settled_record().map(|old| {
@@ -210,20 +218,20 @@ impl DesiredJob {
         DesiredJob { changes, settled, moved_ports, ..new }.with(record)
     }
 
-    /// Without other versions.
+    /// Creates a job without information about its other versions.
     fn new(key: JobKey, record: Arc<JobRecord>, job: Result<Job, String>) -> DesiredJob {
         let (changes, settled, newest, next_run_ms, moved_ports) = Default::default();
         DesiredJob { key, record, job, changes, settled, newest, passed: true, next_run_ms, moved_ports }
     }
 
-    /// For simulations. The digest of its image is the image's name.
+    /// Creates a job for simulations, using the image's name as its digest.
     pub(crate) fn without_document(key: JobKey, uid: Uid, job: Job) -> DesiredJob {
         let images = BTreeMap::from([(job.task.image.clone(), job.task.image.clone())]);
         let record = Arc::new(JobRecord { uid, images, ..JobRecord::default() });
         DesiredJob::new(key, record, Ok(job))
     }
 
-    /// Whether the record has the same documents and earlier versions.
+    /// Whether `record` has the same documents and earlier versions, so that the parsed ones can be reused.
     fn reads(&self, record: &JobRecord) -> bool {
         let settled = self.settled.as_ref().map(|settled| settled.version);
         (self.record.uid, self.record.version, self.record.revision, settled)
@@ -247,10 +255,12 @@ impl DesiredJob {
         self.record.uid
     }
 
+    /// Returns the key of the task with this index.
     pub fn task(&self, index: u32) -> TaskKey {
         TaskKey { uid: self.record.uid, index }
     }
 
+    /// Decides whether the task with this index should run.
     pub fn verdict(&self, index: u32) -> Verdict {
         let record = &self.record;
         if record.finished.contains_key(&index) {
@@ -268,11 +278,13 @@ impl DesiredJob {
         }
     }
 
-    /// The version that an index keeps until the open update releases it. None: it has the present one.
+    /// Returns the old version that an index keeps until the update releases it, or `None` if the index has
+    /// the current version.
     fn settled(&self, index: u32) -> Option<&SettledVersion> {
         let update = self.record.open_update()?;
-        // What starts anew while the update is halted starts as the old version. The same holds while it is paused and no task of the
-        // new version has passed its watch: nobody would withdraw a lost index, and it would be down until the update goes on.
+        // While the update is halted, tasks that start use the old version. They also do while it is paused
+        // before any new task has passed its watch. Otherwise, nothing would withdraw a lost index, and it
+        // would stay down until the update resumes.
         let starts_old = match update.state {
             UpdateState::Halted => true,
             UpdateState::Paused => self.is_first_stage(update),
@@ -286,14 +298,17 @@ impl DesiredJob {
         self.settled(index).map_or(self.record.version, |settled| settled.version)
     }
 
-    /// The job in the version of an index. Its count and other settings are always those of the present version.
+    /// Returns the version of the job that applies to an index. The count and other job settings always come
+    /// from the current version.
     ///
     /// # Errors
-    /// Why the document cannot be read.
+    /// Returns the parse error if the document cannot be read.
     pub fn job_of(&self, index: u32) -> Result<&Job, &String> {
         self.settled(index).map_or(&self.job, |settled| &settled.job).as_ref()
     }
 
+    /// Returns the template for an index in the version that applies to it, or `None` if the document cannot
+    /// be read.
     pub fn template(&self, index: u32) -> Option<&Template> {
         self.job_of(index).ok().map(|job| job.template(index))
     }
@@ -303,10 +318,10 @@ impl DesiredJob {
         self.versions().flat_map(Job::templates)
     }
 
-    /// The specification that a node is offered for this index.
+    /// Builds the specification that a node is offered for this index.
     ///
     /// # Errors
-    /// The reason, for people: an image without a digest, or a document that cannot be read.
+    /// Returns a message for the user if an image has no digest or the document cannot be read.
     pub fn spec(&self, index: u32) -> Result<TaskSpec, String> {
         let images = self.images_of(index);
         let job = self.job_of(index).map_err(Clone::clone)?;
@@ -317,33 +332,34 @@ impl DesiredJob {
         Ok(TaskSpec { gate, ..spec })
     }
 
-    /// Whether tasks of this version are judged by the gate of the job. Nodes read the metrics of no others.
+    /// Whether the job's gate applies to tasks of this version. Nodes only read gate metrics from such tasks.
     pub fn is_judged(&self, version: Version) -> bool {
         self.record.open_update().is_some_and(|update| update.to == version)
             && self.job.as_ref().is_ok_and(|job| job.update.gate.is_some())
     }
 
-    /// Whether the last update was to this version, and has gone back.
+    /// Whether the last update targeted this version and was rolled back.
     pub(crate) fn was_taken_back(&self, version: Version) -> bool {
         let update = self.record.update.as_ref();
         update.is_some_and(|update| update.to == version && update.state == UpdateState::Back)
     }
 
-    /// Whether an update to this version is being made, which can still go back.
+    /// Whether an update to this version is progressing and can still be rolled back.
     pub(crate) fn is_tried(&self, version: Version) -> bool {
         let update = self.record.open_update();
         update.is_some_and(|update| update.to == version && update.state == UpdateState::Moving)
     }
 
-    /// The ledger index of the last restart that was requested for this index. 0: none. Runs from before do not count as failures.
+    /// Returns the ledger index of the last restart requested for this task, or 0 if there was none. Earlier
+    /// runs do not count as failures.
     pub fn restart_at(&self, index: u32) -> u64 {
         let new = self.record.open_update().filter(|_| self.settled(index).is_none());
         let retried = new.and_then(|update| update.retried.get(&index)).copied().unwrap_or_default();
         self.record.restart_at(index).max(retried)
     }
 
-    /// The change that a copy of that version needs. A version that the ledger does not know yet was acknowledged and then lost
-    /// in a recovery; its copies stay (PROTOCOL 29).
+    /// Returns the change that a copy of `version` needs. A version newer than any in the ledger was
+    /// acknowledged and then lost in a recovery, so its copies are left running (PROTOCOL 29).
     pub fn change(&self, version: Version, index: u32) -> Change {
         if version == self.version(index) || version > self.newest || self.job.is_err() {
             return Change::None;
@@ -358,13 +374,14 @@ impl DesiredJob {
         change_of(self.settled(index).map_or(&self.changes, |settled| &settled.changes), version, index)
     }
 
-    /// Whether the index should have a new version of which no task has passed its watch yet.
+    /// Whether the index has been released to a new version in which no task has passed its watch yet.
     pub fn is_untried(&self, index: u32) -> bool {
         let update = self.record.open_update().filter(|update| self.is_first_stage(update));
         update.is_some_and(|update| update.released.contains(&index)) && self.settled(index).is_none()
     }
 
-    /// Whether the job's file has `update.stages`. Without it, only changes that restart tasks go in stages.
+    /// Whether the job file sets `update.stages`. Without it, only changes that restart tasks are rolled out
+    /// in stages.
     pub(crate) fn names_stages(&self) -> bool {
         self.record.document.get("update").is_some_and(|update| update.get("stages").is_some())
     }
@@ -373,13 +390,15 @@ impl DesiredJob {
         update.stage == 0 && self.job.as_ref().is_ok_and(|job| !job.update.stages.is_empty())
     }
 
-    /// The change that the open update makes to an index. None: no update is open.
+    /// Returns the change that the update in progress makes to an index, or `None` if there is no such
+    /// update.
     pub fn update_change(&self, index: u32) -> Option<Change> {
         Some(change_of(&self.changes, self.settled.as_ref()?.version, index))
     }
 
-    /// For a copy whose machine went down in its watch: whether the open update to its version has counted that, as far as it counts.
-    /// None: there is no such update.
+    /// For a copy whose machine went down during its watch, returns whether the update to its version has
+    /// recorded the loss or does not need to. Returns `None` unless an update in progress restarts the task
+    /// into that version.
     pub(crate) fn knows_loss(&self, node: NodeId, copy: &Report) -> Option<bool> {
         let update = self.record.open_update().filter(|update| update.to == copy.version)?;
         let is_other_program = self.update_change(copy.key.index) == Some(Change::Restart);
@@ -387,15 +406,15 @@ impl DesiredJob {
             .then(|| update.state != UpdateState::Moving || update.knows_loss(node, copy.generation))
     }
 
-    /// Whether a healthy copy of that version stays although the index should have another one: it was started by an update that the
-    /// open one has replaced, and is replaced when its index is released.
+    /// Whether a healthy copy of `version` may keep running although its index should have another version.
+    /// This applies to copies from an update that the current one superseded, until their index is released.
     pub fn keeps(&self, version: Version, index: u32) -> bool {
         let update = self.record.open_update();
         update.is_some_and(|update| update.given_up.contains(&version) && !update.released.contains(&index))
     }
 
-    /// Whether an index may start on a node with these labels now. While a stage is for nodes with a label, released indexes start
-    /// only on those.
+    /// Whether an index may currently start on a node with these labels. During a stage that targets a label,
+    /// released indexes only start on nodes with that label.
     pub(crate) fn may_start_on<'n>(&self, index: u32, label: impl Fn(&str) -> Option<&'n str>) -> bool {
         let (Some(update), Ok(job)) = (self.record.open_update(), &self.job) else { return true };
         if self.settled(index).is_some() || update.stage as usize >= job.update.stages.len() {

@@ -40,13 +40,14 @@ use self::{
 };
 use crate::{ids::BadId, resources::Resources};
 
-/// How often an index of a batch job is restarted after a failure. Default of `retries`.
+/// The default for `retries`: how many times a failed batch task is restarted.
 pub(crate) const DEFAULT_BATCH_RETRIES: u32 = 3;
-/// How long a service's task without health checks must run before it counts as settled, in milliseconds. Default of
-/// `settle`.
+/// The default for `settle`: how many milliseconds a service task without health checks must run to count as
+/// settled.
 pub(crate) const DEFAULT_SETTLE_MS: u64 = 3_000;
 
-/// How long a task of a new version must be ready before an update goes on, in milliseconds. Default of `update.watch`.
+/// The default for `update.watch`: how many milliseconds a task of a new version must stay ready before the
+/// update continues.
 pub(crate) const DEFAULT_WATCH_MS: u64 = 10_000;
 
 /// Priority bands as in Borg, lowest first. The two highest are called *prod*.
@@ -63,8 +64,10 @@ pub enum Band {
 }
 
 impl Band {
+    /// All bands, from lowest to highest priority.
     pub const ALL: [Band; 4] = [Band::Free, Band::Batch, Band::Production, Band::Monitoring];
 
+    /// Whether this is the production or monitoring band.
     pub fn is_prod(self) -> bool {
         self >= Band::Production
     }
@@ -74,11 +77,12 @@ impl Band {
         self as u32 * 100
     }
 
-    /// The middle of the band.
+    /// Returns the default priority, which is in the middle of the band.
     pub fn default_priority(self) -> u32 {
         self.min_priority() + 50
     }
 
+    /// Returns the band's name as written in job files.
     pub fn as_str(self) -> &'static str {
         self.into()
     }
@@ -92,6 +96,7 @@ impl FromStr for Band {
     }
 }
 
+/// The kind of a job, which determines the life cycle of its tasks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 #[derive(Default, Display)]
@@ -104,12 +109,12 @@ pub enum Kind {
     Batch,
     /// Each task is an alloc: it has no process, and holds resources for tasks of other jobs.
     Alloc,
-    /// A service with one task on each node that fits. To their nodes, its tasks are those of a service.
+    /// A service with one task on each suitable node. Nodes treat its tasks like ordinary service tasks.
     System,
 }
 
 impl Kind {
-    /// Whether it is a service or a system job.
+    /// Whether this is a service or a system job.
     pub fn is_service(self) -> bool {
         matches!(self, Kind::Service | Kind::System)
     }
@@ -141,7 +146,7 @@ pub struct Constraint {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Template {
     pub image: String,
-    /// None: the image's command. `${VAR}` is not expanded yet.
+    /// The command, or `None` to use the image's. `${VAR}` references are not expanded yet.
     pub command: Option<Vec<String>>,
     pub env: BTreeMap<String, String>,
     pub limit: Resources,
@@ -159,9 +164,11 @@ pub struct Template {
     /// Startup check: until it succeeds once, the other checks do not count.
     pub startup: Option<Health>,
     pub container: Container,
-    /// Whether the node may reserve less than the limit for it, by its measured usage. `false` needs a grant.
+    /// Whether the node may reserve less than the task's limit, based on measured usage. Setting this to
+    /// `false` needs a grant.
     pub estimate: bool,
-    /// Contracts such as `orders/3` that it fulfils, and those that it needs of other jobs.
+    /// The contracts that the task provides, such as `orders/3`. `needs` lists the contracts that it requires
+    /// from other jobs.
     pub provides: Vec<String>,
     pub needs: Vec<String>,
 }
@@ -173,49 +180,52 @@ pub struct Job {
     pub kind: Kind,
     pub band: Band,
     pub priority: u32,
-    /// Of a system job: 0 in its document, and the number of its active nodes in a `DesiredJob`.
+    /// The number of tasks. For a system job, this is 0 in the document and the number of active nodes in a
+    /// `DesiredJob`.
     pub count: u32,
-    /// How often an index is restarted after a failure before it counts as failed. Of batch jobs.
+    /// For batch jobs, how many times a task is restarted after a failure before it counts as failed.
     pub retries: u32,
     pub timing: timing::Timing,
     pub require: Vec<Constraint>,
-    /// With their weights, whose sum is at most 1,000.
+    /// Placement preferences with their weights, which add up to at most 1,000.
     pub prefer: Vec<(Constraint, u32)>,
-    /// The taints of nodes that it accepts. `*`: all.
+    /// The node taints that the job tolerates. `*` tolerates all of them.
     pub tolerate: Vec<String>,
-    /// By label: the most tasks on the nodes that have one value of it.
+    /// For each label, the maximum number of tasks on nodes that share one value of that label.
     pub max_per: BTreeMap<String, u32>,
-    /// For selectors. They have no effect on tasks.
+    /// The job's labels, which are used by selectors and do not affect tasks.
     pub labels: BTreeMap<String, String>,
-    /// Labels over whose values the tasks are spread, those with the fewest values first. `node` is the node itself.
-    /// Empty: `node`, and `zone` and `rack` if the nodes have these labels.
+    /// The labels to spread tasks across, starting with the label that has the fewest values. `node` stands
+    /// for the node itself. An empty list means `node`, plus `zone` and `rack` if the nodes have those
+    /// labels.
     pub spread: Vec<String>,
     pub task: Template,
-    /// How many tasks covey may take down at a time. None: the default.
+    /// How many tasks covey may take down at once, if the job overrides the default.
     pub max_unavailable: Option<Share>,
     pub update: UpdatePolicy,
-    /// The rules of alerts about it.
+    /// The job's alert rules.
     pub alerts: Vec<monitoring::Rule>,
-    /// Names of jobs of the same owner: this one starts, and is updated, after them.
+    /// Jobs of the same owner that this job waits for before it starts or is updated.
     pub after: Vec<String>,
     /// Complete templates of the indexes with an `[[override]]`. Indexes beyond the count apply when the job grows.
     pub overrides: BTreeMap<u32, Arc<Template>>,
     /// The name of an alloc set of the same owner: each task runs in the alloc with its index.
     pub alloc: Option<String>,
-    /// Whether its tasks may be moved to restore its spread.
+    /// Whether tasks may be moved to restore the job's spread.
     pub rebalance: bool,
-    /// The length of the lease of a strict singleton. None: it is not one.
+    /// The lease duration, if the job is a strict singleton.
     pub lease_ms: Option<u64>,
-    /// A node stops its tasks when no placer has answered for so long. None: they keep running.
+    /// If set, a node stops the job's tasks when no placer has responded for this long.
     pub stop_after_ms: Option<u64>,
     pub backup: backup::BackupPolicy,
-    /// Its further names for the tasks of its stack, in lower case.
+    /// Additional lower-case names under which the tasks of its stack can reach the job.
     pub aliases: Vec<String>,
-    /// The ports of all nodes that lead to it.
+    /// The ports on every node that route to the job.
     pub publish: Vec<stack::Published>,
-    /// Where the internet reaches it.
+    /// The domain routes through which the internet reaches the job.
     pub domain: Vec<domain::Route>,
-    /// Whether the ports of its tasks answer clients outside the cell. None: [`crate::ledger::JobRecord::is_closed`] decides.
+    /// Whether the job's ports accept clients from outside the cell. If unset,
+    /// [`crate::ledger::JobRecord::is_closed`] decides.
     pub public: Option<bool>,
 }
 
@@ -227,7 +237,7 @@ pub struct UnresolvedImage {
 }
 
 impl Template {
-    /// With the defaults of a job file.
+    /// Creates a template with the defaults of a job file.
     fn new(image: String) -> Template {
         Template {
             image,
@@ -239,14 +249,15 @@ impl Template {
         }
     }
 
-    /// Whether it has any health check.
+    /// Whether the template has any health check.
     pub fn is_checked(&self) -> bool {
         self.health.is_some() || self.ready.is_some() || self.startup.is_some()
     }
 }
 
 impl Job {
-    /// A service of one task without an image. Documents are read into it, so the ledger depends on these defaults.
+    /// Creates a service with one task and no image. Parsing starts from this value, so the ledger depends on
+    /// these defaults.
     pub fn new(name: String, band: Band, limit: Resources) -> Job {
         Job {
             name,
@@ -259,7 +270,7 @@ impl Job {
         }
     }
 
-    /// How many of its tasks covey may take down at a time, whatever for.
+    /// Returns how many of the job's tasks covey may take down at once, for any reason.
     pub fn disruption_limit(&self) -> u32 {
         self.max_unavailable.unwrap_or(DEFAULT_MAX_UNAVAILABLE).of(self.count)
     }
@@ -269,12 +280,12 @@ impl Job {
         self.overrides.get(&index).map_or(&self.task, |task| task)
     }
 
-    /// The template of each index with an override, and then that of all others.
+    /// Returns the template of each index with an override, followed by the default template.
     pub fn templates(&self) -> impl Iterator<Item = &Template> {
         self.overrides.values().map(|task| &**task).chain([&self.task])
     }
 
-    /// Whether clients can use this port of its service address.
+    /// Whether clients can use this port on the job's service address.
     pub fn has_port(&self, number: u16) -> bool {
         self.task.service_ports.values().any(|port| *port == number)
     }

@@ -1,9 +1,9 @@
-//! The ledger's state machine: the replicated record of what people asked for. Entries go in, state and answers come
-//! out. Every voter computes the same.
+//! The ledger's state machine: the replicated record of what users have requested. Applying an entry is
+//! deterministic, so every voter computes the same state and the same response.
 //!
-//! `Ledger::apply` applies an entry: `apply` handles the cell itself, `roster` its nodes, `access` tokens and
-//! principals, `settings` the cell's settings, `change` and `update` the jobs. `record` has queries on jobs, and `requests`
-//! remembers answers. `service_address` assigns an address to each job.
+//! Start at `Ledger::apply`. The module `apply` handles the cell itself, `roster` its nodes, `access` tokens
+//! and principals, `settings` the cell's settings, and `change` and `update` the jobs. `record` has queries
+//! on jobs, `requests` remembers responses for retries, and `service_address` assigns an address to each job.
 
 mod access;
 mod alerts;
@@ -114,28 +114,29 @@ use crate::{
 /// One entry of the log. Written as JSON with named fields. Unknown fields are ignored.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Entry {
-    /// Set on all requests of clients. Makes repeating them harmless.
+    /// Set on every client request, to make retries idempotent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request: Option<RequestStamp>,
     /// The proposer's wall clock, milliseconds since 1970. Only for display and expiry, never for ordering.
     pub at_ms: u64,
-    /// The lowest ledger level of a voter that can apply it (see [`level`]).
+    /// The ledger level that a voter must support to apply this entry.
     #[serde(default = "level::first", skip_serializing_if = "level::is_first")]
     pub level: u32,
     pub command: Command,
 }
 
+/// Identifies a client request, so that a retry gets the original response.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct RequestStamp {
     pub principal: Principal,
     #[serde(deserialize_with = "RequestId::deserialize_bounded")]
     pub id: RequestId,
-    /// The node that the client asked.
+    /// The node that received the client's request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<NodeId>,
 }
 
-/// The state that the entries add up to. Clones share their jobs, members and requests.
+/// The state that results from applying the entries. Clones share their jobs, members and requests.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Ledger {
     pub cell: Option<Cell>,
@@ -147,28 +148,29 @@ pub struct Ledger {
     /// The newest upgrade of the agents.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub upgrade: Option<Arc<Upgrade>>,
-    /// The newest rotation of the cell's authority. It has no secrets.
+    /// The latest rotation of the cell's certificate authority. The record contains no secrets.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rotation: Option<Arc<Rotation>>,
-    /// The newest placer.
+    /// The activation of the latest placer.
     pub activation: Activation,
     pub placer: Option<NodeId>,
     pub roster: SharedMap<NodeId, Member>,
     /// Nodes that were removed. They can never be members again.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub removed: BTreeSet<NodeId>,
-    /// The authority's signatures of the removals, in hex. A removed node believes nothing else.
+    /// The authority's signature for each removal, in hex. A node accepts its removal only with this proof.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub removals: BTreeMap<NodeId, String>,
-    /// What is entrusted to each worker. A removed one keeps an empty record.
+    /// The tasks entrusted to each worker. A removed worker keeps an empty record.
     #[serde(default, skip_serializing_if = "SharedMap::is_empty")]
     pub entrusted: SharedMap<NodeId, Arc<Entrusted>>,
-    /// This is not the whole ledger, but the part for that worker. No entry can be applied to it.
+    /// If set, this is only the given worker's part of the ledger, and entries cannot be applied to it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub part_of: Option<NodeId>,
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub settings: Settings,
-    /// A node is or was away, and spreads are not restored yet. A new placer goes on with that (PROTOCOL 106).
+    /// Whether a node is or was away and the jobs' spreads have not been restored yet. This lets a new placer
+    /// continue rebalancing (PROTOCOL 106).
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub rebalancing: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -184,14 +186,14 @@ pub struct Ledger {
     /// Which node has the volumes of each task.
     #[serde(default, skip_serializing_if = "Volumes::is_empty")]
     pub volumes: Volumes,
-    /// Added to fencing tokens, so that they go on above those of a restored cell.
+    /// Added to fencing tokens, so that they keep increasing after a cell is restored from a snapshot.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub fencing_offset: u64,
     #[serde(default, skip_serializing_if = "Secrets::is_empty")]
     pub secrets: Secrets,
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub alerts: Arc<AlertState>,
-    /// Orders and certificates, by name.
+    /// ACME orders and certificates, by domain name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub domains: Arc<BTreeMap<String, DomainRecord>>,
     /// Tokens by the SHA-256 of their secrets, in hex. Bounded.
@@ -200,19 +202,20 @@ pub struct Ledger {
     /// Users and admins who have logged in.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub principals: BTreeMap<Principal, PrincipalRecord>,
-    /// Users whose access was ended. Their names are taken while anything of them exists.
+    /// Users whose access was revoked. Their names stay reserved while they still own anything.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub removed_users: BTreeSet<Principal>,
-    /// What owners' tasks may ask for, by band.
+    /// Resource quotas, by owner and band.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub quotas: BTreeMap<String, BTreeMap<Band, Quota>>,
-    /// The bounds of owners, where they are not the default.
+    /// The bounds of each owner who does not have the defaults.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub bounds: BTreeMap<String, Share>,
-    /// The latest time of an entry, in milliseconds since 1970. It never goes back, so that a quota that has expired stays so.
+    /// The latest timestamp of any entry, in milliseconds since 1970. It never decreases, so an expired quota
+    /// stays expired.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub clock_ms: u64,
-    /// The service address that was assigned last (see `service_address`). 0: none yet.
+    /// The most recently assigned service address, or 0 if there is none yet (see `service_address`).
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub last_service_address: u16,
     /// The newest job of each name, including ended ones until they are deleted.
@@ -220,7 +223,7 @@ pub struct Ledger {
     pub jobs: SharedMap<JobKey, Arc<JobRecord>>,
     #[serde(skip)]
     pub index: JobIndex,
-    /// The last requests of each principal with their answers, oldest first. Bounded.
+    /// A bounded list of each principal's recent requests and their responses, oldest first.
     pub requests: BTreeMap<Principal, Arc<VecDeque<Arc<AnsweredRequest>>>>,
     /// Fields written by a later version of covey. Preserved.
     #[serde(flatten)]
@@ -269,6 +272,7 @@ impl Default for Ledger {
     }
 }
 
+/// The identity of a cell.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cell {
     pub id: CellId,

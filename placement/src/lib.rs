@@ -1,9 +1,13 @@
-//! The data model of a cell, and every placement decision as a pure function.
+//! The data model of a cell, the ledger's state machine, and every placement decision as a pure function.
 //!
-//! Read the data types first (`ids`, `resources`, `job`, `task`, `node`), then the decisions (`plan` and the modules it
-//! uses), then the ledger's state machine (`ledger`). Nothing here does I/O, reads a clock, draws random numbers or
-//! logs. Time is an argument and maps are ordered, so the same inputs give the same result on any machine. `no_std`
-//! enforces this.
+//! Start with the data types in `ids`, `resources`, `job`, `task` and `node`. The `Planner` in `plan`
+//! compares the desired state (`Intent`) with the nodes' reports (`View`), and returns a `Plan` of what to
+//! start and stop. `Ledger` is the replicated record of what users have requested. `forecast`, `why` and
+//! `whatif` run the planner on a copy of the state.
+//!
+//! This crate must not know about I/O, clocks, network messages or containers, and it neither logs nor draws
+//! random numbers. `no_std` enforces this. Time is passed as an argument and maps are ordered, so the same
+//! inputs give the same result on any machine.
 #![no_std]
 extern crate alloc;
 
@@ -39,7 +43,7 @@ pub mod voters;
 pub mod whatif;
 pub mod why;
 
-/// For `skip_serializing_if`: a field with its default value is not written.
+/// Whether a value equals its default. Used with `skip_serializing_if`.
 pub fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }

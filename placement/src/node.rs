@@ -36,11 +36,12 @@ pub const DETECTED_LABELS: [&str; 16] = [
     HTTPS,
 ];
 
-/// The label of a node whose agent serves the HTTP API and the page: `HOST:PORT`.
+/// The label with the `HOST:PORT` at which a node serves the HTTP API and the web UI.
 pub const HTTPS: &str = "net.https";
 
 /// The label that the ledger gives to workers, with the value [`WORKER`]. Full nodes do not have it.
 pub const ROLE: &str = "node.role";
+/// The value of the `ROLE` label on workers.
 pub const WORKER: &str = "worker";
 /// The label that dedicates a node: `taint=db`, or `taint=db+gpu` for several taints.
 pub const TAINT: &str = "taint";
@@ -56,7 +57,7 @@ pub struct NodeInfo {
     pub addr: String,
     /// The version of covey.
     pub version: String,
-    /// The newest ledger level that it knows (`ledger::level`).
+    /// The highest ledger level that the agent supports (`ledger::level`).
     pub ledger_level: u32,
     /// Detected by the agent: arch, kernel, cgroup, …
     pub labels: BTreeMap<String, String>,
@@ -74,17 +75,18 @@ pub struct NodeInfo {
     /// What the checks of `covey doctor` have found on this node. Placement uses only `SLOW_NODE`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub findings: Vec<NodeFinding>,
-    /// Its machine is shutting down: it stops its tasks and accepts no new ones. The next agent reports without the flag.
+    /// Whether the machine is shutting down, so that the node stops its tasks and accepts no new ones. The
+    /// next agent reports without the flag.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub shutting_down: bool,
 }
 
-/// No machine has more: 65,536 cores, and 256 TiB of memory.
+/// The largest plausible capacity: 65,536 cores and 256 TiB of memory.
 const MAX_CAPACITY: [(&str, u64); 2] = [(CPU, 65_536_000), (MEMORY, 1 << 48)];
 
 impl NodeInfo {
-    /// What the placer believes of it (PROTOCOL 142): a node with an impossible capacity has none, and a finding that says so.
-    /// `wall_ms`: milliseconds since 1970.
+    /// Sanitises a report for the placer. A node that reports an impossible capacity gets zero capacity and a
+    /// finding that explains why (PROTOCOL 142). `wall_ms` is in milliseconds since 1970.
     pub fn believed(mut self, wall_ms: u64) -> NodeInfo {
         if let Some((resource, _)) = MAX_CAPACITY.iter().find(|(name, most)| self.capacity.get(name) > *most)
         {
@@ -130,7 +132,7 @@ impl Severity {
     }
 }
 
-/// What a node has found about itself.
+/// A result of a node's self-checks.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct NodeFinding {
     #[serde(default, skip_serializing_if = "Severity::is_problem")]
@@ -138,27 +140,28 @@ pub struct NodeFinding {
     /// One word, as in `covey doctor --json`.
     pub kind: String,
     pub text: String,
-    /// What to do.
+    /// What the operator should do.
     pub hint: String,
-    /// The node that it does not reach. The finding counts only while that node reports to the placer; one of the kind `clock`
-    /// only while it does not.
+    /// The peer that this node cannot reach. The finding applies only while the peer reports to the placer,
+    /// except that a `clock` finding applies only while it does not.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub peer: Option<NodeId>,
-    /// When it was first found, in milliseconds since 1970.
+    /// When the finding first appeared, in milliseconds since 1970.
     pub since_ms: u64,
 }
 
 /// The volumes of one index on a node.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct IndexVolumes {
-    /// The generation of the newest copy that used them. If two nodes have volumes of one index, the later generation
-    /// counts.
+    /// The generation of the newest copy that used the volumes. If two nodes have volumes for one index, the
+    /// later generation wins.
     pub generation: Generation,
     pub names: BTreeSet<String>,
     /// Disk usage in bytes, as last measured.
     #[serde(default)]
     pub bytes: u64,
-    /// The node is moving them to another node, and will delete them or make them current again by itself.
+    /// Whether the node is moving the volumes to another node. It will delete them or make them current again
+    /// by itself.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub moving: bool,
 }
@@ -176,7 +179,7 @@ pub struct FailureRecord {
     pub restart_at: u64,
     /// Number of consecutive failures.
     pub count: u32,
-    /// Reason of the last failure.
+    /// The reason for the last failure.
     pub reason: String,
     /// When the record expires, in milliseconds since 1970. For display only.
     pub until_ms: u64,
@@ -184,12 +187,12 @@ pub struct FailureRecord {
     pub reclaimed: bool,
     /// The last failure was not caused by the task: for instance an image that could not be fetched, or a port in use.
     pub external: bool,
-    /// It cannot start on any node until the job is changed.
+    /// The task cannot start on any node until the job is changed.
     pub everywhere: bool,
 }
 
 impl FailureRecord {
-    /// The expiry as text, hour and minute.
+    /// Formats the expiry time as `HH:MM UTC`.
     pub fn until_text(&self) -> String {
         let minutes = self.until_ms / 60_000;
         format!("{:02}:{:02} UTC", minutes / 60 % 24, minutes % 60)
@@ -207,11 +210,11 @@ pub struct BandAllocation {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Allocations {
     pub bands: BTreeMap<Band, BandAllocation>,
-    /// None while the node has no prediction: then all tasks count with their limits.
+    /// The node's usage prediction. Without one, every task counts with its full limits.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub predicted: Option<PredictedUsage>,
-    /// Resources of which the node has less than it reserves for production, and the reserved amount. While this lasts,
-    /// it accepts no new tasks of other bands.
+    /// The resources that have fallen below the node's reserve for production, with the size of that reserve.
+    /// Meanwhile the node accepts no new tasks of other bands.
     #[serde(default, skip_serializing_if = "Resources::is_empty")]
     pub reserved_for_prod: Resources,
 }
@@ -222,28 +225,29 @@ pub struct PredictedUsage {
     /// The peak within the prediction horizon. Less than the sum of the reservations, since the tasks' peaks do not
     /// coincide.
     pub peak: Resources,
-    /// The part of the CPU in `peak` that prod does not use now, in thousandths of a core. Batch and free tasks that fit on no
-    /// node beside the peak get it, and are throttled while prod needs it.
+    /// The part of the CPU in `peak` that prod is not using now, in thousandths of a core. Batch and free
+    /// tasks that fit nowhere else can borrow it, and are throttled when prod needs it.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub idle_cpu: u64,
     /// The highest usage that was measured. `peak` is above it by a margin.
     #[serde(default, skip_serializing_if = "Resources::is_empty")]
     pub measured: Resources,
-    /// The part of `peak` that is there because tasks are young.
+    /// The part of `peak` that allows for tasks that have not been observed for long.
     #[serde(default, skip_serializing_if = "Resources::is_empty")]
     pub untested: Resources,
-    /// For how long the tasks, or earlier tasks of their jobs, were measured: their mean, in seconds.
+    /// The mean time for which the tasks, or earlier tasks of their jobs, have been observed, in seconds.
     #[serde(default)]
     pub observed_s: u64,
-    /// How many of a thousand earlier predictions were sufficient.
+    /// The share of earlier predictions that were high enough, in thousandths.
     #[serde(default)]
     pub confidence_permille: Resources,
-    /// Headroom that the node keeps free in addition, for sudden demand of production.
+    /// Extra headroom that the node keeps free for spikes in production demand.
     #[serde(default)]
     pub kept: Resources,
 }
 
 impl Allocations {
+    /// Adds a task's limit and reservation to its band's totals.
     pub fn add(&mut self, band: Band, limit: &Resources, reservation: &Resources) {
         let sums = self.bands.entry(band).or_default();
         sums.limit.add(limit);
@@ -260,7 +264,7 @@ impl Allocations {
         self.bands.values().map(|band| &band.reservation).sum()
     }
 
-    /// What is free for new tasks.
+    /// Returns the capacity that is available to new tasks.
     pub fn free_capacity(&self, capacity: &Resources) -> FreeCapacity {
         let mut free = FreeCapacity::new(capacity);
         free.set_reserved_for_prod(&self.reserved_for_prod);

@@ -1,4 +1,4 @@
-//! Reasons why a task cannot run, as values with an explanation for people.
+//! The reasons why a task cannot run, as values with human-readable explanations.
 
 mod amounts;
 
@@ -18,30 +18,30 @@ use crate::{
     volume_affinity::UnavailableVolume,
 };
 
-/// Previews cut the text of obstacles at this length, since they have one for each task.
+/// Previews truncate an obstacle's text to this length, because they contain one per task.
 pub(crate) const MAX_SHOWN_BYTES: usize = 400;
 
-/// An obstacle names so many nodes, and counts the others.
+/// An obstacle names at most this many nodes, and only counts the rest.
 pub const MAX_NAMED_NODES: usize = 20;
 
-/// A reason why a task does not run, and the nodes that it applies to. No nodes: it applies everywhere.
+/// A reason why a task is not running, and the nodes to which it applies. An empty list means all nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Obstacle {
     pub reason: Infeasible,
     /// Names of nodes, at most [`MAX_NAMED_NODES`].
     pub nodes: Vec<String>,
-    /// The number of further nodes.
+    /// The number of affected nodes that are not named.
     pub more: usize,
 }
 
-/// The kinds of reasons.
+/// Why a task cannot be placed or replaced.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Infeasible {
-    /// The job itself: its document, its image or its state. A sentence.
+    /// A problem with the job's document, image or state, described in a sentence.
     Job(String),
     /// The cell has no nodes.
     NoNode,
-    /// The node has too little free of a resource. Amounts in the resource's unit.
+    /// The node does not have enough of a resource free. Amounts are in the resource's unit.
     InsufficientResource {
         resource: String,
         wanted: u64,
@@ -70,7 +70,7 @@ pub enum Infeasible {
         label: String,
         value: Option<String>,
     },
-    /// The same, for a label with too many values to name them.
+    /// The nodes do not satisfy a constraint of `require`, and have too many different label values to list.
     OtherValues {
         constraint: String,
     },
@@ -83,7 +83,7 @@ pub enum Infeasible {
         label: String,
         most: u32,
     },
-    /// Prod tasks of a lower priority hold room that it needs, and prod is never evicted for prod.
+    /// Lower-priority prod tasks hold the resources that the task needs, but prod never evicts prod.
     ProdIsNotEvicted,
     Gone,
     /// The node has not reported to this placer yet.
@@ -92,46 +92,48 @@ pub enum Infeasible {
     MayRunThere,
     /// The node has no session with the placer now.
     Disconnected,
-    /// The node refused the task or gave it up. A sentence.
+    /// The node refused or abandoned the task, for the given reason.
     Refused(String),
-    /// The task runs on the node, but is not healthy. A sentence.
+    /// The task is running on the node but is unhealthy, for the given reason.
     Unhealthy(String),
-    /// The task was offered to the node, which has not answered yet.
+    /// The task was offered to the node, which has not responded yet.
     Offered,
     /// An earlier copy of this index must end first.
     StoppingCopy {
         generation: Generation,
     },
-    /// It has completed, and the ledger does not contain that yet.
+    /// The task has completed, but the ledger has not recorded that yet.
     RecordingCompletion,
     /// The present stage of the job's update is for nodes with other labels.
     OtherStage,
-    /// Its new version has not proved itself on any node yet, and its copy was lost: it starts as the old version.
+    /// The task's copy was lost before the new version had passed on any node, so it starts with the old
+    /// version.
     Untried,
-    /// It starts after this job, which is not ready yet.
+    /// The task waits for this job, which is not ready yet.
     After {
         job: String,
     },
-    /// It starts after a job that will not become ready: `prep failed`.
+    /// The task waits for a job that will not become ready. `why` is a clause such as `prep failed`.
     AfterFailed {
         why: String,
     },
-    /// Its alloc cannot take it, or a task in this alloc may not be disrupted. A sentence.
+    /// The task's alloc cannot accept it, or a task in this alloc may not be disrupted. The string explains
+    /// which.
     Alloc(String),
-    /// Its alloc, `SET/INDEX`, is being placed or moved.
+    /// The task's alloc, `SET/INDEX`, is being placed or moved.
     AllocNotReady(String),
-    /// It is a strict singleton, and the lease of its copy on that node may not have ended.
+    /// The task is a strict singleton, and its copy on the node may still hold the lease.
     Lease {
         lease_ms: u64,
     },
-    /// It is a strict singleton, and a recovery has not heard these nodes.
+    /// The task is a strict singleton, and these nodes have not been heard from since a recovery.
     Unheard,
-    /// So many nodes were lost at once, and so many tasks a second are replaced.
+    /// `nodes` nodes were lost at once, so the brake limits replacements to `rate` tasks per second.
     Brake {
         nodes: u32,
         rate: u32,
     },
-    /// The cell is frozen, and this waits for the thaw.
+    /// The cell is frozen, and this step waits for the thaw.
     Frozen(FrozenStep),
     /// The node is being drained.
     Draining,
@@ -152,12 +154,13 @@ pub enum Infeasible {
     },
     /// The node has not renamed the volumes yet.
     RenamingVolumes,
-    /// The present copy is not taken down, since so many tasks of the job may be down at a time, and this index is.
+    /// The current copy must stay up, because at most `limit` of the job's tasks may be down at once and
+    /// `index` already is.
     DisruptionLimit {
         index: u32,
         limit: u32,
     },
-    /// The same in a drain, if that index has no place.
+    /// A drain is blocked by the disruption limit, because `index` is down and cannot be placed.
     DrainWaitsForPlace {
         index: u32,
     },
@@ -170,7 +173,7 @@ pub enum FrozenStep {
     Placement,
     #[display("no task is preempted for it")]
     Preemption,
-    #[display("its update does not go on")]
+    #[display("its update waits")]
     Update,
     #[display("its restart waits")]
     Restart,
@@ -179,7 +182,7 @@ pub enum FrozenStep {
 }
 
 impl Infeasible {
-    /// Whether it stays true even if all nodes were empty and connected.
+    /// Whether the obstacle would remain even if all nodes were empty and connected.
     pub fn is_permanent(&self) -> bool {
         match self {
             Infeasible::Job(_)
@@ -194,7 +197,7 @@ impl Infeasible {
         }
     }
 
-    /// Whether it ends by itself soon, or with the obstacles of another task.
+    /// Whether the obstacle is transient: it clears by itself soon, or when another task's obstacles do.
     pub fn is_passing(&self) -> bool {
         matches!(
             self,
@@ -213,15 +216,17 @@ impl Infeasible {
 }
 
 impl Obstacle {
+    /// Creates an obstacle that applies to all nodes.
     pub fn everywhere(reason: Infeasible) -> Obstacle {
         Obstacle { reason, nodes: Vec::new(), more: 0 }
     }
 
+    /// Creates an obstacle that applies to one node.
     pub fn on(reason: Infeasible, node: &str) -> Obstacle {
         Obstacle::on_many(reason, [node], 1)
     }
 
-    /// On `count` nodes with these names.
+    /// Creates an obstacle that applies to `count` nodes, and names the first few.
     pub(crate) fn on_many<'n>(
         reason: Infeasible,
         names: impl IntoIterator<Item = &'n str>,
@@ -231,7 +236,7 @@ impl Obstacle {
         Obstacle { reason, more: count.saturating_sub(nodes.len()), nodes }
     }
 
-    /// The explanation, in units for people.
+    /// Returns the human-readable explanation.
     pub fn text(&self) -> String {
         self.to_string()
     }
@@ -327,9 +332,9 @@ impl fmt::Display for Obstacle {
     }
 }
 
-/// The longer explanations.
+/// Helpers that format the longer explanations.
 impl Obstacle {
-    /// `n1`, `n1 and n2`, `n1, n2, n3 and 97 more`.
+    /// Lists the nodes as `n1`, `n1 and n2`, or `n1, n2, n3 and 97 more`.
     fn names(&self) -> String {
         match &self.nodes[..] {
             [] => "any node".into(),
@@ -381,7 +386,7 @@ impl Obstacle {
     }
 }
 
-/// `values`: those of `label` that the nodes have.
+/// Explains that no node satisfies a constraint. `values` are the values of `label` that the nodes do have.
 fn no_match(f: &mut fmt::Formatter<'_>, constraint: &str, label: &str, values: &[String]) -> fmt::Result {
     match values {
         _ if constraint.contains("!=") => write!(f, "no node satisfies {constraint}"),

@@ -1,4 +1,4 @@
-//! Words of a set that later versions may extend.
+//! Enums that later versions of covey may extend.
 
 use alloc::string::String;
 use core::fmt;
@@ -6,7 +6,8 @@ use core::fmt;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// A word of `T`, or one that only a newer version knows: that is kept and shown as it is.
+/// A known value, or a string that only a newer version understands. An unknown string is preserved and shown
+/// as it is.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(untagged)]
 #[schemars(rename = "Open{T}")]
@@ -16,13 +17,14 @@ pub enum OpenEnum<T> {
 }
 
 impl<T: PartialEq> OpenEnum<T> {
+    /// Whether this is the known variant `word`.
     pub fn is(&self, word: T) -> bool {
         self.known() == Some(&word)
     }
 }
 
 impl<T> OpenEnum<T> {
-    /// None: only a newer version knows it.
+    /// Returns the variant, or `None` if only a newer version knows it.
     pub fn known(&self) -> Option<&T> {
         match self {
             OpenEnum::Known(word) => Some(word),
@@ -37,18 +39,18 @@ impl<T> From<T> for OpenEnum<T> {
     }
 }
 
-/// Of a document without it.
+/// The value for a document that lacks the field.
 impl<T> Default for OpenEnum<T> {
     fn default() -> Self {
         OpenEnum::Unknown(String::new())
     }
 }
 
-/// The word as it stands in the document.
+/// Displays the value as it is serialized.
 impl<T: Serialize> fmt::Display for OpenEnum<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            // The formatter takes the name of a variant without data.
+            // As a serializer, a `Formatter` writes the name of a unit variant.
             OpenEnum::Known(word) => word.serialize(f),
             OpenEnum::Unknown(word) => f.write_str(word),
         }

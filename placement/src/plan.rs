@@ -1,8 +1,8 @@
-//! The planner compares the desired state (`Intent`) with the nodes' reports (`View`). The result is what the placer
-//! sends to nodes and to the ledger next.
+//! The planner compares the desired state (`Intent`) with the nodes' reports (`View`). The result is what the
+//! placer sends to the nodes and the ledger next.
 //!
-//! A plan is a value that depends on these two only. The caller that executes it records in the `View` what it has sent,
-//! so that the next plan does not repeat it. If nothing needs to change, the plan is empty. Comments cite the rules of
+//! A plan depends only on these two inputs, and is empty if nothing needs to change. The caller records what
+//! it has sent in the `View`, so that the next plan does not repeat it. Comments cite the rules of
 //! docs/protocol.md as PROTOCOL n.
 
 mod allocs;
@@ -57,10 +57,10 @@ use crate::{
 /// What to do now, and the reasons why some tasks cannot run.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Plan {
-    /// In the order in which they were chosen: by priority, then round-robin over owners.
+    /// The offers in the order in which they were chosen: by priority, then round-robin over owners.
     pub offers: Vec<PlannedOffer>,
     pub stops: Vec<PlannedStop>,
-    /// For the stops of drains and of rebalancing: where each task goes.
+    /// The destination of each task that is stopped for a drain or for rebalancing.
     pub destinations: Vec<(TaskKey, NodeId)>,
     pub keeps: Vec<PlannedKeep>,
     pub restarts: Vec<PlannedRestart>,
@@ -76,14 +76,14 @@ pub struct Plan {
     pub complete: Vec<Completion>,
     /// The next steps of open updates.
     pub steps: Vec<PlannedStep>,
-    /// Wall time at which an update or a preemption has to be looked at again, in milliseconds since 1970.
+    /// When an update or a preemption must be re-evaluated, in milliseconds since 1970.
     pub wake_ms: Option<u64>,
     /// Tasks that should run, are on no node and are not offered by this plan. Each has at least one obstacle.
     pub pending: PendingTasks,
     /// Tasks that keep running in an old version or on a node where they fail repeatedly, and why they are not replaced
     /// now.
     pub blocked: BTreeMap<TaskKey, Arc<Vec<Obstacle>>>,
-    /// The jobs of `View::rebalancing` whose spread no move improves.
+    /// The jobs in `View::rebalancing` whose spread cannot be improved by any move.
     pub balanced: Vec<JobKey>,
     /// How many of the offers count against `View::brake`.
     pub braked_offers: u32,
@@ -96,13 +96,13 @@ pub struct PlannedOffer {
     pub key: TaskKey,
     pub version: Version,
     pub spec: Arc<TaskSpec>,
-    /// A remark about this start for the job's owner. A sentence.
+    /// A sentence for the job's owner about this start.
     pub remark: Option<String>,
-    /// It starts beside the copy of this generation, which ends once the new one is ready.
+    /// If set, the task starts beside the copy with this generation, which stops once the new one is ready.
     pub beside: Option<Generation>,
-    /// The tasks on that node that end for it, in this order.
+    /// The tasks on the node that are preempted to make room, in order.
     pub victims: Vec<Victim>,
-    /// If there are victims: what else was considered. A clause.
+    /// If there are victims, a clause that describes the alternatives that were considered.
     pub alternatives: Option<String>,
 }
 
@@ -113,7 +113,7 @@ impl PlannedOffer {
         PlannedOffer { node, key, version, spec, remark, beside, victims, alternatives }
     }
 
-    /// What the view records when it is sent with this generation.
+    /// Returns the record that the view keeps once this offer is sent with `generation`.
     pub fn open(&self, generation: Generation) -> OpenOffer {
         OpenOffer {
             job: self.spec.job.clone(),
@@ -137,7 +137,8 @@ pub struct PlannedStop {
     pub key: TaskKey,
     pub generation: Generation,
     pub reason: String,
-    /// The task is not ready, so the limit for disruptions did not apply. The node refuses if it is by then (PROTOCOL 72).
+    /// The stop bypassed the disruption limit because the task is not ready. The node refuses it if the task
+    /// has become ready (PROTOCOL 72).
     pub if_down: bool,
 }
 
@@ -156,7 +157,8 @@ pub struct PlannedRestart {
     pub key: TaskKey,
     pub generation: Generation,
     pub at: u64,
-    /// As for a stop.
+    /// The restart bypassed the disruption limit because the task is not ready. The node refuses it if the
+    /// task has become ready.
     pub if_down: bool,
 }
 
@@ -168,16 +170,16 @@ pub struct PlannedUpdate {
     pub generation: Generation,
     pub version: Version,
     pub spec: TaskSpec,
-    /// Resources that the update needs beyond those that the copy has. What it releases counts once the node has
-    /// reported it.
+    /// The additional resources that the update needs. Resources that it releases count as free only once the
+    /// node reports that.
     pub added: Resources,
 }
 
-/// The step number `seq` of an update, for the ledger.
+/// Step number `seq` of an update, to be proposed to the ledger.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PlannedStep {
     pub uid: Uid,
-    /// The update's id. 0: the job has none.
+    /// The update's id, or 0 if the job has no update.
     pub update: u64,
     pub seq: u32,
     pub step: UpdateStep,
@@ -189,7 +191,7 @@ impl Plan {
         self.commands() == 0
     }
 
-    /// The number of things to do.
+    /// Returns the number of actions in the plan.
     fn commands(&self) -> usize {
         self.offers.len()
             + self.stops.len()
@@ -208,12 +210,12 @@ impl Plan {
         self.offers.iter().flat_map(|offer| &offer.victims)
     }
 
-    /// Whether a task has no place, or cannot be replaced.
+    /// Whether a task cannot be placed or replaced.
     pub(crate) fn waits(&self, key: TaskKey) -> bool {
         self.pending.contains_key(&key) || self.blocked.contains_key(&key)
     }
 
-    /// Why it does.
+    /// Returns the reasons why a task is pending or blocked.
     pub(crate) fn obstacles_of(&self, key: TaskKey) -> &[Obstacle] {
         let pending = self.pending.get(&key).map(|pending| &pending.obstacles);
         pending.or_else(|| self.blocked.get(&key)).map_or(&[], |obstacles| obstacles)

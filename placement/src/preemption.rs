@@ -1,4 +1,4 @@
-//! What placer and node agree on when a task takes the place of tasks of lower priority (docs/protocol.md, Preemption).
+//! The preemption rules that the placer and the nodes share (docs/protocol.md, Preemption).
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -8,7 +8,7 @@ use crate::{
     job::Band,
 };
 
-/// Victims of one offer.
+/// Maximum number of victims per offer.
 pub const MAX_VICTIMS: usize = 256;
 
 /// A copy that has to leave its node before an offered task can start there.
@@ -16,13 +16,14 @@ pub const MAX_VICTIMS: usize = 256;
 pub struct Victim {
     pub key: TaskKey,
     pub generation: Generation,
-    /// It does not end with the offer, since the `max_unavailable` of its job is spent. The placer stops it later.
+    /// Whether the victim keeps running for now, because its job's `max_unavailable` is spent. The placer
+    /// stops it later.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub deferred: bool,
 }
 
-/// Whether a task of this priority may end another: only one of strictly lower priority, and never production or
-/// monitoring.
+/// Whether a task of this priority may preempt another. The victim must have a strictly lower priority, and
+/// must not be production or monitoring.
 pub fn may_preempt(priority: u32, victim_band: Band, victim_priority: u32) -> bool {
     !victim_band.is_prod() && victim_priority < priority
 }

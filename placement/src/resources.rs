@@ -14,7 +14,8 @@ pub const MEMORY: &str = "memory_bytes";
 /// Bytes of disk, for the writable layer and logs.
 pub const DISK: &str = "disk_bytes";
 
-/// Amounts by resource name: the three above, and others that a node declares. An absent name counts as 0.
+/// Amounts by resource name: CPU, memory, disk, and any others that a node declares. An absent name counts as
+/// 0.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(transparent)]
 pub struct Resources(pub BTreeMap<String, u64>);
@@ -25,6 +26,7 @@ impl Resources {
         [(CPU, cpu_milli), (MEMORY, memory_bytes)].into_iter().collect()
     }
 
+    /// Returns the amount of a resource, or 0 if it is absent.
     pub fn get(&self, name: &str) -> u64 {
         self.0.get(name).copied().unwrap_or(0)
     }
@@ -33,6 +35,7 @@ impl Resources {
         self.0.insert(name.to_string(), amount);
     }
 
+    /// Adds `other`, saturating on overflow.
     pub fn add(&mut self, other: &Resources) {
         other.0.iter().for_each(|(name, amount)| self.increase(name, *amount));
     }
@@ -45,25 +48,25 @@ impl Resources {
         }
     }
 
-    /// Decreases one resource, to 0 at least.
+    /// Decreases one resource, saturating at 0.
     pub fn decrease(&mut self, name: &str, by: u64) {
         if let Some(mine) = self.0.get_mut(name) {
             *mine = mine.saturating_sub(by);
         }
     }
 
-    /// The amounts above 0 of all but CPU, memory and disk.
+    /// Returns the non-zero amounts of all resources other than CPU, memory and disk.
     pub fn countable(&self) -> impl Iterator<Item = (&str, u64)> {
         let all = self.0.iter().map(|(name, amount)| (name.as_str(), *amount));
         all.filter(|(name, amount)| *amount > 0 && ![CPU, MEMORY, DISK].contains(name))
     }
 
-    /// Whether it has no entries.
+    /// Whether no resource is listed.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Subtracts `other`. No result is below 0.
+    /// Subtracts `other`, saturating at 0.
     pub fn sub(&mut self, other: &Resources) {
         other.0.iter().for_each(|(name, amount)| self.decrease(name, *amount));
     }

@@ -1,8 +1,8 @@
-//! Finds the best node for a task without looking at every node (docs/placement.md).
+//! Finds the best node for a task without examining every node (docs/placement.md).
 //!
-//! Tasks of one shape are a class, which caches the best row of each block (equivalence classes and score caching: Verma et al.,
-//! EuroSys 2015, 3.4). A search is a branch and bound over blocks. Its result is always the best row of the present table, whatever
-//! was cached.
+//! Tasks with the same shape form a class, which caches the best row of each block (equivalence classes and
+//! score caching: Verma et al., EuroSys 2015, 3.4). The search is a branch and bound over blocks. Caching
+//! never changes the result, which is always the best row of the current table.
 
 mod class;
 mod obstacles;
@@ -21,10 +21,10 @@ use crate::{
     view::View,
 };
 
-/// All classes are dropped when there are so many. One takes at most 200 bytes for each block.
+/// The class cache is cleared when it reaches this size. A class takes at most 200 bytes per block.
 const MAX_CLASSES: usize = 2048;
 
-/// The table, with all that is cached about it.
+/// The node table and its caches.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Nodes {
     pub(crate) table: Table,
@@ -33,28 +33,29 @@ pub(crate) struct Nodes {
     by_shape: BTreeMap<Arc<Shape>, usize>,
 }
 
-/// The search for equal tasks of one job, during one plan.
+/// The search state for equivalent tasks of one job, during one plan.
 #[derive(Debug)]
 pub(crate) struct Search {
     shape: Arc<Shape>,
-    /// Where its class was last.
+    /// The last known position of the search's class in `Nodes::classes`.
     class: usize,
-    /// The rows that they may use, apart from their constraints. None: all.
+    /// Restricts the rows beyond the tasks' constraints. `None` allows all rows.
     only: Option<RowSet>,
     /// Rows that are chosen last.
     avoided: Option<RowSet>,
-    /// For blocks whose best row for the class is not the best for these tasks. Without the crowd of the block itself.
+    /// Caches the best rank in blocks where these tasks' best row differs from their class's. The rank
+    /// excludes the block's own crowd.
     own: Vec<Cached<Option<Rank>>>,
 }
 
-/// A row, and the tasks that have to end there.
+/// A row, and the tasks that must be preempted there.
 #[derive(Debug)]
 pub(crate) struct Place {
     pub(crate) row: usize,
     pub(crate) victims: Vec<Victim>,
 }
 
-/// Compared field by field; less is better.
+/// How good a row is. Ranks compare field by field, and lower is better.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
     tier: Tier,
@@ -105,7 +106,7 @@ impl Nodes {
         search.class
     }
 
-    /// False if `best` would find nothing. It needs no spread.
+    /// A quick check that needs no spread. If it returns false, `best` would find nothing.
     pub(crate) fn may_have_place(&mut self, search: &mut Search) -> bool {
         let class = self.class_of(search);
         self.classes[class].has_place(&self.table)
@@ -145,13 +146,13 @@ impl Search {
         &self.shape.demand
     }
 
-    /// The rows that the tasks may use, to remove some.
+    /// Returns the set of rows that the tasks may use, so that the caller can narrow it.
     pub(crate) fn only(&mut self, table: &Table) -> &mut RowSet {
         self.own.clear();
         self.only.get_or_insert_with(|| RowSet::all(table))
     }
 
-    /// Chooses this row last.
+    /// Makes this row a last resort.
     pub(crate) fn avoid(&mut self, table: &Table, row: usize) {
         self.own.clear();
         self.avoided.get_or_insert_with(|| RowSet::empty(table)).insert(table.place(row));
@@ -161,7 +162,7 @@ impl Search {
         let mut best = Rank { tier: Tier::NONE, crowd: Crowd::MAX, scored: Scored::default() };
         let least = spread.least_crowd()?;
         let least_cost = if mode == Mode::Room { class.scorer.least_cost(table) } else { 0.0 };
-        // The least crowded blocks come first: mostly one of them wins, and then no other is looked at.
+        // Try the least crowded blocks first. One of them usually wins, and then the rest can be skipped.
         for is_least in [true, false] {
             for (block, crowd) in spread.blocks().filter(|(_, crowd)| (*crowd == least) == is_least) {
                 let first = Scored::new(least_cost, table.blocks[block].rows.start);
@@ -186,7 +187,7 @@ impl Search {
         (best.tier != Tier::NONE).then(|| best.scored.row())
     }
 
-    /// The best row of a block for these tasks. `top`: that for their class.
+    /// Returns the best row of a block for these tasks, given `top`, the best rows for their class.
     fn in_block(
         &mut self,
         table: &Table,

@@ -1,7 +1,9 @@
-//! An ordered map whose clones share what is the same in them: a B-tree that copies the path to each change.
+//! A persistent ordered map: a B-tree that copies only the path to each change, so that clones share the
+//! rest.
 //!
-//! The ledger is cloned for its readers after each entry, and they ask what has changed. Both must not take longer in a large ledger.
-//! The crates for this either need `std` or cannot find the changes without comparing all entries.
+//! After every entry, the ledger is cloned for its readers, who then ask what has changed. Neither operation
+//! may slow down as the ledger grows. Existing crates either need `std` or must compare all entries to find
+//! the changes.
 
 use alloc::{sync::Arc, vec::Vec};
 use core::{
@@ -21,9 +23,9 @@ pub struct SharedMap<K, V>(Branch<K, V>);
 
 #[derive(Clone)]
 struct Branch<K, V> {
-    /// Entries below it.
+    /// The number of entries in this subtree.
     len: usize,
-    /// Either entries or branches, in the order of their keys. None is empty.
+    /// Either all entries or all branches, sorted by key. No child is empty.
     children: Vec<Arc<Node<K, V>>>,
 }
 
@@ -54,7 +56,7 @@ impl<K, V> Branch<K, V> {
         Branch { len: children.iter().map(|child| child.len()).sum(), children }
     }
 
-    /// The position of the child that has the key, if any has it.
+    /// Returns the position of the only child that could contain the key.
     fn position(&self, key: &K) -> usize
     where
         K: Ord,
@@ -72,7 +74,7 @@ impl<K: Ord + Clone, V: Clone> Branch<K, V> {
         }
     }
 
-    /// Adds a key that it does not have. Returns its second half if it was split.
+    /// Adds a key, which must be absent. If the branch splits, returns its second half.
     fn add(&mut self, key: K, value: V) -> Option<Self> {
         let at = self.position(&key);
         let new = match self.children.get_mut(at).map(|child| (matches!(**child, Node::Branch(_)), child)) {
@@ -97,7 +99,7 @@ impl<K: Ord + Clone, V: Clone> Branch<K, V> {
         })
     }
 
-    /// Removes a key that it has.
+    /// Removes a key, which must be present.
     fn remove(&mut self, key: &K) {
         let at = self.position(key);
         self.len -= 1;
@@ -131,6 +133,7 @@ impl<K, V> SharedMap<K, V> {
         self.len() == 0
     }
 
+    /// Iterates over the entries in key order.
     pub fn iter(&self) -> Iter<'_, K, V> {
         Iter(Vec::from([self.0.children.iter()]))
     }
@@ -159,20 +162,20 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
         self.get(key).is_some()
     }
 
-    /// The entry counts as changed.
+    /// Returns a mutable reference to a value. `changes_since` then reports the entry as changed.
     pub fn get_mut(&mut self, key: &K) -> Option<&mut V> {
         self.get(key)?;
         self.0.get_mut(key)
     }
 
-    /// All entries count as changed.
+    /// Iterates mutably over all values. `changes_since` then reports every entry as changed.
     pub fn values_mut(&mut self) -> impl Iterator<Item = &mut V> {
         let mut values = Vec::new();
         self.0.values_mut(&mut values);
         values.into_iter()
     }
 
-    /// Returns the value that the key had.
+    /// Inserts a value and returns the previous one, if any.
     pub fn insert(&mut self, key: K, value: V) -> Option<V> {
         if let Some(old) = self.get_mut(&key) {
             return Some(core::mem::replace(old, value));
@@ -184,13 +187,14 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
         None
     }
 
-    /// Returns the value that the key had.
+    /// Removes a key and returns its value, if any.
     pub fn remove(&mut self, key: &K) -> Option<V> {
         let value = self.get(key)?.clone();
         self.0.remove(key);
         Some(value)
     }
 
+    /// Iterates in order over the entries whose keys are in `range`.
     pub fn range<R: RangeBounds<K>>(&self, range: R) -> impl Iterator<Item = (&K, &V)> + use<'_, K, V, R> {
         let mut from = self.iter();
         if let Bound::Included(start) | Bound::Excluded(start) = range.start_bound() {
@@ -210,8 +214,8 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
         from.take_while(move |(key, _)| range.contains(key))
     }
 
-    /// The keys that were added, written to or removed since `old`, in order, each with its old and its new value. What the maps share
-    /// is skipped: if neither was made from the other, all keys are returned.
+    /// Returns the keys that were added, written to or removed since `old`, in order, with their old and new
+    /// values. Only shared subtrees are skipped, so unrelated maps differ in every key.
     pub fn changes_since<'a>(&'a self, old: &'a Self) -> Vec<(&'a K, Option<&'a V>, Option<&'a V>)> {
         let mut old = old.iter();
         let mut new = self.iter();
@@ -227,7 +231,7 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
                     continue;
                 }
                 (Some(was), Some(is)) => match was.first_key().cmp(is.first_key()) {
-                    // The larger one may contain the other.
+                    // Descend into the larger subtree, because it may contain the other one.
                     Ordering::Equal => match (&**was, &**is) {
                         (Node::Entry(..), Node::Entry(..)) => Ordering::Equal,
                         (Node::Entry(..), _) => Ordering::Greater,
@@ -244,7 +248,7 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
     }
 }
 
-/// The entries in the order of their keys. `nth` and `skip` take logarithmic time.
+/// An iterator over the entries in key order. `nth` and `skip` take logarithmic time.
 pub struct Iter<'a, K, V>(Vec<slice::Iter<'a, Arc<Node<K, V>>>>);
 
 impl<'a, K, V> Iter<'a, K, V> {
@@ -261,7 +265,7 @@ impl<'a, K, V> Iter<'a, K, V> {
         self.0.last_mut()?.next()
     }
 
-    /// Returns the next node if it is an entry. If it is a branch, its children are next.
+    /// Returns the next node if it is an entry, or descends into it if it is a branch.
     fn enter(&mut self) -> Option<(&'a K, &'a V)> {
         match &**self.pass()? {
             Node::Entry(key, value) => Some((key, value)),

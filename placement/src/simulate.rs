@@ -1,5 +1,5 @@
-//! Offline placement (`covey simulate placement`): tasks are submitted one by one to a cell that exists only in memory. None ends by
-//! itself, and each uses its whole limit.
+//! Offline placement (`covey simulate placement`). Tasks are submitted one by one to an in-memory cell. They
+//! never finish, and each uses its full limit.
 
 mod baseline;
 mod cell;
@@ -18,6 +18,7 @@ use crate::{
     resources::Resources,
 };
 
+/// A machine in the simulated cell.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Node {
     pub name: String,
@@ -25,6 +26,7 @@ pub struct Node {
     pub labels: BTreeMap<String, String>,
 }
 
+/// A task in the simulated workload.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Task {
     pub name: String,
@@ -33,31 +35,33 @@ pub struct Task {
     pub priority: u32,
 }
 
-/// Who chooses the nodes. Only covey's planner preempts.
+/// The placement policy to simulate. Only covey's planner preempts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, strum::IntoStaticStr)]
 #[strum(serialize_all = "kebab-case")]
 pub enum Policy {
     Covey,
     /// The first node with room.
     FirstFit,
-    /// The node of which the least is left: the mean share of its resources.
+    /// The node that would have the least left, measured as the mean free share of its resources.
     BestFit,
-    /// The node of which the most is left.
+    /// The node that would have the most left.
     WorstFit,
 }
 
-/// Where the tasks are in the end.
+/// The final placement of the tasks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Outcome {
-    /// For each task the position of its node. None: it is pending.
+    /// The position of each task's node, or `None` if the task is pending.
     pub nodes: Vec<Option<usize>>,
     /// How often a task had to leave its node for another task.
     pub preempted: usize,
 }
 
 impl Policy {
+    /// Every policy.
     pub const ALL: [Policy; 4] = [Policy::Covey, Policy::FirstFit, Policy::BestFit, Policy::WorstFit];
 
+    /// Returns the policy's name on the command line.
     pub fn as_str(self) -> &'static str {
         self.into()
     }
@@ -71,7 +75,7 @@ impl FromStr for Policy {
     }
 }
 
-/// Submits the tasks in their order. Calls `progress` after each.
+/// Submits the tasks in order, and calls `progress` after each one.
 pub fn place(nodes: &[Node], tasks: &[Task], policy: Policy, progress: &mut dyn FnMut()) -> Outcome {
     if policy != Policy::Covey {
         return baseline::place(nodes, tasks, policy, progress);
@@ -82,7 +86,8 @@ pub fn place(nodes: &[Node], tasks: &[Task], policy: Policy, progress: &mut dyn 
         let mut job = Job::new(format!("{at:09}"), task.band, task.limit.clone());
         job.priority = task.priority;
         cell.submit("", job);
-        // Only a preemption can leave room for them. They try again at the end, instead of in each plan.
+        // Only a preemption can free room for pending tasks, so retry them once at the end instead of in
+        // every plan.
         let pending = cell.settle().pending;
         waiting.extend(pending.keys().filter_map(|key| cell.withdraw(key.uid)));
         progress();
@@ -97,20 +102,23 @@ pub fn place(nodes: &[Node], tasks: &[Task], policy: Policy, progress: &mut dyn 
 }
 
 impl Outcome {
+    /// Returns the number of tasks that were placed.
     pub fn placed(&self) -> usize {
         self.nodes.iter().flatten().count()
     }
 
+    /// Returns the number of tasks that were not placed.
     pub fn pending(&self) -> usize {
         self.nodes.len() - self.placed()
     }
 
+    /// Returns the number of nodes with at least one task.
     pub fn nodes_used(&self) -> usize {
         self.nodes.iter().flatten().collect::<alloc::collections::BTreeSet<_>>().len()
     }
 
-    /// For each resource the share of the cell's capacity that is free on nodes where another one is exhausted. Exhausted: less is left
-    /// than the least that any task asks of it.
+    /// Returns the share of each resource that is stranded, that is, free on nodes where another resource is
+    /// exhausted. A resource is exhausted when less remains than the smallest request for it.
     pub fn stranded(&self, nodes: &[Node], tasks: &[Task]) -> BTreeMap<String, f64> {
         let mut free: Vec<Resources> = nodes.iter().map(|node| node.capacity.clone()).collect();
         let mut least: BTreeMap<&str, u64> = BTreeMap::new();

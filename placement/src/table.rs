@@ -1,8 +1,8 @@
-//! The nodes as rows of numbers, so that a search compares no names.
+//! Represents the nodes as rows of numbers, so that a search never compares strings.
 //!
-//! Rows are sorted by zone, rack and id, and cut into blocks of at most 64 within one rack. A set of rows of a block is one `u64`.
-//! Whatever changes a row gives its block a new version. Results are cached by block with that version, so nothing is invalidated by
-//! hand.
+//! Rows are sorted by zone, rack and id, and split into blocks of at most 64 within one rack. A set of rows
+//! in a block is therefore a single `u64`. Any change to a row gives its block a new version. Cached results
+//! are tagged with that version, so they never need manual invalidation.
 
 mod labels;
 mod peak;
@@ -40,18 +40,19 @@ use crate::{
 pub(crate) const MAX_BLOCK_ROWS: usize = u64::BITS as usize;
 /// The column of ports. The resources follow it.
 pub(crate) const PORTS: usize = 0;
-/// Larger amounts count as this one, so that no sum overflows. 4 PiB.
+/// Amounts are clamped to this value (4 PiB), so that sums cannot overflow.
 const MAX_AMOUNT: u64 = 1 << 52;
-/// The table is made anew after so many new images, which drops those that no node has any more.
+/// The table is rebuilt after this many new images, which drops the images that no node has any more.
 const MAX_NEW_IMAGES: usize = 4096;
 
-/// Index into pairs: what batch and free tasks can get, and what prod can (`capacity`).
+/// Selects one of the two views of free capacity: that of batch and free tasks, or that of prod (see
+/// `capacity`).
 pub(crate) type Side = usize;
 pub(crate) const NON_PROD: Side = 0;
 pub(crate) const PROD: Side = 1;
 const BAND_OF: [Band; 2] = [Band::Batch, Band::Production];
 
-/// What a task asks for, in the columns of one table.
+/// A task's resource request, laid out by the columns of one table.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Demand {
     pub(crate) side: Side,
@@ -68,13 +69,13 @@ pub(crate) struct Table {
     pub(crate) columns: Vec<Column>,
     /// For each row the number of resources that its node has.
     pub(crate) dimensions: Vec<f32>,
-    /// The least of those, of nodes that have any.
+    /// The smallest non-zero value in `dimensions`.
     pub(crate) fewest_dimensions: f32,
     /// For each row the lowest priority of its prod tasks.
     pub(crate) lowest_prod: Vec<u32>,
     /// For each level and row the lowest rank of its possible victims.
     lowest_rank: [Vec<u8>; LEVELS],
-    /// The rows that have an image, and the position of that set by digest.
+    /// For each image, the rows that have it. `digests` maps a digest to its position here.
     pub(crate) images: Vec<RowSet>,
     pub(crate) digests: BTreeMap<String, usize>,
     max_images: usize,
@@ -90,9 +91,9 @@ pub(crate) struct Row {
     pub(crate) id: NodeId,
     pub(crate) name: String,
     pub(crate) block: usize,
-    /// Why it accepts no task, by side.
+    /// Why the node accepts no tasks, by side.
     pub(crate) unavailable: [Option<Infeasible>; 2],
-    /// The labels of operators, and those that the node has reported.
+    /// The labels set by operators, then the labels that the node reported.
     labels: [BTreeMap<String, String>; 2],
     /// The value of the label `taint`.
     pub(crate) taints: Option<String>,
@@ -110,7 +111,7 @@ pub(crate) struct Block {
     pub(crate) open: [u64; 2],
     /// The rows whose capacity is known, and that are not gone.
     pub(crate) known: u64,
-    /// The rows whose labels will be known later.
+    /// The rows whose nodes have not reported their labels yet.
     pub(crate) expected: u64,
 }
 
@@ -122,17 +123,17 @@ pub(crate) struct Column {
     /// One unit as a share of the cell's capacity.
     pub(crate) weight: f64,
     pub(crate) capacity: Vec<i64>,
-    /// By side. Below 0 where more is allocated than there is.
+    /// The free amount by side and row. It is negative on an overcommitted node.
     pub(crate) free: [Vec<i64>; 2],
-    /// See `peak`. Empty until a row has any.
+    /// The idle CPU of each row (see `peak`). Empty until some row has any.
     idle: Vec<i64>,
-    /// By side and block: the greatest of `free`, and its row.
+    /// The largest value of `free` and its row, by side and block.
     pub(crate) most_free: [Vec<(i64, usize)>; 2],
-    /// See `score`.
+    /// The stranded share on each row, for each definition of free capacity (see `score`).
     pub(crate) stranded: [Vec<f32>; 3],
-    /// The numbers of rows on which nothing of it is stranded.
+    /// The number of rows on which this is the scarcest resource, so that none of it is stranded.
     pub(crate) scarcest_on: [usize; 3],
-    /// What the possible victims up to each level hold.
+    /// The amount held by potential victims up to each priority level, by row.
     evictable: [Vec<i64>; LEVELS],
 }
 
@@ -141,7 +142,7 @@ fn amount(amount: u64) -> i64 {
 }
 
 impl Demand {
-    /// The columns of which it needs something, with the amount.
+    /// Returns the columns with a non-zero request, and their amounts.
     pub(crate) fn asked(&self) -> impl Iterator<Item = (usize, i64)> + Clone {
         self.amounts.iter().copied().enumerate().filter(|(_, amount)| *amount > 0)
     }
@@ -165,7 +166,7 @@ impl Row {
             }
     }
 
-    /// As `NodeView::label`.
+    /// Returns a label's value, by the same rules as `NodeView::label`.
     pub(crate) fn label(&self, label: &str) -> Option<&str> {
         let value = self.labels.iter().find_map(|labels| labels.get(label));
         value.or((label == "node").then_some(&self.name)).map(String::as_str)
@@ -195,7 +196,7 @@ impl Column {
         }
     }
 
-    /// What the end of a copy frees, by side, as in `FreeCapacity::release`.
+    /// Returns how much stopping a copy would free, by side. This mirrors `FreeCapacity::release`.
     fn held_by(&self, at: usize, copy: &Report, is_predicted: bool) -> [i64; 2] {
         if at != PORTS && copy.alloc.is_some() {
             return [0; 2];
@@ -243,7 +244,8 @@ impl Table {
         table
     }
 
-    /// Reads these nodes again, and those that the last plan has changed. Returns false if the table has to be made anew.
+    /// Re-reads the changed nodes and those that the last plan touched. Returns false if the table must be
+    /// rebuilt.
     pub(crate) fn update(&mut self, view: &View, changed: &BTreeSet<NodeId>) -> bool {
         for id in changed {
             match (self.row_of(*id), view.nodes.get(id)) {
@@ -346,7 +348,7 @@ impl Table {
         demand
     }
 
-    /// Those of `rows` in a block that have the amounts free.
+    /// Returns the subset of a block's `rows` on which the demand fits.
     pub(crate) fn fitting(&self, block: usize, mut rows: u64, demand: &Demand) -> u64 {
         let side = demand.side;
         if demand.asked().any(|(at, wanted)| self.columns[at].most_free[side][block].0 < wanted) {
@@ -362,7 +364,7 @@ impl Table {
         rows
     }
 
-    /// The first resource of which the row has too little.
+    /// Returns the first resource that the row is short of, as an obstacle.
     pub(crate) fn shortage(&self, row: usize, demand: &Demand) -> Option<Infeasible> {
         let short = demand.asked().find(|(at, wanted)| self.columns[*at].free[demand.side][row] < *wanted);
         short.map(|(at, _)| self.insufficient(at, row, demand)).or_else(|| Table::absent(demand).next())
@@ -399,7 +401,8 @@ impl Table {
         });
     }
 
-    /// Releases what a copy holds until the end of this plan. Returns the amounts, for `take_back`.
+    /// Releases a copy's resources until the end of this plan. Returns the amounts, so that the caller can
+    /// undo the release.
     pub(crate) fn release(&mut self, row: usize, copy: &Report) -> Vec<[i64; 2]> {
         let released = self.columns.iter().enumerate().map(|(at, column)| {
             let held = column.held_by(at, copy, self.rows[row].is_predicted);

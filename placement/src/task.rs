@@ -1,4 +1,4 @@
-//! A task is one index of a job. Its states, its specification, and how a run ended.
+//! Tasks, each of which is one index of a job: their states, specifications and exit statuses.
 
 mod from_job;
 mod in_alloc;
@@ -21,26 +21,26 @@ use crate::{
     resources::Resources,
 };
 
-/// What a node puts before the reason of a stop when it reports the task.
+/// The prefix that a node adds to the reason for a stop in its report.
 pub const STOPPING_PREFIX: &str = "stopping: ";
 
 /// The state of a task, as users see it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema, Default)]
 #[serde(rename_all = "snake_case")]
 pub enum State {
-    /// It should run, and is on no node yet.
+    /// The task should run, but has not been placed yet.
     #[default]
     Pending,
-    /// Accepted by a node: it prepares the image or the container, or waits before the next restart.
+    /// A node has accepted the task, and is preparing its image or container or waiting to restart it.
     Starting,
     Running,
-    /// It was told to stop and has not ended yet.
+    /// The task was told to stop and has not ended yet.
     Stopping,
     Succeeded,
     Failed,
-    /// Its node is gone.
+    /// The task's node is gone.
     Lost,
-    /// It may be running: not all nodes have reported to a new placer yet.
+    /// The task may be running, but not all nodes have reported to the new placer yet.
     Unknown,
 }
 
@@ -50,6 +50,7 @@ impl State {
         matches!(self, State::Starting | State::Running | State::Stopping)
     }
 
+    /// Whether the copy has ended.
     pub fn is_final(self) -> bool {
         matches!(self, State::Succeeded | State::Failed | State::Lost)
     }
@@ -59,10 +60,10 @@ impl State {
         use State::*;
         match self {
             Pending => matches!(next, Starting | Unknown),
-            // `Pending`: the node refused it, or gave it up before it ran.
+            // A task returns to `Pending` if the node refuses or abandons it before it runs.
             Starting => matches!(next, Running | Stopping | Succeeded | Failed | Lost | Unknown | Pending),
             Running => matches!(next, Starting | Stopping | Succeeded | Failed | Lost | Unknown),
-            // `Starting`: stopped in order to start again (restart, unhealthy).
+            // A task returns to `Starting` if it was stopped for a restart or for being unhealthy.
             Stopping => matches!(next, Starting | Succeeded | Failed | Lost | Unknown | Pending),
             Unknown => !matches!(next, Unknown),
             Succeeded => false,
@@ -77,7 +78,7 @@ impl State {
 pub enum Cause {
     /// The process exited by itself.
     Exited,
-    /// A user stopped it.
+    /// A user stopped the task.
     Stopped,
     Unhealthy,
     /// The task reached its memory limit.
@@ -94,7 +95,8 @@ pub enum Cause {
     NodeLost,
     /// The shim ended without an exit record.
     ShimLost,
-    /// Its machine shut down. Also an exit that the agent found only after the next boot: the shutdown may have caused it.
+    /// The machine shut down. This includes any exit that the agent found only after the next boot, because
+    /// the shutdown may have caused it.
     Shutdown,
 }
 
@@ -107,12 +109,13 @@ pub struct Exit {
 }
 
 impl Exit {
+    /// Whether the process exited by itself with code 0.
     pub fn success(&self) -> bool {
         self.code == Some(0) && self.cause == Cause::Exited
     }
 }
 
-/// `exited with code 1`, `killed by signal 9: it reached its memory limit`.
+/// Describes the exit, as in `exited with code 1` or `killed by signal 9: it reached its memory limit`.
 impl fmt::Display for Exit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (self.code, self.signal, self.cause) {
@@ -150,7 +153,7 @@ pub struct TaskSpec {
     pub image: String,
     /// The image's digest, followed by those of its manifests if it has variants. [`TaskSpec::pinned`] reads it.
     pub digest: String,
-    /// None: the image's command.
+    /// The command to run, or `None` for the image's own.
     pub command: Option<Vec<String>>,
     #[serde(default)]
     pub env: BTreeMap<String, String>,
@@ -167,10 +170,10 @@ pub struct TaskSpec {
     pub startup: Option<Health>,
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub container: Container,
-    /// Whether the node may reserve less than the limit for it, by its measured usage.
+    /// Whether the node may reserve less than the task's limit, based on measured usage.
     #[serde(default = "usual", skip_serializing_if = "is_usual")]
     pub estimate: bool,
-    /// The ledger index of the last requested restart of this index. 0: none.
+    /// The ledger index of the last requested restart of this task, or 0 if there was none.
     #[serde(default)]
     pub restart_at: u64,
     /// How often a batch task may fail before it counts as failed.
@@ -185,7 +188,7 @@ pub struct TaskSpec {
     pub alloc: Option<Box<InAlloc>>,
     /// The length of the lease of a strict singleton.
     pub lease_ms: Option<u64>,
-    /// The node stops the task when no placer has answered for so long.
+    /// The node stops the task after it has been unable to reach a placer for this long.
     pub stop_after_ms: Option<u64>,
 }
 
@@ -211,6 +214,7 @@ impl TaskSpec {
         Pinned(&self.digest)
     }
 
+    /// Returns the task's health check of this kind, if it has one.
     pub fn check(&self, check: Check) -> Option<&Health> {
         match check {
             Check::Startup => self.startup.as_ref(),
@@ -219,6 +223,7 @@ impl TaskSpec {
         }
     }
 
+    /// Whether the task has any health check.
     pub fn is_checked(&self) -> bool {
         Check::ALL.iter().any(|check| self.check(*check).is_some())
     }
@@ -246,18 +251,18 @@ pub struct Report {
     /// Number of restarts in place within this generation.
     pub restarts: u32,
     pub restart_at: u64,
-    /// The result of all health checks. None: it has none, or no result yet.
+    /// The combined result of the health checks, or `None` if there are no checks or no result yet.
     #[serialize_always]
     pub healthy: Option<bool>,
-    /// It is running, is not being stopped, and all its checks succeed.
+    /// Whether the task is running, is not being stopped, and passes all its checks.
     #[serde(default)]
     pub ready: bool,
-    /// It has no health check and has not run for this time yet, in milliseconds (`settle` of its job). Until then it
-    /// does not count as settled.
+    /// The job's `settle` time in milliseconds, present while a task without health checks has not yet run
+    /// that long.
     pub settling_ms: Option<u64>,
     /// Time of the last change of state, in milliseconds since 1970.
     pub since_ms: u64,
-    /// The reason for the state, for people.
+    /// A human-readable reason for the state.
     #[serialize_always]
     pub reason: Option<String>,
     #[serialize_always]
@@ -265,29 +270,32 @@ pub struct Report {
     pub limit: Resources,
     pub reservation: Resources,
     pub usage: Resources,
-    /// None: not measured yet.
+    /// The resource pressure, once it has been measured.
     pub pressure: Option<ResourcePressure>,
-    /// OOM kills in the present run. None: there were none.
+    /// The OOM kills in the current run, if any.
     pub oom_kills: Option<OomKills>,
     /// The present run has been ready without interruption for the `watch_ms` of its specification.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub watched: bool,
-    /// Its machine went down before the task had passed its watch there. It starts again only after a `Keep`.
+    /// Whether the machine went down during the task's watch period. The task then restarts only after a
+    /// `Keep`.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub machine_lost: bool,
-    /// What its gate says. None: it is not judged by one.
+    /// The verdict of the task's gate, if one is judging it.
     pub gate: Option<GateReport>,
-    /// How often it failed by itself in this generation and version. Evictions and failures from outside do not count.
+    /// How many times the task has failed in this generation and version. Evictions and external failures do
+    /// not count.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub failures: u32,
     /// The successor that was started beside this copy, or how the last one failed.
     pub successor: Option<Successor>,
-    /// This copy has taken over from an older one of this generation, which has not ended yet.
+    /// The generation of the older copy that this one has taken over from, until that copy ends.
     pub replaces: Option<Generation>,
-    /// It is accepted and counts in the allocations, but starts only once these copies have left the node.
+    /// The victims that must leave the node before the task starts. The task already counts in the
+    /// allocations.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub waits_for: Vec<Victim>,
-    /// It is ending for a task of this job, and will leave the node.
+    /// The job whose task is preempting this one, which will then leave the node.
     pub preempted_by: Option<JobKey>,
     pub alloc: Option<Box<InAlloc>>,
 }
@@ -319,9 +327,10 @@ impl Report {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct GateReport {
     pub verdict: GateVerdict,
-    /// The figure at the time of the verdict, or why there is none. For people.
+    /// Describes the metric's value at the time of the verdict, or why there is none.
     pub text: String,
-    /// The highest figure of each of the last steps that had one, in thousandths, oldest first. For graphs.
+    /// The metric's highest value in each recent step that had data, in thousandths, oldest first. Used for
+    /// graphs.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub figures: Vec<i64>,
 }
@@ -329,19 +338,21 @@ pub struct GateReport {
 impl GateReport {
     /// The length of a step of `figures`.
     pub const STEP_MS: u64 = 10_000;
+    /// Maximum length of `figures`.
     pub const MAX_FIGURES: usize = 30;
 }
 
+/// How a task's metric compares with the threshold of its gate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum GateVerdict {
-    /// There is no figure.
+    /// The metric has no data.
     #[default]
     Unknown,
     Within,
-    /// The figure is above the limit, but not for long enough.
+    /// The metric is above the threshold, but has not been for long enough.
     Above,
-    /// It was above the limit for as long as the gate says. The task counts as failed.
+    /// The metric stayed above the threshold for the gate's whole duration. The task counts as failed.
     Failed,
 }
 
@@ -354,17 +365,17 @@ pub struct Successor {
     pub restart_at: u64,
     /// `Starting` or `Running`; `Stopping` when it was cancelled or has failed; `Failed` when it is gone.
     pub state: State,
-    /// How many successors of this version and `restart_at` have failed by themselves, one after the other.
+    /// How many consecutive successors with this version and `restart_at` have failed on their own.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub failures: u32,
-    /// The reason for the state, for people.
+    /// A human-readable reason for the state.
     pub reason: Option<String>,
     pub exit: Option<Exit>,
     pub since_ms: u64,
 }
 
-/// Pressure on a task's resources, by its node's last sample. Values that the node's kernel does not provide are
-/// absent. Shares of time are in thousandths.
+/// Pressure on a task's resources, from its node's latest sample. Values that the node's kernel does not
+/// provide are absent. Shares of time are in thousandths.
 #[serde_with::skip_serializing_none]
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
@@ -373,9 +384,10 @@ pub struct ResourcePressure {
     pub memory_peak_bytes: Option<u64>,
     /// Bytes read and written on block devices, per second.
     pub io_bytes_per_second: Option<u64>,
-    /// Time in which it was throttled by its CPU limit. Can exceed 1000, since several processors count.
+    /// The share of time for which the task was throttled by its CPU limit. It can exceed 1000, because it is
+    /// summed over processors.
     pub throttled_permille: Option<u64>,
-    /// Time in which at least one of its processes waited for CPU, memory or IO (PSI).
+    /// The share of time for which at least one of the task's processes waited for CPU (PSI).
     pub waits_for_cpu_permille: Option<u64>,
     pub waits_for_memory_permille: Option<u64>,
     pub waits_for_io_permille: Option<u64>,

@@ -1,4 +1,4 @@
-//! Texts of a limited size, numbers as text, and similar words.
+//! Text helpers for truncating strings, formatting numbers and suggesting similar words.
 
 use alloc::{
     borrow::ToOwned,
@@ -19,7 +19,7 @@ pub fn truncate(mut text: String, most: usize) -> String {
     text
 }
 
-/// `1 task`, `2 tasks`.
+/// Formats a count with its noun, as in `1 task` or `2 tasks`.
 pub fn counted(count: impl ToString, noun: &str) -> String {
     let count = count.to_string();
     if count == "1" { format!("1 {noun}") } else { format!("{count} {noun}s") }
@@ -27,7 +27,7 @@ pub fn counted(count: impl ToString, noun: &str) -> String {
 
 const MAX_LISTED_NAMES: usize = 12;
 
-/// `a, b and c`. Of a long list only the first names.
+/// Formats names as `a, b and c`, truncating long lists.
 pub fn list<S: Borrow<str>>(names: &[S]) -> String {
     match names {
         [] => "nobody".to_owned(),
@@ -44,7 +44,7 @@ pub fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// A number of thousandths as a decimal, without zeros at the end: `0.25`, `3`.
+/// Formats thousandths as a decimal without trailing zeros, as in `0.25` or `3`.
 pub(crate) fn thousandths(number: u64) -> String {
     let text = format!("{}.{:03}", number / 1000, number % 1000);
     text.trim_end_matches('0').trim_end_matches('.').into()

@@ -1,5 +1,5 @@
-//! What the placer does by the wall clock: it starts the runs of schedules, and fails batch jobs at their deadline (docs/batch.md).
-//! It is no part of a plan, so forecasts start no runs.
+//! The placer's time-driven work: starting scheduled runs, and failing batch jobs at their deadline
+//! (docs/batch.md). This is not part of a plan, so forecasts start no runs.
 
 use alloc::vec::Vec;
 
@@ -10,20 +10,21 @@ use crate::{
     view::{NodeStatus, View},
 };
 
-/// A time that has no run after so long is *missed*. A change of the placer takes far less.
+/// A scheduled time is *missed* if its run has not started after this long. A placer failover takes far less
+/// time.
 const MISSED_AFTER_MS: u64 = 60_000;
-/// Most missed times that get a run with `missed = "all"`.
+/// Maximum number of missed runs that `missed = "all"` catches up on.
 const MAX_MISSED_RUNS: usize = 1_000;
-/// Most steps in one entry. The others follow when it is applied.
+/// Maximum number of steps in one entry. The rest follow once that entry is applied.
 const MAX_STEPS: usize = 100;
-/// How often a step that waits for reports is looked at.
+/// How often to re-check a step that is waiting for reports.
 const REPORT_CHECK_INTERVAL_MS: u64 = 100;
 
-/// The result of [`due`]. It holds until the ledger changes, or until `wake_ms`.
+/// The result of `due`. It stays valid until the ledger changes or `wake_ms` is reached.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Due {
     pub steps: Vec<TimedStep>,
-    /// Milliseconds since 1970.
+    /// When to check again, in milliseconds since 1970.
     pub wake_ms: Option<u64>,
 }
 
@@ -134,9 +135,9 @@ fn of_schedule(intent: &Intent, view: &View, wanted: &DesiredJob) -> Option<Next
 pub struct BlockingRun<'a> {
     /// The oldest run that has not ended.
     pub run: &'a DesiredJob,
-    /// The first time that got no run, in milliseconds since 1970.
+    /// The first scheduled time that was missed, in milliseconds since 1970.
     pub since_ms: u64,
-    /// How many times got no run, at most [`MAX_COUNTED_MISSES`].
+    /// How many scheduled times were missed, capped at `MAX_COUNTED_MISSES`.
     pub missed: usize,
 }
 
@@ -178,7 +179,7 @@ fn may_have_ended(view: &View, job: &DesiredJob) -> bool {
             && job.indexes().all(|index| view.completing.contains(&job.task(index)))
 }
 
-/// Whether a job that was ended from outside may still have a container.
+/// Whether a job that was stopped, or failed by the placer, may still have a container.
 fn is_stopping(view: &View, job: &DesiredJob) -> bool {
     let keys = || job.task(0)..=job.task(u32::MAX);
     (job.record.stopped || job.record.failure.is_some())

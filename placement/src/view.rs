@@ -1,7 +1,7 @@
-//! The placer's view of the nodes. Each placer rebuilds it from reports; it is not stored.
+//! The placer's view of the nodes. It is not persisted: each placer rebuilds it from reports.
 //!
-//! Besides the reports it contains what the placer has sent and has no answer to yet, since that limits what may be
-//! sent next: an unanswered offer reserves its index (PROTOCOL 15), and a stop is never withdrawn (16).
+//! The view also tracks the commands that are still awaiting a response, because they limit what may be sent
+//! next. An open offer reserves its index (PROTOCOL 15), and a stop is never withdrawn (16).
 
 use alloc::{
     collections::{BTreeMap, BTreeSet},
@@ -23,7 +23,7 @@ use crate::{
 /// All nodes of the roster, as one placer sees them at one time.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct View {
-    /// Monotonic time in milliseconds. Refusals expire by it.
+    /// Monotonic time in milliseconds, used to expire refusals.
     pub now_ms: u64,
     /// Wall time in milliseconds since 1970, for the deadlines of updates.
     pub wall_ms: u64,
@@ -34,22 +34,23 @@ pub struct View {
     /// Some live members have not reported yet. Nothing is placed until they have, since otherwise the first nodes to
     /// report would get all tasks.
     pub gathering: bool,
-    /// Completions that were proposed to the ledger and are not applied yet. These indexes are not started (PROTOCOL
-    /// 26).
+    /// Completions that were proposed to the ledger but not applied yet. These indexes must not start,
+    /// because a completion is committed only when no other copy exists (PROTOCOL 26).
     pub completing: BTreeSet<TaskKey>,
-    /// Tasks that were stopped so that a successor can start, with the node that they left, until they run again. If no other
-    /// node can take one any more, since several nodes are drained at once, it returns there.
+    /// The tasks that were stopped to be replaced and are not running again yet, with the nodes that they
+    /// left. A task returns to that node if no other can take it, as can happen when several nodes drain at
+    /// once.
     pub moving: BTreeMap<TaskKey, NodeId>,
-    /// Those of them that were preempted. They do not return to a node that is being drained.
+    /// The tasks in `moving` that were preempted. They never return to a draining node.
     pub preempted: BTreeSet<TaskKey>,
-    /// For those that leave a drained node: where they had a place when they were stopped, until they are offered. If they chose
-    /// anew, in the order in which they end, one might take the only place of another.
+    /// The destination reserved for each task that leaves a draining node, until the task is offered. If the
+    /// tasks chose again in the order in which they stop, one might take another's only place.
     pub destinations: BTreeMap<TaskKey, NodeId>,
     /// The last step of each job's update that was proposed to the ledger.
     pub sent_steps: BTreeMap<Uid, SentStep>,
     /// The jobs whose spread is to be restored, since a node has returned (PROTOCOL 106).
     pub rebalancing: BTreeSet<JobKey>,
-    /// Set while many nodes were lost at once (PROTOCOL 107).
+    /// Limits the rate of offers after many nodes were lost at once (PROTOCOL 107).
     pub brake: Option<Brake>,
     /// The copies of strict singletons whose lease may not have ended (PROTOCOL 27).
     pub leases: BTreeMap<IndexName, Holder>,
@@ -62,7 +63,7 @@ pub struct Brake {
     pub nodes: u32,
     /// Tasks per second.
     pub rate: u32,
-    /// How many may still be offered in this second.
+    /// How many more tasks may be offered in the current second.
     pub left: u32,
     /// The ledger's index at the last loss. Jobs that were created later have lost nothing.
     pub applied: u64,
@@ -73,7 +74,8 @@ pub struct Brake {
 pub struct SentStep {
     pub update: u64,
     pub seq: u32,
-    /// When to propose it again (monotonic, milliseconds): a lost proposal cannot be detected.
+    /// When to propose the step again, in monotonic milliseconds. The retry is needed because a lost proposal
+    /// cannot be detected.
     pub again_ms: u64,
 }
 
@@ -109,29 +111,31 @@ pub enum NodeStatus {
 pub struct NodeView {
     pub name: String,
     pub status: NodeStatus,
-    /// It is being drained.
+    /// Whether the node is being drained.
     pub draining: bool,
-    /// The wall time at which the drain stops what has not moved.
+    /// The wall time at which the drain stops any tasks that have not moved.
     pub drain_deadline_ms: Option<u64>,
-    /// Set by operators, in the ledger.
+    /// The labels that operators have set in the ledger.
     pub labels: BTreeMap<String, String>,
-    /// None until the first report.
+    /// The node's properties, or `None` until its first report.
     pub info: Option<NodeInfo>,
     pub allocations: Allocations,
     pub usage: Resources,
     /// The copies that the node reported last, by task.
     pub tasks: BTreeMap<TaskKey, Report>,
-    /// Since when copies are not ready, by the placer's monotonic clock in milliseconds. The nodes' clocks may be wrong.
+    /// When each unready copy became unready, in milliseconds. This uses the placer's monotonic clock,
+    /// because the nodes' clocks may be wrong.
     pub unready: BTreeMap<TaskKey, (Generation, u64)>,
     /// Offers that the node has not answered yet.
     pub offers: BTreeMap<TaskKey, OpenOffer>,
     /// Stops that the node has not completed yet.
     pub stops: BTreeMap<TaskKey, Generation>,
-    /// Stops of tasks that were not ready. Sent in the open session; the node refuses them if the task is ready by then.
+    /// Conditional stops sent in the current session for tasks that were not ready. The node refuses one if
+    /// its task has become ready.
     pub sent_stops_if_down: BTreeMap<TaskKey, Generation>,
-    /// Sent in the open session.
+    /// The `Keep` commands sent in the current session.
     pub sent_keeps: BTreeMap<TaskKey, Generation>,
-    /// Sent in the open session.
+    /// The `Forget` commands sent in the current session.
     pub sent_forgets: BTreeSet<TaskKey>,
     /// Successors that were cancelled in the open session.
     pub sent_cancels: BTreeMap<TaskKey, Generation>,
@@ -155,11 +159,11 @@ pub struct OpenOffer {
     pub restart_at: u64,
     pub limit: Resources,
     pub ports: u32,
-    /// It starts beside the copy of this generation.
+    /// The generation of the copy beside which the task starts, if any.
     pub beside: Option<Generation>,
-    /// The tasks that end for it.
+    /// The tasks that this offer preempts.
     pub victims: Vec<Victim>,
-    /// The generation of the alloc in which it will run.
+    /// The generation of the alloc in which the task will run.
     pub alloc: Option<Generation>,
 }
 
@@ -169,8 +173,8 @@ pub struct OpenUpdate {
     pub generation: Generation,
     pub version: Version,
     pub band: Band,
-    /// Resources that the update needs beyond those that the copy has. What it releases counts once the node has
-    /// reported it.
+    /// The additional resources that the update needs. Resources that it releases count as free only once the
+    /// node reports that.
     pub added: Resources,
 }
 
@@ -180,9 +184,10 @@ pub struct NeedsRestart {
     /// The version and restart that the node has refused.
     pub version: Version,
     pub restart_at: u64,
-    /// Why, for people.
+    /// A human-readable reason.
     pub why: String,
-    /// The kernel refused the new limits, mostly since it uses more: the version has failed.
+    /// Whether the kernel rejected the new limits, usually because the task already uses more. That counts as
+    /// a failure of the version.
     pub failed: bool,
 }
 
@@ -203,7 +208,8 @@ pub struct NodeRefusal {
 }
 
 impl NodeView {
-    /// The free capacity for the next offer: without allocated resources, open offers and open updates.
+    /// Returns the capacity left for the next offer, after subtracting allocations, open offers and open
+    /// updates.
     pub fn free_capacity(&self) -> FreeCapacity {
         let Some(info) = &self.info else { return FreeCapacity::default() };
         let mut free = self.allocations.free_capacity(&info.capacity);
@@ -212,7 +218,7 @@ impl NodeView {
         free
     }
 
-    /// Removes a copy and what was noted about it. Offers and stops stay: they may be for a newer copy.
+    /// Removes a copy and its bookkeeping. Offers and stops are kept, because they may concern a newer copy.
     pub fn remove_task(&mut self, key: TaskKey) -> Option<Report> {
         self.unready.remove(&key);
         self.sent_forgets.remove(&key);
@@ -225,7 +231,7 @@ impl NodeView {
         self.tasks.remove(&key)
     }
 
-    /// Why the node has found itself slow. None: it is not.
+    /// Returns the finding with which the node reported itself as slow, if any.
     pub fn slowness(&self) -> Option<&NodeFinding> {
         self.info.as_ref()?.findings.iter().find(|finding| finding.kind == SLOW_NODE)
     }
@@ -235,7 +241,7 @@ impl NodeView {
         self.info.as_ref().is_some_and(|info| info.shutting_down)
     }
 
-    /// Whether the deadline of its drain has passed.
+    /// Whether the node's drain deadline has passed.
     pub(crate) fn is_overdue(&self, wall_ms: u64) -> bool {
         self.drain_deadline_ms.is_some_and(|deadline_ms| deadline_ms <= wall_ms)
     }
@@ -247,7 +253,7 @@ impl NodeView {
         value.or_else(|| (label == "node").then_some(self.name.as_str()))
     }
 
-    /// Whether the label has this value, by any of its names.
+    /// Whether the label has this value or one of its aliases.
     pub fn has_label(&self, label: &str, value: &str) -> bool {
         self.label(label).is_some_and(|has| crate::image::is_same_value(label, has, value))
     }
@@ -292,7 +298,7 @@ impl NodeView {
             || self.alloc_of(copy).is_some_and(|alloc| self.is_leaving(alloc))
     }
 
-    /// Whether an open offer tells the node to end the copy. The node may still spare it.
+    /// Whether an open offer names the copy as a victim. The node may still spare it.
     pub fn is_named(&self, copy: &Report) -> bool {
         let victim = Victim { key: copy.key, generation: copy.generation, deferred: false };
         self.offers.values().any(|offer| offer.victims.contains(&victim))
@@ -302,13 +308,13 @@ impl NodeView {
     /// The alloc in which a copy runs.
     pub fn alloc_of(&self, copy: &Report) -> Option<&Report> {
         let link = copy.alloc.as_ref()?;
-        // No alloc is in another one, whatever a node reports.
+        // Allocs never nest, whatever a node reports.
         self.tasks
             .get(&link.key(copy.key))
             .filter(|alloc| alloc.generation == link.generation && alloc.alloc.is_none())
     }
 
-    /// The copies that hold resources in an alloc. None if it is another kind of task.
+    /// Returns the copies that hold resources in an alloc. Empty if `alloc` is another kind of task.
     pub fn tasks_in(&self, alloc: &Report) -> impl Iterator<Item = &Report> + Clone + use<'_> {
         let all = (alloc.kind == Kind::Alloc).then(|| self.tasks.values());
         let generation = alloc.generation;
@@ -318,7 +324,7 @@ impl NodeView {
         })
     }
 
-    /// Whether a stop of this generation was sent (PROTOCOL 16).
+    /// Whether a stop was sent for this generation or a later one, which also ends this one (PROTOCOL 16).
     pub fn is_stopping(&self, key: TaskKey, generation: Generation) -> bool {
         [&self.stops, &self.sent_stops_if_down]
             .iter()

@@ -35,11 +35,11 @@ pub struct KnownVolumes<'a> {
 /// Where a task may start, as far as its volumes are concerned.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Affinity {
-    /// It has no data yet.
+    /// Anywhere, because the task has no data yet.
     Anywhere,
     /// Only on this node. The obstacle explains that.
     Node(NodeId, Obstacle),
-    /// Anywhere, without its data. The sentence tells its owner so.
+    /// Anywhere, but without its data. The string is a notice for the owner.
     StartEmpty(String),
     /// Nowhere at present.
     Wait(Obstacle),
@@ -51,7 +51,7 @@ pub struct UnavailableVolume {
     pub key: VolumeKey,
     /// The name of one of the task's volumes.
     pub name: String,
-    /// The name of its node.
+    /// The name of the volume's node.
     pub node: String,
     pub cause: Unavailability,
 }
@@ -82,7 +82,7 @@ pub fn reported<'a>(node: &'a NodeView, key: &VolumeKey) -> Option<&'a IndexVolu
 }
 
 impl<'a> KnownVolumes<'a> {
-    /// `nodes` must include all nodes that report volumes of this task.
+    /// Collects what is known about a task's volumes. `nodes` must include every node that reports them.
     pub fn new(
         key: &'a VolumeKey,
         records: &'a Volumes,

@@ -1,16 +1,17 @@
-//! Decides which nodes should vote on the ledger, and the next step towards it.
+//! Decides which nodes should vote on the ledger, and the next step towards that set.
 //!
-//! 1 voter for 1 or 2 nodes, 3 for 3 or 4, and 5 from 5 nodes on, spread over as many racks as possible. Nodes that are
-//! being drained vote only if there are too few others. If one of three nodes is dead, it keeps its vote: if another
-//! one is lost, the cell continues as soon as either of them is back. Otherwise it would need one particular node.
+//! A cell of 1 or 2 nodes has 1 voter, a cell of 3 or 4 has 3, and a larger cell has 5, spread over as many
+//! racks as possible. Draining nodes vote only if there are too few others. A dead node in a cell of three
+//! keeps its vote. If a second node is then lost, the cell resumes as soon as either one returns, instead of
+//! needing one particular node.
 //!
-//! The steps are small, since bugs in Raft libraries cluster around fast membership changes. A node first becomes a
-//! learner (it receives the log and has no vote) and is promoted once it has caught up. A voter that is not needed any
-//! more first becomes a learner and is then removed. Nothing is done without a live majority of the present voters, and
-//! no step may lose it.
+//! The steps are small, because bugs in Raft libraries cluster around rapid membership changes. A node first
+//! becomes a learner, which receives the log but has no vote, and is promoted once it has caught up. A
+//! surplus voter is demoted to a learner and then removed. Every step requires a live quorum and must
+//! preserve it.
 //!
-//! A voter that has lost its ledger must not vote: with its vote, a node without the last entries could become the
-//! leader. It loses its vote first, is removed, and then comes in again like a new node.
+//! A voter that has lost its ledger must not vote, because it could help elect a leader that lacks the latest
+//! entries. It is demoted, removed, and then added again like a new node.
 
 use alloc::{
     collections::{BTreeMap, BTreeSet},
@@ -25,21 +26,23 @@ use crate::ids::NodeId;
 /// A member of the roster, as the leader knows it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Candidate {
-    /// Its failure domain. Nodes without the label share one.
+    /// The node's failure domain. Nodes without the label share one domain.
     pub rack: String,
     pub alive: bool,
-    /// It is being drained and may soon be switched off. It votes only if there are too few others.
+    /// Whether the node is draining and may soon be switched off. It then votes only if there are too few
+    /// others.
     pub drained: bool,
-    /// It is about to leave the cell, so it must not vote.
+    /// Whether the node is about to leave the cell, and so must not vote.
     pub leaving: bool,
-    /// It is alive, but its ledger is empty: it has forgotten for whom it voted, and what it has confirmed. It gives no
-    /// vote until the others have taken its vote away and admitted it again.
+    /// Whether the node is alive but its ledger is empty, so that it has forgotten its vote and the entries
+    /// that it acknowledged. It does not vote until it has been removed from the group and added again.
     pub lost_ledger: bool,
     /// Time of the last change of `alive`, by the leader's monotonic clock in milliseconds.
     pub since_ms: u64,
 }
 
-/// Unanswered calls of the leader to a node, by the leader's monotonic clock in milliseconds.
+/// The period in which a node has not responded to the leader's calls, in milliseconds on the leader's
+/// monotonic clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Unresponsive {
     /// The first unanswered call.
@@ -68,9 +71,9 @@ impl Candidate {
 pub struct VoterSet {
     /// The leader. It always stays a voter, since leadership cannot be transferred.
     pub leader: NodeId,
-    /// The voters. During a joint configuration: those of the new set.
+    /// The voters. During a joint configuration, this is the new set.
     pub voters: BTreeSet<NodeId>,
-    /// During a joint configuration: voters of the old set.
+    /// The old set of voters during a joint configuration.
     pub old_voters: BTreeSet<NodeId>,
     /// Nodes that receive the log without a vote, and whether they have caught up.
     pub learners: BTreeMap<NodeId, bool>,
@@ -165,8 +168,8 @@ pub fn next_step(
     let surplus: Vec<NodeId> = roles.voters.iter().filter(|id| !wanted.contains(id)).copied().collect();
     let mut ready = missing.iter().filter(|id| roles.learners.get(id) == Some(&true));
     if let Some(id) = ready.next() {
-        // An even number of voters tolerates no more failures than one voter fewer, so it is only an intermediate
-        // state.
+        // An even number of voters tolerates no more failures than the next lower odd number, so it is only
+        // an intermediate state.
         let even = roles.voters.len().is_multiple_of(2);
         let may_grow = roles.voters.len() <= wanted.len();
         if may_grow && (even || !surplus.is_empty() || ready.next().is_some()) {

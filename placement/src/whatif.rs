@@ -1,4 +1,5 @@
-//! What a change would do to the tasks of a cell: `covey whatif`. Two forecasts are compared, one without the change and one with it.
+//! `covey whatif` predicts what a change would do to a cell's tasks, by comparing forecasts with and without
+//! the change.
 
 mod more;
 
@@ -27,19 +28,19 @@ use crate::{
     view::{NodeStatus, NodeView, View},
 };
 
-/// The most nodes that one question adds.
+/// Maximum number of nodes that one query can add.
 pub const MAX_NEW_NODES: u32 = 1_000;
-/// The most tasks in an answer.
+/// Maximum number of tasks listed in a response.
 const MAX_LISTED_TASKS: usize = 5_000;
 
-/// A change that is not made.
+/// A hypothetical change.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Scenario {
-    /// No change: the state as it was reported is compared with the state at rest.
+    /// No change. The reported state is compared with the steady state.
     AsItIs,
     Crash(BTreeSet<NodeId>),
     Drain(BTreeSet<NodeId>),
-    /// Empty nodes join. They have the capacity and labels of the node `like`, as far as these are not given.
+    /// Empty nodes join. Any capacity and labels that are not given are copied from the node `like`.
     AddNodes {
         count: u32,
         like: Option<NodeId>,
@@ -50,22 +51,23 @@ pub enum Scenario {
     Commands(Vec<Command>),
 }
 
-/// What happens to a task. The worst comes first.
+/// What happens to a task, ordered from worst to best.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Outcome {
-    /// It has no place.
+    /// The task cannot be placed.
     Pending,
-    /// It should move or be replaced, and stays as it is.
+    /// The task should move or be replaced, but cannot.
     Blocked,
     Stop,
     Move,
-    /// It starts anew on its node.
+    /// The task restarts on the same node.
     Restart,
     InPlace,
     Start,
 }
 
+/// The predicted effect of a change on one task.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct TaskOutcome {
@@ -73,34 +75,35 @@ pub struct TaskOutcome {
     pub owner: String,
     pub index: u32,
     pub change: OpenEnum<Outcome>,
-    /// The node on which it runs without the change, and with it.
+    /// The task's node without the change. `to` is its node with the change.
     pub node: Option<String>,
     pub to: Option<String>,
-    /// `OWNER/JOB/INDEX` of the task for which it is evicted.
+    /// The task that preempts this one, as `OWNER/JOB/INDEX`.
     pub evicted_by: Option<String>,
-    /// Why it has no place, or a remark about its start.
+    /// Why the task cannot be placed, or a remark about its start.
     pub text: String,
 }
 
-/// What a change would do, once the cell is at rest.
+/// The effect of a change once the cell has reached a steady state.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct WhatIf {
-    /// The tasks to which it makes a difference, the worst outcomes first.
+    /// The affected tasks, worst outcomes first.
     pub tasks: Vec<TaskOutcome>,
-    /// Number of further such tasks, for which the answer has no room.
+    /// The number of affected tasks that did not fit in the response.
     pub omitted: usize,
-    /// Number of tasks without a place in the whole cell: without the change, and with it.
+    /// The number of pending tasks in the cell without the change. `pending` is the number with it.
     pub pending_before: usize,
     pub pending: usize,
-    /// The majority of voters would be lost. Nothing is placed until it is back.
+    /// Whether the cell would lose its quorum. Nothing is placed until the quorum is back.
     pub loses_quorum: bool,
 }
 
-/// The caller sets `loses_quorum`: a forecast does not know the voters.
+/// Predicts the effect of a scenario. The caller must set `loses_quorum`, because a forecast does not know
+/// the voters.
 ///
 /// # Errors
-/// The ledger would refuse the change, or the time was not enough.
+/// Fails if the ledger would reject the change, or the computation times out.
 pub fn whatif(mut before: Forecast, scenario: &Scenario, has_time: HasTime<'_>) -> Result<WhatIf, Refusal> {
     if let Scenario::Commands(commands) = scenario {
         commands.iter().for_each(|command| hold_update(&mut before, command));
@@ -179,23 +182,23 @@ pub fn whatif(mut before: Forecast, scenario: &Scenario, has_time: HasTime<'_>) 
     Ok(WhatIf { tasks, omitted, pending_before, pending: rest.pending.len(), loses_quorum: false })
 }
 
-/// A decision about an update is compared with the update as it is now. Otherwise the forecast without the decision would
-/// complete the update first.
+/// Pauses the update that a command controls, so that the command is compared with the update as it is now.
+/// Otherwise the baseline forecast would complete the update first.
 fn hold_update(cell: &mut Forecast, command: &Command) {
     if let Command::ControlUpdate { job, verb } = command
         && *verb != UpdateVerb::Resume
         && let Some(update) = cell.ledger.jobs.get(job).and_then(|job| job.open_update())
         && update.state == UpdateState::Moving
     {
-        // If this is refused, so is the command.
+        // If the pause is refused, the command itself is refused later, which reports the error.
         let _ = cell.apply(Command::ControlUpdate { job: job.clone(), verb: UpdateVerb::Pause });
     }
 }
 
-/// The answer to a question that took too long.
+/// The error for a query that timed out.
 pub fn out_of_time() -> Refusal {
     let hint = "try again when the placer's node is less busy, or ask about a smaller change";
-    Refusal::new(ErrorCode::Busy, "the answer could not be computed in time", Some(hint))
+    Refusal::new(ErrorCode::Busy, "the forecast could not be computed in time", Some(hint))
 }
 
 /// The tasks that run, with the id and the name of their node.

@@ -1,7 +1,7 @@
-//! Explains why a task does not run, and finds the cheapest changes that would make it run.
+//! Explains why a task is not running, and finds the cheapest changes that would make it run.
 //!
-//! A fix is a command that needs no file. One for tasks without a place is suggested only if all of them run after it, in a forecast.
-//! docs/why-and-whatif.md has the costs.
+//! A fix is a command that needs no file. A fix for pending tasks is suggested only if a forecast shows that
+//! all of them would then run. docs/why-and-whatif.md lists the costs.
 
 mod cuts;
 mod fit;
@@ -41,19 +41,19 @@ use crate::{
     view::NodeStatus,
 };
 
-/// If many indexes are asked about: the number of distinct sets of obstacles for which fixes are computed.
+/// Maximum number of distinct obstacle sets for which one query computes fixes.
 const MAX_TRIED: usize = 4;
-/// When the explanations have so much text, the remaining tasks that wait get none.
+/// Once the explanations reach this size, the remaining waiting tasks are not explained.
 const MAX_TEXT_BYTES: usize = 1 << 20;
 
-/// The answer to `covey why`.
+/// The response to `covey why`.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Why {
-    /// Empty: nothing prevents it from running.
+    /// What prevents the task from running. Empty if nothing does.
     pub obstacles: Vec<Obstacle>,
-    /// Cheapest first.
+    /// The suggested fixes, cheapest first.
     pub fixes: Vec<Fix>,
-    /// The search for fixes ended early: there may be more.
+    /// Whether the search timed out, so that there may be more fixes.
     pub timed_out: bool,
 }
 
@@ -64,8 +64,9 @@ pub struct Fix {
     pub command: String,
     /// What the command does, and what it costs.
     pub text: String,
-    /// To sort by; no unit.
-    // Below 10: no disadvantage. 10 to 99: this job gets less. From 100: another job loses something.
+    /// A unitless sort key. Lower is cheaper.
+    // Below 10, the fix has no downside. From 10 to 99, this job gets less. From 100, another job loses
+    // something.
     pub cost: u32,
 }
 
@@ -83,8 +84,9 @@ pub fn why(cell: &Forecast, job: &JobKey, index: Option<u32>, asker: &str) -> Wh
     case.explain(obstacles, stuck, index.is_none())
 }
 
-/// Explains each index separately, with a single plan for all, since a job may have many. Fixes are computed for the
-/// first few indexes with distinct obstacles, and reused for the others. `whole`: also with fixes that concern the whole job.
+/// Explains each index separately. A job may have many indexes, so they share a single plan, and fixes are
+/// computed only for the first few distinct sets of obstacles and then reused. `whole` adds fixes that
+/// concern the whole job.
 pub fn why_each(
     cell: &Forecast,
     job: &JobKey,
@@ -115,7 +117,7 @@ pub fn why_each(
     let mut each = |index: u32| {
         let key = case.wanted.task(index);
         if bytes > MAX_TEXT_BYTES && case.now.waits(key) {
-            let text = format!("the answer is too long; ask with `covey why {}/INDEX`", case.name);
+            let text = format!("the response is too long; use `covey why {}/INDEX`", case.name);
             return Why {
                 obstacles: Vec::from([Obstacle::everywhere(Infeasible::Job(text))]),
                 ..Why::default()
@@ -126,7 +128,7 @@ pub fn why_each(
         bytes += why.fixes.iter().map(|fix| fix.command.len() + fix.text.len()).sum::<usize>();
         why
     };
-    // Fixes for pending tasks are found first: those of a task that fails are mostly none.
+    // Handle pending tasks first, because a failing task rarely has a fix.
     let mut order: Vec<(usize, u32)> = indexes.into_iter().enumerate().collect();
     order.sort_by_cached_key(|(_, index)| !case.now.pending.contains_key(&case.wanted.task(*index)));
     let mut all: Vec<(usize, Why)> = order.into_iter().map(|(at, index)| (at, each(index))).collect();
@@ -143,7 +145,7 @@ struct Case<'a> {
     now: Plan,
     /// The newest copy of each index, with the name of its node.
     copies: BTreeMap<u32, (&'a str, &'a Report)>,
-    /// The cell at rest and its plan, once a fix was searched. None: the time was not enough.
+    /// The cell's steady state and its plan, computed on demand. The value is `None` if that timed out.
     rest: OnceCell<Option<(Forecast, Plan)>>,
     has_time: HasTime<'a>,
 }
@@ -198,12 +200,13 @@ impl<'a> Case<'a> {
     }
 }
 
-/// The name of a job as the asker would write it.
+/// Returns a job's name as the requesting user would write it.
 fn short_name(job: &JobKey, asker: &str) -> String {
     if job.owner == asker { job.name.clone() } else { job.to_string() }
 }
 
-/// The largest number for which `holds` is true, by bisection. It is taken to hold for the first.
+/// Finds the largest number for which `holds` is true, by bisection. It is assumed to be true at the start of
+/// the range.
 pub(crate) fn largest(range: RangeInclusive<u64>, mut holds: impl FnMut(u64) -> bool) -> u64 {
     let (mut low, mut high) = range.into_inner();
     while low < high {
@@ -263,7 +266,7 @@ fn of_index(case: &Case<'_>, index: u32) -> Vec<Obstacle> {
     obstacles
 }
 
-/// Why the open update does not go on by itself. None: it does, or none is open.
+/// Returns why the open update is not proceeding by itself, or `None` if it is or there is no open update.
 fn waiting_update(wanted: &DesiredJob) -> Option<String> {
     let update = wanted.record.open_update()?;
     let number = update.to.number;

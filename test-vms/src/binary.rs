@@ -1,4 +1,4 @@
-//! Finds the covey binary under test, and makes other versions of it without a build.
+//! Finds the covey binary under test, and patches copies of it to imitate other versions without a rebuild.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
@@ -6,10 +6,10 @@ use std::{env, fs};
 
 use crate::{Error, Result};
 
-/// The path of the binary: `$COVEY`, or else the one that cargo has built together with the running program.
+/// Returns the path in `$COVEY`, or else the binary that cargo built alongside the running program.
 ///
 /// # Errors
-/// When the binary does not exist.
+/// Fails if the binary does not exist.
 pub fn covey() -> Result<PathBuf> {
     let path = match env::var_os("COVEY") {
         Some(path) => PathBuf::from(path),
@@ -39,22 +39,23 @@ const STAMP_BYTES: usize = 64;
 /// How a copy of the binary differs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Defect {
-    /// Only in its version.
+    /// The copy differs only in its version.
     None,
-    /// Its agent ends at the start: it looks for a file in a directory that does not exist.
+    /// The agent exits at startup, because it looks for a file in a directory that does not exist.
     Crashes,
-    /// Its header names another processor.
+    /// The ELF header names a different architecture.
     OtherProcessor,
-    /// It knows one ledger level more than the original, as the next version may. Only tests use that level.
+    /// The copy supports one more ledger level than the original, as the next version might. Only tests use
+    /// that level.
     NextLevel,
     /// The last two thirds are missing.
     CutShort,
 }
 
-/// Writes a copy of the binary under test whose agent has another version.
+/// Writes a copy of the binary under test that reports another version.
 ///
 /// # Errors
-/// When a file cannot be read or written, or the binary is of another checkout.
+/// Fails if a file cannot be read or written, or the binary was built from another checkout.
 pub fn variant(path: &Path, version: &str, defect: Defect) -> Result<()> {
     let original = covey()?;
     let mut bytes = fs::read(&original).map_err(Error::file("read", &original))?;
@@ -98,7 +99,7 @@ fn overwrite(bytes: &mut [u8], old: &str, new: &str) -> Result<()> {
 
 /// The position of the first occurrence of `text`.
 fn find(bytes: &[u8], text: &str) -> Option<usize> {
-    // SAFETY: it only reads the two slices.
+    // SAFETY: `memmem` only reads the two slices, whose pointers and lengths are valid.
     let found = unsafe { libc::memmem(bytes.as_ptr().cast(), bytes.len(), text.as_ptr().cast(), text.len()) };
     found.addr().checked_sub(bytes.as_ptr().addr())
 }

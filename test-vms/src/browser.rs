@@ -1,14 +1,14 @@
-//! Runs the scripts in `test-vms/page`, which drive the page in a browser.
+//! Runs the scripts in `test-vms/page`, which drive the web UI in a browser.
 
 use std::path::Path;
 use std::process::Command;
 
 use crate::{Error, Result, binary, debian};
 
-/// A command that runs the script `name` with the covey binary under test.
+/// Builds a command that runs the script `name` with the covey binary under test.
 ///
 /// # Errors
-/// When that binary or the Python packages are missing.
+/// Fails if the binary or the Python packages are missing.
 pub fn script(name: &str) -> Result<Command> {
     let python = debian::cache().join("tools/python/bin/python");
     if !python.exists() {

@@ -87,10 +87,11 @@ impl Cgroups {
         self.roots.iter().for_each(|root| drop(fs::remove_dir(root)));
     }
 
-    /// Limits what all processes in the subtree use together: thousandths of a CPU, and bytes of memory without swap.
+    /// Limits what all processes in the subtree use together: thousandths of a CPU, and bytes of memory
+    /// without swap.
     ///
     /// # Errors
-    /// When the kernel refuses the limit or the controller is missing.
+    /// Fails if the kernel refuses the limit or the controller is missing.
     pub fn limit(&self, cpu_milli: u64, memory_bytes: u64) -> Result<()> {
         let quota = cpu_milli * PERIOD_US / 1000;
         let mut cpu = false;
@@ -111,11 +112,11 @@ impl Cgroups {
         }
     }
 
-    /// Sets the CPU weight of the whole subtree to that of `processes` single processes; it matters when CPUs are
-    /// contended.
+    /// Sets the CPU weight of the whole subtree to that of `processes` single processes; it matters when CPUs
+    /// are contended.
     ///
     /// # Errors
-    /// When the kernel refuses the weight.
+    /// Fails if the kernel refuses the weight.
     pub fn set_cpu_weight(&self, processes: u64) -> Result<()> {
         for root in &self.roots {
             // The default weight: a single process has it, and so has a cgroup of any size.
@@ -185,6 +186,7 @@ impl Cgroups {
                 )));
             }
             for pid in left {
+                // The process may have exited already. The loop checks again for survivors.
                 let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
             }
             // Frozen processes handle SIGKILL only after they are thawed.
@@ -200,7 +202,7 @@ impl Cgroups {
     /// Kills all processes in the subtree and removes its directories.
     ///
     /// # Errors
-    /// When a process does not end or a directory cannot be removed.
+    /// Fails if a process does not end or a directory cannot be removed.
     pub(crate) fn kill_and_remove(&self) -> Result<()> {
         self.kill()?;
         let until = Instant::now() + KILL_TIMEOUT;

@@ -1,4 +1,4 @@
-//! The controller of `examples/controller`, in a cell whose placer and whose controller's node lose power.
+//! Runs `examples/controller` in a cell while the placer's node and the controller's node lose power.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -18,10 +18,10 @@ pub const EXAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/cont
 const TIMEOUT: Duration = Duration::from_secs(180);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// A stand-in for the image `busybox:1.37`, with the busybox of this machine.
+/// Builds a stand-in for the image `busybox:1.37` from this machine's busybox.
 ///
 /// # Errors
-/// This machine has no `/bin/busybox`.
+/// Fails if this machine has no `/bin/busybox`.
 pub fn busybox_image() -> Result<ImageLayout> {
     let root = tempfile::tempdir().map_err(Error::file("create a directory in", std::env::temp_dir()))?;
     let bin = root.path().join("bin");
@@ -35,22 +35,23 @@ pub fn busybox_image() -> Result<ImageLayout> {
     Ok(ImageBuilder::new("busybox:1.37", json!({"Env": ["PATH=/bin"]})).dir(root.path()).finish())
 }
 
-/// What became of a batch.
+/// The result of running the controller's batch under faults.
 #[derive(Debug)]
 pub struct Outcome {
-    /// The job of the workers was the same before and after, and the moved controller has created none.
+    /// Whether the workers' job survived the faults, and the moved controller did not create another.
     pub ran_once: bool,
-    /// The controller has succeeded, and the job of the workers is removed.
+    /// Whether the controller succeeded and removed the workers' job.
     pub is_done: bool,
-    /// Of the moved controller.
+    /// The controller's log after it moved.
     pub log: String,
 }
 
-/// Runs the controller as the job `name` in a cell with five voters. While all twenty workers run, the placer's host and the
-/// controller's lose power. The workers end only after the controller has moved.
+/// Runs the controller as the job `name` in a cell with five voters. While all twenty workers are running,
+/// the hosts of the placer and the controller lose power. The workers finish only after the controller has
+/// moved.
 ///
 /// # Errors
-/// A command has failed, or a step has not happened within three minutes.
+/// Fails if a command fails, or a step takes more than three minutes.
 pub fn batch_under_faults(lab: &Lab, name: &str) -> Result<Outcome> {
     let hosts = lab.hosts()?;
     let workers = format!("{name}-workers");
@@ -69,7 +70,7 @@ pub fn batch_under_faults(lab: &Lab, name: &str) -> Result<Outcome> {
     let prefers = format!("prefer=[\"node={home}\"]");
     lab.covey("h1", &["run", &file, "--set", &named, "--set", &prefers])?;
 
-    // Then each host has the image too.
+    // Once all workers are running, every host also has the image.
     let before =
         wait("twenty workers run", || lab.json("h1", &["job", &workers]), |job| job["running"] == 20)?;
     let is_running = |task: &Value| task["state"] == "running" && task["stale"] == false;

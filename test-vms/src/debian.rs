@@ -33,13 +33,13 @@ impl PackageSet {
         cache().join(name).exists()
     }
 
-    /// Takes the set `name` from the cache, or downloads the packages that `wanted` returns. Each of `programs` (a name
-    /// or a path in the root, and an argument such as `--version`) must start with the set's own libraries. A cached
-    /// set whose programs no longer start is downloaded again: this system may have lost a library that the set relied
-    /// on. Concurrent processes wait for the first one.
+    /// Takes the set `name` from the cache, or downloads the packages that `wanted` returns. Each of
+    /// `programs` (a name or a path in the root, and an argument such as `--version`) must start with the
+    /// set's own libraries. A cached set whose programs no longer start is downloaded again: this system may
+    /// have lost a library that the set relied on. Concurrent processes wait for the first one.
     ///
     /// # Errors
-    /// When apt or the archive is not available, the disk is full, or a program does not start.
+    /// Fails if apt or the archive is not available, the disk is full, or a program does not start.
     pub fn get(
         name: &str,
         programs: &[(&str, &str)],
@@ -55,10 +55,11 @@ impl PackageSet {
         })
     }
 
-    /// [`PackageSet::get`] for packages of another suite of Debian, such as `trixie-backports`, without their dependencies.
+    /// Like `PackageSet::get`, for packages from another Debian suite such as `trixie-backports`.
+    /// Dependencies are not included.
     ///
     /// # Errors
-    /// As [`PackageSet::get`].
+    /// Fails for the same reasons as `PackageSet::get`.
     pub fn of_suite(name: &str, programs: &[(&str, &str)], suite: &str, packages: &[&str]) -> Result<Self> {
         Self::get_from(&cache(), name, programs, &|scratch| {
             let keys = Self::get("debian-keys-1", &[], &|| Ok(vec!["debian-archive-keyring".to_owned()]))?;
@@ -87,7 +88,8 @@ impl PackageSet {
                     "-o",
                     "Acquire::Retries=3",
                 ]);
-                // Without this, `update` only warns of a list that it cannot get or verify, and the error names a missing package.
+                // Without this option, `update` only warns about a list that it cannot fetch or verify, and
+                // the later error misleadingly reports a missing package.
                 apt.args(["-o", "APT::Update::Error-Mode=any", verb]);
                 output_of(apt.args(packages)).map(drop)
             };
@@ -156,16 +158,18 @@ pub fn cache() -> PathBuf {
     }
 }
 
-/// The root directory of a minimal Debian 12, made once. Its systemd 252 is older than `DelegateSubgroup=`, and still has cgroup v1.
+/// Returns the root directory of a minimal Debian 12, building it on first use. Its systemd 252 predates
+/// `DelegateSubgroup=` and still supports cgroup v1.
 ///
 /// # Errors
-/// When `debootstrap` or the archive is not available.
+/// Fails if `debootstrap` or the archive is not available.
 pub fn bookworm() -> Result<PathBuf> {
     let root = cache().join("bookworm-systemd-1");
     let lock = fs::create_dir_all(cache()).and_then(|()| File::create(root.with_extension("lock")));
     let _lock = lock.and_then(|lock| lock.lock().map(|()| lock)).map_err(Error::file("lock", &root))?;
     if !root.exists() {
-        // As on a new machine, it has no package lists. In an emulator, reading them would take most of the time.
+        // Remove the package lists, as on a fresh machine. Reading them would dominate the run time in an
+        // emulator.
         let script = r#"
             rm -rf --one-file-system "$0.part"
             /usr/sbin/debootstrap --variant=minbase --include=systemd-sysv,nftables bookworm "$0.part"
@@ -179,7 +183,7 @@ pub fn bookworm() -> Result<PathBuf> {
 /// The package that a meta-package currently depends on.
 ///
 /// # Errors
-/// When apt does not know the meta-package.
+/// Fails if apt does not know the meta-package.
 pub fn first_dependency(meta: &str) -> Result<String> {
     let depends = || output_of(Command::new("apt-cache").args(["depends", meta]));
     let find = |output: String| {
@@ -198,7 +202,7 @@ pub fn first_dependency(meta: &str) -> Result<String> {
 /// The package and those of its dependencies that are not installed on this system.
 ///
 /// # Errors
-/// When apt does not know the package.
+/// Fails if apt does not know the package.
 pub fn with_dependencies(package: &str) -> Result<Vec<String>> {
     // The simulation may report removals; this does no harm, because nothing is installed.
     let simulated = ["--simulate", "--no-install-recommends", "install", package];
@@ -215,11 +219,11 @@ pub fn with_dependencies(package: &str) -> Result<Vec<String>> {
     Ok(packages)
 }
 
-/// Unpacks all packages (`*.deb`) of a directory into the new directory `root`, with Debian's symbolic links from `lib`
-/// to `usr/lib` and so on, because packages have files under either path.
+/// Unpacks all packages (`*.deb`) of a directory into the new directory `root`, with Debian's symbolic links
+/// from `lib` to `usr/lib` and so on, because packages have files under either path.
 ///
 /// # Errors
-/// When a package cannot be read, or its files cannot be written.
+/// Fails if a package cannot be read, or its files cannot be written.
 pub fn unpack(packages: &Path, root: &Path) -> Result<()> {
     for name in USR_LINKS {
         let to = root.join("usr").join(name);
@@ -236,7 +240,7 @@ pub fn unpack(packages: &Path, root: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Like `dpkg-deb --extract`, which would replace a symbolic link by a directory.
+/// Extracts a package. Unlike `dpkg-deb --extract`, this does not replace symbolic links with directories.
 fn extract(package: &Path, root: &Path) -> Result<()> {
     let run = || Error::file("run", "dpkg-deb");
     let mut read = Command::new("dpkg-deb");
@@ -257,7 +261,7 @@ fn extract(package: &Path, root: &Path) -> Result<()> {
 /// Downloads the package lists.
 ///
 /// # Errors
-/// When apt or the archive is not available.
+/// Fails if apt or the archive is not available.
 pub fn update_package_lists() -> Result<()> {
     output_of(Command::new("apt-get").args(["-q", "update"])).map(drop)
 }
@@ -265,7 +269,7 @@ pub fn update_package_lists() -> Result<()> {
 /// Downloads packages into a directory without unpacking them.
 ///
 /// # Errors
-/// When apt, the archive or a package is not available.
+/// Fails if apt, the archive or a package is not available.
 pub fn download(into: &Path, packages: &[String]) -> Result<()> {
     let mut apt = Command::new("apt-get");
     apt.current_dir(into).args(["-q", "-o", "APT::Sandbox::User=root", "download"]).args(packages);

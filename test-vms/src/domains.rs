@@ -1,4 +1,4 @@
-//! What domains need in a lab: Debian's `pebble` as the ACME server, and an image with Debian's Caddy.
+//! Lab support for testing domains: Debian's `pebble` as the ACME server, and an image with Debian's Caddy.
 
 use std::fmt::Display;
 use std::fs;
@@ -21,16 +21,18 @@ use crate::{Error, Result};
 
 /// The image of `examples/site`.
 const CADDY: &str = "caddy:2.11.4-alpine";
-/// `cap_net_bind_service=+ep`, which the program has in the official image. It takes the place of the task's ambient capabilities.
+/// The file capability `cap_net_bind_service=+ep`, which Caddy has in the official image. It overrides the
+/// task's ambient capabilities.
 const FILE_CAPABILITY: &str = "0x0100000200040000000000000000000000000000";
 /// The host on which the ACME server runs.
 pub const ACME_HOST: &str = "h1";
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The Caddy of trixie-backports, under the name of the official image. Debian 12's is too old.
+/// Builds an image with Caddy from trixie-backports, named like the official image. Debian 12's Caddy is too
+/// old.
 ///
 /// # Errors
-/// When the package is not available.
+/// Fails if the package is not available.
 pub fn caddy_image() -> Result<ImageLayout> {
     let set = PackageSet::of_suite("caddy-1", &[("caddy", "version")], "trixie-backports", &["caddy"])?;
     let root = tempfile::tempdir().map_err(failed)?;
@@ -45,10 +47,10 @@ pub fn caddy_image() -> Result<ImageLayout> {
     Ok(ImageBuilder::new(CADDY, json!({})).dir(root.path()).finish())
 }
 
-/// Loads [`caddy_image`] into the cell, and makes it the proxy's.
+/// Loads the Caddy image into the cell and sets it as the proxy image.
 ///
 /// # Errors
-/// When the package is not available, or the cell refuses the image.
+/// Fails if the package is not available, or the cell rejects the image.
 pub fn load_caddy(lab: &Lab) -> Result<()> {
     let image = caddy_image()?;
     lab.covey(ACME_HOST, &["image", "load", &image.path().display().to_string(), "--name", CADDY])?;
@@ -58,7 +60,7 @@ pub fn load_caddy(lab: &Lab) -> Result<()> {
 /// The address of a port on a host.
 ///
 /// # Errors
-/// When the lab has no such host.
+/// Fails if the lab has no such host.
 pub fn address(lab: &Lab, host: &str, port: u16) -> Result<SocketAddr> {
     let addr = lab.state()?.hosts.get(host).map(|host| host.addr);
     Ok((addr.ok_or_else(|| failed(format!("there is no host {host}")))?, port).into())
@@ -71,21 +73,22 @@ pub struct Pebble {
 }
 
 impl Pebble {
-    /// Starts it, and makes it the cell's. `names`: the host that each name leads to. Also returns a client that trusts the
-    /// certificates that it issues.
+    /// Starts the server and configures the cell to use it. `names` maps each domain to the host that it
+    /// resolves to. Also returns a client that trusts the issued certificates.
     ///
     /// # Errors
-    /// When the package is not available, or the server does not start.
+    /// Fails if the package is not available, or the server does not start.
     pub fn start(lab: &Lab, names: &[(&str, &str)]) -> Result<(Self, Client)> {
         let (running, client, [server, authority]) = Self::serve(lab, names)?;
         lab.covey(ACME_HOST, &["cell", "set", &server, &authority])?;
         Ok((running, client))
     }
 
-    /// The same without a cell. Also returns the settings that a cell needs for it.
+    /// Starts the server without configuring a cell. Also returns a client and the settings that a cell needs
+    /// to use the server.
     ///
     /// # Errors
-    /// As [`Pebble::start`].
+    /// Fails if the package is not available, or the server does not start.
     pub fn serve(lab: &Lab, names: &[(&str, &str)]) -> Result<(Self, Client, [String; 2])> {
         let set = PackageSet::get("pebble-1", &[], &|| with_dependencies("pebble"))?;
         let dir = lab::directory(lab.name());
@@ -105,7 +108,7 @@ impl Pebble {
         let mut pebble = lab.exec(ACME_HOST, "unshare")?;
         pebble.args(["--mount", "sh", "-ec", r#"mount --bind "$0" /etc/hosts; exec "$1" -config "$2""#]);
         pebble.args([hosts, set.root.join("usr/bin/pebble"), write("pebble.json", &config.to_string())?]);
-        // By default it waits, and refuses requests, at random.
+        // By default, pebble adds random delays and rejects requests at random.
         pebble.env("PEBBLE_VA_NOSLEEP", "1").env("PEBBLE_WFE_NONCEREJECT", "0");
         let process = pebble.stdin(Stdio::null()).stdout(Stdio::null()).spawn().map_err(failed)?;
         let running = Self { _process: KillOnDrop(process) };
@@ -117,10 +120,10 @@ impl Pebble {
         ))
     }
 
-    /// Lets the names lead to other hosts. The server notices that within five seconds.
+    /// Points the domains to other hosts. The server notices within five seconds.
     ///
     /// # Errors
-    /// When the lab has no such host.
+    /// Fails if the lab has no such host.
     pub fn lead(&self, lab: &Lab, names: &[(&str, &str)]) -> Result<()> {
         write_names(lab, names).map(drop)
     }
@@ -135,7 +138,7 @@ fn write_names(lab: &Lab, names: &[(&str, &str)]) -> Result<PathBuf> {
     Ok(path)
 }
 
-/// Waits until the server answers, and returns a client that trusts its root.
+/// Waits until the server responds, and returns a client that trusts its root certificate.
 fn root(lab: &Lab, at: SocketAddr, own: &str) -> Result<Client> {
     let inside = lab.holder_pid(ACME_HOST)?;
     let client = Client::trusting(own).map_err(failed)?;

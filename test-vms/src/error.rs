@@ -17,7 +17,7 @@ pub enum Error {
         /// The end of its output.
         output: String,
     },
-    /// An operation has failed, a requirement is not met, or an answer is not as expected.
+    /// An operation failed, a requirement is not met, or a response was unexpected.
     #[error("{0}")]
     Missing(String),
     /// The virtual machine powered off or crashed before its script had ended.
@@ -77,7 +77,7 @@ pub enum Error {
         host: String,
         /// Its log file.
         log: PathBuf,
-        /// The last lines of it.
+        /// The last lines of the log.
         output: String,
     },
     /// A condition did not become true in time.
@@ -99,7 +99,7 @@ pub enum Error {
 pub type Result<T> = std::result::Result<T, Error>;
 
 impl Error {
-    /// For `map_err`: adds the operation, an infinitive, to the cause of its failure.
+    /// Returns a `map_err` adapter that formats an error as "cannot `what`: cause".
     pub fn context<E: Display>(what: impl Display) -> impl FnOnce(E) -> Self {
         move |why| Self::Missing(format!("cannot {what}: {why}"))
     }
@@ -110,14 +110,14 @@ impl Error {
     }
 }
 
-/// For conditions that are polled: an error is the state that was seen.
+/// Lets polled conditions use `?`, with the error as the last observed state.
 impl From<Error> for String {
     fn from(error: Error) -> String {
         error.to_string()
     }
 }
 
-/// Follows the error of a program that cannot be started.
+/// Appended to the error when a program cannot be started.
 pub(crate) const INSTALL_HINT: &str = " (`make test` installs what is missing)";
 
 /// Runs a program and returns its stdout. Fails if the exit status is not 0.

@@ -20,7 +20,7 @@ pub(crate) use wire::{Request, Response};
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 
-/// The lab's address on the control link. It is link-local, so no route leads there.
+/// The lab's address on the control link. It is link-local, so it is never routed.
 pub(crate) const LAB_IP: Ipv4Addr = Ipv4Addr::new(169, 254, 77, 1);
 /// The address of the server in the guest.
 pub(crate) const GUEST_ADDR: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(169, 254, 77, 2), 77);

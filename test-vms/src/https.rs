@@ -1,4 +1,4 @@
-//! A client for HTTP/1.1, over TLS or without.
+//! An HTTP/1.1 client, with or without TLS.
 
 use std::io::{self, BufRead as _, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -19,10 +19,11 @@ pub type Stream = BufReader<StreamOwned<ClientConnection, TcpStream>>;
 pub struct Client(Arc<ClientConfig>);
 
 impl Client {
-    /// `authority`: its certificate, as PEM.
+    /// Creates a client that trusts the CA certificate `authority`, given in PEM. Unparsable certificates are
+    /// skipped.
     ///
     /// # Errors
-    /// When that cannot be read.
+    /// Fails if TLS cannot be configured.
     pub fn trusting(authority: &str) -> io::Result<Self> {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(CertificateDer::pem_slice_iter(authority.as_bytes()).flatten());
@@ -34,7 +35,7 @@ impl Client {
     /// Connects to the server of `name` at this address. The handshake is part of the first request.
     ///
     /// # Errors
-    /// When there is no connection within this time.
+    /// Fails if there is no connection within this time.
     pub fn connect(&self, at: SocketAddr, name: &str, within: Duration) -> io::Result<Stream> {
         let stream = TcpStream::connect_timeout(&at, within)?;
         stream.set_nodelay(true)?;
@@ -44,15 +45,16 @@ impl Client {
         Ok(BufReader::new(StreamOwned::new(tls, stream)))
     }
 
-    /// One GET on a connection of its own.
+    /// Sends a single GET request on a new connection.
     ///
     /// # Errors
-    /// When there is no response, or the certificate is not valid for the name.
+    /// Fails if there is no response, or the certificate is not valid for the name.
     pub fn get(&self, at: SocketAddr, name: &str, path: &str) -> io::Result<Response> {
         request(&mut self.connect(at, name, PATIENCE)?, &format!("GET {path}"), name, "")
     }
 }
 
+/// An HTTP response.
 #[derive(Debug)]
 pub struct Response {
     pub status: u16,
@@ -61,11 +63,11 @@ pub struct Response {
     pub body: String,
 }
 
-/// Sends a request without a body, and reads the response, which needs a `Content-Length` to have a body. `what`: the method and
-/// the path. `headers`: further ones, each with its line end.
+/// Sends a request without a body and reads the response. The response's body is read only if it has a
+/// `Content-Length`. `what` is the method and path. `headers` holds extra header lines, each ending in CRLF.
 ///
 /// # Errors
-/// When the connection ends or times out.
+/// Fails if the connection closes or times out.
 pub fn request(
     stream: &mut BufReader<impl Read + Write>,
     what: &str,
@@ -84,7 +86,7 @@ pub fn request(
 /// Reads the first line and the headers of a request or response. Returns them in lower case.
 ///
 /// # Errors
-/// When the connection ends or times out.
+/// Fails if the connection ends or times out.
 pub fn read_head(stream: &mut BufReader<impl Read>) -> io::Result<String> {
     let mut head = String::new();
     while !head.ends_with("\r\n\r\n") {

@@ -80,6 +80,7 @@ impl ImageBuilder {
     }
 }
 
+/// A finished OCI image layout in a temporary directory, which is deleted on drop.
 pub struct ImageLayout {
     layout: TempDir,
     pub name: String,

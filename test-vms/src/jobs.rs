@@ -25,7 +25,7 @@ pub fn idle_job(name: &str, count: usize) -> String {
 /// The address of a task's port `http` on its own node.
 ///
 /// # Errors
-/// When the task has no such port.
+/// Fails if the task has no such port.
 pub fn local_address(task: &Value) -> Result<SocketAddr> {
     let port = task["ports"]["http"].as_u64().and_then(|port| u16::try_from(port).ok());
     let port = port.ok_or_else(|| Error::Missing(format!("the task has no port `http`: {task}")))?;

@@ -37,8 +37,8 @@ use host::RunningHost;
 use network::Network;
 use state::{Files, Lock};
 
-/// CPU weight of all labs together, in single busy processes. A lab stands for several machines; if other processes of
-/// this machine slowed it down, its nodes would consider each other dead.
+/// The combined CPU weight of all labs, as a multiple of one busy process. A lab stands in for several
+/// machines, and if other processes slowed it down, its nodes would consider each other dead.
 const CPU_WEIGHT: u64 = 10;
 
 /// An existing lab. Every method reads the state from disk, so several processes can use one lab.
@@ -53,7 +53,8 @@ impl Lab {
     /// Creates a lab whose hosts are powered on, without agents.
     ///
     /// # Errors
-    /// When a lab of that name exists, or something cannot be created; in the second case everything is removed again.
+    /// Fails if a lab of that name exists, or something cannot be created; in the second case everything is
+    /// removed again.
     pub fn create(config: &LabConfig) -> Result<Self> {
         check_access(&config.name)?;
         let lab =
@@ -102,22 +103,23 @@ impl Lab {
     /// Opens the existing lab of that name.
     ///
     /// # Errors
-    /// When there is none.
+    /// Fails if there is none.
     pub fn open(name: &str) -> Result<Self> {
         check_access(name)?;
         let lab = Self { name: name.to_owned(), files: Files::of(name), progress: |_| {} };
         lab.state().map(|_| lab)
     }
 
-    /// The same lab with a receiver for progress messages.
+    /// Sets the callback for progress messages.
     pub fn with_progress(self, progress: fn(&str)) -> Self {
         Self { progress, ..self }
     }
 
-    /// Removes everything that belongs to the lab of that name, also after a crash. Returns whether anything existed.
+    /// Removes everything that belongs to the lab of that name, also after a crash. Returns whether anything
+    /// existed.
     ///
     /// # Errors
-    /// When a process does not end or a file cannot be removed.
+    /// Fails if a process does not end or a file cannot be removed.
     pub fn down(name: &str) -> Result<bool> {
         check_access(name)?;
         let files = Files::of(name);
@@ -136,6 +138,7 @@ impl Lab {
         }
         // The last lab also removes what all labs share. The directory of labs cannot be removed while it contains another one.
         let _all_labs = state::lock_all_labs()?;
+        // This is expected to fail while another lab exists.
         let _ = fs::remove_dir(state::LABS_DIR);
         if !Path::new(state::LABS_DIR).exists() {
             Cgroups::find(host::LABS_CGROUP)?.remove_if_empty();
@@ -151,7 +154,7 @@ impl Lab {
     /// The stored state of the lab.
     ///
     /// # Errors
-    /// When the lab has been removed.
+    /// Fails if the lab has been removed.
     pub fn state(&self) -> Result<State> {
         self.files.load(&self.name)
     }
@@ -159,7 +162,7 @@ impl Lab {
     /// The names of the hosts, ordered by number.
     ///
     /// # Errors
-    /// As [`Lab::state`].
+    /// Fails for the same reasons as [`Lab::state`].
     pub fn hosts(&self) -> Result<Vec<String>> {
         let mut hosts: Vec<String> = self.state()?.hosts.into_keys().collect();
         hosts.sort_by_key(|host| state::number(host).unwrap_or(u32::MAX));
@@ -175,7 +178,7 @@ impl Lab {
     /// A command on a host: in its namespaces and within its limits, with `covey` in its `PATH`.
     ///
     /// # Errors
-    /// When there is no such host, or it is powered off.
+    /// Fails if there is no such host, or it is powered off.
     pub fn exec(&self, host: &str, program: &str) -> Result<Command> {
         self.running_host(&self.state()?, host)?.command(program)
     }
@@ -183,7 +186,7 @@ impl Lab {
     /// A command that sees what a host sees, but whose CPU and memory count as the caller's, not the host's.
     ///
     /// # Errors
-    /// As [`Lab::exec`].
+    /// Fails for the same reasons as [`Lab::exec`].
     pub fn exec_unlimited(&self, host: &str, program: &str) -> Result<Command> {
         self.running_host(&self.state()?, host)?.command_in(program, None)
     }
@@ -191,7 +194,7 @@ impl Lab {
     /// Runs `covey` on a host and returns its output.
     ///
     /// # Errors
-    /// When the command fails, with its output.
+    /// Fails if the command fails. The error includes its output.
     pub fn covey(&self, host: &str, args: &[&str]) -> Result<String> {
         let mut covey = self.exec(host, "covey")?;
         output_of(covey.args(args)).map_err(Error::context(format!("run covey on host `{host}`")))
@@ -200,7 +203,7 @@ impl Lab {
     /// Runs `covey` with `--json` on a host and returns the parsed document.
     ///
     /// # Errors
-    /// As [`Lab::covey`], and when the output is not JSON.
+    /// Fails for the same reasons as [`Lab::covey`], and if the output is not JSON.
     pub fn json(&self, host: &str, args: &[&str]) -> Result<Value> {
         let stdout = self.covey(host, &[args, &["--json"]].concat())?;
         serde_json::from_str(&stdout).map_err(|why| no_json(host, &args.join(" "), &why.to_string(), &stdout))
@@ -209,7 +212,7 @@ impl Lab {
     /// The PID of a host's agent, if it runs. A virtual machine has its own PIDs.
     ///
     /// # Errors
-    /// When there is no such host, or it is powered off.
+    /// Fails if there is no such host, or it is powered off.
     pub fn agent_pid(&self, host: &str) -> Result<Option<i32>> {
         Ok(self.running_host(&self.state()?, host)?.agent_pid())
     }
@@ -217,7 +220,7 @@ impl Lab {
     /// The PID of a process that has a host's namespaces as long as it is powered on.
     ///
     /// # Errors
-    /// When there is no such host, or it is powered off.
+    /// Fails if there is no such host, or it is powered off.
     pub fn holder_pid(&self, host: &str) -> Result<i32> {
         let holder = self.running_host(&self.state()?, host)?.namespaces.holder();
         holder.ok_or_else(|| Error::PoweredOff(host.to_owned()))
@@ -226,17 +229,17 @@ impl Lab {
     /// All processes of a host. For a virtual machine these are the emulator and virtiofsd.
     ///
     /// # Errors
-    /// When there is no such host.
+    /// Fails if there is no such host.
     pub fn processes(&self, host: &str) -> Result<Vec<i32>> {
         self.host_state(&self.state()?, host)?;
         Ok(self.cgroups()?.existing_child(host).processes())
     }
 
-    /// The PIDs and command lines (as in `/proc/PID/cmdline`) of a host's processes; none if it is powered off. A
-    /// virtual machine has its own PIDs, and its kernel threads are left out.
+    /// The PIDs and command lines (as in `/proc/PID/cmdline`) of a host's processes; none if it is powered
+    /// off. A virtual machine has its own PIDs, and its kernel threads are left out.
     ///
     /// # Errors
-    /// When there is no such host, or a virtual machine does not answer.
+    /// Fails if there is no such host, or a virtual machine does not respond.
     pub fn command_lines(&self, host: &str) -> Result<Vec<(i32, Vec<u8>)>> {
         let state = self.state()?;
         match self.host_state(&state, host)?.power {

@@ -1,5 +1,10 @@
-//! Hosts for end-to-end tests, demos and benchmarks: virtual machines, labs of several hosts, and single nodes. This
-//! crate only runs the built `covey` binary, as users do; it does not link the crates of the product.
+//! Test hosts for end-to-end tests, demos and benchmarks.
+//!
+//! - `node::Node` runs a single agent on this machine.
+//! - `lab::Lab` creates several hosts, forms a cell on them and injects faults.
+//! - `vm::Vm` runs a script in a virtual machine with its own kernel.
+//!
+//! This crate only runs the built `covey` binary, as users do. It must not link the product's crates.
 
 pub mod binary;
 pub mod browser;
@@ -31,7 +36,7 @@ pub use error::{Error, Result};
 /// A temporary directory.
 ///
 /// # Errors
-/// When it cannot be created.
+/// Fails if it cannot be created.
 pub fn scratch() -> Result<tempfile::TempDir> {
     tempfile::tempdir().map_err(Error::context("create a temporary directory"))
 }

@@ -29,11 +29,11 @@ const NAME_PREFIX: &str = "covey-node-";
 /// The data directory in a node's directory.
 const DATA: &str = "data";
 
-/// Kills the processes and removes the cgroups of nodes whose directories are in `dir` and whose owner process has
-/// ended.
+/// Kills the processes and removes the cgroups of nodes whose directories are in `dir` and whose owner
+/// process has ended.
 ///
 /// # Errors
-/// When a process cannot be killed or a cgroup cannot be removed.
+/// Fails if a process cannot be killed or a cgroup cannot be removed.
 pub fn remove_leftovers(dir: &Path) -> Result<()> {
     for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
         let name = entry.file_name().to_string_lossy().into_owned();
@@ -45,8 +45,8 @@ pub fn remove_leftovers(dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Removes the packet rules, the route and the record that a killed agent has left on this machine. Its node's id is in their
-/// names.
+/// Removes the packet rules, route and record that a killed agent left on this machine. They are identified
+/// by the node's id.
 fn remove_packet_rules(data: &Path) {
     let identity = fs::read(data.join("identity.json")).unwrap_or_default();
     let identity: Value = serde_json::from_slice(&identity).unwrap_or_default();
@@ -58,7 +58,7 @@ fn remove_packet_rules(data: &Path) {
     let remove = r#"rm -f "/run/covey/$0.dir"; nft delete table ip "covey-$0"; nft delete table inet "covey-$0"
         ip route | grep " metric $1 " | while read -r range _; do ip route del "$range" metric "$1"; done"#;
     let metric = (number as u32).to_string();
-    // Without rules, `nft` fails.
+    // Failure is ignored, because `nft` fails if the agent left no rules.
     let _ = Command::new("sh").args(["-c", remove, node, &metric]).stderr(Stdio::null()).status();
 }
 
@@ -67,7 +67,7 @@ fn remove_packet_rules(data: &Path) {
 pub struct NodeOptions {
     /// Memory limit of the whole node, in bytes; the agent sees it as the machine's memory.
     pub memory: Option<u64>,
-    /// Contents of the agent's configuration file; empty: no file.
+    /// The contents of the agent's configuration file. If empty, no file is used.
     pub config: String,
 }
 
@@ -86,7 +86,7 @@ impl Node {
     /// Starts an agent that forms a new cell.
     ///
     /// # Errors
-    /// When there is no covey binary, no permission to create cgroups, or the agent does not answer.
+    /// Fails if there is no covey binary, no permission to create cgroups, or the agent does not respond.
     pub fn start() -> Result<Self> {
         Self::start_with(NodeOptions::default())
     }
@@ -94,7 +94,7 @@ impl Node {
     /// Starts an agent that forms a new cell, with the given options.
     ///
     /// # Errors
-    /// As [`Node::start`].
+    /// Fails for the same reasons as [`Node::start`].
     pub fn start_with(options: NodeOptions) -> Result<Self> {
         let scratch = tempfile::Builder::new()
             .prefix(NAME_PREFIX)
@@ -119,7 +119,7 @@ impl Node {
     /// Starts the agent on the node's data directory and waits until it accepts connections.
     ///
     /// # Errors
-    /// When the agent ends or does not answer in time; the error shows the end of its log.
+    /// Fails if the agent ends or does not respond in time; the error shows the end of its log.
     pub fn start_agent(&mut self) -> Result<()> {
         self.spawn_agent()?;
         self.wait_ready()
@@ -128,7 +128,7 @@ impl Node {
     /// Starts the agent on the node's data directory without waiting for it.
     ///
     /// # Errors
-    /// When the process cannot be started.
+    /// Fails if the process cannot be started.
     pub fn spawn_agent(&mut self) -> Result<()> {
         let mut agent = self.cgroups.command(&self.covey);
         agent.args(["agent", "--cell", "test", "--listen", "127.0.0.1:0", "--data"]).arg(self.data());
@@ -141,7 +141,7 @@ impl Node {
     /// Waits until the agent's socket accepts connections.
     ///
     /// # Errors
-    /// When the agent ends first, or after one minute.
+    /// Fails if the agent ends first, or after one minute.
     pub fn wait_ready(&mut self) -> Result<()> {
         let until = Instant::now() + TIMEOUT;
         while UnixStream::connect(self.socket()).is_err() {
@@ -163,11 +163,11 @@ impl Node {
         self.agent = None;
     }
 
-    /// Replaces the binary with another version, stops the agent with SIGTERM and starts the new one. Returns for how
-    /// long no agent answered. The versions differ only in a number appended to the file.
+    /// Replaces the binary with another version, stops the agent with SIGTERM and starts the new one. Returns
+    /// for how long no agent answered. The versions differ only in a number appended to the file.
     ///
     /// # Errors
-    /// When the binary cannot be replaced, or an agent does not stop or start.
+    /// Fails if the binary cannot be replaced, or an agent does not stop or start.
     pub fn upgrade(&mut self, version: usize) -> Result<Duration> {
         let path = self.scratch.path().join("covey");
         let new = self.scratch.path().join("covey.new");
@@ -218,7 +218,7 @@ impl Node {
     /// Runs a `covey` command with `--json` and returns the parsed document.
     ///
     /// # Errors
-    /// When the command fails, with its output, or when the output is not JSON.
+    /// Fails if the command fails or its output is not JSON. The error includes the output.
     pub fn json(&self, args: &[&str]) -> Result<Value> {
         let mut command = self.covey(args);
         let output = output_of(command.arg("--json"))?;
@@ -230,7 +230,7 @@ impl Node {
     /// Runs a `covey` command that prints a list and returns the items.
     ///
     /// # Errors
-    /// As [`Node::json`].
+    /// Fails for the same reasons as [`Node::json`].
     pub fn items(&self, args: &[&str]) -> Result<Vec<Value>> {
         match self.json(args)?["items"].take() {
             Value::Array(items) => Ok(items),
@@ -241,7 +241,7 @@ impl Node {
     /// Writes a job file and returns its path.
     ///
     /// # Errors
-    /// When it cannot be written.
+    /// Fails if it cannot be written.
     pub fn job_file(&self, name: &str, text: &str) -> Result<PathBuf> {
         let path = self.scratch.path().join(format!("{name}.toml"));
         fs::write(&path, text).map_err(Error::file("write", &path))?;
@@ -251,7 +251,7 @@ impl Node {
     /// Creates or updates a job and waits until it is settled.
     ///
     /// # Errors
-    /// When the job is refused or does not settle within 60 seconds.
+    /// Fails if the job is refused or does not settle within 60 seconds.
     pub fn run(&self, name: &str, text: &str) -> Result<()> {
         let path = self.job_file(name, text)?.display().to_string();
         output_of(&mut self.covey(&["run", &path, "--wait", "--timeout", "60s"])).map(drop)
@@ -260,7 +260,7 @@ impl Node {
     /// Stops a job and waits until all its containers have ended.
     ///
     /// # Errors
-    /// When the job cannot be stopped, or a container still runs after a minute.
+    /// Fails if the job cannot be stopped, or a container still runs after a minute.
     pub fn stop(&self, job: &str) -> Result<()> {
         output_of(&mut self.covey(&["stop", job]))?;
         let until = Instant::now() + TIMEOUT;

@@ -14,7 +14,7 @@ impl Random {
         (z ^ (z >> 31)) % limit
     }
 
-    /// One of several things; there must be at least one.
+    /// Picks a random element. Panics if `all` is empty.
     pub fn pick<'a, T>(&mut self, all: &'a [T]) -> &'a T {
         &all[self.below(all.len() as u64) as usize]
     }

@@ -14,20 +14,21 @@ use crate::{
     packages::{add_user, base, layer, owned_dir},
 };
 
-/// Writes a file below `root`, with its directories.
+/// Writes a file below `root`, creating its parent directories.
 pub fn write(root: &Path, path: &str, text: &str) {
     let path = root.join(path);
     fs::create_dir_all(path.parent().unwrap()).unwrap();
     fs::write(path, text).unwrap();
 }
 
-/// The same for an executable one.
+/// Writes an executable file below `root`, creating its parent directories.
 pub fn script(root: &Path, path: &str, text: &str) {
     write(root, path, text);
     fs::set_permissions(root.join(path), fs::Permissions::from_mode(0o755)).unwrap();
 }
 
-/// A declared volume, which is also the working directory, and another user.
+/// Builds a Redis image. It runs as a non-root user and declares a volume, which is also its working
+/// directory.
 pub fn redis_image() -> ImageLayout {
     let app = layer("redis-server", |root| {
         add_user(root, "redis", 999, "/data");
@@ -38,7 +39,8 @@ pub fn redis_image() -> ImageLayout {
     ImageBuilder::new("redis:7", config).dir(&base()).dir(&app).finish()
 }
 
-/// An entry point script that starts as root, creates a database in a volume, and continues as another user.
+/// Builds a Postgres image. Its entry point starts as root, creates a database in a volume, and then switches
+/// to another user.
 pub fn postgres_image() -> ImageLayout {
     let app = layer("postgresql", |root| {
         // The version depends on the Debian release.
@@ -48,7 +50,7 @@ pub fn postgres_image() -> ImageLayout {
         add_user(root, "postgres", 105, "/var/lib/postgresql");
         owned_dir(root, "/var/run/postgresql", 105);
     });
-    // Not in the layer with the packages, which stays in a cache.
+    // The script gets its own layer, because the package layer is cached.
     let entry = tempfile::tempdir().unwrap();
     script(
         entry.path(),
@@ -68,7 +70,8 @@ pub fn prometheus_layer() -> PathBuf {
     layer("prometheus", |root| owned_dir(root, "/prometheus", 65534))
 }
 
-/// A user without rights, and arguments after the entry point.
+/// Builds a Prometheus image. It runs as an unprivileged user and has default arguments after its entry
+/// point.
 pub fn prometheus_image() -> ImageLayout {
     let app = prometheus_layer();
     let config = json!({"Entrypoint": ["prometheus", "--storage.tsdb.path=/prometheus"], "User": "nobody",
@@ -77,7 +80,7 @@ pub fn prometheus_image() -> ImageLayout {
     ImageBuilder::new("prom/prometheus", config).dir(&base()).dir(&app).finish()
 }
 
-/// An entry point script that creates the database, and takes options of the server.
+/// Builds a MariaDB image. Its entry point creates the database and passes its arguments to the server.
 pub fn mariadb_image() -> ImageLayout {
     let app = layer("mariadb-server", |root| {
         add_user(root, "mysql", 999, "/var/lib/mysql");

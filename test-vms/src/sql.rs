@@ -1,14 +1,15 @@
-//! Runs `test-vms/sql/run.py`, which asks a lab of five hosts the examples of `covey sql`.
+//! Runs `test-vms/sql/run.py`, which executes the `covey sql` examples against a lab of five hosts.
 
 use std::process::Command;
 
 use crate::lab::Lab;
 use crate::{Result, browser};
 
-/// A command that runs the script with about so many rows. It crashes hosts of the lab.
+/// Builds a command that runs the script with roughly `rows` rows. The script crashes some of the lab's
+/// hosts.
 ///
 /// # Errors
-/// When the covey binary or the Python packages are missing.
+/// Fails if the covey binary or the Python packages are missing.
 pub fn script(lab: &Lab, rows: usize) -> Result<Command> {
     let mut command = browser::script("../sql/run.py")?;
     command.arg(rows.to_string()).env("LAB", lab.name());

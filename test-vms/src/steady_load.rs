@@ -12,29 +12,32 @@ use std::time::{Duration, Instant};
 
 use nix::sched::{CloneFlags, setns};
 
-/// A client that waits for a connection sends its later requests late. With this many the others keep the rate.
+/// A client that is waiting for a connection falls behind. With this many clients, the others maintain the
+/// rate.
 const CLIENTS: u32 = 16;
 /// How long a client waits for a connection, and then for each part of the response.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// What the clients do.
+/// The configuration of the load.
 #[derive(Clone, Debug)]
 pub struct Load {
-    /// A process whose network the clients use; none: their own.
+    /// A process whose network namespace the clients enter. By default they stay in their own.
     pub inside: Option<i32>,
     /// The servers, which get requests in turn.
     pub servers: Vec<SocketAddr>,
-    /// Requests in a second, of all clients together.
+    /// The total requests per second across all clients.
     pub per_second: u32,
     pub connections: Connections,
 }
 
+/// Whether the clients reuse connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Connections {
-    /// A new one for each request. The server closes it: otherwise the clients would run out of ports after half a minute.
+    /// Each request uses a new connection. The server closes it, because the clients would otherwise run out
+    /// of ports after half a minute.
     New,
-    /// Each client keeps one to each server. If the server has closed it before the response begins, the client repeats the
-    /// request on a new one, as Go's client, browsers and nginx do for GET.
+    /// Each client keeps a connection to each server. If the server closes it before the response begins, the
+    /// client retries on a new connection, as Go's client, browsers and nginx do for GET.
     Kept,
 }
 
@@ -51,9 +54,9 @@ pub struct SteadyLoad {
 pub struct Outcome {
     pub requests: u64,
     pub per_second: f64,
-    /// Requests that were repeated on a new connection.
+    /// The number of requests that were retried on a new connection.
     pub repeated: u64,
-    /// In the order in which they were sent.
+    /// The failed requests, in the order in which they were sent.
     pub failed: Vec<FailedRequest>,
     pub slowest: Duration,
 }
@@ -65,12 +68,14 @@ impl Outcome {
     }
 }
 
+/// A request that did not get a successful response.
 #[derive(Clone, Debug)]
 pub struct FailedRequest {
     pub sent: Instant,
-    /// When it was sent, since the start of the load.
+    /// When the request was sent, relative to the start of the load.
     pub after: Duration,
-    /// Whether it had a connection. When a node loses power, no server can help the requests that it was answering.
+    /// Whether the request had a connection. Requests that are in flight when a node loses power cannot be
+    /// saved.
     pub connected: bool,
     why: String,
 }
@@ -89,6 +94,7 @@ impl fmt::Display for FailedRequest {
 }
 
 impl SteadyLoad {
+    /// Starts the clients in background threads.
     pub fn start(load: &Load) -> Self {
         let end = Arc::new(AtomicBool::new(false));
         let begun = Instant::now();
@@ -104,6 +110,7 @@ impl SteadyLoad {
         Self { clients: (0..CLIENTS).map(client).collect(), end, begun }
     }
 
+    /// Stops the clients and returns their combined results.
     pub fn stop(self) -> Outcome {
         self.end.store(true, Ordering::Relaxed);
         let mut all = Outcome::default();
@@ -124,10 +131,10 @@ impl SteadyLoad {
     }
 }
 
-/// Moves the calling thread into the network of a process.
+/// Moves the calling thread into a process's network namespace.
 ///
 /// # Errors
-/// When the process has ended, or for users other than root.
+/// Fails if the process has exited, or the caller is not root.
 pub fn enter_network(pid: i32) -> crate::Result<()> {
     let path = PathBuf::from(format!("/proc/{pid}/ns/net"));
     let network = File::open(&path).map_err(crate::Error::file("open", &path))?;

@@ -1,4 +1,4 @@
-//! Work in other threads. A panic there continues in the caller.
+//! Helpers for running work in other threads. Panics propagate to the caller.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -7,12 +7,13 @@ use std::thread;
 use crate::Result;
 use crate::steady_load::enter_network;
 
-/// The value of a thread that was joined.
+/// Returns a joined thread's value, or resumes its panic.
 pub fn joined<T>(ended: thread::Result<T>) -> T {
     ended.unwrap_or_else(|panic| resume_unwind(panic))
 }
 
-/// Calls `work` for each item in a thread of its own, and `meanwhile` in this one. The flag is set when that has returned.
+/// Runs `work` for each item in its own thread while `meanwhile` runs in this one. The flag passed to `work`
+/// is set once `meanwhile` has returned.
 pub fn in_background<I: Send, R: Send, T>(
     items: impl IntoIterator<Item = I>,
     work: impl Fn(I, &AtomicBool) -> R + Sync,
@@ -37,10 +38,10 @@ pub fn in_parallel<I: Send, R: Send, All: FromIterator<R>>(
     in_background(items, |item, _| work(item), || ()).0.into_iter().collect()
 }
 
-/// Calls `act` in a thread that has the network of a process.
+/// Calls `act` in a thread that has entered a process's network namespace.
 ///
 /// # Errors
-/// Those of [`enter_network`], and of `act`.
+/// Fails if the namespace cannot be entered, or `act` fails.
 pub fn in_network<T: Send>(pid: i32, act: impl FnOnce() -> Result<T> + Send) -> Result<T> {
     joined(thread::scope(|scope| scope.spawn(|| enter_network(pid).and_then(|()| act())).join()))
 }

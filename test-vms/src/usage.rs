@@ -9,11 +9,11 @@ use nix::unistd::Pid;
 
 use crate::{Error, Result};
 
-/// The private memory of a process: its resident anonymous pages. Clean pages of its binary do not count, because the kernel
-/// shares them among processes and can drop them at any time.
+/// The private memory of a process: its resident anonymous pages. Clean pages of its binary do not count,
+/// because the kernel shares them among processes and can drop them at any time.
 ///
 /// # Errors
-/// When the process has ended.
+/// Fails if the process has ended.
 pub fn private_mib(pid: u32) -> Result<f64> {
     // `Private_Dirty` would also count the pages of a binary that was just copied and is not on the disk yet.
     let path = format!("/proc/{pid}/smaps_rollup");
@@ -36,7 +36,7 @@ pub fn cgroup_cpu(dir: &Path) -> Option<Duration> {
 /// The CPU time that a process has used so far, including threads that have ended (clock_getcpuclockid(3)).
 ///
 /// # Errors
-/// When the process has ended.
+/// Fails if the process has ended.
 pub fn process_cpu(pid: u32) -> Result<Duration> {
     let time = ClockId::pid_cpu_clock_id(Pid::from_raw(pid.cast_signed())).and_then(ClockId::now);
     time.map(Duration::from).map_err(Error::context(format!("read the CPU time of process {pid}")))

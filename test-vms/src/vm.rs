@@ -49,7 +49,7 @@ pub struct Output {
 }
 
 impl Vm {
-    /// Two CPUs, 1 GiB of memory, a disk of 1 GiB, an empty script.
+    /// Creates a machine with two CPUs, 1 GiB of memory, a 1 GiB disk and an empty script.
     pub fn new() -> Self {
         Self::default()
     }
@@ -78,7 +78,8 @@ impl Vm {
         self
     }
 
-    /// Lets the script reboot the machine so many times. The script runs again after each boot, with the same disk.
+    /// Allows the script to reboot the machine this many times. The script runs again after each boot, with
+    /// the same disk.
     pub fn reboots(mut self, reboots: u32) -> Self {
         self.reboots = reboots;
         self
@@ -99,8 +100,8 @@ impl Vm {
     /// Boots, runs the script, powers off. The emulator is killed when the calling thread ends.
     ///
     /// # Errors
-    /// When the machine cannot be created or booted, or does not power off within `timeout`. A failed script is not an
-    /// error: see [`Output::status`].
+    /// Fails if the machine cannot be created or booted, or does not power off within `timeout`. A failed
+    /// script is not an error: see [`Output::status`].
     pub fn run(self, timeout: Duration) -> Result<Output> {
         let assets = VmAssets::get()?;
         let scratch = tempfile::Builder::new()
@@ -164,6 +165,7 @@ fn run_emulator(qemu: &mut Command, timeout: Duration, console: &Path) -> Result
     let receiver = exit_receiver(&mut child);
     let in_time = receiver.recv_timeout(timeout).is_ok();
     if !in_time {
+        // The emulator may have exited just after the timeout.
         let _ = child.kill();
     }
     let output = child.wait_with_output().map_err(Error::file("wait for", "qemu"))?;
@@ -188,7 +190,9 @@ fn exit_receiver(child: &mut Child) -> mpsc::Receiver<()> {
     let (ended, receiver) = mpsc::channel();
     if let Some(mut out) = child.stdout.take() {
         std::thread::spawn(move || {
+            // Only the end of the stream matters, and a read error ends it too.
             let _ = out.read_to_end(&mut Vec::new());
+            // The receiver is gone if the caller has already timed out.
             let _ = ended.send(());
         });
     }

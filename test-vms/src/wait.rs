@@ -10,7 +10,7 @@ const KERNEL_TIMEOUT: Duration = Duration::from_secs(20);
 /// Poll interval for files of the kernel.
 pub(crate) const KERNEL_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-/// The value of a condition; while it is false, the state that was seen.
+/// The result of checking a condition: its value if it holds, or else a description of the observed state.
 pub type Polled<T = ()> = std::result::Result<T, String>;
 
 /// Calls `look` every `pause` until it returns a value. `look` returns `Ok(Err(state))` while the condition is false;

@@ -1,4 +1,4 @@
-//! A receiver of alerts on a host of a lab.
+//! An alert receiver that runs on a lab host.
 
 use std::io::{BufReader, Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -17,7 +17,7 @@ use crate::{Error, Result};
 /// A webhook that accepts everything. Its thread ends with the process.
 #[derive(Debug)]
 pub struct Webhook {
-    /// Where it listens.
+    /// The address on which the webhook listens.
     pub at: SocketAddr,
     got: Arc<Mutex<Vec<(Instant, Value)>>>,
 }
@@ -26,7 +26,7 @@ impl Webhook {
     /// Listens in the network of a host whose agent runs.
     ///
     /// # Errors
-    /// When it cannot enter that network, or listen there.
+    /// Fails if it cannot enter that network, or listen there.
     pub fn start(lab: &Lab, host: &str) -> Result<Self> {
         let inside = lab.agent_pid(host)?.unwrap_or(0);
         let at = address(lab, host, 9099)?;
@@ -48,10 +48,10 @@ impl Webhook {
         got.iter().filter(|(_, body)| body["rule"] == rule).cloned().collect()
     }
 
-    /// The first message of a rule with this status; else all of its messages, as text.
+    /// Returns the first message of a rule that has this status.
     ///
     /// # Errors
-    /// There is no such message yet.
+    /// If there is no such message yet, returns all of the rule's messages as text.
     pub fn find(&self, rule: &str, status: &str) -> std::result::Result<(Instant, Value), String> {
         let all = self.messages(rule);
         all.iter().find(|(_, body)| body["status"] == status).cloned().ok_or_else(|| format!("{all:?}"))

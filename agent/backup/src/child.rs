@@ -1,7 +1,9 @@
-//! The process that carries out one request for the agent, so that its memory and its failures are not the agent's.
+//! The child process that executes one backup request. It isolates the agent from the memory usage and the
+//! crashes of a backup.
 //!
-//! Each message is a line of JSON. It reads a [`Request`], and writes [`Message`]s. The agent answers `Writers` with a list of paths.
-//! When its input ends, it thaws what it has frozen, and exits.
+//! Each message is a line of JSON. The process reads a [`Request`] and writes [`Message`]s. The agent
+//! responds to `Writers` with a list of cgroup paths. When standard input closes, the process thaws any
+//! cgroups that it has frozen and exits.
 
 use std::{
     io::{Write as _, stdin, stdout},
@@ -18,15 +20,15 @@ use crate::{Error, Moment, Outcome, Request, Result, Writers, pause};
 /// The first argument of the covey binary that selects this process.
 pub const SUBCOMMAND: &str = "backup-process";
 
-/// What the process tells the agent.
+/// A message from the backup process to the agent.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum Message {
     Writers(Moment),
-    /// The last message.
+    /// The result of the request. This is always the last message.
     Done(Result<Outcome>),
 }
 
-/// The lines that the agent sends.
+/// The connection to the agent, over standard input and output.
 struct Agent(Receiver<String>);
 
 impl Agent {
@@ -47,9 +49,9 @@ impl Writers for Agent {
     }
 }
 
-/// The process's `main`.
+/// The entry point of the backup process.
 pub fn main() -> ExitCode {
-    // If memory runs out, the kernel ends this process before any task.
+    // Best effort: make the OOM killer choose this process before any task.
     let _ = std::fs::write("/proc/self/oom_score_adj", "1000");
     let (sender, lines) = channel();
     thread::spawn(move || {

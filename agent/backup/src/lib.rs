@@ -1,9 +1,13 @@
-//! Copies directories into repositories of restic's format, and back (docs/backups.md). It knows nothing of cells and jobs.
+//! Backs up directories to restic-format repositories and restores them (docs/backups.md). All I/O is
+//! blocking. This crate must not know about cells, jobs or any other covey crate.
 //!
-//! The agent starts a process for each [`Request`] (see [`child`]). `save` makes a backup: `scan` lists the files, `stage` copies the
-//! changing ones on the local disk, and `pause` freezes their writers for the last pass. `restore` writes a backup into a new directory.
+//! The agent starts a process for each [`Request`] (see [`child`]), which names a `Store` and the `Work` to
+//! do, and produces an `Outcome`.
+//!
+//! `save` creates a backup: `scan` lists the files, `stage` copies the changing ones to the local disk, and
+//! `pause` freezes their writers for the last pass. `restore` writes a backup into a new directory.
 //! `repository` lists and deletes backups, and `store` reads and writes the files of a repository.
-//! [`transfer`] copies a directory to another node instead, without a repository.
+//! [`transfer`] copies a directory directly to another node, without a repository.
 
 pub mod child;
 mod nodes;
@@ -27,32 +31,33 @@ use serde::{Deserialize, Serialize};
 pub use self::pause::{Moment, Writers};
 use self::repository::Repo;
 
-/// The repository that every store has. A directory without it is not mounted, or is another one.
+/// The repository that exists in every store. If it is missing, the store is not mounted or the path is
+/// wrong.
 pub const FIRST_REPOSITORY: &str = "cell";
 
-/// Where repositories are, and what opens them. Not `Debug`: it has passwords.
+/// The location and credentials of a backup store. Does not implement `Debug`, because it contains passwords.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct Store {
     /// An absolute path, or `s3:URL/BUCKET[/PREFIX]`.
     pub url: String,
-    /// This and the next two are for S3.
+    /// The S3 region. Like `key_id` and `secret_key`, it is unused for a directory.
     pub region: String,
     pub key_id: String,
     pub secret_key: String,
-    /// Of all its repositories.
+    /// The password shared by all repositories in the store.
     pub password: String,
 }
 
-/// Work on one repository.
+/// A request to perform one operation on one repository.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Request {
     pub store: Store,
-    /// Its relative path in the store.
+    /// The path of the repository, relative to the store.
     pub repository: String,
     pub work: Work,
 }
 
-/// What is done with a repository.
+/// An operation on a repository.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum Work {
     /// Creates the repository if it is missing, and checks the password.
@@ -62,29 +67,31 @@ pub enum Work {
     Restore(Restore),
 }
 
-/// Makes a backup.
+/// The parameters for creating a backup.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Save {
-    /// Its subdirectories are copied, except those whose names begin with a dot. Their content may be hostile.
+    /// The directory whose subdirectories are backed up, except those whose names begin with a dot. Their
+    /// content is untrusted.
     pub source: PathBuf,
     /// An empty directory for the copies of changing files.
     pub stage: PathBuf,
     /// The name of this node.
     pub host: String,
-    /// One word that changes when the source is replaced by another. The last backup of an earlier source is kept longer.
+    /// A single word that identifies the source and changes when it is replaced. The last backup of an
+    /// earlier source is retained longer.
     pub origin: String,
-    /// So many backups stay. None: none is deleted.
+    /// The number of backups to retain, or `None` to retain all of them.
     pub keep: Option<u32>,
     /// The backup fails if the writers would be frozen for longer, in milliseconds.
     pub max_pause_ms: u64,
-    /// Stored with the backup: lines that describe related data outside of the source.
+    /// Lines that describe related data outside of the source. They are stored with the backup.
     pub left_out: Vec<String>,
 }
 
-/// Writes a backup to the disk.
+/// The parameters for restoring a backup to the local disk.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Restore {
-    /// The beginning of its id. None: the newest.
+    /// A prefix of the backup's id, or `None` for the newest backup.
     pub backup: Option<String>,
     /// An empty directory that nobody else writes to.
     pub into: PathBuf,
@@ -93,33 +100,33 @@ pub struct Restore {
 /// A complete backup.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Backup {
-    /// That of restic's snapshot: 64 hex digits.
+    /// The id of the restic snapshot, as 64 hex digits.
     pub id: String,
-    /// The time whose state it has, in milliseconds since 1970.
+    /// The point in time that the backup captures, in milliseconds since the Unix epoch.
     pub time_ms: u64,
     pub host: String,
     pub origin: String,
     /// The subdirectories of the source.
     pub names: Vec<String>,
-    /// As [`Save::left_out`].
+    /// Describes related data that is not in the backup. See [`Save::left_out`].
     pub left_out: Vec<String>,
-    /// The size of its files, and by how much the store has grown with it.
+    /// The total size of the files. `added_bytes` is how much this backup added to the store.
     pub bytes: u64,
     pub added_bytes: u64,
-    /// The longest time for which the writers were frozen. None: there were none.
+    /// The longest time for which the writers were frozen, or `None` if there were no writers.
     pub pause_ms: Option<u64>,
 }
 
 /// The result of a request.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Outcome {
-    /// Newest first: all for `List`, else the one that was saved or restored.
+    /// For `List`, all backups, newest first. Otherwise, the backup that was saved or restored.
     pub backups: Vec<Backup>,
-    /// The backup was made, but old ones could not be deleted.
+    /// Set if the backup succeeded, but old backups could not be deleted.
     pub warning: Option<String>,
 }
 
-/// Why a request has failed.
+/// The error of a failed request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("{text}")]
 pub struct Error {
@@ -127,15 +134,16 @@ pub struct Error {
     pub text: String,
 }
 
-/// What an error is about.
+/// The category of an error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Fault {
-    /// The store cannot be reached, refuses, or is damaged. The text names no file of a volume.
+    /// The store is unreachable, rejects the request, or is corrupt. The message never contains file names
+    /// from a volume.
     Store,
     /// The store's URL or password is wrong.
     Settings,
     NoBackup,
-    /// The files on this node, or their writers.
+    /// A problem with the files on this node, or with the tasks that write to them.
     Local,
 }
 
@@ -150,16 +158,16 @@ impl Error {
         Error::new(Fault::Local, text)
     }
 
-    /// For `map_err`. `what`: an infinitive.
+    /// Returns a `map_err` closure for a failed file operation. `what` is the verb that follows "cannot".
     fn file(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Error {
         move |why| Error::local(format_args!("cannot {what} {path:?}: {why}"))
     }
 }
 
-/// Carries out a request. Blocks, and starts threads.
+/// Executes a request. This function blocks and spawns threads.
 ///
 /// # Errors
-/// Earlier backups are unchanged then. The caller deletes what is left in `stage` or `into`.
+/// A failure leaves earlier backups unchanged. The caller must delete anything left in `stage` or `into`.
 pub fn run(request: &Request, writers: &mut dyn Writers) -> Result<Outcome> {
     let Request { store, repository, work } = request;
     let only = |backups| Outcome { backups, warning: None };

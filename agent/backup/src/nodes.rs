@@ -1,4 +1,4 @@
-//! Converts between files and the nodes of restic's trees. A repository's trees may be hostile.
+//! Converts between files and the nodes of restic's trees. Trees read from a repository are untrusted.
 
 use std::{
     io,
@@ -19,21 +19,21 @@ use crate::{
     scan::{Bounds, Entry, Kind, Time},
 };
 
-/// Set-user-id, set-group-id and sticky: the bit of Linux, and that of Go, whose modes restic stores.
+/// The setuid, setgid and sticky bits, as (Linux, Go) pairs. restic stores modes in Go's format.
 const SPECIAL_BITS: [(u32, u32); 3] = [(0o4000, 1 << 23), (0o2000, 1 << 22), (0o1000, 1 << 20)];
 
-/// None: it is more than 9,000 years away.
+/// Converts a file time. Returns `None` if it is out of range (more than 9,000 years away).
 pub(crate) fn timestamp((seconds, nanoseconds): Time) -> Option<Timestamp> {
     Timestamp::new(seconds, nanoseconds.try_into().ok()?).ok()
 }
 
-/// The permissions of a node, as Linux has them.
+/// Returns the permissions of a node as Linux mode bits.
 pub(crate) fn mode(node: &Node) -> u32 {
     let mode = node.meta.mode.unwrap_or(0o700);
     SPECIAL_BITS.iter().filter(|(_, go)| mode & go != 0).fold(mode & 0o777, |all, (bit, _)| all | bit)
 }
 
-/// The node of an entry, without content.
+/// Builds the restic node for an entry, without its content.
 pub(crate) fn of(entry: &Entry) -> Node {
     let (kind, type_bit) = match &entry.kind {
         Kind::Directory => (NodeType::Dir, 1 << 31),
@@ -56,14 +56,15 @@ pub(crate) fn of(entry: &Entry) -> Node {
         ..Metadata::default()
     };
     for (name, value) in &entry.attributes {
-        // rustic does not export the type.
+        // rustic does not export the attribute type, so construct it by deserializing.
         meta.extended_attributes.extend(serde_json::from_value(json!({"name": name, "value": null})).ok());
         meta.extended_attributes.last_mut().into_iter().for_each(|new| new.value = Some(value.clone()));
     }
     Node::new_node(entry.path.file_name().unwrap_or_default(), kind, meta)
 }
 
-/// All nodes below a tree with their paths, each directory before its content. No path leads out of the tree.
+/// Lists all nodes below a tree with their paths, each directory before its content. Rejects paths that
+/// escape the tree.
 pub(crate) fn list(repo: &Repo, indexed: &Indexed, tree: TreeId) -> Result<Vec<(PathBuf, Node)>> {
     let mut all = Vec::new();
     let mut bounds = Bounds::default();
@@ -84,12 +85,12 @@ fn child(dir: &Path, node: &Node, bounds: &mut Bounds) -> io::Result<PathBuf> {
     let name = node.name();
     let bytes = name.as_bytes();
     if matches!(bytes, b"" | b"." | b"..") || bytes.contains(&b'/') {
-        return Err(io::Error::other("a name leads out of its directory"));
+        return Err(io::Error::other("a file name escapes its directory"));
     }
     let target = if node.is_symlink() { node.node_type.to_link().as_os_str().len() } else { 0 };
     let attributes =
         node.meta.extended_attributes.iter().map(|it| it.name.len() + it.value.as_ref().map_or(0, Vec::len));
-    // A byte for each blob, which is a MiB.
+    // Count one byte for each 1 MiB blob.
     let more = target + attributes.sum::<usize>() + node.content.as_ref().map_or(0, Vec::len);
     let path = dir.join(&name);
     bounds.add(&path, more).map(|()| path)

@@ -1,4 +1,4 @@
-//! Work on many items in a few threads.
+//! Processes many items on a small number of threads.
 
 use std::{
     sync::atomic::{AtomicUsize, Ordering},
@@ -7,7 +7,7 @@ use std::{
 
 use crate::{Error, Result};
 
-/// The results of `work` for all items, in their order. The first error ends it.
+/// Applies `work` to all items in parallel and returns the results in order. Stops at the first error.
 pub(crate) fn map<T: Sync, R: Send>(
     items: &[T],
     threads: usize,

@@ -1,4 +1,5 @@
-//! Freezes the writers of a source. They are thawed when the work is done, when the time is over, and when the agent ends.
+//! Freezes the tasks that write to a source. They are thawed when the work finishes, when it times out, or
+//! when the agent exits.
 
 use std::{
     fs,
@@ -19,27 +20,28 @@ const FROZEN_CHECK_INTERVAL: Duration = Duration::from_micros(500);
 /// The cgroups that this process has frozen.
 static FROZEN: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
 
-/// When the writers are asked for.
+/// The point in a backup at which the list of writers is requested.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Moment {
     BeforePause,
     AfterPause,
 }
 
-/// Knows who writes to a source.
+/// Finds the tasks that write to a source.
 pub trait Writers {
-    /// Their directories in the unified hierarchy of cgroups. Those that do not exist have no processes.
+    /// Returns the cgroup v2 directories of the writers. A directory that does not exist counts as having no
+    /// processes.
     ///
     /// # Errors
-    /// They are not known, or cannot be frozen.
+    /// Fails if the writers are unknown or cannot be frozen.
     fn cgroups(&mut self, moment: Moment) -> Result<Vec<PathBuf>>;
 }
 
-/// What was done in a pause.
+/// The outcome of the work done during a pause.
 pub(crate) struct Paused<T> {
-    /// None: a writer has run meanwhile.
+    /// The result of the work, or `None` if a writer ran during the pause.
     pub(crate) result: Option<T>,
-    /// None: there was no writer.
+    /// The duration of the pause, or `None` if there were no writers.
     pub(crate) length: Option<Duration>,
 }
 
@@ -51,14 +53,14 @@ fn thaw(cgroups: &[PathBuf]) {
     cgroups.iter().for_each(|cgroup| drop(fs::write(cgroup.join("cgroup.freeze"), "0")));
 }
 
-/// Ends this process, with no cgroup left frozen.
+/// Thaws all cgroups that this process has frozen, and exits.
 pub(crate) fn thaw_and_exit() -> ! {
     let frozen = frozen();
     thaw(&frozen);
     process::exit(1)
 }
 
-/// Also true if it has ended.
+/// Returns whether the cgroup is frozen or no longer exists.
 fn is_frozen(cgroup: &Path) -> bool {
     match fs::read_to_string(cgroup.join("cgroup.events")) {
         Ok(events) => events.lines().any(|line| line == "frozen 1"),
@@ -66,7 +68,7 @@ fn is_frozen(cgroup: &Path) -> bool {
     }
 }
 
-/// Returns when all are frozen, or the time is over.
+/// Freezes the cgroups, and waits until all are frozen or the deadline passes.
 fn freeze(cgroups: &[PathBuf], until: Instant) -> Result<()> {
     let mut frozen = frozen();
     frozen.clear();
@@ -84,10 +86,10 @@ fn freeze(cgroups: &[PathBuf], until: Instant) -> Result<()> {
     Ok(())
 }
 
-/// Does `work` while the writers are frozen.
+/// Runs `work` while the writers are frozen.
 ///
 /// # Errors
-/// `work` has failed, or has not ended within `most`.
+/// Fails if `work` fails or does not finish within `most`.
 pub(crate) fn paused<T>(
     writers: &mut dyn Writers,
     most: Duration,
@@ -98,10 +100,11 @@ pub(crate) fn paused<T>(
     let cgroups = &cgroups;
     let begun = Instant::now();
     let (result, has_held, length) = thread::scope(|scope| {
-        // Dropped also by a panic.
+        // A panic also drops the sender, which thaws the writers.
         let (working, done) = mpsc::channel::<()>();
-        // A thread of its own: `work` may hang on a disk.
+        // Thaw from a separate thread, because `work` may hang on disk I/O.
         let guard = move || {
+            // The writers are thawed whether the work finished or timed out.
             let _ = done.recv_timeout(most);
             thaw(cgroups);
         };

@@ -1,7 +1,7 @@
 //! Opens a repository, lists its backups, and deletes old ones.
 //!
-//! A backup is a snapshot of restic with the tag `covey`. Snapshots with the tag `covey-incomplete` are steps towards one. Others
-//! are never used or deleted.
+//! A backup is a restic snapshot with the tag `covey`. Snapshots tagged `covey-incomplete` are intermediate
+//! steps of a backup. All other snapshots are ignored and never deleted.
 
 use std::{cmp::Reverse, sync::Arc};
 
@@ -15,10 +15,10 @@ use crate::{Backup, Error, Fault, Result, Store, store::Backend};
 
 pub(crate) const COMPLETE: &str = "covey";
 pub(crate) const INCOMPLETE: &str = "covey-incomplete";
-/// Prefixes of tags.
+/// The prefixes of tags that carry a value.
 pub(crate) const ORIGIN: &str = "origin=";
 pub(crate) const PAUSE: &str = "pause_ms=";
-/// After this time no other node works on an incomplete snapshot any more.
+/// An incomplete snapshot older than this is considered abandoned by the node that wrote it.
 const MAX_INCOMPLETE_AGE_MS: u64 = 24 * 3_600_000;
 
 pub(crate) type Indexed = Repository<IndexedFullStatus>;
@@ -35,7 +35,7 @@ fn closed(backend: &Arc<Backend>) -> Result<Repository<()>> {
 }
 
 impl Repo {
-    /// None: it does not exist.
+    /// Opens a repository. Returns `None` if it does not exist.
     pub(crate) fn open(store: &Store, repository: &str) -> Result<Option<Repo>> {
         let backend = Arc::new(Backend::new(store, repository)?);
         let closed = closed(&backend)?;
@@ -51,15 +51,18 @@ impl Repo {
         let backend = Arc::new(Backend::new(store, repository)?);
         let closed = closed(&backend)?;
         if !backend.checked(backend.list(FileType::Pack))?.is_empty() {
-            let text = format_args!("{}/{repository} has data, but has lost its file `config`", store.url);
+            let text =
+                format_args!("{}/{repository} contains data, but its `config` file is missing", store.url);
             return Err(Error::new(Fault::Store, text));
         }
         let create = || {
-            // The key of an interrupted creation has the same password, but would not fit the new repository.
+            // An interrupted creation may have left a key that accepts the same password but cannot decrypt
+            // the new repository.
             for key in backend.list(FileType::Key)? {
                 backend.remove(FileType::Key, &key, false)?;
             }
-            // Databases change their files in place, and finding boundaries by content takes longer than all the rest.
+            // Use fixed-size chunks: databases modify their files in place, and content-defined chunking
+            // would dominate the backup time.
             let config = ConfigOptions::default().set_chunker(Chunker::FixedSize);
             closed.init(&Credentials::password(&store.password), &KeyOptions::default(), &config)
         };
@@ -71,13 +74,13 @@ impl Repo {
         self.backend.checked(result)
     }
 
-    /// Reads the index as it is now.
+    /// Reloads the repository's index.
     pub(crate) fn indexed(&self) -> Result<Indexed> {
         let key = Credentials::Masterkey(self.open.key());
         self.checked(closed(&self.backend)?.open(&key).and_then(Repository::to_indexed))
     }
 
-    /// Complete and incomplete ones, newest first.
+    /// Lists covey's complete and incomplete snapshots, newest first.
     pub(crate) fn snapshots(&self) -> Result<Vec<SnapshotFile>> {
         let is_ours = |snapshot: &SnapshotFile| is_complete(snapshot) || snapshot.tags.contains(INCOMPLETE);
         let mut all = self.checked(self.open.get_matching_snapshots(is_ours))?;
@@ -85,7 +88,7 @@ impl Repo {
         Ok(all)
     }
 
-    /// Newest first.
+    /// Lists the complete backups, newest first.
     pub(crate) fn backups(&self) -> Result<Vec<Backup>> {
         Ok(self.snapshots()?.iter().filter(|snapshot| is_complete(snapshot)).map(describe).collect())
     }
@@ -104,10 +107,12 @@ impl Repo {
         Err(Error::new(Fault::NoBackup, text))
     }
 
-    /// Deletes what the new backup has made unnecessary. `all`: as `snapshots` lists them.
+    /// Deletes the snapshots and data that the new backup makes obsolete. `all` is the list returned by
+    /// `snapshots`.
     ///
-    /// There are no locks. So data is only marked at first, and deleted by a call 23 hours later if no backup needs it then: one that
-    /// another node makes meanwhile may have relied on it.
+    /// The repository is not locked, so a concurrent backup on another node may rely on data that appears
+    /// unused. Such data is therefore only marked at first. A call 23 hours later deletes it if it is still
+    /// unused.
     pub(crate) fn tidy(&self, all: &[SnapshotFile], new: &Backup, keep: Option<u32>) -> Result<()> {
         let (complete, incomplete): (Vec<_>, Vec<_>) = all.iter().partition(|snapshot| is_complete(snapshot));
         let backups: Vec<Backup> = complete.iter().map(|snapshot| describe(snapshot)).collect();
@@ -146,10 +151,12 @@ pub(crate) fn describe(snapshot: &SnapshotFile) -> Backup {
     }
 }
 
-/// The positions of the backups that are deleted. `backups`: newest first. `new` stays, whatever the clocks have said.
+/// Returns the indices of the backups to delete. `backups` must be sorted newest first. `new` is always
+/// retained, even with clock skew.
 ///
-/// Beside the newest `keep`, the last backups of `keep` earlier origins stay: a task that has started with an empty volume must not
-/// push out the data that it has lost.
+/// In addition to the newest `keep` backups, the last backup of each of `keep` earlier origins is retained.
+/// Otherwise, a task that restarted with an empty volume would rotate out the backups of the data that it
+/// lost.
 pub(crate) fn expired(backups: &[Backup], new: &str, keep: usize) -> Vec<usize> {
     let mut origins = Vec::new();
     let mut stays = |at: usize| {

@@ -1,7 +1,7 @@
-//! Writes a backup into an empty directory.
+//! Restores a backup into an empty directory.
 //!
-//! Nothing outside of it can be written: each name is checked, each entry is created exclusively, and only directories that were
-//! created here have entries. Devices are not created.
+//! A backup cannot write outside of that directory: names are validated, and each entry is created
+//! exclusively, inside a directory that the restore itself created. Device files are skipped.
 
 use std::{
     collections::HashMap,
@@ -39,11 +39,12 @@ use crate::{
     stage::{PAGE_BYTES, write_differences},
 };
 
-/// Most wait for the store.
+/// The number of restore threads. Most of them are waiting for the store at any time.
 const THREADS: usize = 8;
 /// A direct write waits for the disk, so smaller pieces go through the page cache.
 const MIN_DIRECT_BYTES: usize = 512 << 10;
-/// A virtual disk may keep all writes in its cache until a flush. So one thread flushes a large file while the others write.
+/// A virtual disk may cache all writes until a flush, so one thread flushes a large file at this interval
+/// while the others keep writing.
 const FLUSH_INTERVAL_BYTES: u64 = 64 << 20;
 
 /// A part of a file.
@@ -57,7 +58,7 @@ struct Writer<'a> {
     repo: &'a Repo,
     indexed: &'a Indexed,
     into: &'a Path,
-    /// The first name of each file with several, by its device and inode.
+    /// The first restored path of each hard-linked file, keyed by device and inode.
     linked: HashMap<(u64, u64), PathBuf>,
     pieces: Vec<Piece<'a>>,
 }
@@ -79,7 +80,8 @@ pub(crate) fn restore(repo: &Repo, restore: &Restore) -> Result<Backup> {
         created.extend(writer.create(path, node)?.then_some((path, node)));
     }
     parallel::map(&writer.pieces, THREADS, |piece| writer.write(piece))?;
-    // Directories last: they keep their times, and their default ACLs are not inherited.
+    // Handle directories after their content, so that they keep their timestamps and their default ACLs are
+    // not inherited.
     for (path, node) in created.into_iter().rev() {
         settle(&into.join(path), node).map_err(Error::file("restore", path))?;
     }
@@ -88,7 +90,8 @@ pub(crate) fn restore(repo: &Repo, restore: &Restore) -> Result<Backup> {
 }
 
 impl<'a> Writer<'a> {
-    /// Creates an entry, a file without its data. Returns false if it is left out, or is a further name of a file.
+    /// Creates an entry, without writing any file data. Returns false if the entry is skipped or is a hard
+    /// link to an earlier file.
     fn create(&mut self, path: &'a Path, node: &Node) -> Result<bool> {
         let to = self.into.join(path);
         let failed = Error::file("restore", path);
@@ -140,7 +143,7 @@ impl<'a> Writer<'a> {
             }
             let file = File::options().write(true).open(path)?;
             write_differences(&file, piece.offset, &data, &vec![0; data.len()])?;
-            // The disk begins now, and not with the flush at the end.
+            // Start writeback now instead of leaving it all to the final flush.
             // SAFETY: the descriptor is open.
             unsafe {
                 libc::sync_file_range(
@@ -156,10 +159,11 @@ impl<'a> Writer<'a> {
     }
 }
 
-/// Writes a large piece without holes past the page cache. Filling the cache takes longer than the disk does, makes the threads spin
-/// for the file's lock, and pushes out what running tasks have cached.
+/// Writes a large piece without holes using direct I/O. Filling the page cache is slower than the disk, makes
+/// the threads contend for the file's lock, and evicts the cached data of running tasks.
 ///
-/// Returns false if the piece or the file system is not fit for that, or after an error: the usual write reports it.
+/// Returns false if the piece or the file system is unsuitable, or on an error. The caller then falls back to
+/// a buffered write, which reports any error.
 fn write_directly(path: &Path, offset: u64, data: &[u8]) -> bool {
     let is_aligned = offset.is_multiple_of(PAGE_BYTES as u64) && data.len().is_multiple_of(PAGE_BYTES);
     if !is_aligned
@@ -176,7 +180,7 @@ fn write_directly(path: &Path, offset: u64, data: &[u8]) -> bool {
     file.and_then(|file| file.write_all_at(&aligned[start..], offset)).is_ok()
 }
 
-/// Sets the owner first, since that clears the set-user-id bit.
+/// Restores the metadata of an entry. The owner is set first, because changing it clears the setuid bit.
 fn settle(path: &Path, node: &Node) -> io::Result<()> {
     lchown(path, node.meta.uid, node.meta.gid)?;
     if !node.is_symlink() {

@@ -1,9 +1,10 @@
-//! Makes a backup that has what a power cut would have left.
+//! Creates a crash-consistent backup.
 //!
-//! 1. Files that the last backup has are not read. If many others have not changed for long, they go to the store directly.
-//! 2. All other files are copied to the local disk while the writers run.
+//! 1. Files that are unchanged since the last backup are skipped. If there is a lot of other cold data, it is
+//!    uploaded directly.
+//! 2. All remaining files are copied to the local disk while the writers run.
 //! 3. The writers are frozen, and the copies are compared with the files and patched.
-//! 4. The writers run again, and the copies go to the store.
+//! 4. The writers resume, and the copies are uploaded to the store.
 
 use std::{
     collections::HashMap,
@@ -28,19 +29,20 @@ use crate::{
     stage::Stage,
 };
 
-/// Pauses that are tried, and passes before each.
+/// The maximum number of pauses to attempt, and of copy passes before each pause.
 const MAX_PAUSES: u32 = 4;
 const MAX_PASSES: u32 = 3;
-/// After a longer pass, so much may have changed that another one shortens the pause.
+/// If a pass takes longer than this, enough may have changed that another pass would shorten the pause.
 const SHORT_PASS: Duration = Duration::from_secs(3);
 
-/// What counts as old, and as much.
+/// The age and size thresholds that decide how files are copied.
 pub(crate) struct Thresholds {
-    /// A file that has changed within this time can change again and keep its times: file systems have coarse clocks.
+    /// File system clocks are coarse, so a file modified more recently than this can change again without
+    /// getting new timestamps.
     pub(crate) min_age: Duration,
-    /// A file that has not changed for so long will probably not change during the backup.
+    /// A file that has been unchanged for this long will probably not change during the backup.
     pub(crate) cold_age: Duration,
-    /// So many bytes are copied in a moment.
+    /// An amount of data that takes negligible time to copy.
     pub(crate) few_bytes: u64,
 }
 
@@ -51,7 +53,7 @@ pub(crate) const USUAL: Thresholds =
 struct Parent {
     indexed: Indexed,
     id: Option<String>,
-    /// Its files, and whether the repository has all their data.
+    /// The metadata of each file in the snapshot, and whether the repository has all of the file's data.
     files: HashMap<PathBuf, (Metadata, bool)>,
 }
 
@@ -70,7 +72,8 @@ impl Parent {
         Ok(Parent { indexed, id, files })
     }
 
-    /// Its file with that path, size and times. rustic takes the content of such a file from it.
+    /// Looks up the parent's file with the same path, size and timestamps. rustic reuses the parent's content
+    /// for such a file.
     fn similar(&self, file: &Entry) -> Option<&(Metadata, bool)> {
         let times = (nodes::timestamp(file.stamp.mtime), nodes::timestamp(file.stamp.ctime));
         self.files
@@ -82,27 +85,29 @@ impl Parent {
         self.similar(file).is_some_and(|(meta, has_data)| *has_data && meta.inode == file.id.1)
     }
 
-    /// The files that it does not have.
+    /// Returns the files whose content is not in the parent snapshot.
     fn lacks<'a>(&self, entries: &'a [Entry]) -> Vec<&'a Entry> {
         entries.iter().filter(|entry| entry.kind == Kind::File && !self.has(entry)).collect()
     }
 
-    /// `is_trusted`: each write after `content` was read changes the file's times.
+    /// Builds rustic's input for an entry. `is_trusted` means that any write after `content` was read changes
+    /// the file's timestamps.
     fn item(&self, entry: &Entry, content: Content, is_trusted: bool) -> ReadSourceEntry<Content> {
         let mut node = nodes::of(entry);
         let is_read = entry.kind == Kind::File && !self.has(entry);
         if is_read && (!is_trusted || self.similar(entry).is_some()) {
-            // No file has this time. So its content is neither taken from the parent now, nor from this snapshot later.
+            // Use a ctime that matches no real file, so that the content is not reused from the parent now,
+            // or from this snapshot later.
             node.meta.ctime = Some(Timestamp::now());
         }
         ReadSourceEntry { path: entry.path.clone(), node, open: is_read.then_some(content) }
     }
 }
 
-/// Where the bytes of a file are read.
+/// Where to read a file's content from.
 enum Content {
     Copy(PathBuf),
-    /// The file itself. If it changes meanwhile, its times do too, and the result is not used.
+    /// The original file. A concurrent write changes its timestamps, in which case the data read is not used.
     Original(Arc<Source>, Box<Entry>),
 }
 
@@ -123,7 +128,7 @@ impl ReadSourceOpen for Content {
     }
 }
 
-/// What rustic reads, once.
+/// The entries to pass to rustic. They can be iterated only once.
 struct Items(Mutex<Vec<ReadSourceEntry<Content>>>);
 
 impl ReadSource for Items {
@@ -141,7 +146,8 @@ impl ReadSource for Items {
     }
 }
 
-/// The state of the source at one time. The stage and the parent together have the content of its files.
+/// A point-in-time view of the source. The content of each file is either in the stage or in the parent
+/// snapshot.
 struct Cut {
     stage: Stage,
     entries: Vec<Entry>,
@@ -167,7 +173,7 @@ pub(crate) fn save(
         |entry: &Entry| parent.item(entry, Content::Copy(stage.path(entry.id)), stage.is_current(entry));
     let mut snapshot = archive(repo, save, &parent, entries.iter().map(item).collect(), time)?;
 
-    // rustic leaves out what it cannot read, and reports no error.
+    // rustic silently skips unreadable files, so verify the totals.
     let files = entries.iter().filter(|entry| entry.kind != Kind::Directory);
     let expected = (files.clone().count() as u64, files.map(|file| file.stamp.size).sum::<u64>());
     let is_whole =
@@ -197,7 +203,8 @@ pub(crate) fn save(
     Ok(Outcome { backups: vec![new], warning })
 }
 
-/// Sends old files directly, if there are many: copies of them might not fit on the disk. Returns the snapshot with them.
+/// Uploads cold files directly if they are large in total, because staged copies might not fit on the disk.
+/// Returns the resulting snapshot.
 fn save_cold_files(
     repo: &Repo,
     save: &Save,
@@ -239,7 +246,8 @@ fn cut(
             let time = Timestamp::now();
             let entries = source.list()?;
             let files = parent.lacks(&entries);
-            // A large file has changed just now, for the first time. It is copied while the writers run.
+            // A large file has just changed for the first time. End the pause and copy it while the writers
+            // run.
             if attempt < MAX_PAUSES && stage.missing_bytes(&files) > thresholds.few_bytes {
                 return Ok(None);
             }
@@ -252,7 +260,7 @@ fn cut(
         }
     }
     Err(Error::local(format_args!(
-        "in each of {MAX_PAUSES} pauses a task that uses the volumes has started or run"
+        "gave up after {MAX_PAUSES} pauses: each time, a task that uses the volumes started or kept running"
     )))
 }
 

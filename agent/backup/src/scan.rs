@@ -1,7 +1,7 @@
-//! Lists and opens the files of a source while a hostile task changes them.
+//! Safely lists and opens the files of a source, even while a malicious task modifies them.
 //!
-//! The kernel resolves each path below the source and refuses symbolic links. A file is opened for reading only after it is known
-//! to be the regular file that was listed, so no device or pipe is ever opened.
+//! The kernel resolves each path beneath the source and rejects symbolic links. A file is opened for reading
+//! only after it is verified to be the regular file that was listed, so no device or pipe is ever opened.
 
 use std::{
     fs::{self, DirEntry, File},
@@ -24,21 +24,21 @@ use nix::{
 
 use crate::{Error, Result};
 
-/// Bounds of a source and of a backup.
+/// Limits that apply to both a source and a backup.
 const MAX_ENTRIES: usize = 2_000_000;
 const MAX_PATH_BYTES: usize = 3_500;
 const MAX_DEPTH: usize = 200;
-/// Of all paths, targets of links and extended attributes together.
+/// The maximum total size of all paths, link targets and extended attributes.
 const MAX_TEXT_BYTES: usize = 256 << 20;
-/// Holes take no space, but each byte of them takes time.
+/// The maximum total size of holes. They use no space, but still take time to process.
 const MAX_HOLE_BYTES: u64 = 256 << 30;
 
 /// The device and the inode.
 pub(crate) type FileId = (u64, u64);
-/// Seconds and nanoseconds since 1970.
+/// Seconds and nanoseconds since the Unix epoch.
 pub(crate) type Time = (i64, i64);
 
-/// What changes when a file is written.
+/// The metadata that changes when a file is written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Stamp {
     pub(crate) size: u64,
@@ -57,14 +57,14 @@ pub(crate) enum Kind {
 /// A file or directory, as it was listed.
 #[derive(Debug, Clone)]
 pub(crate) struct Entry {
-    /// Relative to the source.
+    /// The path relative to the source.
     pub(crate) path: PathBuf,
     pub(crate) kind: Kind,
     pub(crate) id: FileId,
     pub(crate) stamp: Stamp,
-    /// For how long it had not changed when the listing began.
+    /// The time between the entry's last change and the start of the listing.
     pub(crate) age: Duration,
-    /// Its bytes on the disk, at most its size.
+    /// The bytes allocated on disk, capped at the file's size.
     pub(crate) allocated: u64,
     pub(crate) mode: u32,
     pub(crate) owner: (u32, u32),
@@ -72,7 +72,7 @@ pub(crate) struct Entry {
     pub(crate) attributes: Vec<(String, Vec<u8>)>,
 }
 
-/// Counts a list of files against the bounds.
+/// Enforces the limits on a file listing.
 #[derive(Default)]
 pub(crate) struct Bounds {
     entries: usize,
@@ -80,15 +80,18 @@ pub(crate) struct Bounds {
 }
 
 impl Bounds {
-    /// `more`: the bytes that the entry has beside its path.
+    /// Counts an entry against the limits. `more` is the size of its metadata in bytes, excluding the path.
     pub(crate) fn add(&mut self, path: &Path, more: usize) -> io::Result<()> {
         let length = path.as_os_str().len();
         self.entries = self.entries + 1;
         self.text_bytes = self.text_bytes + length + more;
         let why = if length > MAX_PATH_BYTES || path.components().count() > MAX_DEPTH {
-            format!("a path may have {MAX_PATH_BYTES} bytes and {MAX_DEPTH} directories")
+            format!("path too long (limit {MAX_PATH_BYTES} bytes and {MAX_DEPTH} directories)")
         } else if self.entries > MAX_ENTRIES || self.text_bytes > MAX_TEXT_BYTES {
-            format!("the volumes may have {MAX_ENTRIES} files, with {} MiB of names", MAX_TEXT_BYTES >> 20)
+            format!(
+                "too many files in the volumes (limit {MAX_ENTRIES} files and {} MiB of names)",
+                MAX_TEXT_BYTES >> 20
+            )
         } else {
             return Ok(());
         };
@@ -99,9 +102,11 @@ impl Bounds {
 /// Which extended attributes are copied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Attributes {
-    /// Those of users, and ACLs. Whoever can write to the store must not be able to give privileges to a file.
+    /// Only `user.*` attributes and ACLs. Write access to the store must not be enough to give privileges to
+    /// a file.
     OfBackup,
-    /// Also file capabilities and `trusted.*`. The labels of security modules belong to the node.
+    /// `user.*`, ACLs, file capabilities and `trusted.*`. Security module labels are excluded, because they
+    /// are specific to the node.
     OfMove,
 }
 
@@ -134,9 +139,11 @@ pub(crate) fn is_gone(error: &io::Error) -> bool {
     error.kind() == ErrorKind::NotFound || error.raw_os_error().is_some_and(|code| codes.contains(&code))
 }
 
-/// Makes each later write to a file change its times. Returns false if that is not possible.
+/// Ensures that any later write to the file updates its timestamps. Returns false if that cannot be
+/// guaranteed.
 ///
-/// A write to a mapped page changes them only if the page was clean, so all pages are written to the disk.
+/// A write to a memory-mapped page updates the timestamps only if the page was clean, so this writes back all
+/// dirty pages.
 pub(crate) fn track_writes(file: &File) -> bool {
     let known = [EXT4_SUPER_MAGIC, XFS_SUPER_MAGIC, BTRFS_SUPER_MAGIC];
     let flags =
@@ -155,7 +162,7 @@ pub(crate) struct Source {
 struct Listing {
     entries: Vec<Entry>,
     bounds: Bounds,
-    /// Since 1970.
+    /// When the listing began, measured from the Unix epoch.
     begun: Duration,
 }
 
@@ -169,12 +176,12 @@ impl Source {
         Source { attributes, ..self }
     }
 
-    /// Returns an `O_PATH` descriptor. Fails if the path contains a symbolic link, or leads out of the source.
+    /// Returns an `O_PATH` descriptor. Fails if the path contains a symbolic link or escapes the source.
     pub(crate) fn resolve(&self, path: &Path, flags: OFlag) -> io::Result<File> {
         let rules = ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_SYMLINKS;
         let how = OpenHow::new().flags(flags | OFlag::O_PATH | OFlag::O_CLOEXEC).resolve(rules);
         let fd = openat2(self.dir.as_raw_fd(), &Path::new(".").join(path), how)?;
-        // SAFETY: the descriptor is new.
+        // SAFETY: the descriptor was just opened and has no other owner.
         Ok(unsafe { File::from_raw_fd(fd) })
     }
 
@@ -188,8 +195,8 @@ impl Source {
         File::open(path_of(&found))
     }
 
-    /// All entries, sorted by name, each directory before its content. Devices and sockets are left out, and so is what disappears
-    /// meanwhile.
+    /// Lists all entries sorted by name, each directory before its content. Skips devices, sockets, and files
+    /// that disappear during the scan.
     pub(crate) fn list(&self) -> Result<Vec<Entry>> {
         let begun = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
         let mut listing = Listing { entries: Vec::new(), bounds: Bounds::default(), begun };
@@ -242,12 +249,13 @@ impl Source {
     }
 }
 
-/// A path by descriptor, which no symbolic link can redirect.
+/// Returns the descriptor's path in `/proc`, which cannot be redirected by a symbolic link.
 pub(crate) fn path_of(file: &File) -> PathBuf {
     format!("/proc/self/fd/{}", file.as_raw_fd()).into()
 }
 
-/// `child`: in a directory that is given by descriptor. The last part of its path is never followed.
+/// Reads the metadata of `child`, whose directory must have been opened by descriptor. Never follows the last
+/// path component.
 fn entry(path: PathBuf, child: &DirEntry, now: Duration, kept: Attributes) -> io::Result<Option<Entry>> {
     let at = &child.path();
     let meta = child.metadata()?;

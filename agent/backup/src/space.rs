@@ -6,10 +6,10 @@ use nix::sys::statvfs::statvfs;
 
 use crate::{Error, Result};
 
-/// A twentieth of the file system stays free, but no more than this.
+/// 5% of the file system is kept free, up to this many bytes.
 const MAX_RESERVE_BYTES: u64 = 2 << 30;
 
-/// Checks that so many bytes can be written into a directory.
+/// Checks that the file system of `dir` has room for `bytes` more bytes.
 pub(crate) fn check(dir: &Path, bytes: u64) -> Result<()> {
     let stat = statvfs(dir).map_err(|why| Error::file("measure", dir)(why.into()))?;
     let free = stat.blocks_available() * stat.fragment_size();
@@ -20,6 +20,6 @@ pub(crate) fn check(dir: &Path, bytes: u64) -> Result<()> {
     }
     let [needed, free, reserve] = [bytes, free, reserve].map(|bytes| bytes.div_ceil(1 << 20));
     Err(Error::local(format_args!(
-        "the node's disk has no room for {needed} MiB more: {free} MiB are free, and {reserve} MiB must stay so"
+        "the node's disk has no room for {needed} MiB more: {free} MiB are free, and {reserve} MiB are reserved"
     )))
 }

@@ -1,4 +1,5 @@
-//! Copies of changing files on the local disk. The last pass only compares with them, so it does not wait for the store.
+//! Stages copies of changing files on the local disk. The last pass only compares against these copies, so it
+//! never waits for the store.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -22,7 +23,7 @@ use crate::{
     space,
 };
 
-/// One thread works on so much of a file, reads so much at a time, and writes only the pages that differ.
+/// Each thread handles one part of a file, reads it block by block, and writes only the pages that differ.
 const PART_BYTES: u64 = 32 << 20;
 const BLOCK_BYTES: usize = 128 << 10;
 pub(crate) const PAGE_BYTES: usize = 4096;
@@ -31,7 +32,8 @@ const MAX_THREADS: usize = 8;
 /// The directory with the copies.
 pub(crate) struct Stage {
     dir: PathBuf,
-    /// For each copy the stamp that its file has as long as both are equal. None: only comparing them tells.
+    /// For each copy, the stamp that the original has while the two are identical. With `None`, their content
+    /// must be compared.
     copies: HashMap<FileId, Option<Stamp>>,
 }
 
@@ -49,24 +51,25 @@ impl Stage {
         self.copies.get(&file.id) == Some(&Some(file.stamp))
     }
 
-    /// The bytes of those files that have no copy.
+    /// Returns the allocated size of the files that have not been copied yet.
     pub(crate) fn missing_bytes(&self, files: &[&Entry]) -> u64 {
         files.iter().filter(|file| !self.copies.contains_key(&file.id)).map(|file| file.allocated).sum()
     }
 
-    /// Deletes the copies of all other files.
+    /// Deletes all copies except those of `files`.
     pub(crate) fn retain(&mut self, files: &[&Entry]) {
         let wanted: HashSet<FileId> = files.iter().map(|file| file.id).collect();
         for id in self.copies.keys().filter(|id| !wanted.contains(id)) {
+            // A leftover copy only wastes space until the agent deletes the staging directory.
             let _ = fs::remove_file(self.path(*id));
         }
         self.copies.retain(|id, _| wanted.contains(id));
     }
 
-    /// Makes the copies equal to their files. Returns how many bytes it has written.
+    /// Brings the copies up to date, and returns the number of bytes written.
     ///
-    /// `min_age`: the files may change meanwhile, and the stamps of those that have not changed for so long are trusted. None: their
-    /// writers are frozen.
+    /// Pass `min_age` if the files may change concurrently: only the stamps of files at least that old are
+    /// trusted. Pass `None` if the writers are frozen.
     pub(crate) fn update(
         &mut self,
         source: &Source,
@@ -135,7 +138,7 @@ impl Stage {
     }
 }
 
-/// False: it has only a hole there.
+/// Returns false if the whole range is a hole.
 fn has_data(file: &File, range: &Range<u64>) -> bool {
     match lseek(file.as_raw_fd(), range.start as i64, Whence::SeekData) {
         Ok(offset) => (offset as u64) < range.end,
@@ -143,7 +146,8 @@ fn has_data(file: &File, range: &Range<u64>) -> bool {
     }
 }
 
-/// Writes the pages of `new` that differ from `old`, which the file has at this offset. Returns their bytes.
+/// Writes the pages of `new` that differ from `old`, the file's current content at `offset`. Returns the
+/// number of bytes written.
 pub(crate) fn write_differences(file: &File, offset: u64, new: &[u8], old: &[u8]) -> io::Result<u64> {
     if new == old {
         return Ok(0);

@@ -10,32 +10,33 @@ use rustic_core::{BytesList, ErrorKind, FileType, Id, ReadBackend, RusticError, 
 
 use crate::{Error, FIRST_REPOSITORY, Fault, Result, Store};
 
-/// The most bytes that are read at a time. Packs are far smaller.
+/// The maximum size of a single read. Packs are far smaller.
 const MAX_READ_BYTES: u64 = 512 << 20;
-/// The most files of one kind.
+/// The maximum number of files of one type.
 const MAX_FILES: usize = 4_000_000;
 
-/// Files by their relative paths.
+/// Storage for files, addressed by relative path.
 trait Files: Send + Sync {
-    /// The last part of the path, and the size, of all files at or below a path.
+    /// Returns the name and size of every file at or below `path`.
     fn list(&self, path: &str) -> io::Result<Vec<(String, u64)>>;
-    /// `part`: an offset and a length.
+    /// Reads a whole file, or only the offset and length given in `part`.
     fn read(&self, path: &str, part: Option<(u32, u32)>) -> io::Result<Vec<u8>>;
-    /// The file appears complete and durable, or not at all.
+    /// Writes a file atomically and durably.
     fn write(&self, path: &str, content: &[Bytes]) -> io::Result<()>;
-    /// A missing file is no error.
+    /// Deletes a file. Succeeds if the file does not exist.
     fn remove(&self, path: &str) -> io::Result<()>;
 }
 
-/// A repository's files as rustic wants them.
+/// Adapts a repository's files to rustic's backend traits.
 pub(crate) struct Backend {
     files: Box<dyn Files>,
     url: String,
-    /// The first failure. rustic often reports only what has followed from it.
+    /// The first failure. It is recorded because rustic often reports only a follow-on error.
     failure: OnceLock<String>,
 }
 
-/// Refuses a directory that is not the store: backups must not go to the disk below a missing mount.
+/// Rejects a directory that does not contain the store, so that a missing mount cannot send backups to the
+/// local disk.
 pub(crate) fn check_mounted(store: &Store) -> Result<()> {
     let url = &store.url;
     if !url.starts_with('/') || Path::new(url).join(FIRST_REPOSITORY).join("config").exists() {
@@ -60,19 +61,19 @@ impl Backend {
         Ok(Backend { files: files.map_err(unusable)?, url: url.clone(), failure: OnceLock::new() })
     }
 
-    /// Converts rustic's errors for people.
+    /// Converts a rustic error into a user-facing error.
     pub(crate) fn checked<T>(&self, result: RusticResult<T>) -> Result<T> {
         let url = &self.url;
         result.map_err(|error| match self.failure() {
             Some(failure) => failure,
             None if error.is_incorrect_password() => {
-                Error::new(Fault::Settings, format_args!("the store {url} has another password"))
+                Error::new(Fault::Settings, format_args!("the store {url} has a different password"))
             }
             None => Error::new(Fault::Store, format_args!("the store {url}: {}", error.display_log())),
         })
     }
 
-    /// The first read or write that has failed.
+    /// Returns the error of the first failed read or write.
     pub(crate) fn failure(&self) -> Option<Error> {
         self.failure.get().map(|text| Error::new(Fault::Store, text))
     }
@@ -97,7 +98,7 @@ fn path(kind: FileType, id: &Id) -> String {
 }
 
 fn too_much() -> io::Error {
-    io::Error::other("it has more data than a repository can have")
+    io::Error::other("the repository exceeds a size limit")
 }
 
 impl ReadBackend for Backend {
@@ -131,7 +132,7 @@ impl ReadBackend for Backend {
         let read = self.files.read(&path(kind, id), Some((offset, length)));
         let whole = read.and_then(|bytes| match bytes.len() == length as usize {
             true => Ok(bytes.into()),
-            false => Err(io::Error::other(format!("{} is cut short", path(kind, id)))),
+            false => Err(io::Error::other(format!("{} is truncated", path(kind, id)))),
         });
         self.noted("read from", whole)
     }

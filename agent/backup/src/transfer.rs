@@ -46,7 +46,7 @@ pub enum Pass {
     Last,
 }
 
-/// The receiver has written a pass to its disk.
+/// Confirms that the receiver has flushed a pass to disk.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Flushed {
     pub pass: Pass,
@@ -54,14 +54,14 @@ pub struct Flushed {
     pub names: Vec<String>,
     /// The size of all files.
     pub bytes: u64,
-    /// How much of their content this pass has sent.
+    /// The bytes of file content sent in this pass.
     pub sent_bytes: u64,
 }
 
-/// The `main` of the sending process.
+/// The entry point of the sending process.
 pub fn send_main(source: Option<OsString>) -> ExitCode {
     run(source, |source| {
-        // The standard library's own handle would search all data for line breaks.
+        // Bypass `Stdout`, whose line buffering would scan all data for newlines.
         let output = File::from(io::stdout().as_fd().try_clone_to_owned().map_err(Error::local)?);
         let output = zstd::Encoder::new(output, COMPRESSION_LEVEL).map_err(Error::local)?;
         let mut output = BufWriter::with_capacity(BUFFER_BYTES, output);
@@ -74,7 +74,7 @@ pub fn send_main(source: Option<OsString>) -> ExitCode {
     })
 }
 
-/// The `main` of the receiving process.
+/// The entry point of the receiving process.
 pub fn receive_main(dir: Option<OsString>) -> ExitCode {
     run(dir, |dir| {
         let input = zstd::Decoder::new(io::stdin()).map_err(Error::local)?;
@@ -89,7 +89,7 @@ pub fn receive_main(dir: Option<OsString>) -> ExitCode {
 }
 
 fn run(dir: Option<OsString>, work: impl FnOnce(&Path) -> Result<()>) -> ExitCode {
-    // If memory runs out, the kernel should end this process before any task.
+    // Best effort: make the OOM killer choose this process before any task.
     let _ = fs::write("/proc/self/oom_score_adj", "1000");
     let dir = dir.map(PathBuf::from).ok_or_else(|| Error::local("the directory argument is missing"));
     match dir.and_then(|dir| work(&dir)) {

@@ -1,5 +1,6 @@
-//! Decides when alerts fire and are resolved, and what each receiver still has to get (docs/alerts.md). [`observe`] compares the
-//! rules with the cell, and [`messages`] makes what people and receivers read.
+//! Decides when alerts fire and resolve, and which notifications each receiver is still owed
+//! (docs/alerts.md). [`observe`] evaluates the rules against the cell, and [`messages`] formats alerts for
+//! users and receivers.
 
 pub mod messages;
 pub mod observe;
@@ -14,19 +15,21 @@ use placement::{
     },
 };
 
-/// An alert is resolved when its condition has not held for this time, in milliseconds. So a task that moves does not resolve it.
+/// An alert resolves once its condition has been false for this many milliseconds. The delay keeps it firing
+/// while a task moves.
 const RESOLVE_AFTER_MS: u64 = 10_000;
-/// A rule about a service fires when none of its tasks has had a figure for this time, in milliseconds.
+/// A metric rule on a service fires if none of its tasks has reported a value for this many milliseconds.
 const NO_FIGURE_MS: u64 = 120_000;
-/// Of one rule about the jobs of one owner, or about nodes. All further subjects share one alert.
+/// The maximum number of subjects per rule, counted separately for each owner's jobs and for nodes. Any
+/// further subjects share one alert.
 const MAX_SUBJECTS: usize = 20;
-/// Resolved alerts that wait for a receiver. The oldest are dropped.
+/// The maximum number of resolved alerts that await delivery. Beyond that, the oldest are dropped.
 const MAX_RESOLVED: usize = 1_000;
-/// Alerts in one entry of the ledger.
+/// The maximum number of alerts in one ledger entry.
 const MAX_STEP: usize = 200;
 const MAX_TEXT_BYTES: usize = 700;
 
-/// What a rule says about a subject now.
+/// The result of evaluating one rule for one subject.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Observation {
     pub key: AlertKey,
@@ -42,30 +45,31 @@ pub struct Observation {
 pub enum Sign {
     /// The problem exists.
     Problem,
-    /// A task's figure has been above the limit for so many milliseconds, by the clock of its node.
+    /// A task's metric has been above the threshold for `held_ms`, as measured by its node.
     Above { held_ms: u64 },
-    /// All figures are within the limit.
+    /// All values are within the threshold.
     Within,
-    /// Figures are missing. That is no sign of health: an alert stays, and the time above the limit continues. `is_fault`: there
-    /// should be figures, and there is none at all.
+    /// The metric has no data. This does not count as healthy: an existing alert stays open, and the time
+    /// above the threshold keeps counting. `is_fault` is set if data is expected but no task reports any.
     NoFigure { is_fault: bool },
 }
 
-/// The alerts of the node that evaluates them. The ledger follows this state, and sending does not wait for it.
+/// The alert state on the node that evaluates the rules. It is copied to the ledger asynchronously, so
+/// notifications do not wait for a commit.
 #[derive(Debug, Default)]
 pub struct Tracker {
     state: AlertState,
-    /// By id: since when the condition of an alert does not hold.
+    /// The time since which each alert's condition has been false, by alert id.
     absent_since: BTreeMap<String, u64>,
 }
 
 impl Tracker {
-    /// Continues from what the ledger has.
+    /// Resumes from the state stored in the ledger.
     pub fn new(state: AlertState) -> Tracker {
         Tracker { state, absent_since: BTreeMap::new() }
     }
 
-    /// The alerts that fire, by id.
+    /// Returns the firing alerts, by id.
     pub fn firing(&self) -> BTreeMap<String, Alert> {
         let firing = self.state.alerts.iter().filter(|(_, alert)| alert.is_firing());
         firing.map(|(id, alert)| (id.clone(), alert.clone())).collect()
@@ -80,8 +84,10 @@ impl Tracker {
         }
     }
 
-    /// Takes all that the rules say at one time, and returns the alerts that have fired or were resolved by that. `cell`: its id.
-    /// `is_complete`: all nodes were seen; else nothing is resolved. `now_ms`: milliseconds since 1970.
+    /// Applies one round of observations, and returns the alerts that fired or resolved as a result.
+    ///
+    /// `cell` is the cell's id, and `now_ms` is Unix time. Alerts resolve only if `is_complete` is set, which
+    /// means that all nodes were observed.
     pub fn update(
         &mut self,
         cell: &str,
@@ -95,7 +101,8 @@ impl Tracker {
         for alert in self.state.alerts.values().filter(|alert| is_open(alert)) {
             *subjects.entry(others(&alert.key)).or_default() += 1;
         }
-        // A job's rule and its owner's may have one name, and so one alert. The one that holds counts.
+        // A job's rule and its owner's rule share an alert if they have the same name. The rule whose
+        // condition holds takes precedence.
         seen.sort_by_key(|one| matches!(one.sign, Sign::Within | Sign::NoFigure { .. }));
         for mut one in seen {
             let mut id = one.key.id(cell);
@@ -147,7 +154,8 @@ impl Tracker {
         changed
     }
 
-    /// The alerts whose state a receiver does not know, those that fire first. With `repeat` also all others that fire.
+    /// Returns the alerts whose current state has not been sent to the receiver, firing ones first. `repeat`
+    /// also includes firing alerts that were already sent.
     pub fn due(&self, name: &str, receiver: &Receiver, repeat: bool) -> Vec<(String, Alert)> {
         let key = receiver.key(name);
         let is_due = |alert: &Alert| {
@@ -159,7 +167,8 @@ impl Tracker {
         due
     }
 
-    /// Records what the receiver with this key has accepted, and why it has not accepted more.
+    /// Records which alerts the receiver with this key accepted, and the error that stopped the delivery, if
+    /// any.
     pub fn delivered(
         &mut self,
         key: &str,
@@ -170,7 +179,7 @@ impl Tracker {
         let times = |episode: &Episode| (episode.since_ms, episode.ended_ms);
         for (id, sent) in accepted {
             let present = self.state.alerts.get_mut(id).and_then(|alert| alert.episode.as_mut());
-            // It may have been resolved while the request was under way.
+            // The alert may have resolved while the request was in flight.
             if let Some(episode) = present.filter(|now| Some(times(now)) == sent.episode.as_ref().map(times))
             {
                 episode.told.insert(key.into());
@@ -181,7 +190,7 @@ impl Tracker {
         self.state.failures.extend(failure.map(|failure| (key.to_owned(), failure)));
     }
 
-    /// Forgets receivers that are gone, and resolved alerts that all receivers know.
+    /// Drops the state of removed receivers, and resolved alerts that have been delivered to all receivers.
     pub fn prune(&mut self, receivers: &BTreeMap<String, Receiver>) {
         let keys: BTreeMap<String, &Receiver> =
             receivers.iter().map(|(name, it)| (it.key(name), it)).collect();
@@ -201,7 +210,8 @@ impl Tracker {
         self.state.alerts.retain(|_, alert| alert.pending.is_some() || alert.episode.is_some());
     }
 
-    /// The entry that brings the ledger's state nearer to this one. None: they differ at most in figures.
+    /// Returns the next ledger entry that brings `stored` closer to the current state, or `None` if only
+    /// metric values differ.
     pub fn step(&self, stored: &AlertState) -> Option<Monitoring> {
         let essence = |alert: &Alert| {
             let episode = alert.episode.as_ref().map(|it| (it.since_ms, it.ended_ms, it.told.clone()));
@@ -223,21 +233,21 @@ fn is_open(alert: &Alert) -> bool {
     alert.pending.is_some() || alert.is_firing()
 }
 
-/// Whether a receiver should know the alert's state, and does not.
+/// Returns whether the receiver still needs to be notified of the alert's state.
 fn is_untold(alert: &Alert, key: &str, receiver: &Receiver) -> bool {
     alert.episode.as_ref().is_some_and(|episode| !episode.told.contains(key)) && receiver.wants(&alert.key)
 }
 
-/// The alert that stands for this one if its rule has too many.
+/// Returns the key of the overflow alert that replaces `key` when its rule has too many subjects.
 fn others(key: &AlertKey) -> AlertKey {
     AlertKey { subject: Subject::Others(key.audience().into()), ..key.clone() }
 }
 
-/// Returns whether the alert fires by this observation.
+/// Applies an observation to an alert. Returns true if the alert starts firing.
 fn advance(alert: &mut Alert, seen: Observation, now_ms: u64) -> bool {
     let text = truncate(seen.text, MAX_TEXT_BYTES);
     if let Some(episode) = alert.episode.as_mut().filter(|episode| episode.ended_ms.is_none()) {
-        // The cause says more than a figure that is missing for a moment.
+        // Keep the original cause, which is more useful than a note about a brief gap in the data.
         if !matches!(seen.sign, Sign::NoFigure { .. }) {
             episode.text = text;
         }
@@ -245,7 +255,7 @@ fn advance(alert: &mut Alert, seen: Observation, now_ms: u64) -> bool {
     }
     let from = |since_ms: u64, wait_ms| PendingAlert { since_ms, due_ms: since_ms.saturating_add(wait_ms) };
     let pending = match (seen.sign, alert.pending) {
-        // A node counts from zero again when its agent restarts.
+        // Keep the earlier start time, because `held_ms` resets when the node's agent restarts.
         (Sign::Above { held_ms }, Some(pending))
             if pending == from(pending.since_ms, seen.for_ms)
                 && pending.since_ms <= now_ms.saturating_sub(held_ms) =>
@@ -253,7 +263,7 @@ fn advance(alert: &mut Alert, seen: Observation, now_ms: u64) -> bool {
             pending
         }
         (Sign::Above { held_ms }, _) => from(now_ms.saturating_sub(held_ms), seen.for_ms),
-        // After a clock was set back, the time begins again.
+        // Keep waiting, unless the clock was set back, in which case the wait restarts.
         (_, Some(pending)) if pending.since_ms <= now_ms => pending,
         (Sign::NoFigure { .. }, _) => from(now_ms, NO_FIGURE_MS),
         (Sign::Problem | Sign::Within, _) => from(now_ms, seen.for_ms),

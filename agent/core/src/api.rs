@@ -38,7 +38,7 @@ use crate::{
     usage_summary,
 };
 
-/// None: the cell is not frozen.
+/// Describes the current freeze. Returns `None` if the cell is not frozen.
 pub fn frozen(ledger: &Ledger) -> Option<Box<wire::documents::freeze::Frozen>> {
     let freeze = ledger.freeze.as_ref()?;
     let since = rfc3339(freeze.since_ms);
@@ -46,7 +46,7 @@ pub fn frozen(ledger: &Ledger) -> Option<Box<wire::documents::freeze::Frozen>> {
     Some(Box::new(wire::documents::freeze::Frozen { since, until, by: freeze.by.clone().map(|by| by.0) }))
 }
 
-/// The state in which a read was answered.
+/// The cell state from which a read was served.
 #[derive(Debug, Clone, Default)]
 pub struct Seen {
     /// The ledger that the core used.
@@ -62,12 +62,13 @@ pub struct Seen {
     pub now: Now,
 }
 
-/// Makes a list document. `wall_ms`: the time of the data, in milliseconds since 1970.
+/// Builds a list document. `wall_ms` is the time of the data, in Unix milliseconds.
 pub fn list<T>(wall_ms: u64, coverage: Coverage, items: Vec<T>) -> List<T> {
     List { as_of: rfc3339(wall_ms), coverage, items }
 }
 
-/// `alive`: according to the membership protocol. `stale`: no placer was queried.
+/// Computes the displayed state of a node. `alive` comes from the membership protocol, and `stale` means that
+/// no placer was queried.
 pub(crate) fn node_state(status: NodeStatus, alive: bool, stale: bool) -> NodeState {
     let silent = stale && status == NodeStatus::NotReported;
     match alive {
@@ -117,7 +118,7 @@ pub fn node(row: &NodeRow, seen: &Seen) -> Node {
     }
 }
 
-/// What tasks may still ask for.
+/// Converts the resources that are still available to new tasks.
 pub fn allocatable(from: &usage_summary::Allocatable) -> Allocatable {
     Allocatable { prod: from.prod.clone(), non_prod: from.non_prod.clone() }
 }
@@ -213,7 +214,7 @@ pub fn whole_job(
         coverage,
         job: row.clone(),
         read: Some(ReadVersion { uid: record.uid, version: record.version, revision: record.revision }),
-        // What is left of the document must not be submitted again.
+        // Only part of a summarized job's document remains. Hide it, so that it cannot be resubmitted.
         document: if record.summary.is_none() { record.document.clone() } else { Default::default() },
         summary: record.summary.clone(),
         versions: record.versions.iter().map(version).collect(),
@@ -264,7 +265,8 @@ pub fn history(record: &JobRecord, roster: &SharedMap<NodeId, Member>) -> Vec<Hi
     items
 }
 
-/// The keys that differ, or the images that have other digests.
+/// Describes what changed between two versions: the keys that differ, or else the images whose digests
+/// differ.
 fn changed(old: &VersionRecord, new: &VersionRecord) -> String {
     let text = difference(&old.document.value(), &new.document.value());
     if !text.is_empty() {

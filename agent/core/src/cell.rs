@@ -16,7 +16,8 @@ use placement::{
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum VoterChange {
     Step(VoterStep),
-    /// All voters know this level. The agent raises the ledger to it once all nodes have known it for a day.
+    /// All voters support this level. The agent raises the ledger to it once all nodes have supported it for
+    /// a day.
     RaiseLevel(u32),
 }
 
@@ -61,14 +62,14 @@ pub fn may_campaign(voters: &BTreeSet<NodeId>, alive: &BTreeSet<NodeId>, leaving
     !leaving && (voters.is_empty() || voters.intersection(alive).count() * 2 > voters.len())
 }
 
-/// Whether a node may delete the certificate authority's key: it is neither a voter nor a learner, and at least two other nodes vote
-/// (PROTOCOL 118). `voters`: as the placer knows them.
+/// Returns whether a node may delete the certificate authority's key. It may if it is neither a voter nor a
+/// learner, and at least two other nodes vote (PROTOCOL 118). `voters` is the placer's view of the voters.
 pub fn may_drop_authority(me: NodeId, voters: &BTreeSet<NodeId>, is_learner: bool) -> bool {
     voters.len() >= 2 && !voters.contains(&me) && !is_learner
 }
 
-/// The node that gets the certificate authority's key although it does not vote: with a single voter, the oldest other full node that is
-/// alive (PROTOCOL 118).
+/// Chooses the non-voter that holds a spare copy of the certificate authority's key. With a single voter,
+/// this is the oldest other live full node (PROTOCOL 118).
 pub fn second_holder(ledger: &Ledger, voters: &BTreeSet<NodeId>, alive: &BTreeSet<NodeId>) -> Option<NodeId> {
     let others =
         ledger.full_nodes().filter(|(id, _)| voters.len() == 1 && alive.contains(id) && !voters.contains(id));
@@ -89,10 +90,10 @@ pub fn copy_source(
     })
 }
 
-/// Whether a node can leave its cell. Another member must be able to take over.
+/// Checks that a node can leave its cell, which requires another member that can take over.
 ///
 /// # Errors
-/// `conflict`: it is the only node. `no_quorum`: no other node is alive.
+/// Returns `conflict` if this is the only full node, and `no_quorum` if no other full node is alive.
 pub fn check_leave(ledger: &Ledger, me: NodeId, alive: &BTreeSet<NodeId>) -> Result<(), Refusal> {
     let name = ledger.member_name(me);
     let mut others = ledger.full_nodes().map(|(node, _)| node).filter(|node| **node != me).peekable();
@@ -113,10 +114,10 @@ pub fn check_leave(ledger: &Ledger, me: NodeId, alive: &BTreeSet<NodeId>) -> Res
     Ok(())
 }
 
-/// Whether a node can be removed from the cell: it is gone, or it was drained and is leaving.
+/// Checks that a node can be removed from the cell: it must be gone, or drained and leaving.
 ///
 /// # Errors
-/// `conflict`: the node may still run tasks.
+/// Returns `conflict` if the node may still be running tasks.
 pub fn check_remove(name: &str, status: NodeStatus, leaves: bool, draining: bool) -> Result<(), Refusal> {
     if status == NodeStatus::Gone || (leaves && draining) {
         return Ok(());

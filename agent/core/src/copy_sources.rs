@@ -1,4 +1,4 @@
-//! From which voter a node without a vote copies the ledger, and how often (PROTOCOL 136).
+//! Decides which voter a non-voting node pulls the ledger from, and how often (PROTOCOL 136).
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -6,28 +6,32 @@ use placement::ids::NodeId;
 
 /// Pause after a pull, so that many changes in a short time are copied together.
 const MIN_PULL_DELAY: Duration = Duration::from_millis(50);
-/// In a large cell the pause is so long for each member. So all voters together answer 2,500 pulls a second at most.
+/// In a large cell, the delay between pulls is this value times the number of members. That caps the total
+/// load on the voters at 2,500 pulls per second.
 const PULL_DELAY_PER_MEMBER: Duration = Duration::from_micros(400);
-/// Less than the time for which a node waits for an answer that is due.
+/// The maximum extra delay of a response. It must be shorter than the time that a node waits for an overdue
+/// response.
 const MAX_ANSWER_DELAY: Duration = Duration::from_secs(4);
-/// After a change of placer, answers are held back for so long.
+/// After a placer failover, responses are delayed by this value times the number of members.
 const FAIL_OVER_TIME_PER_MEMBER: Duration = Duration::from_millis(1);
 const MAX_FAIL_OVER_TIME: Duration = Duration::from_secs(10);
 
-/// The pause after a pull that has brought all entries, in a cell of so many members.
+/// Returns how long to wait after a pull that has caught up with the ledger.
 pub fn pull_delay(members: usize) -> Duration {
     (PULL_DELAY_PER_MEMBER * members as u32).max(MIN_PULL_DELAY)
 }
 
-/// How long a voter holds back its answer to a pull that a new entry has woken. One entry wakes the pulls of all members, and
-/// Raft's messages would wait behind their answers. Zero up to 125 members.
+/// Returns the jitter that a voter adds before responding to a pull that was woken by a new entry. One entry
+/// wakes the pulls of all members, and Raft's messages would otherwise queue behind the responses. The delay
+/// is zero for up to 125 members.
 pub fn answer_delay(members: usize, random: u64) -> Duration {
     let spread = (pull_delay(members) - MIN_PULL_DELAY).min(MAX_ANSWER_DELAY);
     spread * (random % 1024) as u32 / 1024
 }
 
-/// How long a voter of a large cell holds back its answer to a pull after a change of placer, so that the sessions open first
-/// (PROTOCOL 313). `wait`: what the pull allows; `waited`: the time since it has arrived.
+/// Returns how long a voter in a large cell delays its response to a pull after a placer failover, so that
+/// the sessions can open first (PROTOCOL 313). `wait` is how long the pull is willing to wait, and `waited`
+/// is the time since it arrived.
 pub fn fail_over_delay(
     members: usize,
     since_activation: Duration,
@@ -43,7 +47,7 @@ pub fn fail_over_delay(
     (left + answer_delay(members, random)).min((wait + MAX_ANSWER_DELAY).saturating_sub(waited))
 }
 
-/// What a node without a vote knows of the voters. It learns it from the answers to its pulls.
+/// A non-voting node's view of the voters, learned from the responses to its pulls.
 #[derive(Debug, Clone, Default)]
 pub struct CopySources {
     voters: BTreeSet<NodeId>,
@@ -55,7 +59,8 @@ impl CopySources {
         &self.voters
     }
 
-    /// The voter to pull from. Ids are hashes, so they spread the nodes evenly. None: no voter but the placer is known and alive.
+    /// Chooses the voter to pull from. Node ids are hashes, so they spread the load evenly. Returns `None` if
+    /// no live voter other than the placer is known.
     pub fn next(
         &self,
         me: NodeId,
@@ -68,8 +73,11 @@ impl CopySources {
         others.get(me.0.wrapping_add(self.turn).checked_rem(others.len() as u64)? as usize).copied()
     }
 
-    /// Notes the result of a pull. `voters` is empty if it has failed, or if that node is no voter with a leader. After a pull without
-    /// entries the next voter is asked: this one may be cut off from the leader without knowing it.
+    /// Records the result of a pull. `voters` is empty if the pull failed, or if `from` is not a voter that
+    /// has a leader.
+    ///
+    /// After an empty pull, the next voter is tried, because this one may be cut off from the leader without
+    /// knowing it.
     pub fn pulled(&mut self, from: NodeId, voters: BTreeSet<NodeId>, had_entries: bool) {
         match voters.is_empty() {
             true => _ = self.voters.remove(&from),

@@ -1,19 +1,20 @@
-//! A device of a node: one unit of a countable resource, which one task has for itself (docs/devices.md).
+//! A device on a node: one unit of a countable resource, allocated exclusively to one task (docs/devices.md).
 
 use std::collections::BTreeMap;
 
 /// A device, and what a container needs to use it.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Device {
-    /// The resource that it counts for, such as `gpu`.
+    /// The resource that the device provides, such as `gpu`.
     pub resource: String,
-    /// Its main file on the node. No other device has it.
+    /// The path of the main device file on the node, which is unique to this device.
     pub path: String,
-    /// For the label `RESOURCE.model`.
+    /// The value of the label `RESOURCE.model`.
     pub model: Option<String>,
-    /// Device files, those that it shares with others included: the path on the node by that in the container.
+    /// The device files, including those shared with other devices. Maps each path in the container to the
+    /// path on the node.
     pub files: BTreeMap<String, String>,
-    /// The same for read-only mounts, such as the libraries of its driver.
+    /// Read-only mounts, such as driver libraries. Maps each path in the container to the path on the node.
     pub mounts: BTreeMap<String, String>,
     pub env: BTreeMap<String, String>,
 }

@@ -1,5 +1,5 @@
-//! The checks of `covey doctor`: problems of a cell, from what its nodes report. No I/O. Each finding says what it means and
-//! what to do.
+//! The checks behind `covey doctor`. They diagnose a cell from the reports of its nodes, without doing any
+//! I/O. Each finding explains the impact and what to do.
 
 mod alerts;
 mod backups;
@@ -52,9 +52,9 @@ pub struct CellFacts {
     pub ledger_level: u32,
     /// The newest upgrade of the agents.
     pub upgrade: Option<Arc<placement::ledger::Upgrade>>,
-    /// What the quotas of production and monitoring promise together.
+    /// The sum of all production and monitoring quotas.
     pub promised: Resources,
-    /// Wall time, milliseconds since 1970.
+    /// The current time, in Unix milliseconds.
     pub now_ms: u64,
     /// All members and their names.
     pub roster: BTreeMap<NodeId, String>,
@@ -72,30 +72,31 @@ pub struct CellFacts {
     pub unheard: BTreeSet<NodeId>,
     /// The changes that wait for an operator, by name.
     pub held: BTreeMap<String, Arc<Held>>,
-    /// The reports of the nodes that answered.
+    /// The reports of the nodes that responded.
     pub examined: BTreeMap<NodeId, NodeDiagnosis>,
-    /// A ledger entry that other nodes than these are known to have.
+    /// A ledger index that nodes outside of `examined` are known to have reached.
     pub known_index: u64,
-    /// The nodes that did not answer, and why.
+    /// The nodes that did not respond, each with the error.
     pub unresponsive: BTreeMap<NodeId, String>,
-    /// Of these, the nodes with which a connection failed because a certificate was expired or not valid yet.
+    /// The unresponsive nodes whose connection failed because a certificate was expired or not yet valid.
     pub clock_conflicts: BTreeSet<NodeId>,
-    /// Of these, the nodes at whose address a node of another cell answers.
+    /// The unresponsive nodes whose address is now used by a node of another cell.
     pub other_cells: BTreeSet<NodeId>,
-    /// Of these, the nodes that answer with a certificate of another authority.
+    /// The unresponsive nodes that presented a certificate from another authority.
     pub other_authorities: BTreeSet<NodeId>,
-    /// If a recovery has made the authority of this node: the command that makes another node trust it.
+    /// The command that makes another node trust this node's authority. Set only if a recovery created that
+    /// authority.
     pub trust_command: Option<String>,
     /// The nodes that have missed a rotation.
     pub missed_rotation: BTreeSet<NodeId>,
     pub domains: crate::domains::Domains,
 }
 
-/// One result, for operators.
+/// One result of the checks, written for operators.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct Finding {
     pub severity: Severity,
-    /// One word, for programs.
+    /// A one-word, machine-readable identifier.
     pub kind: &'static str,
     pub nodes: Vec<String>,
     pub text: String,
@@ -116,9 +117,9 @@ pub fn ledger_findings(ledger: &Ledger, now_ms: u64) -> Vec<Finding> {
 /// All findings, the most severe first.
 pub fn diagnose(facts: &CellFacts) -> Vec<Finding> {
     let mut found = Vec::new();
-    // The other nodes do not answer a removed node, nor one with a wrong clock, so nothing can be said about them.
+    // Peers reject a node that was removed or has a wrong clock, so such a node cannot diagnose them.
     let wrong_clock = network::own_clock(facts, &mut found);
-    // A worker asks no other node.
+    // A worker does not query other nodes.
     if !wrong_clock
         && !facts.workers.contains(&facts.this_node)
         && !facts.examined.get(&facts.this_node).is_some_and(|me| me.removed)
@@ -159,7 +160,7 @@ impl CellFacts {
         nodes.into_iter().map(|node| self.name(node)).collect()
     }
 
-    /// The nodes that have answered, and can vote.
+    /// Returns the nodes that responded and are eligible to vote.
     fn examined_full_nodes(&self) -> BTreeSet<NodeId> {
         self.examined.keys().copied().filter(|node| !self.workers.contains(node)).collect()
     }
@@ -177,7 +178,7 @@ impl CellFacts {
         own.chain(told).collect()
     }
 
-    /// By how much each clock is ahead of the median clock.
+    /// Returns how far each node's clock is ahead of the median.
     pub fn clock_offsets_ms(&self) -> BTreeMap<NodeId, i64> {
         let mine = self.examined.get(&self.this_node).map(|me| me.peers.as_slice()).unwrap_or_default();
         let mut ahead: BTreeMap<NodeId, i64> =
@@ -196,12 +197,13 @@ fn finding(kind: &'static str, nodes: Vec<String>, text: String, means: &str, hi
     Finding { severity: Severity::Problem, kind, nodes, text, means, hint }
 }
 
-/// The same with the severity `Note`.
+/// Creates a finding with the severity `Note`.
 fn note(kind: &'static str, nodes: Vec<String>, text: String, means: &str, hint: &str) -> Finding {
     Finding { severity: Severity::Note, ..finding(kind, nodes, text, means, hint) }
 }
 
-/// `90 s`, `3 h`: rounded down, in the largest unit of which there are at least two.
+/// Formats a duration such as `90 s` or `3 h`, rounded down to the largest unit that gives a value of at
+/// least 2.
 fn approximate_duration(ms: u64) -> String {
     match ms / 1000 {
         s @ 0..120 => format!("{s} s"),

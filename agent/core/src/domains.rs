@@ -1,5 +1,5 @@
-//! Decisions about domains (docs/domains.md): [`orders`] says which certificate is ordered when, [`proxy`] what the proxy's job and
-//! its configuration are.
+//! Decisions about domains (docs/domains.md). [`orders`] schedules certificate orders, and [`proxy`] builds
+//! the proxy's job and configuration.
 
 pub mod orders;
 pub mod proxy;
@@ -13,25 +13,25 @@ use placement::{
 
 use crate::services::ServiceList;
 
-/// All that the decisions depend on.
+/// The inputs of all decisions about domains.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Domains {
     pub routes: Vec<JobRoute>,
-    /// By name.
+    /// The certificate and order state, by domain name.
     pub records: Arc<BTreeMap<String, DomainRecord>>,
     pub settings: DomainSettings,
-    /// The cell's present authority. Keys that were sealed under another one are lost.
+    /// The cell's current authority. Keys sealed under a different authority cannot be decrypted.
     pub authority: Option<CellId>,
-    /// The rotation, during which there are two.
+    /// The authority rotation, if any. Two authorities are valid while it is in progress.
     pub rotation: Option<Arc<Rotation>>,
     /// The proxy's job.
     pub proxy: Option<Arc<JobRecord>>,
-    /// How many of its tasks are ready.
+    /// The number of proxy tasks that are ready.
     pub ready_proxies: u32,
 }
 
 impl Domains {
-    /// As a node with this ledger and this list of services sees them.
+    /// Collects the inputs from a node's ledger and service list.
     pub fn of(ledger: &Ledger, services: &ServiceList, authority: CellId) -> Domains {
         Domains {
             routes: ledger.routes(),
@@ -44,7 +44,7 @@ impl Domains {
         }
     }
 
-    /// The names of the jobs that run, each with the route whose job was changed last.
+    /// Returns the domain names of running jobs, each with the route of the most recently changed job.
     pub fn names(&self) -> BTreeMap<&str, &JobRoute> {
         let mut running: Vec<&JobRoute> = self.routes.iter().filter(|route| !route.is_stopped).collect();
         running.sort_by_key(|route| route.changed_ms);

@@ -32,6 +32,7 @@ pub struct RunId {
 }
 
 impl RunId {
+    /// Returns the id of the copy that this run belongs to.
     pub fn copy(&self) -> CopyId {
         CopyId { key: self.key, generation: self.generation }
     }
@@ -64,9 +65,10 @@ impl FromStr for RunId {
 /// Matches an [`Action::Store`] with its [`Event::Stored`].
 pub type Ticket = u64;
 
+/// An input to the node's state machine.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Event {
-    /// A placer opened a session's stream. `nonce`: the agent's random part of the session id.
+    /// A placer opened a session stream. `nonce` is the agent's random part of the session id.
     Hello {
         hello: Hello,
         nonce: u64,
@@ -74,7 +76,7 @@ pub enum Event {
     Command(ToAgent),
     /// The session's stream ended.
     SessionClosed(SessionId),
-    /// A `Store` is on disk, or it failed for this reason.
+    /// A `Store` action completed or failed.
     Stored {
         ticket: Ticket,
         result: Result<(), String>,
@@ -83,22 +85,22 @@ pub enum Event {
         run: RunId,
         event: RunEvent,
     },
-    /// Current usage by run. A missing CPU or memory figure means that it could not be measured.
+    /// The current usage of each run. CPU or memory is missing if it could not be measured.
     UsageMeasured(BTreeMap<RunId, Resources>),
     /// Resource pressure of some runs.
     PressureMeasured(BTreeMap<RunId, ResourcePressure>),
     /// Resource pressure of each band that has tasks.
     BandPressureMeasured(BTreeMap<Band, ResourcePressure>),
-    /// The figure of a run's gate in thousandths, or why there is none.
+    /// The value of a run's gate metric in thousandths, or the reason why it has no value.
     GateRead {
         run: RunId,
         figure: Result<i64, String>,
     },
-    /// Digests of the images that are completely on the node.
+    /// The digests of the images that are fully downloaded to the node.
     ImagesChanged(BTreeSet<String>),
     /// The volumes that the node has, as in `NodeInfo`.
     VolumesChanged(BTreeMap<String, BTreeMap<u32, IndexVolumes>>),
-    /// What the node has found about itself, as in `NodeInfo`.
+    /// The results of the node's self-check, as in `NodeInfo`.
     FindingsChanged(Vec<NodeFinding>),
     /// The node's capacity changed.
     CapacityChanged(Resources),
@@ -109,18 +111,20 @@ pub enum Event {
     FreeMemory {
         bytes: u64,
     },
-    /// Free space on the data directory's disk is below this minimum, in bytes. None: it is above it again.
+    /// Free space on the data directory's disk fell below this minimum, in bytes. `None` means that it has
+    /// recovered.
     DiskPressure(Option<u64>),
-    /// The node was removed from its cell, as a signed proof says.
+    /// The node received signed proof that it was removed from its cell.
     NodeRemoved,
-    /// The operator of the node stops these copies, which are in order (PROTOCOL 126).
+    /// The node's operator stops these copies locally, without the placer (PROTOCOL 126). `copies` must be
+    /// sorted.
     StopHere {
         copies: Vec<CopyId>,
         reason: String,
     },
     /// The machine is shutting down: all containers are stopped, and none starts until the next agent (PROTOCOL 340).
     Shutdown,
-    /// The time of the last `SetTimer` has come.
+    /// The timer from the last `SetTimer` expired.
     TimerFired,
 }
 
@@ -128,32 +132,32 @@ pub enum Event {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Eviction {
     pub run: RunId,
-    /// Without its grace period. This may follow an eviction with grace.
+    /// Whether to skip the grace period. An immediate eviction may escalate an earlier graceful one.
     pub immediate: bool,
-    /// The resource that is short, memory or disk, and how much of it the run used.
+    /// The resource that is running out: memory or disk. `used_bytes` is how much of it the run used.
     pub resource: &'static str,
     pub used_bytes: u64,
-    /// For users.
+    /// A user-facing explanation.
     pub reason: String,
 }
 
-/// What has to change before a task that failed can run.
+/// What is to blame for a failure, which determines whether a retry can help.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
-    /// Nothing: a retry may help. It does not count against the task.
+    /// The cause is outside of the task. A retry may help, and the failure does not count against the task.
     External,
     /// The task failed. A retry may help, here or on another node.
     Task,
-    /// The job: each start of this version fails, on every node.
+    /// The job is broken: this version will fail to start on every node.
     Job,
 }
 
 /// What happened to a run.
 #[derive(Debug, Clone, PartialEq)]
 pub enum RunEvent {
-    /// A phase before the container runs, for users: "unpacking hello:1".
+    /// A startup phase began. The text is shown to users, for example "unpacking hello:1".
     Phase(String),
-    /// A phase ended: what was done, for users, and how long it took.
+    /// A startup phase ended. `text` tells users what was done.
     PhaseDone { kind: &'static str, text: String, duration_ms: u64 },
     /// The container runs its init processes. `Started` follows when they have ended.
     Initializing { pid: u32 },
@@ -162,36 +166,38 @@ pub enum RunEvent {
     /// The container's address in the node's private network. Sent before the container runs, or when a new agent finds it
     /// running.
     Address(Ipv4Addr),
-    /// Its image declares volumes for which the job has none. They exist only on this node, and only as long as the copy does.
+    /// The image declares volumes that the job does not define. They exist only on this node, and only as
+    /// long as the copy does.
     HasImageVolumes,
-    /// It never ran, and is cleaned up.
+    /// The container never started, and has been cleaned up.
     StartFailed { reason: String, fault: Fault },
-    /// Another process uses an allotted port; nothing was started.
+    /// Another process is using an allocated port, so nothing was started.
     PortBusy { port: u16 },
-    /// It ran and ended.
+    /// The container ran and exited.
     Exited(ContainerExit),
-    /// Bundle and cgroup are gone.
+    /// The run's bundle and cgroup have been removed.
     Removed,
-    /// The update to this version is in force, or it failed for this reason and nothing has changed.
+    /// The in-place update to `version` was applied, or failed without changing anything.
     Updated { version: Version, result: Result<(), String> },
-    /// The OOM killer has killed `count` of its processes since its start, and it still runs. `cause`: `OomLimit` or `OomHost`.
+    /// The container is still running, but the OOM killer has killed `count` of its processes in total.
+    /// `cause` is `OomLimit` or `OomHost`.
     OomKills { count: u64, cause: Cause },
-    /// The agent pauses it for short times because it exceeds a limit; the text says which.
+    /// The agent is briefly pausing the container because it exceeds the limit named in the text.
     Throttled(String),
-    /// A check's result, with what was observed. A success after a success may be left out.
+    /// The result of a health check. Repeated successes may be omitted.
     Health { check: Check, ok: bool, text: String },
-    /// Enough of its ports are open. Answers `AwaitPorts`.
+    /// Enough of the container's ports are open. Sent in response to `AwaitPorts`.
     Listening,
-    /// No new connection is led to it any more. Answers `Withdraw`.
+    /// New connections are no longer routed to the container. Sent in response to `Withdraw`.
     Withdrawn,
 }
 
 /// Whether somebody is likely to need the log of an ended run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RunOutcome {
-    /// It succeeded, or was stopped on purpose.
+    /// The run succeeded, or was stopped on purpose.
     Normal,
-    /// It failed, or it is unknown how it ended.
+    /// The run failed, or its outcome is unknown.
     Failed,
 }
 
@@ -200,30 +206,32 @@ pub enum RunOutcome {
 pub struct ContainerExit {
     pub code: Option<i32>,
     pub signal: Option<i32>,
-    /// The OOM killer killed it: `OomLimit` or `OomHost`.
+    /// `OomLimit` or `OomHost` if the container was OOM-killed.
     pub oom: Option<Cause>,
     /// The shim left no record.
     pub shim_lost: bool,
-    /// The shim killed it at the end of its lease.
+    /// The shim killed the container because its lease expired.
     pub lease_ended: bool,
-    /// It ended before the machine's last boot, and no agent saw that (PROTOCOL 342).
+    /// The container ended before the machine's last boot, without an agent observing the exit (PROTOCOL
+    /// 342).
     pub before_boot: bool,
     /// Bytes of its log that were lost because the disk was full.
     pub log_bytes_lost: u64,
-    /// For a container with several processes: which of them ended it, for users.
+    /// For a container with several processes, tells users which process caused the exit.
     pub reason: Option<String>,
-    /// Wall time by the shim's clock. An exit before the agent's signal was the task's own.
+    /// The wall-clock time of the exit, according to the shim. If it precedes the agent's signal, the task
+    /// exited by itself.
     pub at_ms: u64,
 }
 
 impl ContainerExit {
-    /// The machine was off or restarted while it ran.
+    /// The exit of a container that was running when the machine powered off or rebooted.
     pub fn power_off(at_ms: u64) -> ContainerExit {
         let reason = Some("its machine was off or restarted".to_string());
         ContainerExit { reason, ..ContainerExit::without_record(at_ms) }
     }
 
-    /// There is no record of how it ended. `at_ms`: when that was noticed.
+    /// The exit of a container that left no exit record. `at_ms` is when this was noticed.
     pub fn without_record(at_ms: u64) -> ContainerExit {
         ContainerExit { shim_lost: true, at_ms, ..ContainerExit::default() }
     }
@@ -235,9 +243,9 @@ pub enum FoundRun {
     /// Shim and container are alive.
     Running {
         pid: u32,
-        /// Wall time, for users.
+        /// The wall-clock start time, for display.
         started_at_ms: u64,
-        /// How long it has run, by a clock that cannot be set.
+        /// How long the container has been running, by the monotonic clock.
         ran_ms: u64,
     },
     /// Shim and container are alive, and its init processes still run: a `Started` or `Exited` will follow.
@@ -255,25 +263,26 @@ pub enum FoundRun {
 /// How many of the ports of [`Action::AwaitPorts`] have to be open.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PortsNeeded {
-    /// All, and after some seconds one.
+    /// All ports at first. After a few seconds, one is enough.
     AllThenOne,
-    /// One, however long that takes.
+    /// At least one port, with no timeout.
     One,
-    /// One, and after some seconds none.
+    /// At least one port at first. After a few seconds, none is required.
     OneThenNone,
 }
 
+/// An output of the node's state machine, which the agent must execute in order.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Action {
-    /// Write all changes durably in one transaction; answered by `Stored`. Stores are carried out and answered in order
-    /// (several may share one transaction). If it fails, none of its changes is written.
+    /// Write all changes durably and atomically, then send `Stored`. Stores must be executed and acknowledged
+    /// in order, but several may share one transaction.
     Store {
         ticket: Ticket,
         changes: Vec<StoreChange>,
     },
-    /// The answer to the last `Hello`.
+    /// Respond to the last `Hello`.
     Welcome(Welcome),
-    /// On the current session.
+    /// Send a message to the placer on the current session.
     Send(Box<FromAgent>),
     Start(Box<StartRun>),
     /// Cancel a start. If there is no shim yet, `StartFailed` follows soon; otherwise the usual events follow.
@@ -290,7 +299,7 @@ pub enum Action {
         run: RunId,
         kill_at_ms: u64,
     },
-    /// Change the limits of a running container, or of an alloc; answered by `Updated`. Idempotent.
+    /// Change the limits of a running container or an alloc, then send `Updated`. This action is idempotent.
     Update(Box<UpdateRun>),
     /// Kill the processes left in the run's cgroup (a lost shim may leave some), wait until it is empty, remove cgroup and
     /// bundle, retry until that is done, then send `Removed`. A run without a bundle is `Removed` at once. After that, a scan
@@ -306,24 +315,25 @@ pub enum Action {
         run: RunId,
         check: Check,
         health: Health,
-        /// The port inside the container. None: the check runs a command.
+        /// The port inside the container, or `None` if the check runs a command.
         port: Option<u16>,
-        /// It passed before: the first check can wait, and its success need not be reported.
+        /// The check has passed before, so the first probe can be delayed and its success need not be
+        /// reported.
         known_healthy: bool,
     },
     /// Stop all health checks of the run, and `AwaitPorts`.
     StopProbes {
         run: RunId,
     },
-    /// Try to connect to these ports inside the container until enough are open; then send `Listening`. It replaces an earlier
-    /// one of the run.
+    /// Try to connect to these ports inside the container until enough are open, then send `Listening`.
+    /// Replaces any earlier `AwaitPorts` for the run.
     AwaitPorts {
         run: RunId,
         ports: Vec<u16>,
         needed: PortsNeeded,
     },
-    /// The run is about to be stopped: lead new connections to other tasks of its job. Send `Withdrawn` when its program has
-    /// accepted those that wait at its ports, inside the container.
+    /// Route new connections to the job's other tasks, because this run is about to stop. Send `Withdrawn`
+    /// once its program has accepted the connections queued on `ports`, which are ports inside the container.
     Withdraw {
         run: RunId,
         ports: Vec<u16>,
@@ -336,6 +346,7 @@ pub enum Action {
     RecordEvent(Box<EventRecord>),
 }
 
+/// A signal that stops a container: `SIGTERM` or `SIGKILL`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Signal {
     Term,
@@ -345,7 +356,7 @@ pub enum Signal {
 /// A change of the agent's stored records.
 #[derive(Debug, Clone, PartialEq)]
 pub enum StoreChange {
-    /// Replace all that is stored of a task: the record of its copy, which may contain the one of its successor.
+    /// Replace a task's stored record, which may also contain the record of its successor.
     PutTask(Box<TaskRecord>),
     DropTask(TaskKey),
     Promise(Activation),
@@ -359,18 +370,19 @@ pub struct StartRun {
     pub run: RunId,
     /// The version of the job that `spec` belongs to.
     pub version: Version,
-    /// The variables in its command are not yet expanded. The container's variables and ports are those below.
+    /// The task's spec, with the variables in its command not yet expanded. The container's actual variables
+    /// and ports are in `env` and `ports`.
     pub spec: TaskSpec,
     /// The container's host name.
     pub hostname: String,
     /// The task's variables and covey's (COVEY_…, PORT_…). They override the image's.
     pub env: BTreeMap<String, String>,
-    /// The runner tests before the start that they can be bound.
+    /// The allocated ports, by name. The runner checks that they can be bound before it starts the container.
     pub ports: BTreeMap<String, u16>,
     pub devices: Vec<Device>,
-    /// The alloc in which it runs, and its CPU limit in thousandths of a core.
+    /// The alloc in which the task runs, and the alloc's CPU limit in thousandths of a core.
     pub alloc: Option<(CopyId, u64)>,
-    /// Of a strict singleton: as in `SetLease`.
+    /// For a strict singleton, the monotonic time at which the shim must kill the container. See `SetLease`.
     pub kill_at_ms: Option<u64>,
 }
 
@@ -399,7 +411,7 @@ pub fn of_job(kind: &str, job: &JobKey, text: String) -> EventRecord {
     EventRecord { owner: Some(job.owner.clone()), job: Some(job.name.clone()), ..of_cell(kind, text) }
 }
 
-/// Makes an event one about a copy of a task.
+/// Attributes an event to a copy of a task.
 pub fn about_task(job: &JobKey, copy: CopyId, event: EventRecord) -> EventRecord {
     let owner = Some(job.owner.clone());
     let job = Some(job.name.clone());

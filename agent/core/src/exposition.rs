@@ -12,18 +12,19 @@ use placement::{
 use serde_json::json;
 use wire::{peer_request::NodeSnapshot, problems::Problem, summary::CellSummary};
 
-/// Name in documents, name in metrics, unit, and how many of the first make one unit.
+/// For each resource: its name in documents, its name in metrics, the metric's unit, and the divisor that
+/// converts to that unit.
 const RESOURCES: [(&str, &str, &str, f64); 3] =
     [(CPU, "cpu", "cores", 1000.0), (MEMORY, "memory", "bytes", 1.0), (DISK, "disk", "bytes", 1.0)];
 
 /// What a node knows of its cell without the placer.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Membership {
-    /// The members that it sees alive, with itself.
+    /// The number of members that this node sees as alive, including itself.
     pub alive: usize,
     pub voters: usize,
     pub alive_voters: usize,
-    /// It knows a placer that is alive.
+    /// Whether this node knows of a live placer.
     pub has_placer: bool,
 }
 
@@ -33,16 +34,17 @@ type Labels = Vec<(&'static str, String)>;
 struct Page(String);
 
 impl Page {
-    /// A metric with its series. Its type follows from its name.
+    /// Adds a metric with its series. Names that end in `_total` are counters, and all others are gauges.
     fn add(&mut self, name: &str, help: &str, series: impl IntoIterator<Item = (Labels, f64)>) {
         let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
-        // Writing to a text cannot fail.
+        // Writing to a `String` cannot fail.
         let _ = writeln!(self.0, "# HELP covey_{name} {help}\n# TYPE covey_{name} {kind}");
         for (labels, value) in series {
             let quoted = |text: &str| text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
             let labels: Vec<String> =
                 labels.iter().map(|(name, it)| format!("{name}=\"{}\"", quoted(it))).collect();
             let labels = if labels.is_empty() { String::new() } else { format!("{{{}}}", labels.join(",")) };
+            // Writing to a `String` cannot fail.
             let _ = writeln!(self.0, "covey_{name}{labels} {value}");
         }
     }
@@ -79,7 +81,7 @@ fn flag(is_set: bool) -> f64 {
     u8::from(is_set).into()
 }
 
-/// The metrics of a node. `survey`: if it is the placer, the summary of the cell and all its problems.
+/// Renders a node's metrics. On the placer, `survey` provides the cell summary and all problems.
 pub fn page(
     own: &NodeSnapshot,
     ledger: &Ledger,
@@ -104,8 +106,8 @@ pub fn page(
         page.add(name, help, [(node.clone(), value)]);
     }
     let of_voter = |count: usize| own.voter.then(|| (node.clone(), count as f64));
-    page.add("cell_voters", "The voters. Only they know it.", of_voter(cell.voters));
-    page.add("cell_voters_alive", "Voters that this one sees alive.", of_voter(cell.alive_voters));
+    page.add("cell_voters", "Number of voters. Reported only by voters.", of_voter(cell.voters));
+    page.add("cell_voters_alive", "Voters that this node sees alive.", of_voter(cell.alive_voters));
     page.add_resources("node", "capacity", "What tasks may use.", &[(node.clone(), &own.node.capacity)]);
     page.add_resources("node", "usage", "What all tasks use.", &[(node.clone(), &own.usage)]);
     let peak: Vec<_> = own.allocations.predicted.iter().map(|it| (node.clone(), &it.peak)).collect();
@@ -125,7 +127,7 @@ fn bands(page: &mut Page, node: &Labels, own: &NodeSnapshot) {
     let count = Band::ALL.map(|band| (labels(band), of(band).count() as f64));
     page.add("band_tasks", "Tasks that hold resources on the node.", count);
     let sums = Band::ALL.map(|band| {
-        // Their alloc counts for its tasks.
+        // Skip tasks in an alloc, whose usage is already included in the alloc's.
         let usage = of(band).filter(|task| task.alloc.is_none()).map(|task| &task.usage).sum();
         let held = own.allocations.bands.get(&band).cloned().unwrap_or_default();
         (labels(band), [usage, held.reservation, held.limit])
@@ -144,7 +146,8 @@ fn bands(page: &mut Page, node: &Labels, own: &NodeSnapshot) {
 }
 
 fn tasks(page: &mut Page, node: &Labels, own: &NodeSnapshot) {
-    // A task of an earlier job with the same name may still be stopping. It comes first, and is left out.
+    // A task of an earlier job with the same name may still be stopping. It sorts first, so the newer task
+    // replaces it in the map.
     let by_name: BTreeMap<_, &Report> =
         own.tasks.iter().map(|task| ((&task.job, task.key.index), task)).collect();
     let labelled = |task: &Report| {
@@ -159,25 +162,29 @@ fn tasks(page: &mut Page, node: &Labels, own: &NodeSnapshot) {
     let each =
         |value: fn(&Report) -> f64| tasks.iter().map(move |(labels, task)| (labels.clone(), value(task)));
     page.add("task_running", "1 if the task runs.", each(|task| flag(task.state == State::Running)));
-    page.add("task_ready", "1 if it runs, and its checks succeed.", each(|task| flag(task.ready)));
+    page.add("task_ready", "1 if the task is running and passes its checks.", each(|task| flag(task.ready)));
     page.add("task_restarts_total", "Restarts on this node.", each(|task| task.restarts.into()));
     let mut add_amounts = |what, help, of: fn(&Report) -> &Resources| {
         let amounts: Vec<_> = tasks.iter().map(|(labels, task)| (labels.clone(), of(task))).collect();
         page.add_resources("task", what, help, &amounts);
     };
     add_amounts("usage", "What the task uses.", |task| &task.usage);
-    add_amounts("reservation", "What it is expected to need.", |task| &task.reservation);
-    add_amounts("limit", "What it may use.", |task| &task.limit);
+    add_amounts("reservation", "What the task is expected to need.", |task| &task.reservation);
+    add_amounts("limit", "What the task may use.", |task| &task.limit);
     let pressure: Vec<_> =
         tasks.iter().filter_map(|(labels, task)| Some((labels.clone(), task.pressure?))).collect();
     page.add_pressure("task", &pressure);
     let throttled = pressure
         .iter()
         .filter_map(|(labels, it)| Some((labels.clone(), it.throttled_permille? as f64 / 1000.0)));
-    page.add("task_throttled_ratio", "Share of time in which its CPU limit held it back.", throttled);
+    page.add(
+        "task_throttled_ratio",
+        "Share of time in which the task was throttled at its CPU limit.",
+        throttled,
+    );
 }
 
-/// They have no label `node`, so that they stay the same series when another node becomes the placer.
+/// Adds the cell-wide metrics. They have no `node` label, so that the series survive a placer failover.
 fn of_placer(page: &mut Page, ledger: &Ledger, summary: &CellSummary, problems: &[Problem]) {
     let one = |name, value: &str| with(&Labels::new(), name, value);
     let tasks =
@@ -187,11 +194,11 @@ fn of_placer(page: &mut Page, ledger: &Ledger, summary: &CellSummary, problems: 
     page.add("cell_jobs", "Jobs in the ledger.", jobs);
     let counts = [("broken", summary.problem_counts.broken), ("waiting", summary.problem_counts.waiting)];
     let counts = counts.map(|(name, n)| (one("severity", name), n.into()));
-    page.add("cell_problems", "What covey why lists.", counts);
+    page.add("cell_problems", "Problems that covey why lists, by severity.", counts);
     let mut kinds: BTreeMap<String, f64> = BTreeMap::new();
     problems.iter().for_each(|problem| *kinds.entry(problem.kind.to_string()).or_default() += 1.0);
     let kinds = kinds.iter().map(|(kind, n)| (one("kind", kind), *n));
-    page.add("cell_problems_by_kind", "The same by kind.", kinds);
+    page.add("cell_problems_by_kind", "Problems that covey why lists, by kind.", kinds);
     let firing = ledger.alerts.alerts.values().filter(|alert| alert.is_firing()).count();
     let failing = ledger.alerts.failures.len();
     for (name, help, value) in [

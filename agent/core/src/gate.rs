@@ -1,4 +1,4 @@
-//! Computes the figure of a gate (`update.gate`) from what a task answers.
+//! Computes the value of a gate (`update.gate`) from a task's metrics.
 
 use std::{
     collections::VecDeque,
@@ -9,19 +9,19 @@ use placement::job::update::Gate;
 
 use crate::metrics::{Matcher, is_counter, series};
 
-/// The most series of a counter that one selector of an alert may match.
+/// The maximum number of counter series that one alert selector may match.
 const MAX_SMALL_SERIES: usize = 5_000;
 
 type Compile = fn(&str) -> Result<Matcher, String>;
 
-/// The readings of one run.
+/// Computes a metric's value over a sliding window of one run's readings.
 #[derive(Debug)]
 pub struct Meter {
     metric: Sum,
     of: Option<Sum>,
     percent: bool,
     window_ms: u64,
-    /// The readings within the window, and the one before. The first one is the start.
+    /// The readings within the window, preceded by one older reading that serves as the baseline.
     readings: VecDeque<Reading>,
     is_idle: bool,
 }
@@ -36,7 +36,7 @@ struct Reading {
 /// The sum over all matching series.
 #[derive(Debug, Clone, Copy)]
 enum Total {
-    /// How much they have increased since the first reading.
+    /// The total increase since the first reading.
     Counter(f64),
     Gauge(f64),
 }
@@ -51,18 +51,20 @@ impl Total {
 }
 
 impl Meter {
-    /// `from_start`: the run has just begun, so that all that its counters show belongs to it.
+    /// Creates a meter for a gate. `from_start` means that the run has just begun, so its counters are
+    /// counted from zero.
     ///
     /// # Errors
-    /// Why the gate cannot be used.
+    /// Fails if a selector is invalid or too large.
     pub fn new(gate: &Gate, from_start: bool) -> Result<Meter, String> {
         Meter::with(gate, Matcher::new, from_start, usize::MAX)
     }
 
-    /// The same with less memory, for the rule of an alert. What counters show at its first reading does not count.
+    /// Creates a meter with tighter memory limits, for an alert rule. The first reading is the baseline for
+    /// counters.
     ///
     /// # Errors
-    /// Why the rule cannot be used.
+    /// Fails if a selector is invalid or too large.
     pub fn small(gate: &Gate) -> Result<Meter, String> {
         Meter::with(gate, Matcher::small, false, MAX_SMALL_SERIES)
     }
@@ -83,16 +85,16 @@ impl Meter {
         })
     }
 
-    /// Whether the last reading had no figure because `of` has not increased.
+    /// Returns whether the last reading produced no value because the denominator `of` did not increase.
     pub fn is_idle(&self) -> bool {
         self.is_idle
     }
 
-    /// Reads an answer of the task. Returns the figure in thousandths. None: the task did nothing since the last reading, so there is
-    /// nothing to judge, and the last figure remains.
+    /// Processes a scrape response, and returns the value in thousandths. Returns `None` if the task has been
+    /// idle since the last reading, in which case the previous value still applies.
     ///
     /// # Errors
-    /// Why there is no figure.
+    /// Returns the reason if no value can be computed.
     pub fn read(&mut self, text: &str, at_ms: u64) -> Result<Option<i64>, String> {
         self.is_idle = false;
         let metric = self.metric.read(text);
@@ -124,7 +126,7 @@ impl Meter {
             return Err(format!("{value}{of} is not a number"));
         }
         let unit = if self.percent { 100_000.0 } else { 1_000.0 };
-        // Numbers that do not fit become the largest ones.
+        // The cast saturates on overflow.
         Ok(Some((figure * unit).round() as i64))
     }
 }
@@ -134,8 +136,8 @@ impl Meter {
 struct Sum {
     selector: String,
     matcher: Matcher,
-    /// The values of the last reading, sorted by the hashes of their series. None: there was none, and what the first one shows does
-    /// not count.
+    /// The values of the last reading, sorted by series hash. With `None`, the next reading only establishes
+    /// the baseline.
     last: Option<Vec<(u64, f64)>>,
     max_series: usize,
     increase: f64,
@@ -157,8 +159,8 @@ impl Sum {
                 values.push((id.finish(), series.value));
             }
         }
-        // Programs create many counters when they count for the first time. So a counter without errors is 0, but one without the
-        // label is a mistake in the job file.
+        // Programs often create a counter series on first use, so a missing series counts as 0. But if the
+        // metric lacks the label altogether, the job file has a mistake.
         if values.is_empty() && !(counts && known) {
             return Err(format!("no series matches {}", self.selector));
         }
@@ -177,7 +179,7 @@ impl Sum {
         if let Some(last) = &self.last {
             let grown = |(id, value): &(u64, f64)| match last.binary_search_by_key(id, |(id, _)| *id) {
                 Ok(at) if last[at].1 <= *value => value - last[at].1,
-                // It was reset, or is new.
+                // The series is new, or its counter was reset.
                 _ => *value,
             };
             self.increase += values.iter().map(grown).sum::<f64>();

@@ -1,7 +1,7 @@
-//! What a node has measured, in bounded memory: the usage profile of each job, and what ended tasks.
+//! A node's usage history, in bounded memory: the usage profile of each job, and counts of why tasks ended.
 //!
-//! No clock: time is an argument (wall clock, milliseconds since 1970, since the history outlives the agent). When the wall
-//! clock is set, the history's times are shifted with it.
+//! The caller passes the time, as wall-clock Unix milliseconds, because the history outlives the agent. When
+//! the wall clock jumps, all stored times are shifted with it.
 
 mod exit_counts;
 mod records;
@@ -30,7 +30,8 @@ const MIN_CLOCK_STEP_MS: u64 = 60_000;
 const MAX_JOBS: usize = 1_000;
 /// A job is dropped this long after its last task: its weights are then next to nothing.
 const JOB_EXPIRY_MS: u64 = 8 * HALF_LIFE_MS;
-/// A task that was OOM-killed at its limit counts as a peak of the limit times this, as in VPA.
+/// An OOM kill at the limit is recorded as a peak of the limit times this factor, as in the Vertical Pod
+/// Autoscaler.
 const OOM_PEAK_FACTOR: f64 = 1.2;
 
 /// The history of one node.
@@ -137,7 +138,7 @@ impl History {
             history.memory.add(most as f64 * OOM_PEAK_FACTOR, 1.0, now_ms);
             history.record_oom_kill(now_ms);
         } else if let Some(window) = window.filter(|window| window.peak > 0) {
-            // The window was not complete: it counts in part.
+            // The window is incomplete, so weight it by the fraction that has elapsed.
             let lived_ms = now_ms.saturating_sub(window.from_ms).min(MEMORY_WINDOW_MS);
             history.memory.add(window.peak as f64, lived_ms as f64 / MEMORY_WINDOW_MS as f64, now_ms);
         }
@@ -148,11 +149,13 @@ impl History {
         self.endings.counts(now_ms)
     }
 
+    /// Returns the usage profile of each job.
     pub fn jobs(&self) -> &BTreeMap<JobKey, JobProfile> {
         &self.jobs
     }
 
-    /// The profile of a job with the present memory peaks of these runs of it, which otherwise count at the end of their windows.
+    /// Returns a job's profile including the current memory peaks of `runs`, which are normally added only
+    /// when their windows end.
     pub(crate) fn profile_now(
         &self,
         job: &JobKey,

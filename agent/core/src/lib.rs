@@ -1,13 +1,17 @@
-//! The decisions of an agent, as pure functions and state machines: events in, actions out. No I/O, no clock, no randomness, no
-//! logging, so the same events give the same actions in the agent, in scripts and in the simulation.
+//! The decision logic of an agent, as pure functions and state machines that turn events into actions.
 //!
-//! Begin with [`event`]: the inputs and outputs of a node. [`node`] decides for one node, [`place`] for the cell while this
-//! node is the placer, [`eviction`] which tasks are evicted when memory or disk is short. [`metrics`] and [`gate`] read what tasks
-//! say about themselves.
+//! This crate must not use I/O, clocks, randomness, logging, tokio or `oci`. The same events therefore
+//! produce the same actions in the agent, in test scripts and in the simulation.
 //!
-//! A module uses only modules further up in this list: `text`, `metrics`, `gate`, `scraped`, `exposition`,
-//! `record`, `event`, `log_retention`, `eviction`, `history`, `usage_summary`, `refusal`,
-//! `services`, `standby`, `node`, `place`, `api`, `alerts`, `recovery`, `domains`, `doctor`, `tolerance`, `upgrade`, `problems`, `summary`.
+//! Start with [`event`], which defines a node's inputs (`Event`) and outputs (`Action`). [`node`] has
+//! `NodeCore`, the state machine of one node. [`place`] makes the decisions for the whole cell while this
+//! node is the placer. [`eviction`] chooses the tasks to evict when memory or disk space runs out.
+//! [`metrics`] and [`gate`] parse and evaluate the metrics that tasks expose.
+//!
+//! A module may use only the modules before it in this list: `text`, `metrics`, `gate`, `scraped`,
+//! `exposition`, `record`, `event`, `log_retention`, `eviction`, `history`, `usage_summary`, `refusal`,
+//! `services`, `standby`, `node`, `place`, `api`, `alerts`, `recovery`, `domains`, `doctor`, `tolerance`,
+//! `upgrade`, `problems`, `summary`.
 
 pub mod alerts;
 pub mod api;

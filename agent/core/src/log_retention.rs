@@ -12,7 +12,7 @@ const MAX_PER_TASK: usize = 2;
 /// The limit for a job's failed runs, and separately for its other runs.
 const MAX_PER_JOB: usize = 200;
 const MAX_PER_NODE: usize = 2_000;
-/// So many of a job's newest logs of each outcome are the last to go when the node has too many.
+/// When the node has too many logs, this many of each job's newest logs per outcome are deleted last.
 const PROTECTED_PER_JOB: usize = 10;
 /// Deleting a smaller log would hide a failure without relieving the disk.
 const LARGE_LOG_BYTES: u64 = 1 << 20;
@@ -21,7 +21,7 @@ const LARGE_LOG_BYTES: u64 = 1 << 20;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RetainedLog {
     pub run: RunId,
-    /// All runs of a schedule count as one job. `None`: the job is unknown.
+    /// The run's job, if known. All runs of a schedule count as one job.
     pub job: Option<JobKey>,
     pub outcome: RunOutcome,
     /// When the run ended, in milliseconds since 1970.
@@ -52,11 +52,11 @@ struct Ranked<'a> {
     /// `covey logs` would show it as the task's last output.
     outcome: RunOutcome,
     in_task: usize,
-    /// Among the logs of its job with the same outcome.
+    /// The position among the job's logs with the same outcome.
     in_job: usize,
 }
 
-/// Newest first.
+/// Ranks the logs, and returns them newest first.
 fn rank(logs: &[RetainedLog]) -> Vec<Ranked<'_>> {
     let mut ranked: Vec<Ranked<'_>> =
         logs.iter().map(|log| Ranked { log, outcome: log.outcome, in_task: 0, in_job: 0 }).collect();

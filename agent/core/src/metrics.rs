@@ -1,44 +1,51 @@
-//! Metrics of tasks, in Prometheus' text format.
+//! Parses task metrics in Prometheus' text format.
 //!
-//! The crates that read this format do not do: prometheus-parse 0.2 loses series with `}` in a label, such as `path="/users/{id}"`,
-//! and splits labels at `,` and `=`; prom_text_format_parser 0.1 refuses a whole answer with `{code="200",}`, as Java's client writes
-//! it; openmetrics-parser has a licence that a static binary cannot meet.
+//! The existing crates are unsuitable:
+//!
+//! - prometheus-parse 0.2 drops series with `}` in a label, such as `path="/users/{id}"`, and splits labels
+//!   at `,` and `=`.
+//! - prom_text_format_parser 0.1 rejects a whole response that contains `{code="200",}`, which the Java
+//!   client writes.
+//! - openmetrics-parser has a licence that a static binary cannot comply with.
 
 use std::borrow::Cow;
 
 use placement::job::selector::{LabelMatcher, MatchOp, Selector};
 use regex::bytes::{Regex, RegexBuilder};
 
-/// Size limit of the compiled regular expressions of a selector together, in bytes. They count for no limit of the task.
+/// The maximum total size of a selector's compiled regular expressions. This memory is not charged to the
+/// task.
 const MAX_REGEX_BYTES: usize = 256 << 10;
-/// The same for the selectors of `task.metrics` and of alerts, of which a task may have dozens.
+/// The regex size limit for the selectors of `task.metrics` and of alerts. It is lower because a task may
+/// have dozens of them.
 const MAX_SMALL_REGEX_BYTES: usize = 16 << 10;
 
-/// A line with a value. Reading it allocates nothing.
+/// One sample line, parsed without allocating.
 pub struct Series<'t> {
     /// The metric and its labels, as the task writes them.
     pub id: &'t str,
     pub metric: &'t str,
-    /// What follows the `{`. Empty if there is none.
+    /// The text after the `{`, or an empty string if there are no labels.
     labels: &'t str,
     pub value: f64,
 }
 
-/// The series of a metric. Lines that cannot be read are left out.
+/// Iterates over the series of a metric, skipping malformed lines.
 pub fn series<'t>(text: &'t str, metric: &'t str) -> impl Iterator<Item = Series<'t>> {
     // Most lines belong to other metrics.
     let lines = text.lines().map(str::trim_ascii_start).filter(move |line| line.starts_with(metric));
     lines.filter_map(Series::read).filter(move |series| series.metric == metric)
 }
 
-/// Splits a text after the name with which it begins.
+/// Splits a leading metric or label name from the rest of the text.
 fn name(text: &str) -> Option<(&str, &str)> {
     let end = text.bytes().position(|byte| !byte.is_ascii_alphanumeric() && byte != b'_' && byte != b':');
     let (name, rest) = text.split_at(end.unwrap_or(text.len()));
     (!name.bytes().next()?.is_ascii_digit()).then_some((name, rest))
 }
 
-/// Reads `NAME="VALUE"`, and the comma after it. Returns the name, the value with its backslashes, and what follows.
+/// Parses `NAME="VALUE"` and any trailing comma. Returns the name, the still-escaped value, and the remaining
+/// text.
 fn label(text: &str) -> Option<(&str, &str, &str)> {
     let (name, rest) = name(text.trim_ascii_start())?;
     let rest = rest.trim_ascii_start().strip_prefix('=')?.trim_ascii_start();
@@ -55,7 +62,7 @@ fn label(text: &str) -> Option<(&str, &str, &str)> {
     Some((name, &rest[1..end], after.strip_prefix(',').or(after.starts_with('}').then_some(after))?))
 }
 
-/// A value without the backslashes before quotes, `n` and backslashes.
+/// Decodes escaped quotes, newlines and backslashes in a label value.
 fn unescape(value: &str) -> Cow<'_, str> {
     if !value.contains('\\') {
         return value.into();
@@ -72,7 +79,8 @@ fn unescape(value: &str) -> Cow<'_, str> {
     plain.into()
 }
 
-/// Whether a metric counts, so that only its increase says something. Without a declaration, its name tells.
+/// Returns whether a metric is a counter, for which only the increase matters. Without a `TYPE` line, the
+/// `_total` suffix decides.
 pub(crate) fn is_counter(text: &str, metric: &str) -> bool {
     let declared = |line: &str| {
         let mut words = line.strip_prefix('#')?.split_ascii_whitespace();
@@ -87,7 +95,7 @@ pub(crate) fn is_counter(text: &str, metric: &str) -> bool {
     text.lines().find_map(declared).unwrap_or_else(|| metric.ends_with("_total"))
 }
 
-/// A selector that is ready for use.
+/// A compiled selector.
 #[derive(Debug)]
 pub struct Matcher {
     pub metric: String,
@@ -95,16 +103,18 @@ pub struct Matcher {
 }
 
 impl Matcher {
+    /// Compiles a selector.
+    ///
     /// # Errors
-    /// Why the selector cannot be used. A sentence.
+    /// Returns a user-facing message if the selector is invalid or too large.
     pub fn new(selector: &str) -> Result<Matcher, String> {
         Matcher::compile(selector, MAX_REGEX_BYTES, true)
     }
 
-    /// The same with less memory: its regular expressions know only ASCII.
+    /// Compiles a selector with a lower memory limit and ASCII-only regular expressions.
     ///
     /// # Errors
-    /// As for `new`.
+    /// Returns a user-facing message if the selector is invalid or too large.
     pub fn small(selector: &str) -> Result<Matcher, String> {
         Matcher::compile(selector, MAX_SMALL_REGEX_BYTES, false)
     }
@@ -119,7 +129,7 @@ impl Matcher {
             if matches!(label.op, MatchOp::Equal | MatchOp::NotEqual) {
                 return Ok((label, None));
             }
-            // As in Prometheus, it must match the whole value.
+            // As in Prometheus, the expression must match the whole value.
             let mut regex = RegexBuilder::new(&format!("^(?s:{})$", label.value));
             let why = match regex.unicode(unicode).size_limit(bytes).dfa_size_limit(bytes).build() {
                 Ok(regex) => return Ok((label, Some(regex))),
@@ -131,6 +141,7 @@ impl Matcher {
         Ok(Matcher { metric, labels: labels.into_iter().map(compile).collect::<Result<_, String>>()? })
     }
 
+    /// Returns whether the series satisfies all label conditions. The metric name is not compared.
     pub fn matches(&self, series: &Series<'_>) -> bool {
         self.labels.iter().all(|(label, regex)| fits(label, regex.as_ref(), &series.label(&label.label)))
     }
@@ -150,7 +161,7 @@ fn fits(label: &LabelMatcher, regex: Option<&Regex>, value: &str) -> bool {
 }
 
 impl<'t> Series<'t> {
-    /// None: the line is a comment, or cannot be read.
+    /// Parses a line. Returns `None` for a comment or a malformed line.
     pub fn read(line: &'t str) -> Option<Series<'t>> {
         let (metric, mut rest) = name(line)?;
         let labels = rest.trim_ascii_start().strip_prefix('{');
@@ -166,7 +177,7 @@ impl<'t> Series<'t> {
         Some(Series { id: &line[..line.len() - rest.len()], metric, labels: labels.unwrap_or(""), value })
     }
 
-    /// A label that is missing is the same as an empty one.
+    /// Returns the value of a label, or an empty string if the label is missing.
     fn label(&self, wanted: &str) -> Cow<'t, str> {
         let mut all = std::iter::successors(label(self.labels), |(.., rest)| label(rest));
         unescape(all.find(|(name, ..)| *name == wanted).map_or("", |(_, value, _)| value))

@@ -75,26 +75,27 @@ pub struct NodeConfig {
     pub node: NodeInfo,
     /// The cell's name, for the tasks' environment.
     pub cell: String,
-    /// Number of this start of the agent (PROTOCOL 22).
+    /// Counts the starts of the agent, including this one (PROTOCOL 22).
     pub epoch: u64,
-    /// The newest placer that the node has answered, as stored; for a new node the activation of the entry that admitted it
-    /// (PROTOCOL 7, 8).
+    /// The stored activation of the newest placer that the node has accepted. Older placers are rejected. A
+    /// new node starts with the activation of the entry that admitted it (PROTOCOL 7, 8).
     pub promise: Activation,
-    /// Ports to allot: 20000–31999.
+    /// The range from which ports are allocated: 20000–31999.
     pub ports: RangeInclusive<u16>,
-    /// The first port to allot. Agents that share a machine's network start at different ports: a port that two of them test
-    /// at the same moment looks free to both.
+    /// The first port to allocate. Agents that share a machine's network start at different ports, because a
+    /// port that two of them test at the same moment looks free to both.
     pub first_port: u16,
     /// The data directory was restored from a backup. Its tasks, services too, start only once the placer has sent `Keep`
     /// for them (PROTOCOL 22).
     pub restored_from_backup: bool,
     /// This is the agent's first start since the machine was switched on.
     pub after_boot: bool,
-    /// The core adds them to the capacity and labels of `node`.
+    /// The node's devices. The core adds them to the capacity and labels of `node`.
     pub devices: Vec<Device>,
-    /// Settings and saved state of the usage estimator. None: tasks are not estimated, their reservation is their limit.
+    /// The settings and saved state of the usage estimator. With `None`, each task's reservation equals its
+    /// limit.
     pub estimator: Option<EstimatorConfig>,
-    /// The services that the earlier agent knew.
+    /// The service list saved by the previous agent process.
     pub services: ServiceList,
 }
 
@@ -120,7 +121,7 @@ pub struct NodeCore {
     node_changed: bool,
     /// Available memory in bytes, from the last event.
     free_memory: Option<u64>,
-    /// Under disk pressure: the minimum of free space that is not met, in bytes.
+    /// The minimum free disk space in bytes. Set only while the disk is below it.
     min_free_disk: Option<u64>,
     /// Monotonic time at which each failure record of the node expires.
     failures_expire: BTreeMap<TaskKey, u64>,
@@ -132,9 +133,9 @@ pub struct NodeCore {
     history: History,
     /// All services of the cell, as the placer sent them.
     services: Arc<ServiceList>,
-    /// How often a placer has said that a node is gone.
+    /// How many times a placer has reported each node as gone.
     losses: BTreeMap<NodeId, u32>,
-    /// Of strict singletons that have left in order to start again.
+    /// The previous copies of strict singletons that left the node in order to restart.
     earlier_copies: BTreeMap<TaskKey, strict::EarlierCopy>,
     contact: cut_off::Contact,
     next_ticket: Ticket,
@@ -185,14 +186,14 @@ impl NodeCore {
         self.now = now;
         self.history.follow_clocks(now);
         match event {
-            // From a placer that does not know of the removal yet.
+            // Ignore a placer that has not yet learned that this node was removed.
             Event::Hello { .. } if self.removed => {}
             Event::Hello { hello, nonce: fresh } => self.on_hello(hello, fresh),
             Event::SessionClosed(session) => self.on_closed(session),
             Event::Command(to) if self.session.as_ref().is_some_and(|s| s.id == to.session) => {
                 self.on_command(to)
             }
-            // From another session: ignored (PROTOCOL 14).
+            // Commands from any session but the current one are ignored (PROTOCOL 14).
             Event::Command(_) => {}
             Event::Stored { ticket, result } => self.on_stored(ticket, result),
             Event::Run { run, event: what } => self.on_run(run, what),
@@ -229,7 +230,7 @@ impl NodeCore {
         *field(&mut self.config.node) = value;
     }
 
-    /// In the order of their ids.
+    /// Returns the ids of the matching copies, sorted.
     fn copies_where(&self, selects: impl Fn(&Task) -> bool) -> Vec<CopyId> {
         self.tasks.iter().filter(|(_, task)| selects(task)).map(|(copy, _)| *copy).collect()
     }
@@ -326,7 +327,7 @@ impl NodeCore {
             let (_, what) = task.writing.take_if(|(own, _)| *own == ticket)?;
             Some((*copy, task, what))
         });
-        // Otherwise it was a write that nothing waits for: if a stop's mark is lost, the placer repeats the stop.
+        // Nothing waits for any other write. If the record of a stop is lost, the placer repeats the stop.
         let Some((copy, task, what)) = found else { return };
         let trouble = task.write_error.take();
         if trouble.is_some() {
@@ -339,7 +340,7 @@ impl NodeCore {
                 let ended = task.record.outcome.is_some();
                 task.stored = if ended { Stored::Outcome } else { Stored::NextRun };
                 if ended && task.run.is_none() {
-                    // It no longer holds resources.
+                    // Report that the task no longer holds resources.
                     self.dirty.insert(copy.key);
                 }
             }
@@ -367,13 +368,13 @@ impl NodeCore {
         }
     }
 
-    /// Forgets a copy. What is left of the task is reported.
+    /// Removes a copy, and queues a report of the task's remaining copy or of its disappearance.
     fn remove_copy(&mut self, copy: CopyId) {
         self.tasks.remove(&copy);
         let left = self.copies(copy.key).next().map(|task| task.record.copy_id());
         match left.and_then(|left| self.tasks.get_mut(&left)) {
             Some(left) => {
-                // There is nothing left from which it could take over.
+                // A successor has no older copy left to take over from, so its trial is over.
                 left.record.trial = left.record.trial.map(|_| Trial::Passed);
                 self.dirty.insert(copy.key);
             }

@@ -1,11 +1,14 @@
-//! The state machine of the placer: compares the ledger with the nodes' reports, and returns commands to nodes and entries for
-//! the ledger. The rules are in docs/protocol.md.
+//! The placer's state machine. It compares the ledger with the nodes' reports, and produces commands for
+//! nodes and entries for the ledger. The rules are in docs/protocol.md.
 //!
-//! - `session` applies the nodes' reports, `instruct` carries out a plan, `timeouts` handles what changes with time alone,
-//!   `strict` the leases of strict singletons
-//! - `rows`, `jobs`, `census` and `rollout_status` answer users; `leaderless` does so while no placer is active
-//! - `lease` (rules 5 and 6) decides when this node is the placer. The agent sends `Activated` and `Deposed` accordingly, and
-//!   no other event outside of that time. `node_liveness` combines the roster with membership
+//! - `session` applies the nodes' reports, `instruct` executes a plan, `timeouts` handles timers, and
+//!   `strict` manages the leases of strict singletons.
+//! - `rows`, `jobs`, `census` and `rollout_status` serve user queries. `leaderless` does so while no placer
+//!   is active.
+//! - `lease` decides when this node is the placer, which needs an applied activation and a recent quorum
+//!   (PROTOCOL 5, 6). The agent sends `Activated` and `Deposed` accordingly, and other events only between
+//!   the two.
+//! - `node_liveness` combines the roster with membership.
 
 mod brake;
 pub(crate) mod census;
@@ -67,9 +70,9 @@ pub enum PlacerEvent {
     },
     /// The services that this node knew when it became the placer. Sent after `Activated`.
     EarlierServices(ServiceList),
-    /// The ledger after an entry.
+    /// The new ledger state, after an entry was applied.
     Ledger(Arc<Ledger>),
-    /// The node answered the agent's `Hello`.
+    /// The node accepted this placer's `Hello`.
     SessionOpened {
         node: NodeId,
         session: SessionId,
@@ -86,11 +89,11 @@ pub enum PlacerEvent {
     MemberAlive(NodeId),
     /// Membership has declared the node dead.
     MemberDead(NodeId),
-    /// The machine of a dead member does not answer either. So it is not just the agent that restarts or is slow.
+    /// A dead member's machine is unreachable too, so its agent is not merely restarting or slow.
     MachineSilent(NodeId),
     /// This node is no longer the placer: there is another one, or it has lost its quorum.
     Deposed,
-    /// The time of the last `SetTimer` has come.
+    /// The timer from the last `SetTimer` expired.
     TimerFired,
 }
 
@@ -112,7 +115,8 @@ pub enum PlacerAction {
 /// Settings of the placer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PlacerConfig {
-    /// A dead member is gone this long after it was declared dead, and after its last message (W of PROTOCOL 13).
+    /// A member counts as gone this long after both its death verdict and its last message (W in PROTOCOL
+    /// 13).
     pub lost_after_ms: u64,
     /// A member that is alive but has not reported for this long, and for `lost_after_ms`, is gone for placement (PROTOCOL 12).
     pub silent_after_ms: u64,
@@ -134,6 +138,7 @@ impl Default for PlacerConfig {
     }
 }
 
+/// The placer's state machine. It ignores all events until it receives `Activated`.
 #[derive(Debug, Default)]
 pub struct PlacerCore {
     config: PlacerConfig,
@@ -147,7 +152,8 @@ struct Active {
     activation: Activation,
     /// Monotonic time of the activation.
     since_ms: u64,
-    /// Monotonic time at which it has last opened the first session with a member that had to wait for its turn. Else 0.
+    /// The monotonic time at which the placer last opened a first session with a queued member, or 0 if none
+    /// had to queue.
     turn_ms: u64,
     ledger: Arc<Ledger>,
     intent: Intent,
@@ -161,9 +167,10 @@ struct Active {
     links: BTreeMap<NodeId, Link>,
     /// The last report of each wanted or finished task, and its node.
     last: last_reports::LastReports,
-    /// Other tasks in `last`. They are dropped with the next ledger.
+    /// The tasks in `last` that are neither wanted nor finished. They are dropped when the next ledger is
+    /// applied.
     last_unwanted: BTreeSet<TaskKey>,
-    /// Usage profiles of jobs, merged from the nodes' reports. Not stored, like all of the above.
+    /// The usage profiles of jobs, merged from the nodes' reports. They are kept only in memory.
     profiles: BTreeMap<JobKey, profiles::MergedProfile>,
     services: services::Sharing,
     timers: schedules::Timers,
@@ -171,7 +178,8 @@ struct Active {
     completing: BTreeMap<TaskKey, Completing>,
     /// Stops that were sent in the open session. The next session repeats them (PROTOCOL 16).
     sent_stops: BTreeSet<(NodeId, TaskKey)>,
-    /// Why the tasks in `View::destinations` move. One that ends at once does not report it.
+    /// Why each task in `View::destinations` is moving. It is kept here because a task that stops immediately
+    /// never reports the reason.
     move_reasons: BTreeMap<TaskKey, String>,
     wake: Option<u64>,
     losses: brake::Losses,
@@ -188,7 +196,7 @@ struct Active {
 #[derive(Debug)]
 struct Completing {
     done: Completion,
-    /// When to propose it again.
+    /// When to retry the proposal.
     again_ms: u64,
 }
 
@@ -196,7 +204,7 @@ struct Completing {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Effect {
     Nothing,
-    /// Only figures have changed: users are shown them.
+    /// Only displayed values changed, so no new plan is needed.
     Shown,
     Replan,
 }
@@ -206,17 +214,17 @@ impl PlacerCore {
         PlacerCore { config, active: None }
     }
 
-    /// The current activation. None: this node is not the placer.
+    /// Returns the current activation, or `None` if this node is not the placer.
     pub fn activation(&self) -> Option<Activation> {
         self.active.as_ref().map(|a| a.activation)
     }
 
-    /// Desired and reported state. None: this node is not the placer.
+    /// Returns the desired and the reported state, or `None` if this node is not the placer.
     pub fn view(&self) -> Option<(&Intent, &View)> {
         self.active.as_ref().map(|a| (&a.intent, &a.view))
     }
 
-    /// The ledger that the view belongs to. None: this node is not the placer.
+    /// Returns the ledger that the view is based on, or `None` if this node is not the placer.
     pub fn ledger(&self) -> Option<Arc<Ledger>> {
         self.active.as_ref().map(|a| a.ledger.clone())
     }
@@ -226,11 +234,12 @@ impl PlacerCore {
         self.active.as_ref().map(|a| &a.plan)
     }
 
+    /// Handles one event. The returned actions must be executed in order.
     pub fn handle(&mut self, now: Now, event: PlacerEvent) -> Vec<PlacerAction> {
         self.handle_all(now, [event])
     }
 
-    /// Handles several events with one plan.
+    /// Handles a batch of events, and plans only once at the end.
     pub fn handle_all(
         &mut self,
         now: Now,
@@ -355,7 +364,8 @@ impl Active {
                 _ if sent.update == 0 && sent.seq > 0 => sent.seq > wanted.record.nodes.seq,
                 Some(update) => (update.id, update.seq) == (sent.update, sent.seq),
                 None => {
-                    // The begin of a new job has the same numbers as the step by which its version passes.
+                    // The step that starts a new job has the same numbers as the step that marks its version
+                    // as passed, so also compare `queued`.
                     let was_queued = self.ledger.jobs.get(&wanted.key).is_some_and(|was| was.queued);
                     sent.update == 0 && !wanted.passed && was_queued == wanted.record.queued
                 }
@@ -395,7 +405,7 @@ impl Active {
                 ..Link::default()
             });
             let node = self.view.nodes.entry(*id).or_insert_with(|| {
-                // A member that was admitted later has never answered an older placer (PROTOCOL 8).
+                // A member admitted after this activation cannot have obeyed an older placer (PROTOCOL 8).
                 let new = member.admitted > self.activation.index;
                 let standing = if new { NodeStatus::Disconnected } else { NodeStatus::NotReported };
                 NodeView { status: standing, ..NodeView::default() }

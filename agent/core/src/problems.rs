@@ -1,5 +1,7 @@
-//! All that is wrong in a cell, grouped by cause and worst first: `covey why` without an argument. `jobs` finds the problems of one
-//! job, `nodes` those of nodes and voters, `findings` those of `covey doctor`.
+//! Lists a cell's problems, grouped by cause and sorted by severity, for `covey why` without an argument.
+//!
+//! `jobs` finds the problems of one job, `nodes` covers nodes and voters, and `findings` adds the results of
+//! `covey doctor`.
 
 mod findings;
 mod jobs;
@@ -30,7 +32,7 @@ use crate::{
     text::{counted, rfc3339},
 };
 
-/// More problems than this with the same cause become one.
+/// Problems with the same cause are merged if there are more than this many.
 const MAX_SEPARATE: usize = 3;
 const MAX_NAMED_NODES: usize = 8;
 const MAX_CAUSE_BYTES: usize = 500;
@@ -39,16 +41,16 @@ const MAX_CAUSE_BYTES: usize = 500;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct FailedRun {
     pub node: NodeId,
-    /// Its number is that of the copy's restarts, so it changes with each failure.
+    /// The run number here is the copy's restart count, so it changes with each failure.
     pub run: RunId,
 }
 
-/// A problem, with all that it affects.
+/// A problem, with the jobs and nodes that it affects.
 #[derive(Debug, Clone)]
 pub(crate) struct Found {
     pub(crate) severity: ProblemSeverity,
     pub(crate) kind: ProblemKind,
-    /// Of the most important job.
+    /// The band of the most important affected job.
     band: Option<Band>,
     pub(crate) jobs: BTreeSet<Uid>,
     pub(crate) nodes: BTreeSet<NodeId>,
@@ -56,7 +58,7 @@ pub(crate) struct Found {
     /// The resource that its tasks wait for.
     shortage: Option<String>,
     since_ms: Option<u64>,
-    /// Without the fields above.
+    /// The partial document. `document` completes it from the other fields.
     problem: Problem,
 }
 
@@ -71,19 +73,20 @@ impl Found {
         self.problem.fixes.push(ProblemFix { command: command.into(), text: text.into() });
     }
 
-    /// Whether `of_job` has found it.
+    /// Returns whether this is a job problem, as opposed to a node or cell problem.
     pub(crate) fn is_about_jobs(&self) -> bool {
         self.band.is_some()
     }
 
-    /// Worst first: nodes that do not answer, then jobs by their band, then the rest.
+    /// Returns a sort key that puts the most severe first. Within a severity, unresponsive nodes come first,
+    /// then jobs by band, then the rest.
     pub(crate) fn rank(&self) -> impl Ord + use<> {
         let is_silence = self.kind <= ProblemKind::NodesSuspect;
         let size = (self.problem.tasks, self.nodes.len());
         (self.severity, !is_silence, Reverse(self.band), self.kind, Reverse(size))
     }
 
-    /// Without `last_line`.
+    /// Builds the problem's document, leaving `last_line` unset.
     pub(crate) fn document(&self, view: &View) -> Problem {
         Problem {
             severity: self.severity.into(),
@@ -92,14 +95,16 @@ impl Found {
             nodes: names(view, &self.nodes).into_iter().take(MAX_NAMED_NODES).map(String::from).collect(),
             node_count: self.nodes.len() as u32,
             cause: truncate(self.problem.cause.clone(), MAX_CAUSE_BYTES),
-            // Whole seconds: times from the monotonic clock would differ by a millisecond between two answers.
+            // Round down to seconds, because times derived from the monotonic clock can jitter by a
+            // millisecond between responses.
             since: self.since_ms.map(|ms| rfc3339(ms - ms % 1000)),
             ..self.problem.clone()
         }
     }
 }
 
-/// All problems, worst first, and then the notes. `of_jobs`: the results of [`of_job`] for all `jobs`.
+/// Returns all problems, most severe first, followed by the notes. `of_jobs` has the problems already found
+/// for each of `jobs`.
 pub(crate) fn of_cell(
     core: &PlacerCore,
     seen: &Seen,
@@ -170,7 +175,7 @@ fn subject(view: &View, nodes: &BTreeSet<NodeId>) -> String {
     if nodes.len() == 1 { names(view, nodes).concat() } else { counted(nodes.len(), "node") }
 }
 
-/// Sorted.
+/// Returns the sorted names of the nodes.
 fn names<'v>(view: &'v View, nodes: &BTreeSet<NodeId>) -> Vec<&'v str> {
     let mut names: Vec<&str> =
         nodes.iter().filter_map(|id| Some(view.nodes.get(id)?.name.as_str())).collect();

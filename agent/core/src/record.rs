@@ -21,6 +21,7 @@ pub struct CopyId {
     pub generation: Generation,
 }
 
+/// The persistent state of one copy of a task, which survives agent restarts.
 #[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct TaskRecord {
@@ -42,13 +43,14 @@ pub struct TaskRecord {
     /// Ledger index of the newest user-requested restart that was done.
     #[serde(default)]
     pub restart_at: u64,
-    /// How often it failed by itself. For a batch task they count against its `retries`; for a service, those of its present
-    /// version since the last requested restart.
+    /// The number of failures that were the task's own fault. For a batch task, they count against `retries`.
+    /// For a service, the count covers the current version since the last requested restart.
     #[serde(default)]
     pub failures: u32,
     /// How the last run ended.
     pub exit: Option<Exit>,
-    /// Succeeded or failed. Final; the record stays until the placer sends `Forget` (or, after a failure, `Stop`).
+    /// The final state: succeeded or failed. The record stays until the placer sends `Forget` (or, after a
+    /// failure, `Stop`).
     pub outcome: Option<State>,
     pub reason: Option<String>,
     /// A note for the owner that is shown as long as this copy exists.
@@ -57,23 +59,26 @@ pub struct TaskRecord {
     pub since_ms: u64,
     /// The task is to end for good. Stored, so that a stop survives a restart of the agent.
     pub stopping: Option<Stopping>,
-    /// Set until its victims have left the node (PROTOCOL 76).
+    /// Set until the task's victims have left. The node, not the placer, keeps track of a preemption
+    /// (PROTOCOL 76).
     pub preemption: Option<Box<Preemption>>,
-    /// An update in place that is not yet in force.
+    /// An update in place that has not been applied yet.
     pub pending_update: Option<Box<PendingUpdate>>,
     /// Health check results of the newest run.
     pub check_results: Option<CheckResults>,
-    /// The first run that has not opened its ports yet. None: readiness does not depend on that.
+    /// The number of the first run that has not opened its ports yet, or `None` if readiness does not depend
+    /// on ports.
     pub awaited_run: Option<u32>,
     /// One of its runs has passed its watch.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub watched: bool,
-    /// The machine went down before that. It starts again only after a `Keep` (PROTOCOL 73).
+    /// The machine went down before any run had passed its watch, so the task restarts only after a `Keep`
+    /// (PROTOCOL 73).
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub machine_lost: bool,
     /// Wall time at which a shutdown of the machine began to stop the current run. An exit after that is not the task's own.
     pub shutdown_ms: Option<u64>,
-    /// Set if it was started beside an older copy (PROTOCOL 50).
+    /// Set if this copy was started as a successor beside an older copy (PROTOCOL 50).
     pub trial: Option<Trial>,
     /// How the last successor of this copy failed (PROTOCOL 52).
     pub failed_successor: Option<Box<Successor>>,
@@ -89,7 +94,7 @@ impl TaskRecord {
         CopyId { key: self.key, generation: self.generation }
     }
 
-    /// The record of this generation, in what is stored of a task.
+    /// Returns this record or its nested successor, whichever has the given generation.
     pub fn of(&self, generation: Generation) -> Option<&TaskRecord> {
         if self.generation == generation { Some(self) } else { self.newer.as_ref()?.of(generation) }
     }
@@ -111,29 +116,32 @@ impl TaskRecord {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Trial {
-    /// It has not taken over yet.
+    /// The successor has not taken over yet.
     On,
     Passed,
 }
 
+/// Why and since when a copy is being stopped permanently.
 #[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Stopping {
     pub reason: String,
-    /// Wall time of the first SIGTERM; a success before it is a success (PROTOCOL 25).
+    /// The wall-clock time of the first SIGTERM. A successful exit before this time still counts as a success
+    /// (PROTOCOL 25).
     pub sigterm_ms: Option<u64>,
     pub preempted_by: Option<JobKey>,
-    /// The node has decided it. The record stays until a placer has seen it (PROTOCOL 126).
+    /// The node itself initiated the stop, so the record stays until a placer has seen it (PROTOCOL 126).
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub by_node: bool,
 }
 
-/// For whom an accepted task waits, and why.
+/// The victims that an accepted task is waiting for, and why.
 #[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Preemption {
     pub victims: Vec<Victim>,
-    /// What was short when it was accepted, and what else the placer considered. For the victims' events.
+    /// The shortage at the time of acceptance. It appears in the victims' events, along with the
+    /// `alternatives` that the placer considered.
     pub shortage: String,
     pub alternatives: Option<String>,
 }

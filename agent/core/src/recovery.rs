@@ -1,4 +1,5 @@
-//! Decisions about a recovery, from the answers of the nodes that are left (PROTOCOL 31, 115). No I/O.
+//! Plans a recovery from the responses of the surviving nodes. Only one of several concurrent recoveries
+//! wins, and it starts from the newest ledger (PROTOCOL 31, 115). This module does no I/O.
 
 use std::collections::BTreeMap;
 
@@ -9,13 +10,14 @@ use placement::{
 };
 use wire::recovery::Standing;
 
-/// The answers of the nodes, that of the recovering one included.
+/// The responses of all reachable nodes, including the recovering one.
 pub type Survey = BTreeMap<NodeId, Standing>;
 
-/// Checks that the cell needs a recovery, and that no other node is making one. `ledger`: for the names of nodes.
+/// Checks that the cell needs a recovery, and that no other node is running one. `ledger` supplies node
+/// names.
 ///
 /// # Errors
-/// `has_majority`, or `conflict`.
+/// Returns `has_majority` if the cell still has a quorum, and `conflict` if another node is recovering it.
 pub fn check_needed(me: NodeId, survey: &Survey, ledger: &Ledger) -> Result<(), Refusal> {
     let hint = "the cell works, or will within seconds; `covey doctor` shows what is wrong";
     let newest = survey.values().map(|node| node.generation.number).max();
@@ -49,10 +51,11 @@ pub fn recovered_by(other: &str) -> Refusal {
     Refusal::conflict(format_args!("{other} is recovering the cell at this moment"), hint)
 }
 
-/// Whether the node has to make a new authority. `allowed`: the operator has asked for one.
+/// Returns whether the node must create a new authority. `allowed` means that the operator requested one.
 ///
 /// # Errors
-/// `conflict`: it lacks the authority, and another node has it or a new one is not allowed. `invalid`: it needs no new one.
+/// Returns `conflict` if this node lacks the authority's key, and either another node has it or a new one was
+/// not requested. Returns `invalid` if a new authority was requested but this node has the key.
 pub fn needs_authority(me: NodeId, survey: &Survey, ledger: &Ledger, allowed: bool) -> Result<bool, Refusal> {
     let holders: Vec<NodeId> =
         survey.iter().filter(|(_, node)| node.has_authority).map(|(id, _)| *id).collect();
@@ -77,15 +80,16 @@ pub fn needs_authority(me: NodeId, survey: &Survey, ledger: &Ledger, allowed: bo
     Err(Refusal::conflict(message, hint))
 }
 
-/// The node with the newest ledger. Of equal ones, this node.
+/// Returns the node with the newest ledger, preferring this node in a tie.
 pub fn newest_copy(me: NodeId, survey: &Survey) -> NodeId {
     let newest = survey.iter().max_by_key(|(id, node)| (node.generation.number, node.applied, **id == me));
     newest.map_or(me, |(id, _)| *id)
 }
 
-/// The number of the next cell generation, and the node from which it has to be claimed. The numbers belong to the members in turn, and
-/// a recovery takes the next one whose member answers. So the sides of a network partition take different ones, and they stay small.
-/// None: no member has answered.
+/// Returns the next cell generation number and the node to claim it from, or `None` if no member responded.
+///
+/// Numbers are assigned to members round-robin, and a recovery takes the next one whose member responds. The
+/// sides of a network partition therefore get different numbers, and the numbers stay small.
 pub fn next_number(survey: &Survey, ledger: &Ledger) -> Option<(u64, NodeId)> {
     let mut members: Vec<_> = ledger.roster.iter().map(|(id, member)| (member.admitted, *id)).collect();
     members.sort_unstable();
@@ -97,13 +101,15 @@ pub fn next_number(survey: &Survey, ledger: &Ledger) -> Option<(u64, NodeId)> {
     numbers.map(|number| (number, owner(number))).find(|(_, owner)| survey.contains_key(owner))
 }
 
-/// Whether a node gives way to the generation `other` of another node. `is_promised`: it has promised to obey that node as the placer.
-/// That decides between equal numbers, which only ledgers with different rosters can lead to.
+/// Returns whether a node gives way to another node's generation.
+///
+/// `is_promised` means that it has promised to obey that node as the placer. This breaks ties between equal
+/// numbers, which arise only from ledgers with different rosters.
 pub fn gives_way(own: CellGeneration, other: CellGeneration, is_promised: bool) -> bool {
     other.number > own.number || other.number == own.number && other != own && is_promised
 }
 
-/// The names of nodes, sorted. A node outside of the roster has its id.
+/// Returns the sorted names of the nodes, using the id for any node that is not in the roster.
 pub fn names(ledger: &Ledger, nodes: impl IntoIterator<Item = NodeId>) -> Vec<String> {
     let mut names: Vec<String> = nodes.into_iter().map(|node| ledger.member_name(node)).collect();
     names.sort();

@@ -9,23 +9,25 @@ use placement::{
 };
 use wire::rotation::Authorities;
 
-/// How long a stage waits for a node that is alive, in milliseconds. So no single node can keep the old authority valid.
+/// How long a stage waits for a live node, in milliseconds. The timeout prevents a single node from keeping
+/// the old authority valid.
 const NODE_TIMEOUT_MS: u64 = 60_000;
-/// The same for a node that is not alive: a placer that has just started may not have seen it yet.
+/// How long a stage waits for a node that appears dead. A newly started placer may simply not have seen it
+/// yet.
 const DEAD_NODE_TIMEOUT_MS: u64 = 3_000;
 
 /// What a node does with its authorities.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Move {
-    /// It gets a certificate of the new authority, which becomes its other one.
+    /// Obtain a certificate from the new authority, and keep that authority as the secondary one.
     Prepare,
-    /// Its other authority becomes the present one, and the reverse.
+    /// Swap the current and the secondary authority.
     Swap,
-    /// It forgets the old authority, and deletes its key.
+    /// Stop trusting the old authority, and delete its key.
     Retire,
 }
 
-/// A node's next move. It never goes back to the old authority, also if its ledger does.
+/// Returns a node's next move. A node never reverts to the old authority, even if its ledger does.
 pub fn next_move(rotation: &Rotation, has: &Authorities) -> Option<Move> {
     let old = &rotation.old;
     let new = rotation.new_fingerprint()?;
@@ -34,7 +36,7 @@ pub fn next_move(rotation: &Rotation, has: &Authorities) -> Option<Move> {
         let has_old = other == Some(old) || has.keys.contains(old);
         (has_old && !rotation.is_running()).then_some(Move::Retire)
     } else if has.present != *old {
-        // It was off since it prepared for the rotation before.
+        // The node has been offline since it prepared for the previous rotation.
         (other == Some(old)).then_some(Move::Swap)
     } else if other != Some(new) {
         Some(Move::Prepare)
@@ -49,7 +51,7 @@ pub fn has_keys(rotation: &Rotation, has: &Authorities) -> bool {
     needed.into_iter().flatten().all(|key| !rotation.accepts(key) || has.keys.contains(key))
 }
 
-/// What the placer sees beside the ledger.
+/// The placer's inputs for a rotation, in addition to the ledger.
 #[derive(Debug, Clone, Default)]
 pub struct Seen {
     pub me: NodeId,
@@ -57,31 +59,31 @@ pub struct Seen {
     pub voters: BTreeSet<NodeId>,
     /// The members that must have the keys: voters, learners, and the second node beside a single voter.
     pub holders: BTreeSet<NodeId>,
-    /// Of this node, and of those of [`to_ask`] that have answered.
+    /// The authorities held by this node, and by the nodes from [`to_ask`] that responded.
     pub answers: BTreeMap<NodeId, Authorities>,
     /// For how long this placer has seen this stage with this new authority, in milliseconds.
     pub stage_age_ms: u64,
-    /// Milliseconds since 1970.
+    /// The current time, in Unix milliseconds.
     pub now_ms: u64,
 }
 
 /// What the placer does next.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Step {
-    /// It makes an authority, stores its key, and offers it.
+    /// Create a new authority, store its key, and offer it.
     Offer,
-    /// It seals values to this authority that are sealed to the old one.
+    /// Re-encrypt values that are still sealed to the old authority, using the given one.
     Reseal(CellId),
     Propose(RotationStep),
 }
 
-/// The live members whose answers the placer waits for.
+/// Returns the live members that the placer still has to query.
 pub fn to_ask(ledger: &Ledger, alive: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
     let open = ledger.rotation.iter().flat_map(|rotation| rotation.waiting.union(&rotation.missed));
     open.copied().filter(|node| alive.contains(node) && ledger.roster.contains_key(node)).collect()
 }
 
-/// None: the placer waits, or there is nothing to do.
+/// Returns the placer's next step, or `None` if it must wait or has nothing to do.
 pub fn next_step(ledger: &Ledger, seen: &Seen) -> Option<Step> {
     let rotation = ledger.rotation.as_deref()?;
     let own = seen.answers.get(&seen.me)?;
@@ -113,7 +115,8 @@ pub fn next_step(ledger: &Ledger, seen: &Seen) -> Option<Step> {
     }
 }
 
-/// Whether a majority of the voters has completed the stage, and all other nodes have or are not waited for any longer.
+/// Returns whether a majority of the voters has completed the stage, and every other node has either
+/// completed it or timed out.
 fn is_stage_complete(ledger: &Ledger, rotation: &Rotation, seen: &Seen) -> bool {
     let is_member = |node: &&NodeId| ledger.roster.contains_key(node);
     let is_awaited = |node: &NodeId| match seen.alive.contains(node) {

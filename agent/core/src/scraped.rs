@@ -1,5 +1,5 @@
-//! What a node keeps of the metrics of one run (`task.metrics`): some series with their recent values, and the figures of the rules
-//! of alerts. Its size does not depend on what the task answers.
+//! The scraped metrics that a node keeps for one run (`task.metrics`): recent values of selected series, and
+//! the results of alert rules. Memory usage is bounded, whatever the task returns.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -16,32 +16,33 @@ use crate::{
     metrics::{Matcher, Series, is_counter},
 };
 
-/// An answer with more series is refused.
+/// A response with more series than this is rejected.
 const MAX_SERIES: usize = 50_000;
 const MAX_KEPT: usize = 32;
-/// An hour, at the usual interval.
+/// The number of points kept per series, which covers an hour at the default interval.
 const MAX_POINTS: usize = 360;
-/// Series in the answer to a selector.
+/// The maximum number of series returned for a selector.
 const MAX_SELECTED: usize = 1_000;
 /// Series with longer names and labels are neither kept nor selected.
 const MAX_NAME_BYTES: usize = 500;
 const MAX_TEXT_BYTES: usize = 600;
-/// A share whose divisor has not increased for this time counts as within its limit, in milliseconds.
+/// A ratio counts as within its threshold once its denominator has not increased for this many milliseconds.
 const MAX_IDLE_MS: u64 = 300_000;
 
 /// The readings of one run.
 #[derive(Debug, Default)]
 pub struct Scraped {
     keep: Vec<String>,
-    /// Those of `keep`. None: not compiled yet.
+    /// The selectors in `keep`, compiled on first use.
     matchers: Option<Result<Vec<Matcher>, String>>,
     times_ms: VecDeque<u64>,
     kept: Vec<Kept>,
-    /// Of the last reading: the number of its series, whether more were chosen than kept, and why it has none.
+    /// The number of series in the last scrape. `is_truncated` is set if more matched than are kept, and
+    /// `error` if the scrape failed.
     series: usize,
     is_truncated: bool,
     error: Option<String>,
-    /// By the name of the rule.
+    /// The evaluator of each alert rule, by rule name.
     judges: BTreeMap<String, Judge>,
 }
 
@@ -51,7 +52,7 @@ struct Kept {
     is_counter: bool,
     /// The last value, and its monotonic time.
     last: Option<(f64, u64)>,
-    /// The last one belongs to the last of `times_ms`. NaN: there was no value.
+    /// The recent values, aligned with the end of `times_ms`. NaN marks a missing value.
     points: VecDeque<f32>,
 }
 
@@ -78,7 +79,7 @@ fn push<T>(points: &mut VecDeque<T>, point: T) {
     points.push_back(point);
 }
 
-/// The number of series in an answer.
+/// Counts the series in a response. Fails if there are too many.
 fn count(text: &str) -> Result<usize, String> {
     match text.lines().filter(|line| !line.is_empty() && !line.starts_with('#')).take(MAX_SERIES + 1).count()
     {
@@ -87,7 +88,8 @@ fn count(text: &str) -> Result<usize, String> {
     }
 }
 
-/// The series that one of the selectors matches. Without selectors: all but the buckets of histograms.
+/// Returns the series that match any selector. With no selectors, returns all series except histogram
+/// buckets.
 fn chosen<'t>(text: &'t str, matchers: &'t [Matcher]) -> impl Iterator<Item = Series<'t>> {
     let may_match = move |line: &&str| {
         matchers.is_empty() || matchers.iter().any(|matcher| line.starts_with(&matcher.metric))
@@ -100,10 +102,10 @@ fn chosen<'t>(text: &'t str, matchers: &'t [Matcher]) -> impl Iterator<Item = Se
     all.filter(|series| series.id.len() <= MAX_NAME_BYTES).filter(matches)
 }
 
-/// The present values of the series that a selector matches.
+/// Returns the current values of the series that match a selector.
 ///
 /// # Errors
-/// The selector cannot be used, or the answer has too many series.
+/// Fails if the selector is invalid, or if the response has too many series.
 pub fn select(text: &str, selector: &str) -> Result<TaskMetrics, String> {
     let series = count(text)? as u32;
     let matchers = [Matcher::small(selector)?];
@@ -119,12 +121,12 @@ pub fn select(text: &str, selector: &str) -> Result<TaskMetrics, String> {
 }
 
 impl Scraped {
-    /// `keep`: the selectors of the series that are kept.
+    /// Creates an empty store that keeps the series matching the selectors in `keep`.
     pub fn new(keep: Vec<String>) -> Scraped {
         Scraped { keep, error: Some("its metrics were not read yet".into()), ..Scraped::default() }
     }
 
-    /// Takes an answer of the task, or why there is none. `rules`: those about the metrics of its job.
+    /// Processes the result of a scrape. `rules` are the alert rules on the job's metrics.
     pub fn read(&mut self, answer: Result<&str, String>, rules: &[Rule], at: Now) {
         let counted = answer.and_then(|text| Ok((text, count(text)?)));
         self.series = counted.as_ref().map_or(0, |(_, series)| *series);
@@ -143,7 +145,7 @@ impl Scraped {
         }
     }
 
-    /// A series that an answer does not have is dropped.
+    /// Appends the new values to the kept series, and drops any series that is missing from the response.
     fn keep_series(&mut self, text: &str, at_ms: u64) -> Result<(), String> {
         let compile = || self.keep.iter().map(|selector| Matcher::small(selector)).collect();
         let matchers = self.matchers.get_or_insert_with(compile).as_ref().map_err(String::clone)?;
@@ -187,7 +189,7 @@ impl Scraped {
         }
     }
 
-    /// What each rule says about this run, which belongs to the task `index` of `job`.
+    /// Returns the result of each rule for this run, which belongs to task `index` of `job`.
     pub fn figures(&self, job: &JobKey, index: u32) -> Vec<RuleFigures> {
         let figures = |(rule, judge): (&String, &Judge)| {
             let within = judge.has_figure && judge.above.is_none();
@@ -205,17 +207,17 @@ impl Scraped {
     }
 }
 
-/// Judges the run by one rule, as a gate does.
+/// Evaluates one alert rule for a run, in the same way as a gate.
 #[derive(Debug)]
 struct Judge {
     gate: Gate,
     meter: Result<Meter, String>,
-    /// The first reading of a counter says nothing.
+    /// Whether a reading has succeeded before. The first reading of a counter is only a baseline.
     was_read: bool,
     has_figure: bool,
-    /// The monotonic times of the first and of the last reading since the figure is above the limit.
+    /// The monotonic times of the first and the latest reading since the value exceeded the threshold.
     above: Option<(u64, u64)>,
-    /// The last figure, or why there is none.
+    /// Describes the last value, or why there is none.
     text: String,
 }
 
@@ -244,7 +246,7 @@ impl Judge {
                 self.text = self.gate.describe(figure);
             }
             Ok(None) => self.above = self.above.filter(|(_, last_ms)| at_ms < last_ms + MAX_IDLE_MS),
-            // Not a sign of health: the time above the limit continues.
+            // Missing data does not count as healthy, so the time above the threshold keeps counting.
             Err(why) => (self.above, self.text) = (since_ms.map(|since_ms| (since_ms, at_ms)), why),
         }
     }

@@ -22,10 +22,12 @@ use wire::service::{Endpoint, Service, ServiceChanges};
 
 /// Number of parts that are compared by digest.
 const PARTS: u32 = 64;
-/// About how many services and endpoints a message has at most. Each takes 200 bytes, and a job has up to 10,000.
+/// The approximate maximum number of services and endpoints in one message. Each takes 200 bytes, and a job
+/// can have up to 10,000 endpoints.
 const MAX_ENTRIES: usize = 20_000;
-/// A service with this many endpoints gets further ones at most once in [`GROWTH_INTERVAL_MS`]. Otherwise each task of a large job that
-/// becomes ready sends all endpoints to each node, which writes packet rules.
+/// A service with this many endpoints gains new ones at most once per [`GROWTH_INTERVAL_MS`]. Otherwise, each
+/// task of a large job that becomes ready would make every node receive all endpoints and rewrite its packet
+/// rules.
 const MANY_ENDPOINTS: usize = 8;
 pub(crate) const GROWTH_INTERVAL_MS: u64 = 100;
 
@@ -42,6 +44,7 @@ impl ServiceList {
         self.0.values()
     }
 
+    /// Applies changes from the placer. Parts that are marked as complete are replaced entirely.
     pub fn apply(&mut self, changes: ServiceChanges) {
         let ServiceChanges { changed, removed, complete, lost_nodes: _ } = changes;
         if !complete.is_empty() {
@@ -51,7 +54,7 @@ impl ServiceList {
         removed.iter().for_each(|job| _ = self.0.remove(job));
     }
 
-    /// Takes the contents of `newer`, and returns what has changed. Services that have not changed stay the same objects.
+    /// Replaces the contents with `newer`, and returns the changes. Unchanged services keep their `Arc`.
     pub fn update(&mut self, newer: BTreeMap<JobKey, Service>) -> ServiceChanges {
         let mut changes = ServiceChanges::default();
         changes.removed.extend(self.0.keys().filter(|job| !newer.contains_key(job)).cloned());
@@ -62,7 +65,7 @@ impl ServiceList {
         changes
     }
 
-    /// This list's version of a service, if that has many endpoints and `newer` only adds some.
+    /// Returns the current version of a service if it has many endpoints and `newer` only adds more.
     pub(crate) fn before_growth(&self, newer: &Service) -> Option<Service> {
         let old = self
             .get(&newer.job)
@@ -72,7 +75,7 @@ impl ServiceList {
         (before == **old).then_some(before)
     }
 
-    /// Whether `newer` is this list, but for further endpoints of services that have many.
+    /// Returns whether `newer` differs from this list at most by additional endpoints of large services.
     pub fn only_grows_to(&self, newer: &ServiceList) -> bool {
         let grows =
             |(old, new): (&Arc<Service>, &Arc<Service>)| old == new || self.before_growth(new).is_some();
@@ -92,11 +95,11 @@ impl ServiceList {
         digests
     }
 
-    /// What a node with these digests lacks, in several messages if it is much.
-    /// `own`: this list's digests. To compute them takes a pass over the whole list.
+    /// Returns the messages that update a node with the given `digests`. `own` has this list's digests, which
+    /// the caller caches because computing them scans the whole list.
     pub(crate) fn missing(&self, own: &[u32], digests: &[u32]) -> Vec<ServiceChanges> {
         let entries_of = |service: &Service| {
-            // Two further ports take at most the bytes of an entry.
+            // Two additional ports are no larger than one entry.
             let endpoints = service.endpoints.values().map(|endpoint| 1 + endpoint.ports.len() / 2);
             let aliases = service.stack.as_ref().map_or(0, |member| 2 * member.aliases.len());
             let ports = service.ports.len() + service.published.len() + service.moved_ports.len();
@@ -107,7 +110,8 @@ impl ServiceList {
         for (number, _) in (0..PARTS).zip(own).filter(|(n, own)| digests.get(*n as usize) != Some(*own)) {
             let services =
                 || self.0.iter().filter(|(job, _)| part(job) == number).map(|(_, service)| service);
-            // A part is in one message if it fits, so that none of its services is missing in between.
+            // Keep a part in a single message if it fits, so that none of its services is temporarily
+            // missing.
             let whole: usize = services().map(|service| entries_of(service)).sum();
             let mut last = messages.pop_if(|_| entries + whole <= MAX_ENTRIES).unwrap_or_else(|| {
                 entries = 0;
@@ -134,7 +138,7 @@ impl FromIterator<Service> for ServiceList {
     }
 }
 
-/// What a node knows of services: the list from the placer, and its own tasks, of which it knows more.
+/// A node's view of services: the placer's list, plus fresher information about the node's own tasks.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LocalServices {
     pub list: Arc<ServiceList>,
@@ -144,20 +148,21 @@ pub struct LocalServices {
     pub assigned: BTreeSet<u16>,
     /// The ports of all tasks of the node, and whether each is to be closed.
     pub ports: BTreeMap<u16, bool>,
-    /// Who looks up names: the owners and stacks of the node's tasks. With the addresses of those on a private network.
+    /// The node's DNS clients: the owner and stack of each task, and its address if it is on a private
+    /// network.
     pub clients: BTreeSet<(String, Option<String>, Option<Ipv4Addr>)>,
-    /// How often a placer has said that a node is gone.
+    /// How many times a placer has reported each node as gone.
     pub losses: BTreeMap<NodeId, u32>,
 }
 
-/// Where a task listens. None: it is not ready, or has no ports.
+/// Returns where a task listens, or `None` if it is not ready or has no ports.
 pub fn endpoint(node: NodeId, report: &Report) -> Option<Endpoint> {
     let Report { generation, version, since_ms, .. } = *report;
     let serves = report.ready && !report.ports.is_empty();
     serves.then(|| Endpoint { node, generation, version, ports: report.ports.clone(), since_ms })
 }
 
-/// How far a task has come, for those that depend on its job.
+/// Returns the `depends_on` condition that a task has reached.
 pub(crate) fn reached(state: State, is_ready: bool) -> Option<Condition> {
     (state == State::Running).then_some(if is_ready { Condition::Ready } else { Condition::Started })
 }

@@ -5,33 +5,36 @@ use std::collections::BTreeMap;
 use placement::task::ResourcePressure;
 use wire::diagnosis::SlowPart;
 
-/// A task is slowed down if its work takes this many tenths of the usual time: well below three times as long.
+/// The slowdown factor, in tenths, at which a task counts as slow. It is set well below a threefold slowdown.
 const SLOW_TENTHS: u64 = 25;
 /// Waits below this share of the time do no harm, and cannot be measured well.
 const MIN_WAIT_PERMILLE: u64 = 50;
-/// A node is slow when a task has been slowed down for this much longer than it was not.
+/// A node is slow once a task's time spent slowed exceeds its time at normal speed by this much.
 const SLOW_AFTER_MS: u64 = 300_000;
-/// It stays so for this long after the last such measurement: once its tasks have left, nothing shows its speed.
+/// How long a node stays marked as slow after the last slow measurement. Once its tasks have moved away, its
+/// speed cannot be measured.
 const SLOW_FOR_MS: u64 = 1_800_000;
 /// A task without a measurement for this long is idle or has ended.
 const IDLE_AFTER_MS: u64 = 60_000;
-/// The usual wait for IO is a mean of about so many measurements: five minutes. It counts after as many.
+/// The baseline I/O wait is a moving average over about this many samples (five minutes). It is used only
+/// once that many have been taken.
 const USUAL_SAMPLES: u64 = 30;
 
-/// Follows the latency-sensitive runs of one node, which `K` names.
+/// Detects slowness from the latency-sensitive runs on one node. `K` identifies a run.
 #[derive(Debug)]
 pub struct SlownessDetector<K> {
     runs: BTreeMap<K, Run>,
-    /// With its end, in monotonic milliseconds.
+    /// The slow part, and the monotonic time in milliseconds at which that verdict expires.
     verdict: Option<(SlowPart, u64)>,
 }
 
 #[derive(Debug, Default)]
 struct Run {
     measured_ms: u64,
-    /// Grows while it is slowed down, and shrinks while it is not.
+    /// Increases while the run is slowed down, and decreases otherwise.
     slowed_ms: u64,
-    /// Its mean share of time in waits for IO, in millionths, and its mean bytes a second, while it was not slowed down.
+    /// The run's I/O baseline at normal speed: the mean share of time spent waiting (in millionths), and the
+    /// mean bytes per second.
     usual_io: (u64, u64),
     io_samples: u64,
 }
@@ -57,14 +60,14 @@ impl<K: Ord> SlownessDetector<K> {
         if run.slowed_ms < SLOW_AFTER_MS {
             return;
         }
-        // If most of the tasks that are busy enough to tell are well, the cause is in the others.
+        // If most busy tasks run at normal speed, the cause lies with the slow tasks and not with the node.
         let slowed = self.runs.values().filter(|run| run.slowed_ms >= SLOW_AFTER_MS / 2).count();
         if slowed * 2 >= self.runs.len() {
             self.verdict = Some((part, now_ms + SLOW_FOR_MS));
         }
     }
 
-    /// What is slow. None: the node is not.
+    /// Returns which part of the node is slow, if any.
     pub fn slow_part(&self, now_ms: u64) -> Option<SlowPart> {
         self.verdict.filter(|(_, until_ms)| now_ms < *until_ms).map(|(part, _)| part)
     }
@@ -76,17 +79,19 @@ pub fn is_busy(pressure: &ResourcePressure, cpu_milli: u64) -> bool {
     waits.max(cpu_milli) * SLOW_TENTHS / 10 >= MIN_WAIT_PERMILLE
 }
 
-/// The limits of production fit into the node, so on a sound one it hardly waits, except at its own limit.
+/// Returns whether a run waits too long for CPU. Production limits are not overcommitted, so on a healthy
+/// node a task rarely waits except at its own limit.
 fn cpu_is_slow(pressure: &ResourcePressure, cpu_milli: u64) -> bool {
     let all_waits = pressure.waits_for_cpu_permille.unwrap_or(0);
     let waits = all_waits.saturating_sub(pressure.throttled_permille.unwrap_or(0));
-    // Several threads use more CPU than time passes.
+    // Cap the run time, because several threads can use more CPU time than wall time.
     let runs = cpu_milli.min(1000u64.saturating_sub(all_waits));
     waits >= MIN_WAIT_PERMILLE && (runs + waits) * 10 >= runs * SLOW_TENTHS
 }
 
 impl Run {
-    /// Any task may wait for a sound disk, so its wait for each byte is compared with its own past.
+    /// Compares the run's I/O wait per byte with its own baseline, because tasks wait even for a healthy
+    /// disk.
     fn disk_is_slow(&mut self, pressure: &ResourcePressure) -> bool {
         let bytes = pressure.io_bytes_per_second.filter(|bytes| *bytes > 0);
         let Some((permille, bytes)) = pressure.waits_for_io_permille.zip(bytes) else { return false };

@@ -8,12 +8,14 @@ use wire::{
     standby::{Difference, Figures, FirstReport, StandbyReport},
 };
 
-/// A cell with so many members is large. In a smaller one, all full reports together take a fraction of a second.
+/// The number of members at which a cell counts as large. In a smaller cell, processing all full reports
+/// takes a fraction of a second.
 pub const MIN_LARGE_CELL_MEMBERS: usize = 256;
-/// A longer report is not kept, in bytes of JSON. It has room for 500 tasks.
+/// The maximum size of a standby report as JSON, which is enough for 500 tasks.
 const MAX_REPORT_BYTES: usize = 512 << 10;
 
-/// Whether the cell uses the rules for large cells. `min_members`: `MIN_LARGE_CELL_MEMBERS`, except in tests.
+/// Returns whether the cell uses the rules for large cells. `min_members` is `MIN_LARGE_CELL_MEMBERS`, except
+/// in tests.
 pub fn is_large(ledger: &Ledger, min_members: usize) -> bool {
     ledger.roster.len() >= min_members
 }
@@ -32,10 +34,11 @@ pub fn standby_report(node: NodeInfo, mut tasks: Vec<Report>) -> StandbyReport {
 }
 
 impl Base {
-    /// None: the report is too long.
+    /// Computes the digest of a report. Returns `None` if the report is too large.
     pub fn new(report: StandbyReport) -> Option<Base> {
         let text = serde_json::to_vec(&report).ok().filter(|text| text.len() <= MAX_REPORT_BYTES)?;
-        // A node that makes a collision on purpose only falsifies its own report, which it can do anyway.
+        // A weak hash is enough: a deliberate collision only falsifies the node's own report, which it
+        // controls anyway.
         Some(Base { digest: fnv1a(text), report })
     }
 
@@ -47,7 +50,8 @@ impl Base {
         self.digest
     }
 
-    /// The placer's side: the message that the node has passed to `shorten`. None: the difference does not fit this report.
+    /// Reconstructs, on the placer, the message that the node passed to `shorten`. Returns `None` if the
+    /// difference does not match this report.
     pub fn restore(self, first: FirstReport) -> Option<Box<FromAgent>> {
         let Difference { session, node, allocations, usage, kept, tasks: changed, services, profiles } =
             match first {
@@ -72,8 +76,8 @@ impl Base {
     }
 }
 
-/// The node's side: its first report of a session, for a placer that has the standby report with `digest`. `own`: the last one that
-/// the node has made.
+/// Reduces a node's first report of a session to a difference, if the placer's standby report (`digest`)
+/// matches the node's latest one (`own`).
 pub fn shorten(own: Option<&Base>, digest: u64, message: Box<FromAgent>) -> FirstReport {
     let Some(Base { report: base, .. }) = own.filter(|own| own.digest == digest) else {
         return FirstReport::Whole(message);
@@ -107,12 +111,12 @@ fn amounts(task: &mut Report) -> impl Iterator<Item = &mut u64> {
     task.usage.0.values_mut().chain(task.reservation.0.values_mut())
 }
 
-/// Leaves the names of the resources, with amounts of zero.
+/// Takes the measurements out of a report, leaving the resource names with zero amounts.
 fn take_figures(task: &mut Report) -> Figures {
     Figures(amounts(task).map(std::mem::take).collect(), task.pressure.take())
 }
 
-/// Returns whether there is one amount for each resource.
+/// Puts measurements back into a report. Returns false unless there is exactly one amount per resource.
 fn put_figures(task: &mut Report, Figures(new, pressure): Figures) -> bool {
     let fits = new.len() == task.usage.0.len() + task.reservation.0.len();
     amounts(task).zip(new).for_each(|(amount, new)| *amount = new);

@@ -1,5 +1,7 @@
-//! The answers that the page and `covey why` show (`wire::summary`, `wire::problems`). A [`Survey`] reads the whole cell once, and
-//! all readers share it. Each answer takes a bounded part of it, and leaves out what its reader may not see.
+//! Builds the responses for the web UI and `covey why` (`wire::summary`, `wire::problems`).
+//!
+//! A [`Survey`] scans the whole cell once and is shared by all readers. Each response takes a bounded part of
+//! it, and omits what its reader may not see.
 
 mod jobs;
 mod nodes;
@@ -28,23 +30,24 @@ use crate::{
     text::rfc3339,
 };
 
-/// Lengths of lists: in the summary, and in the other answers.
+/// The maximum lengths of lists in the summary and in the other responses.
 const MAX_SUMMARY_ITEMS: usize = 20;
 const MAX_PROBLEMS: usize = 100;
 const MAX_JOBS: usize = 200;
 const MAX_TASKS: usize = 100;
 /// A survey is reused for this multiple of the time that it took, so that it takes 0.2 % of a core in a cell of any size.
 const REUSE_FACTOR: u32 = 500;
-/// On a busy machine that time includes waits. So it is reused for at most this time for each task that it has read.
+/// Caps the reuse time per task scanned, because on a busy machine the measured duration includes scheduling
+/// delays.
 const REUSE_US_PER_TASK: u64 = 600;
-/// A node, a job, and a task of an open update cost as much as so many tasks.
+/// The cost of scanning a node, a job, or a task of an open update, relative to an ordinary task.
 const NODE_COST: usize = 3;
 const JOB_COST: usize = 3;
 const UPDATING_TASK_COST: usize = 4;
 const MIN_REFRESH_MS: u64 = 2_000;
 const MAX_REFRESH_MS: u64 = 60_000;
 
-/// Who asks: whether they may read the jobs of an owner.
+/// Returns whether the requesting user may read the jobs of the given owner.
 pub type MayRead<'a> = &'a dyn Fn(&str) -> bool;
 
 /// The state of a cell at one time.
@@ -53,11 +56,11 @@ pub struct Survey {
     seen: Seen,
     activation: Option<Activation>,
     reuse_ms: u64,
-    /// Without problems.
+    /// The cell summary. Its problems are filled in for each reader.
     summary: CellSummary,
-    /// All of them, worst first.
+    /// All problems, most severe first.
     problems: Vec<(Found, Problem)>,
-    /// Notes that only `covey why` has: the page shows the conditions of tasks.
+    /// Notes shown only by `covey why`. The web UI shows task conditions instead.
     not_running: Vec<Problem>,
     jobs: Vec<Tally>,
     /// The last lines of the [`Survey::failed_runs`]; empty for a run without output. The agent fills it.
@@ -65,7 +68,7 @@ pub struct Survey {
 }
 
 impl Survey {
-    /// None: this node is not the placer.
+    /// Scans the cell. Returns `None` if this node is not the placer.
     pub fn new(core: &PlacerCore, seen: Seen) -> Option<Survey> {
         let (_, view) = core.view()?;
         let census = core.census();
@@ -109,20 +112,20 @@ impl Survey {
         Some(Survey { seen, activation, reuse_ms, summary, problems, not_running, jobs, last_lines })
     }
 
-    /// Sets for how long it is reused, from the time that [`Survey::new`] took.
+    /// Sets how long the survey is reused, based on how long [`Survey::new`] took.
     pub fn took(&mut self, time: Duration) {
         self.reuse_ms = self.reuse_ms.min((time * REUSE_FACTOR).as_millis() as u64);
         self.summary.refresh_ms = self.reuse_ms.max(MIN_REFRESH_MS);
     }
 
-    /// Whether readers of this placer still share it.
+    /// Returns whether the survey can still be reused.
     pub fn is_fresh(&self, core: &PlacerCore, now: Now) -> bool {
         self.activation == core.activation()
             && core.view().is_none_or(|(intent, _)| intent.freeze == self.seen.ledger.freeze)
             && now.mono_ms < self.seen.now.mono_ms + self.reuse_ms
     }
 
-    /// The runs whose last lines belong to the first problems.
+    /// Returns the runs whose last log line is shown with the most severe problems.
     pub fn failed_runs(&self) -> Vec<FailedRun> {
         self.problems.iter().filter_map(|(found, _)| found.failed).take(MAX_SUMMARY_ITEMS).collect()
     }
@@ -151,7 +154,7 @@ impl Survey {
         Problems { as_of, coverage, counts: self.summary.problem_counts, items, notes: notes.collect() }
     }
 
-    /// All problems, worst first, with all that they affect.
+    /// Returns all problems, most severe first, with the jobs and nodes that they affect.
     pub fn affected(&self) -> Vec<Affected> {
         let ledger = &self.seen.ledger;
         let key = |job: &Tally| JobKey { owner: job.row.owner.clone(), name: job.row.name.clone() };
@@ -296,7 +299,7 @@ fn worst_first(mut jobs: Vec<Tally>, problems: &[Found]) -> Vec<Tally> {
     let rank: BTreeMap<Uid, usize> = affected.collect();
     jobs.iter_mut().for_each(|job| job.troubled = rank.contains_key(&job.uid));
     jobs.sort_by_cached_key(|Tally { uid, row, worst, .. }| {
-        // A failure that is no problem any more is as unimportant as a success.
+        // A failure that no longer counts as a problem ranks as low as a success.
         let worst = if *worst == Condition::Failed { Condition::Succeeded } else { *worst };
         (rank.get(uid).copied().unwrap_or(usize::MAX), worst, Reverse(row.priority))
     });

@@ -30,7 +30,7 @@ pub struct FullNode {
 #[derive(Debug, Clone, Default)]
 pub struct Observations {
     pub nodes: BTreeMap<NodeId, FullNode>,
-    /// The report of the placer, which is asked before the other nodes. `None`: no placer has responded.
+    /// The report of the placer, which is queried before the other nodes. `None` if no placer responded.
     pub placer: Option<Readiness>,
     /// With a single voter: the node that would recover the cell. It must be as ready as a voter.
     pub second_holder: Option<NodeId>,
@@ -39,7 +39,8 @@ pub struct Observations {
 }
 
 impl Observations {
-    /// The observations before the key nodes are asked. `placer`: the report of the node that is believed to be the placer.
+    /// Creates the initial observations, before the key nodes are queried. `placer` is the report of the
+    /// presumed placer.
     pub fn new(ledger: &Ledger, alive: &BTreeSet<NodeId>, placer: Option<Readiness>) -> Observations {
         let nodes = ledger.full_nodes().map(|(id, member)| {
             let node = FullNode {
@@ -60,7 +61,7 @@ impl Observations {
         all.copied().filter(|node| self.is_alive(*node)).collect()
     }
 
-    /// The conclusion from all observations.
+    /// Computes how many nodes the cell can lose.
     pub fn tolerance(&self) -> Tolerance {
         let staying = self.nodes.values().filter(|node| !node.is_leaving).count();
         let allowed = tolerated_failures(target_size(staying), target_size(staying));
@@ -107,7 +108,7 @@ impl Observations {
         self.nodes.get(&node).is_some_and(|node| node.is_alive)
     }
 
-    /// The first thing that a live key node lacks. `None`: it is ready.
+    /// Returns the first thing that a live key node lacks, or `None` if it is ready.
     fn gap_of(&self, node: NodeId, placer: &Readiness, is_voter: bool) -> Option<GapKind> {
         if is_voter && self.nodes.get(&node).is_some_and(|node| node.is_leaving) {
             return Some(GapKind::Leaving);

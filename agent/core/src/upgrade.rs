@@ -18,19 +18,20 @@ use wire::upgrade::{KnownLevel, Switch};
 
 use crate::doctor::list;
 
-/// How long the first node of each architecture is watched, and each other node.
+/// How long the first upgraded node of each architecture is watched. Later nodes use `WATCH_MS`.
 const CANARY_WATCH_MS: u64 = 10_000;
 const WATCH_MS: u64 = 3_000;
-/// So many nodes of a rack change together.
+/// The maximum number of nodes in a rack that are upgraded together.
 const MAX_TURN_NODES: usize = 32;
-/// An upgrade fails if nothing goes on for this time. A node that goes back by itself needs less.
+/// An upgrade fails if it makes no progress for this long. That leaves a node enough time to roll back by
+/// itself.
 pub const TURN_TIMEOUT_MS: u64 = 300_000;
-/// The ledger's level rises by itself when all nodes have known the new one for this time.
+/// The ledger level is raised automatically once all nodes have supported the new one for this long.
 pub const FINISH_AFTER_MS: u64 = 24 * 3_600_000;
 
 /// A task with a shorter lease may be killed while its agent, or the placer, restarts.
 const MIN_SAFE_LEASE_MS: u64 = 5_000;
-/// In a warning.
+/// The maximum number of jobs listed in a warning.
 const MAX_NAMED_JOBS: usize = 10;
 
 /// A member of the cell, as the placer knows it.
@@ -39,16 +40,16 @@ pub struct Node {
     pub id: NodeId,
     pub name: String,
     pub status: NodeStatus,
-    /// Empty: it has none.
+    /// The node's rack label, or an empty string.
     pub rack: String,
-    /// Empty, as are its version and its level, if it has not reported.
+    /// The node's architecture. Like `version` and `level`, it is empty until the node has reported.
     pub arch: String,
     pub version: String,
     pub level: Option<u32>,
-    /// It votes, or is about to.
+    /// Whether the node is a voter or a learner.
     pub voter: bool,
     pub placer: bool,
-    /// It runs a strict singleton.
+    /// Whether the node runs a strict singleton.
     pub has_lease: bool,
 }
 
@@ -57,7 +58,7 @@ impl Node {
         self.status == NodeStatus::Live
     }
 
-    /// Whether it reports, or is gone. Each other node will soon be one of the two.
+    /// Returns whether the node is reporting or gone. All other states are transient.
     pub fn is_live_or_gone(&self) -> bool {
         self.is_live() || self.status == NodeStatus::Gone
     }
@@ -101,10 +102,11 @@ fn sorted_names(nodes: &[Node], which: impl Fn(&Node) -> bool) -> Option<Vec<Str
     (!names.is_empty()).then_some(names)
 }
 
-/// The next nodes: one of each architecture, then the others by racks, each voter alone, the placer last. None: no live node is left.
+/// Chooses the next nodes to upgrade, or returns `None` if no live node is left. One canary per architecture
+/// goes first, then the others rack by rack. Voters go one at a time, and the placer goes last.
 ///
 /// # Errors
-/// The other voters would be no majority.
+/// Fails if the cell would lose its quorum while the next voter restarts.
 fn next_turn(
     nodes: &[Node],
     release: &Release,
@@ -120,7 +122,7 @@ fn next_turn(
     let voters = || nodes.iter().filter(|node| node.voter);
     let all = voters().count();
     let others = voters().filter(|n| n.is_live() && n.id != first.id).count();
-    // With fewer than three voters, each restart interrupts the ledger.
+    // With fewer than three voters, an interruption of the ledger is unavoidable.
     if first.voter && all >= 3 && others * 2 <= all {
         let away = sorted_names(nodes, |node| node.voter && !node.is_live()).unwrap_or_default();
         return Err(UpgradeFailure::NoMajority { next: first.name.clone(), away });
@@ -134,10 +136,10 @@ fn next_turn(
     Ok(Some(Turn { nodes, watch_ms: if is_canary { CANARY_WATCH_MS } else { WATCH_MS } }))
 }
 
-/// All turns of an upgrade that would start now. Nodes that are away have none.
+/// Plans all turns of an upgrade that would start now, skipping unavailable nodes.
 ///
 /// # Errors
-/// The ledger or a node cannot take the release, or too many voters are away.
+/// Fails if the release is incompatible with the ledger or a node, or if too many voters are unavailable.
 pub fn plan(ledger: &Ledger, nodes: &[Node], release: &Release) -> Result<Vec<Turn>, Refusal> {
     ledger.check_release(release)?;
     if let Some(lacking) = nodes.iter().find(|node| node.is_live() && !node.can_get(release)) {
@@ -173,14 +175,16 @@ pub fn short_leases(ledger: &Ledger) -> Option<String> {
     })
 }
 
-/// What the placer proposes next, if anything. `answers`: of the nodes whose turn it is. `waited_ms`: since the last step.
+/// Returns the placer's next proposal, if any. `answers` has the responses of the nodes in the current turn,
+/// and `waited_ms` is the time since the last step.
 pub fn next_step(
     upgrade: &Upgrade,
     nodes: &[Node],
     answers: &BTreeMap<NodeId, Switch>,
     waited_ms: u64,
 ) -> Option<UpgradeStep> {
-    // An answer counts once the node reports again: after its turn the placer waits for it no longer than for others.
+    // A response counts only once the node is reporting again, because its extended silence timeout ends with
+    // its turn.
     let answer = |node: &Node| answers.get(&node.id).filter(|_| node.is_live());
     let turn = || nodes.iter().filter(|node| upgrade.turn.nodes.contains(&node.id));
     let well: BTreeSet<NodeId> = turn().filter(|n| answer(n) == Some(&Switch::Well)).map(|n| n.id).collect();
@@ -198,7 +202,7 @@ pub fn next_step(
         }
     }
     let done: BTreeSet<NodeId> = upgrade.done.union(&well).copied().collect();
-    // Waiting for these keeps the placer last.
+    // Wait for nodes in a transient state, so that the placer is really upgraded last.
     if let Some(unsure) = sorted_names(nodes, |node| !node.is_live_or_gone()) {
         return wait(UpgradeFailure::NoReport { unsure });
     }
@@ -209,10 +213,10 @@ pub fn next_step(
     }
 }
 
-/// The level to which `covey upgrade --finish` raises the ledger.
+/// Returns the level to which `covey upgrade --finish` raises the ledger.
 ///
 /// # Errors
-/// `conflict`: a node runs an older version than others, or a voter is away.
+/// Returns `conflict` if a node runs an older version than the others, or if a voter is unavailable.
 pub fn finished_level(ledger: &Ledger, nodes: &[Node]) -> Result<u32, Refusal> {
     let newest = nodes.iter().filter_map(|node| node.level).fold(ledger.level, u32::max);
     if newest == ledger.level {
@@ -231,7 +235,7 @@ pub fn finished_level(ledger: &Ledger, nodes: &[Node]) -> Result<u32, Refusal> {
     Ok(newest)
 }
 
-/// Whether a node lets the ledger rise to `level` by itself.
+/// Returns whether a node has supported `level` long enough for the ledger to be raised automatically.
 pub fn is_settled(known: KnownLevel, level: u32) -> bool {
     known.level >= level && known.for_ms >= FINISH_AFTER_MS
 }

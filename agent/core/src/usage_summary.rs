@@ -25,7 +25,7 @@ use wire::{
 
 use crate::{api::allocatable, text::rfc3339};
 
-/// The snapshots of the nodes that answered.
+/// The snapshots of the nodes that responded.
 pub struct Seen {
     parts: Vec<NodeSnapshot>,
     as_of: String,
@@ -35,6 +35,7 @@ pub struct Seen {
 }
 
 impl Seen {
+    /// Combines the nodes' snapshots. Members without one are listed as missing. `now_ms` is Unix time.
     pub fn new(parts: Vec<NodeSnapshot>, ledger: &Ledger, placer: Option<NodeId>, now_ms: u64) -> Seen {
         let heard: BTreeSet<NodeId> = parts.iter().map(|part| part.node.id).collect();
         let members = || ledger.roster.iter();
@@ -53,6 +54,7 @@ impl Seen {
         }
     }
 
+    /// Builds the output of `covey usage` with the given grouping.
     pub fn usage(&self, by: UsageBy) -> Usage {
         Usage {
             as_of: self.as_of.clone(),
@@ -69,6 +71,7 @@ impl Seen {
         }
     }
 
+    /// Builds the output of `covey top`.
     pub fn top(&self) -> Top {
         Top {
             as_of: self.as_of.clone(),
@@ -190,7 +193,8 @@ fn holding(part: &NodeSnapshot) -> impl Iterator<Item = &Report> {
     part.tasks.iter().filter(|task| task.state.holds_resources())
 }
 
-/// An alloc includes its tasks, so sums over both leave these out.
+/// Returns the tasks that are not in an alloc. An alloc already includes its tasks, which would otherwise be
+/// counted twice.
 fn outside_allocs(part: &NodeSnapshot) -> impl Iterator<Item = &Report> {
     holding(part).filter(|task| task.alloc.is_none())
 }
@@ -275,6 +279,7 @@ pub struct Allocatable {
 }
 
 impl Allocatable {
+    /// Computes the allocatable resources from a node's allocations and capacity.
     pub fn new(books: &Allocations, capacity: &Resources) -> Allocatable {
         let room = books.free_capacity(capacity);
         let kept = books.predicted.as_ref().map(|predicted| predicted.kept.clone());
@@ -285,6 +290,7 @@ impl Allocatable {
         }
     }
 
+    /// Adds another node's allocatable resources.
     pub fn add(&mut self, other: &Allocatable) {
         self.prod.add(&other.prod);
         self.non_prod.add(&other.non_prod);

@@ -1,5 +1,5 @@
-//! What is believed of a worker's words (PROTOCOL 275): only what concerns the tasks that the ledger entrusts to it, and only within what
-//! is possible. No I/O.
+//! Sanitizes the reports and responses of workers. A worker is trusted only about the tasks that the ledger
+//! entrusts to it, and only within plausible bounds (PROTOCOL 275). This module does no I/O.
 
 use std::sync::Arc;
 
@@ -27,10 +27,10 @@ const MAX_TEXT_BYTES: usize = 1_000;
 const MAX_FINDINGS: usize = 16;
 const MAX_IMAGES: usize = 256;
 const MAX_PORTS: usize = 32;
-/// The limits of a worker's tasks are at most so many times their predicted usage.
+/// The maximum ratio of a worker's task limits to its predicted usage.
 const MAX_OVERCOMMIT: u64 = 4;
 
-/// What a ledger knows of one worker.
+/// The ledger's facts about one worker, against which its claims are checked.
 pub struct Belief {
     id: NodeId,
     member: Member,
@@ -40,7 +40,7 @@ pub struct Belief {
 }
 
 impl Belief {
-    /// Nothing is entrusted to a node that the ledger does not know.
+    /// Looks up a worker in the ledger. An unknown node has no entrusted tasks.
     pub fn new(ledger: &Ledger, id: NodeId) -> Belief {
         let unknown = || Member { name: id.to_string(), ..Member::default() };
         let member = ledger.roster.get(&id).cloned().unwrap_or_else(unknown);
@@ -58,7 +58,7 @@ impl Belief {
         self.entrusted.tasks.get(&report.key).is_some_and(|task| report.generation <= task.generation)
     }
 
-    /// Drops the reports of copies that were not offered to it, and corrects the others.
+    /// Drops the reports of copies that were not offered to this worker, and sanitizes the rest.
     pub fn tasks(&self, reports: &mut Vec<Report>) {
         reports.retain(|report| self.has(report));
         reports.truncate(2 * max_tasks_per_node(Band::Production));
@@ -94,7 +94,8 @@ impl Belief {
         }
     }
 
-    /// Its name and labels are those of the ledger, and its capacity is at most the pinned one. `wall_ms`: milliseconds since 1970.
+    /// Sanitizes a worker's node info. Its name and labels come from the ledger, and its capacity is capped
+    /// at the pinned value. `wall_ms` is Unix time.
     pub fn info(&self, info: &mut NodeInfo, wall_ms: u64) {
         let Worker { capacity: pinned, arch } = self.member.worker.clone().unwrap_or_default();
         let name = |text: &mut String| *text = truncate(std::mem::take(text), MAX_NAME_BYTES);
@@ -104,7 +105,7 @@ impl Belief {
         arch.iter_mut().chain([&mut info.version, &mut info.addr]).for_each(name);
         info.labels = arch.map(|arch| (ARCH.to_owned(), arch)).into_iter().collect();
         info.images = std::mem::take(&mut info.images).into_iter().take(MAX_IMAGES).collect();
-        // A claim to have the volumes of an index would bring its task here.
+        // By falsely claiming a task's volumes, a worker could attract that task.
         info.volumes.retain(|job, indexes| {
             indexes.retain(|index, held| {
                 let entrusted = self.entrusted.volumes.get(job).and_then(|indexes| indexes.get(index));
@@ -150,7 +151,7 @@ impl Belief {
         }
     }
 
-    /// Corrects its answer to a request.
+    /// Sanitizes a worker's response to a request.
     pub fn answer(&self, answer: &mut PeerResponse, wall_ms: u64) {
         let has_run = |run: &String| {
             run.parse().is_ok_and(|run: RunId| self.entrusted.has_had(run.key, run.generation))
@@ -177,7 +178,8 @@ impl Belief {
                 answer.copies.clear();
                 answer.events.iter_mut().for_each(|event| event.node.clone_from(&self.member.name));
             }
-            // They speak only of the node itself, or answer what a worker is never asked.
+            // The other responses concern only the worker itself, or belong to requests that workers never
+            // receive.
             _ => {}
         }
     }
@@ -186,7 +188,7 @@ impl Belief {
         self.info(&mut snapshot.node, wall_ms);
         self.tasks(&mut snapshot.tasks);
         self.allocations(&mut snapshot.allocations, snapshot.tasks.iter());
-        // It is no source of the ledger.
+        // A worker must never be chosen as a source of the ledger.
         snapshot.applied = 0;
         snapshot.voter = false;
     }

@@ -13,19 +13,20 @@ use super::{
 
 /// The margin above the measured usage, as in VPA.
 const MARGIN: f64 = 0.15;
-/// An additional margin for a short history: this, divided by the number of days, up to the maximum.
+/// The extra margin for a short history is this value divided by the number of days observed, capped at
+/// `MAX_SHORT_HISTORY_MARGIN`.
 const SHORT_HISTORY_MARGIN: f64 = 0.05;
 const MAX_SHORT_HISTORY_MARGIN: f64 = 0.5;
 /// A task that uses this share of its CPU limit may need more.
 const AT_LIMIT: f64 = 0.95;
-/// A limit is lowered only by at least this share.
+/// A lower limit is recommended only if it saves at least this fraction.
 const MIN_REDUCTION: f64 = 0.1;
 /// Minimal standard deviation of the logarithm of memory peaks: a higher peak than so far is always possible.
 const MIN_SPREAD: f64 = 0.02;
 /// The lowest limits that are recommended: thousandths of a core, and bytes.
 const MIN_LIMITS: [u64; 2] = [10, 8 << 20];
 
-/// What the user asks for.
+/// The user's options for a recommendation.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct AdviceOptions {
     /// The risk that the user accepts, 0 to 1, for CPU and for memory.
@@ -34,6 +35,7 @@ pub struct AdviceOptions {
     pub min_history_ms: u64,
 }
 
+/// Whether a job's limits should change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AdviceVerdict {
     NotEnoughHistory,
@@ -48,24 +50,26 @@ pub struct LimitAdvice {
     pub advised: u64,
     /// Measured usage: for memory the maximum, for CPU what was exceeded only for the accepted share of time.
     pub used: u64,
-    /// The risk of the current limit. None: there are no measurements.
+    /// The risk of the current limit, or `None` if there are no measurements.
     pub current_risk: Option<f64>,
-    /// The risk of the recommended limit. None: unknown, since it is above all measured usage.
+    /// The risk of the recommended limit, or `None` if it is unknown because the limit is above all measured
+    /// usage.
     pub advised_risk: Option<f64>,
 }
 
+/// The recommended CPU and memory limits for a job's tasks.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Advice {
     pub verdict: AdviceVerdict,
     pub observed_ms: u64,
     pub cpu: LimitAdvice,
     pub memory: LimitAdvice,
-    /// Number of OOM kills at the memory limit; older ones count less, half after a day.
+    /// The number of OOM kills at the memory limit, decayed with a half-life of one day.
     pub kills: f64,
 }
 
 impl Advice {
-    /// Confidence from 0 to 1: a half after one day of measurements.
+    /// Returns the confidence, from 0 to 1. It reaches 0.5 after one day of measurements.
     pub fn confidence(&self) -> f64 {
         let days = self.observed_ms as f64 / HALF_LIFE_MS as f64;
         days / (1.0 + days)
@@ -92,7 +96,7 @@ pub fn advise(profile: &JobProfile, limit: &Resources, wish: AdviceOptions, now_
 
 fn cpu(profile: &JobProfile, limit: u64, risk: f64, margin: f64, enough: bool, now_ms: u64) -> LimitAdvice {
     let held_back = |limit: u64| profile.cpu.share_above(limit as f64);
-    // The kernel's throttling figures include bursts that are shorter than the measuring interval.
+    // The kernel's throttling counters also catch bursts that are shorter than the sampling interval.
     let risk_now = profile.cpu.share_above(limit as f64 * AT_LIMIT).max(profile.throttled_share(now_ms));
     let used = profile.cpu.exceeded_for(risk);
     let mut advised = round_cpu(used * margin);

@@ -21,7 +21,7 @@ pub(super) struct Baselines {
     pub borg_default: f64,
     pub rc_like: f64,
     pub n_sigma: f64,
-    /// The larger of the two above.
+    /// The maximum of `rc_like` and `n_sigma`.
     pub max: f64,
 }
 

@@ -1,7 +1,8 @@
-//! The estimator of one node: samples of its tasks' usage in, what they will need out. No clock, no I/O.
+//! The estimator of one node, which predicts what its tasks will need from samples of their usage. It uses no
+//! clock and no I/O.
 //!
-//! It keeps a series of each task's usage and one of the sum of all, whose history is scaled when tasks come and go. [`Need`] is
-//! calculated from them.
+//! It keeps one series per task and one for their sum, whose history is rescaled when tasks come and go.
+//! [`Need`] is computed from these series.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -24,18 +25,18 @@ pub struct PresentTask {
     pub task: Arc<str>,
     /// Thousandths of a core, and bytes of memory.
     pub limit: Amounts,
-    /// What the tasks of its job use. A new task starts with it.
+    /// The typical usage of the job's tasks, which is the initial estimate for a new task.
     pub usual: Option<UsualUsage>,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 struct Task {
     limit: [f32; 2],
-    /// None: there is no sample, and no profile.
+    /// The CPU and memory series, or `None` until there is a sample or a profile.
     usage: Option<[Series; 2]>,
     /// The last sample.
     now: [f32; 2],
-    /// When it was first seen, and for how long its job had been measured then.
+    /// When the task was first seen. `known_ms` is how long its job had been observed by then.
     since_ms: u64,
     known_ms: u64,
 }
@@ -66,11 +67,11 @@ impl Task {
     }
 }
 
-/// The estimator's state. It is saved over restarts of the agent.
+/// The estimator's state, which is saved across agent restarts.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct EstimatorState {
     tasks: BTreeMap<Arc<str>, Task>,
-    /// All tasks together.
+    /// The combined usage of all tasks.
     sum: [Series; 2],
     audit: [Audit; 2],
     now_ms: u64,
@@ -94,7 +95,8 @@ impl Estimator {
         &self.state
     }
 
-    /// Sets the tasks that are on the node now, measured or not, each once.
+    /// Replaces the list of the node's tasks, including unmeasured ones. `present` must not contain
+    /// duplicates.
     pub fn set_tasks(&mut self, now_ms: u64, present: &[PresentTask]) {
         let part = self.advance(now_ms);
         let before = self.peaks();
@@ -159,12 +161,12 @@ impl Estimator {
         })
     }
 
-    /// The share of earlier forecasts that were high enough, 0 to 1; a half before the first.
+    /// Returns the fraction of past forecasts that were high enough, starting at 0.5.
     pub fn confidence(&self) -> Amounts {
         self.state.audit.map(|audit| audit.confidence())
     }
 
-    /// The reservation of a task: its limit at first.
+    /// Returns a task's reservation, which initially equals its limit.
     pub fn reservation(&self, task: &str) -> Option<Amounts> {
         let task = self.state.tasks.get(task)?;
         let now_ms = self.state.now_ms;
@@ -175,7 +177,8 @@ impl Estimator {
         }))
     }
 
-    /// The CPU that a task has used in the last half minute, in thousandths of a core. None while it counts with its limit.
+    /// Returns a task's CPU usage over the last half minute, in thousandths of a core. Returns `None` while
+    /// the task is still counted at its limit.
     pub fn present_cpu(&self, task: &str) -> Option<f64> {
         let task = self.state.tasks.get(task).filter(|task| task.usage.is_some())?;
         (task.age_ms(self.state.now_ms) > self.settings.hold_ms as f64).then_some(task.now[CPU].into())
@@ -186,7 +189,8 @@ impl Estimator {
         Need { seen: series.peak(), margin, untested, limit, age_ms }
     }
 
-    /// Lets time pass, and returns the part of the horizon. If the clock jumps back, time stands still until it has caught up.
+    /// Advances the time, and returns the number of the current part of the horizon. If the clock jumps back,
+    /// time stands still until it catches up.
     fn advance(&mut self, now_ms: u64) -> u64 {
         let part = |ms: u64| ms / (self.settings.horizon_ms / PARTS_PER_HORIZON).max(1);
         let now_ms = now_ms.max(self.state.now_ms);
@@ -204,7 +208,8 @@ impl Estimator {
         part
     }
 
-    /// Scales the history of the sum like the sum of the tasks' own peaks, after tasks have come or gone.
+    /// Rescales the combined history after tasks have come or gone, in proportion to the sum of their
+    /// individual peaks.
     fn rescale(&mut self, before: Amounts, part: u64) {
         let after = self.peaks();
         for resource in RESOURCES {

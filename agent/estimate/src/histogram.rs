@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-/// After this time, a measurement counts half.
+/// The half-life of a measurement's weight.
 pub const HALF_LIFE_MS: u64 = 86_400_000;
 /// Number of consecutive buckets that are kept. Smaller amounts count in the lowest one, since the large amounts matter.
 const MAX_BUCKETS: usize = 58;
@@ -51,6 +51,7 @@ pub struct Histogram<const IS_MEMORY: bool> {
 impl<const IS_MEMORY: bool> Histogram<IS_MEMORY> {
     const SCALE: Scale = if IS_MEMORY { MEMORY } else { CPU };
 
+    /// Adds a weighted measurement taken at the wall-clock time `now_ms`.
     pub fn add(&mut self, amount: f64, weight: f64, now_ms: u64) {
         if self.weights.is_empty() || now_ms + HALF_LIFE_MS < self.at_ms {
             // The clock was set back: the old weights count as new.
@@ -145,7 +146,8 @@ impl<const IS_MEMORY: bool> Histogram<IS_MEMORY> {
         (above.sum::<f64>() / sum).clamp(0.0, 1.0)
     }
 
-    /// The smallest amount that was exceeded for at most this share of the time, within a thousandth of the highest.
+    /// Returns the smallest amount that was exceeded for at most `share` of the time, accurate to 0.1% of the
+    /// maximum.
     pub fn exceeded_for(&self, share: f64) -> f64 {
         let most = self.most();
         let mut low = 0.0;
@@ -162,6 +164,7 @@ impl<const IS_MEMORY: bool> Histogram<IS_MEMORY> {
         self.buckets().filter(|(.., weight)| *weight > 0.0).map(|(_, to, _)| to).last().unwrap_or(0.0)
     }
 
+    /// Returns the weighted mean, or 0 if the histogram is empty.
     pub fn mean(&self) -> f64 {
         let sum = self.sum();
         let total: f64 = self.buckets().map(|(from, to, weight)| (from + to) / 2.0 * weight).sum();
@@ -176,7 +179,7 @@ impl<const IS_MEMORY: bool> Histogram<IS_MEMORY> {
         logs().map(|(log, weight)| (log - mean).powi(2) * weight).sum::<f64>().sqrt()
     }
 
-    /// From, to, weight.
+    /// Yields the lower bound, upper bound and weight of each bucket.
     fn buckets(&self) -> impl Iterator<Item = (f64, f64, f64)> {
         self.weights.iter().enumerate().map(move |(n, weight)| {
             let bucket = self.lowest + n as u16;

@@ -1,10 +1,13 @@
-//! Estimates what tasks need from what they use: a reservation for each task, and the node's peak usage.
+//! Estimates what tasks will need from their past usage: a reservation for each task, and the peak of all of
+//! them together.
 //!
-//! No I/O, no clock: time, samples and profiles are arguments. A node's agent feeds an [`Estimator`].
-//! [`replay()`] runs a trace through the same code and through policies from the literature, to compare them.
+//! This crate is pure: time, samples and profiles are passed in, and it must not know about the cell's nodes
+//! or about cgroups. Each agent feeds an [`Estimator`]. [`replay()`] runs a trace through the same code and
+//! through policies from the literature, to compare them.
 //!
-//! - `need`: the estimate. `docs/overcommit.md` explains it to operators.
-//! - `profile`: what the tasks of a job used. New tasks start from it, on any node, and [`advice`] recommends limits.
+//! - `need` defines the estimate, `Need`. `docs/overcommit.md` explains it for operators.
+//! - `profile` defines `JobProfile`, the past usage of a job's tasks. It seeds the estimate of new tasks on
+//!   any node, and [`advice`] uses it to recommend limits.
 
 pub mod advice;
 mod baseline;

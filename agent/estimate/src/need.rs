@@ -1,23 +1,23 @@
-//! The estimate, on one page: what a task, or all tasks of a node together, will need of a resource until the horizon.
+//! The formula for how much of a resource a task, or all tasks of a node, will need within the horizon.
 //!
-//! It is the sum of three parts, and at most the limit:
+//! The estimate is the sum of three parts, capped at the limit:
 //!
-//! 1. The highest usage that was seen.
-//! 2. A margin for higher peaks: some standard deviations times ln(1 + horizon / age). The highest of n samples grows with the
-//!    logarithm of n (extreme value theory: Gumbel 1958).
-//! 3. For young tasks, hold / age of what they have not used of their limits. The n-th sample is the highest so far with probability
-//!    1/n (theory of records: Rényi 1962).
+//! 1. The highest observed usage.
+//! 2. A margin for higher peaks: a number of standard deviations times `ln(1 + horizon / age)`. The maximum
+//!    of n samples grows with the logarithm of n (extreme value theory: Gumbel 1958).
+//! 3. For young tasks, `hold / age` of the unused part of the limit. The n-th sample is the highest so far
+//!    with probability 1/n (theory of records: Rényi 1962).
 //!
-//! `age` is how long a task, and the tasks of its job before it, were measured.
+//! `age` is how long the task and the earlier tasks of its job have been measured.
 
 use super::policy::Preset;
 
-/// One set for all workloads.
+/// The estimator's parameters, which are the same for all workloads.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Settings {
     /// How far ahead peaks are predicted. A day includes the daily cycle of most workloads.
     pub horizon_ms: u64,
-    /// How long a task of an unknown job counts with its limit.
+    /// How long a task of an unknown job is counted at its full limit.
     pub hold_ms: u64,
     /// Standard deviations in the margin.
     pub deviations: f64,
@@ -28,6 +28,7 @@ pub struct Settings {
 const HOLD_MS: u64 = 300_000;
 
 impl Settings {
+    /// Returns the settings of a preset. The horizon is raised to at least one minute.
     pub fn for_preset(preset: Preset, horizon_ms: u64) -> Self {
         let deviations = match preset {
             Preset::Conservative => 5.0,
@@ -38,12 +39,12 @@ impl Settings {
         Settings { horizon_ms: horizon_ms.max(60_000), hold_ms: HOLD_MS, deviations, lends_idle_cpu }
     }
 
-    /// The second part.
+    /// Returns the margin for peaks higher than any seen so far.
     pub(super) fn margin(&self, deviation: f64, age_ms: f64) -> f64 {
         self.deviations * deviation * (1.0 + self.horizon_ms as f64 / age_ms.max(1.0)).ln()
     }
 
-    /// The third part. `unused`: the limit less the highest usage.
+    /// Returns the extra reserve for a young task. `unused` is its limit minus its highest usage.
     pub(super) fn untested(&self, unused: f64, age_ms: f64) -> f64 {
         unused.max(0.0) * (self.hold_ms as f64 / age_ms.max(1.0)).min(1.0)
     }
@@ -60,6 +61,7 @@ pub struct Need {
 }
 
 impl Need {
+    /// Returns the estimate: the sum of its parts, capped at the limit.
     pub fn total(&self) -> f64 {
         (self.seen + self.margin + self.untested).min(self.limit)
     }

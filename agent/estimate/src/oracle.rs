@@ -1,5 +1,5 @@
-//! The real peak, from the rest of the trace: of the tasks that are present at a time, from then to the horizon or the trace's
-//! end.
+//! Computes true peaks by looking ahead in a trace. For each time, this is the peak of the tasks then
+//! present, up to the horizon or the end of the trace.
 
 use super::{Amounts, trace::NodeTrace};
 

@@ -5,7 +5,7 @@ use std::{fmt, str::FromStr};
 /// How a peak is predicted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Policy {
-    /// covey's own, by preset.
+    /// covey's own estimator, with the given preset.
     Covey(Preset),
     /// No overcommit.
     Limit,
@@ -29,6 +29,7 @@ pub enum Preset {
 }
 
 impl Policy {
+    /// All policies, with covey's presets first.
     pub const ALL: [Policy; 10] = [
         Policy::Covey(Preset::Normal),
         Policy::Covey(Preset::Conservative),
@@ -42,6 +43,7 @@ impl Policy {
         Policy::Oracle,
     ];
 
+    /// Returns the policy's name, as accepted by `FromStr`.
     pub fn as_str(self) -> &'static str {
         match self {
             Policy::Covey(Preset::Normal) => "covey",

@@ -8,24 +8,25 @@ use super::{
     histogram::{HALF_LIFE_MS, Histogram},
 };
 
-/// A task's memory counts by its peak in each window of this length.
+/// Memory is sampled as the peak within each window of this length.
 pub const MEMORY_WINDOW_MS: u64 = 600_000;
 /// A new task starts with the 95th percentile of its job's usage, as in the upper bound of Google's VPA recommender.
 const PEAK_SHARE: f64 = 0.05;
 
+/// The CPU and memory usage of a single task of a job. Older data decays with a half-life of one day.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct JobProfile {
-    /// Weighted by time: a second has weight 1.
+    /// CPU usage in thousandths of a core, weighted by seconds.
     pub cpu: Histogram<false>,
-    /// Peaks of windows: each has weight 1.
+    /// The peak memory of each window in bytes. A full window has weight 1.
     pub memory: Histogram<true>,
     /// How long at least one of its tasks was measured.
     observed_ms: u64,
     last_seen_ms: u64,
     /// Number of OOM kills at the memory limit. Halves each day, as of `last_seen_ms`.
     kills: f64,
-    /// Seconds in which a task was throttled at its CPU limit. Halves in the same way.
+    /// The seconds for which a task was throttled at its CPU limit, as of `last_seen_ms`. Halves each day.
     throttled_s: f64,
 }
 
@@ -40,13 +41,14 @@ pub struct UsualUsage {
 }
 
 impl JobProfile {
-    /// None: nothing is known.
+    /// Returns the typical usage, or `None` if there is no data yet.
     pub fn usual(&self) -> Option<UsualUsage> {
         let peak = [self.cpu.exceeded_for(PEAK_SHARE), self.memory.exceeded_for(PEAK_SHARE)];
         let mean = [self.cpu.mean(), self.memory.mean()];
         (self.memory.most() > 0.0).then_some(UsualUsage { peak, mean, observed_ms: self.observed_ms })
     }
 
+    /// Adds the time since the last observation to the observed time, but at most `gap_ms`.
     pub fn record_observed(&mut self, now_ms: u64, gap_ms: u64) {
         if self.last_seen_ms > 0 {
             self.age(now_ms);
@@ -65,14 +67,16 @@ impl JobProfile {
         }
     }
 
+    /// Records an OOM kill at the memory limit.
     pub fn record_oom_kill(&mut self, now_ms: u64) {
         self.age(now_ms);
         self.kills += 1.0;
         self.last_seen_ms = now_ms;
     }
 
+    /// Records the time for which a task was throttled at its CPU limit.
     pub fn record_throttled(&mut self, seconds: f64, now_ms: u64) {
-        // It was never measured before.
+        // A job that was never measured has nothing to decay.
         let left = if self.last_seen_ms == 0 { 1.0 } else { self.left(now_ms) };
         // The sum is as of `last_seen_ms`.
         self.throttled_s += seconds / left.max(1e-6);
@@ -100,10 +104,12 @@ impl JobProfile {
         self.kills * self.left(now_ms)
     }
 
+    /// Returns how long at least one of the job's tasks has been measured.
     pub fn observed_ms(&self) -> u64 {
         self.observed_ms
     }
 
+    /// Returns the time of the last observation in Unix milliseconds, or 0 if there was none.
     pub fn last_seen_ms(&self) -> u64 {
         self.last_seen_ms
     }
@@ -116,7 +122,7 @@ impl JobProfile {
         self.throttled_s += other.throttled_s * other.left(newest);
         self.cpu.merge(&other.cpu);
         self.memory.merge(&other.memory);
-        // The nodes measured mostly at the same time.
+        // Take the maximum instead of the sum, because the nodes' observations mostly overlap.
         self.observed_ms = self.observed_ms.max(other.observed_ms);
         self.last_seen_ms = newest;
     }

@@ -26,7 +26,7 @@ pub struct PolicyScore {
     pub savings_ratio: f64,
     /// Share of the predictions that were below the real peak.
     pub violation_rate: f64,
-    /// Mean over all predictions of the missing part of the real peak, as a share of it.
+    /// The mean shortfall of the predictions, as a fraction of the real peak.
     pub violation_severity: f64,
     /// Number of predictions: one for each node and time.
     pub samples: usize,
@@ -68,7 +68,7 @@ pub fn replay<'a>(
             _ => {}
         }
     }
-    // In the order of the argument.
+    // Keep the order of `policies`.
     replay.predicted = policies.iter().filter_map(|policy| predicted.remove_entry(policy)).collect();
     replay
 }
@@ -77,7 +77,7 @@ impl Replay<'_> {
     /// Makes the predictions of all policies, on all nodes in the order of time.
     fn predict(&self, horizon_ms: u64, to: &mut BTreeMap<Policy, Vec<Peaks>>, mut step: impl FnMut()) {
         let nodes = &self.trace.nodes;
-        // All nodes under each of covey's presets.
+        // Create one estimator per node for each of covey's presets.
         let estimators = |policy: &Policy| {
             let Policy::Covey(preset) = policy else { return None };
             let node = Estimator::new(Settings::for_preset(*preset, horizon_ms), EstimatorState::default());
@@ -226,7 +226,8 @@ impl Replay<'_> {
     }
 }
 
-/// The lowest of the shares that at most [`MAX_VIOLATION_RATE`] of them exceed. 1 if there is none.
+/// Returns the lowest value that at most [`MAX_VIOLATION_RATE`] of `shares` exceed, or 1 if `shares` is
+/// empty.
 fn tolerated(mut shares: Vec<f64>, resource: usize) -> f64 {
     shares.sort_unstable_by(f64::total_cmp);
     let above = (MAX_VIOLATION_RATE[resource] * shares.len() as f64) as usize;

@@ -60,6 +60,10 @@ impl SavedState {
         SavedState { version: FORMAT_VERSION, at_ms: time.at_ms, horizon_ms, state }
     }
 
+    /// Parses a saved state.
+    ///
+    /// # Errors
+    /// Fails if the data is corrupt or has a different format version.
     pub fn read(bytes: &[u8]) -> Result<Self, ReadStateError> {
         #[derive(Deserialize)]
         struct Form {
@@ -71,7 +75,7 @@ impl SavedState {
         }
     }
 
-    /// The parts to continue from. With another horizon the estimator starts anew.
+    /// Returns the clock and state to resume from. The state is discarded if the horizon has changed.
     pub fn into_parts(self, horizon_ms: u64) -> (EstimatorClock, EstimatorState) {
         let time = EstimatorClock { at_ms: self.at_ms, looked_ms: None };
         let state = if self.horizon_ms == horizon_ms { self.state } else { EstimatorState::default() };

@@ -1,4 +1,4 @@
-//! The usage of one resource over time: highest values, mean and variance. Of a task, or of all tasks together.
+//! The peaks, mean and variance of one resource over time, for one task or for all tasks together.
 
 use serde::{Deserialize, Serialize};
 
@@ -15,7 +15,7 @@ pub(super) struct Series {
 }
 
 impl Series {
-    /// Starts with what is known of others.
+    /// Creates a series seeded with a known peak and mean.
     pub(super) fn starting_at(peak: f64, mean: f64, part: u64) -> Self {
         let mut series = Series::default();
         series.add(mean, 1.0, part);
@@ -32,7 +32,7 @@ impl Series {
         f64::from(self.variance).sqrt()
     }
 
-    /// Adds a sample. `weight`: its share of the mean.
+    /// Adds a sample. `weight` is its share of the moving average.
     pub(super) fn add(&mut self, usage: f64, weight: f64, part: u64) {
         debug_assert!((0.0..=1.0).contains(&weight), "a weight of {weight} could make the variance negative");
         let peak = &mut self.peaks[part as usize % PARTS];
@@ -42,7 +42,7 @@ impl Series {
         self.variance = ((f64::from(self.variance) + off * off * weight) * (1.0 - weight)) as f32;
     }
 
-    /// Clears the oldest parts: `part` is the current one, `last` was it before.
+    /// Clears the parts that expired when time advanced from part `last` to `part`.
     pub(super) fn rotate(&mut self, last: u64, part: u64) {
         (last + 1..=part).take(PARTS).for_each(|new| self.peaks[new as usize % PARTS] = 0.0);
     }
@@ -57,7 +57,7 @@ impl Series {
 /// Compares forecasts with the usage that followed: one for each part of the horizon.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Audit {
-    /// Those that were high enough so far. 0: none.
+    /// The forecasts that have not been exceeded so far. 0 marks an empty slot.
     forecasts: [f32; PARTS],
     held: u32,
     missed: u32,

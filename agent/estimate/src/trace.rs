@@ -37,7 +37,7 @@ pub(super) struct Sample {
 #[derive(Debug, Default)]
 pub(super) struct NodeTrace {
     pub(super) name: String,
-    /// Names, without doubles.
+    /// The unique task names.
     pub(super) tasks: Vec<String>,
     places: BTreeMap<String, u32>,
     pub(super) times_ms: Vec<u64>,
@@ -111,10 +111,12 @@ impl Trace {
         pushed
     }
 
+    /// Returns the number of nodes in the trace.
     pub fn nodes(&self) -> usize {
         self.nodes.len()
     }
 
+    /// Returns the number of rows in the trace.
     pub fn rows(&self) -> usize {
         self.rows
     }

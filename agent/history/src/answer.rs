@@ -1,4 +1,4 @@
-//! Merges the answers of files and of nodes, so that each row counts once.
+//! Merges query results from several files and nodes, so that each row counts once.
 
 use std::collections::BTreeMap;
 
@@ -10,19 +10,19 @@ use wire::{
     series::{Lines, PastUsageItem},
 };
 
-/// The most nodes that one node asks for one query.
+/// The maximum number of nodes that one node contacts for a query.
 pub const FAN_OUT: usize = 16;
-/// The most groups of totals. An answer has one more if there are more.
+/// The maximum number of groups in the totals. A response contains one extra group to signal truncation.
 pub const MAX_TOTALS: usize = 10_000;
-/// Bytes of the events of an answer, which must fit into one frame.
+/// The maximum size of the events in a response, which must fit in one frame.
 const MAX_EVENT_BYTES: usize = 6 << 20;
 
 /// How peaks are combined.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Peaks {
-    /// They may have been at the same time.
+    /// Add the peaks, because they may have coincided.
     Sum,
-    /// They were at different times.
+    /// Take the highest peak, because they occurred at different times.
     Highest,
 }
 
@@ -67,14 +67,16 @@ pub(crate) fn add_item(sum: &mut PastUsageItem, more: &PastUsageItem) {
 
 pub(crate) fn add_total(totals: &mut BTreeMap<String, PastUsageItem>, name: String, more: &PastUsageItem) {
     add_item(totals.entry(name).or_default(), more);
-    // All nodes drop the last names, so the sums of the others are complete.
+    // Every node drops the names that sort last, so the remaining totals are complete.
     if totals.len() > MAX_TOTALS + 1 {
         totals.pop_last();
     }
 }
 
-/// Adds the answer of other files. Afterwards `copies` lists the copies of files that neither has read: by file, and the most
-/// complete first. For `Query::Files` it lists all copies.
+/// Merges the result from other files into `all`.
+///
+/// Afterwards, `copies` lists the copies of files that are still unread, grouped by file with the most
+/// complete first. For `Query::Files`, it lists all copies.
 pub fn merge(all: &mut Answer, more: Answer, query: &Query) {
     all.nodes.extend(more.nodes);
     all.files.extend(more.files);
@@ -91,7 +93,7 @@ pub fn merge(all: &mut Answer, more: Answer, query: &Query) {
                 bytes <= MAX_EVENT_BYTES
             };
             let latest = all.events.iter().rev().take(call.limit() as usize);
-            // So few fit whatever they contain.
+            // Up to 500 events always fit, so their size need not be measured.
             let kept = if latest.len() <= 500 { latest.len() } else { latest.take_while(fits).count() };
             all.events.drain(..all.events.len() - kept);
         }
@@ -113,7 +115,8 @@ pub fn sort(events: &mut [EventRecord]) {
     events.sort_by(|a, b| (&a.time, &a.node, a.seq).cmp(&(&b.time, &b.node, b.seq)));
 }
 
-/// The lines of CPU and of memory. A mean is over the time in which any node has measured.
+/// Builds the CPU and memory series for a graph. Means cover only the time for which some node has
+/// measurements.
 pub fn lines(answer: &Answer, steps: u32) -> [Lines; 2] {
     let mut both = <[Lines; 2]>::default();
     for step in 0..steps {
@@ -128,8 +131,10 @@ pub fn lines(answer: &Answer, steps: u32) -> [Lines; 2] {
     both
 }
 
-/// The merged answers of `nodes`. They are split into at most [`FAN_OUT`] groups. `ask(node, others)` returns the answer of a
-/// node of a group for itself and the others; if it has none, the next node of the group is asked.
+/// Queries `nodes` in at most [`FAN_OUT`] groups, and merges the results.
+///
+/// `ask(node, others)` queries one node for itself and the rest of its group. If that node does not respond,
+/// the next one in the group is tried.
 pub async fn fan_out<F>(
     nodes: &[NodeId],
     query: &Query,

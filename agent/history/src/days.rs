@@ -1,5 +1,8 @@
-//! The daily sums, in `days.db`. A node computes them from all its files, also from copies, and other nodes send it older ones. So
-//! several nodes have each sum, perhaps in several versions. The file is open only while it is used.
+//! The daily sums, stored in `days.db`.
+//!
+//! A node computes them from all of its files, including copies, and receives older ones from other nodes.
+//! Each sum therefore exists on several nodes, possibly in different versions. The database is open only
+//! while in use.
 
 use std::collections::BTreeMap;
 
@@ -23,9 +26,9 @@ use crate::{
 const DAY_S: u64 = 86_400;
 /// How many days are kept before the present one.
 const RETENTION_DAYS: u64 = 366;
-/// The most sums in one message.
+/// The maximum number of sums in one message.
 pub const MAX_BATCH_SUMS: usize = 2_000;
-/// With so many sums, about 60 MiB, a node takes none from others.
+/// A node stops accepting sums from other nodes once it has this many (about 60 MiB).
 const MAX_SUMS: u64 = 500_000;
 
 const SCHEMA: &str = "
@@ -36,7 +39,8 @@ const SCHEMA: &str = "
         memory_reserved_gib_hours REAL, memory_limit_gib_hours REAL, PRIMARY KEY (time_s, id)) WITHOUT ROWID;";
 
 impl Directory {
-    /// Uses the sums in one transaction. A damaged file is deleted: the last week is summed again, and others have the rest.
+    /// Runs `work` in one transaction on the daily sums. A corrupt database is deleted: the last week is
+    /// recomputed, and other nodes have the rest.
     pub(crate) fn with_days<T>(&mut self, work: impl FnOnce(&Connection, &Self) -> Result<T>) -> Result<T> {
         let path = self.path.join("days.db");
         let attempt = || -> Result<T> {
@@ -65,14 +69,15 @@ impl Directory {
         result
     }
 
-    /// Sums one day of one file that has new minutes. Returns whether there was one.
+    /// Sums one day of one file that has new minutes. Returns false if there was nothing left to sum, or on
+    /// an error.
     pub(crate) fn sum_next_day(&mut self) -> bool {
         let sum = |db: &Connection, directory: &Directory| -> Result<bool> {
             for (id, file) in &directory.files {
                 let name = file::name(*id);
                 let sql = "SELECT last_minute FROM summed WHERE file = ?";
                 let summed = db.query_row(sql, [&name], |row| uint(row, 0)).optional()?.unwrap_or(0);
-                // The writes and queries of a damaged history file report it.
+                // Skip a corrupt history file. Regular writes and queries will report it.
                 let Ok(Some((sums, last))) = next_day(*id, file, summed) else { continue };
                 insert(db, &sums)?;
                 db.execute("REPLACE INTO summed VALUES (?, ?)", params![name, int(last)])?;
@@ -85,6 +90,7 @@ impl Directory {
 
     /// Deletes the sums that are older than a year, both by the clock and by the number of later days.
     pub fn expire_days(&mut self, now_s: u64) {
+        // `with_days` records a failure as a warning, and the next call tries again.
         let _ = self.with_days(|db, directory| {
             let oldest =
                 format!("SELECT DISTINCT time_s FROM days ORDER BY 1 DESC LIMIT 1 OFFSET {RETENTION_DAYS}");
@@ -96,7 +102,7 @@ impl Directory {
         });
     }
 
-    /// The nodes of which there are sums.
+    /// Returns the nodes for which daily sums are stored.
     pub fn summed_nodes(&mut self) -> Vec<NodeId> {
         let list = |db: &Connection, _: &Directory| -> Result<Vec<NodeId>> {
             let mut select = db.prepare("SELECT DISTINCT origin FROM days")?;
@@ -106,10 +112,10 @@ impl Directory {
         self.with_days(list).unwrap_or_default()
     }
 
-    /// One message of the sums of a node, after the first `skipped`.
+    /// Returns one batch of a node's daily sums, starting at offset `skipped`.
     ///
     /// # Errors
-    /// They cannot be read.
+    /// Fails if the database cannot be read.
     pub fn sums_of(&mut self, node: NodeId, skipped: usize) -> Result<Vec<DailySum>> {
         self.with_days(|db, _| {
             let sql = "SELECT * FROM days WHERE origin = ? ORDER BY time_s, id LIMIT ? OFFSET ?";
@@ -120,25 +126,26 @@ impl Directory {
         })
     }
 
-    /// Adds the sums that another node has sent.
+    /// Stores daily sums received from another node.
     ///
     /// # Errors
-    /// They are not valid, there are too many, or the disk does not take them.
+    /// Fails if the sums are invalid or too many, or if they cannot be written.
     pub fn store_sums(&mut self, sums: &[DailySum]) -> Result<()> {
         let is_valid = |sum: &DailySum| {
             sum.owner.len().max(sum.node.len()) <= MAX_NAME_BYTES && sum.time_s.is_multiple_of(DAY_S)
         };
         if sums.len() > MAX_BATCH_SUMS || !sums.iter().all(is_valid) {
-            return Err(Error::Refused("the sums are too many or not valid"));
+            return Err(Error::Refused("the batch of daily sums is too large or invalid"));
         }
         self.with_days(|db, _| match db.query_row("SELECT count(*) FROM days", [], |row| uint(row, 0))? {
-            MAX_SUMS.. => Err(Error::Refused("it has as many daily sums as it may")),
+            MAX_SUMS.. => Err(Error::Refused("the node has reached its limit of daily sums")),
             _ => insert(db, sums),
         })
     }
 }
 
-/// The sums of the day of the first minute after the number `summed`, and the number up to which all minutes are summed then.
+/// Sums the day that contains the first minute after sequence number `summed`. Also returns the sequence
+/// number up to which all minutes are then summed.
 fn next_day(id: FileId, file: &File, summed: u64) -> Result<Option<(Vec<DailySum>, u64)>> {
     let first = "SELECT time_s FROM minutes WHERE seq > ? ORDER BY seq LIMIT 1";
     let first = file.db.query_row(first, [int(summed)], |row| uint(row, 0)).optional()?;
@@ -161,13 +168,14 @@ fn next_day(id: FileId, file: &File, summed: u64) -> Result<Option<(Vec<DailySum
     Ok(Some((sums.collect(), last)))
 }
 
-/// What all versions of a sum have in common: the hash FNV-1a of its key.
+/// Returns the id shared by all versions of a sum, which is the FNV-1a hash of its key.
 fn id(sum: &DailySum) -> i64 {
     let key = format!("{} {} {} {}", file::name(sum.file), sum.time_s, sum.band, sum.owner);
     fnv1a(key.bytes()).cast_signed()
 }
 
-/// An older version does not replace a newer one. So a day whose minutes have begun to expire keeps its sum.
+/// Inserts sums, never replacing a more complete version. A day therefore keeps its sum when its minutes
+/// begin to expire.
 fn insert(db: &Connection, sums: &[DailySum]) -> Result<()> {
     let mut insert = db.prepare(
         "REPLACE INTO days SELECT ?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12, ?13, ?14

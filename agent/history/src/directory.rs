@@ -1,5 +1,7 @@
-//! All history files on a node, named `NODE-NUMBER.db`: its own, and copies. Decides what is deleted, and what happens when a
-//! file cannot be written: the node goes on with a new one, which stays in memory until the disk takes it.
+//! Manages a node's history files, named `NODE-NUMBER.db`: its own, and copies from other nodes.
+//!
+//! This module decides what to delete. If a file cannot be written, the node starts a new one and keeps it in
+//! memory until it can be saved.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -26,18 +28,18 @@ use crate::{
 const RETENTION_MINUTES: u64 = 7 * 24 * 60;
 const MAX_FILES_PER_NODE: usize = 4;
 const MAX_COPIES: usize = 16;
-/// The node of a copy that was not written for this long has other keepers, or is gone.
+/// If a copy has not been written for this long, its node has switched to other keepers or is gone.
 const STALE_AFTER: Duration = Duration::from_secs(600);
 
-/// Returns the bytes that the disk has free beyond what the agent keeps free. Negative if it has less.
+/// Returns the free disk space beyond the agent's reserve, in bytes. Negative if the reserve is not met.
 pub type SpareBytes = Box<dyn Fn() -> i64 + Send>;
 
-/// Sizes in bytes.
+/// Size limits, in bytes.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Bounds {
-    /// Of the files of one node. All copies together may have three times as much.
+    /// The limit for the files of one node. All copies together may use three times as much.
     pub(crate) node: u64,
-    /// What the history keeps on a full disk, or in memory.
+    /// How much history is kept even on a full disk, or in memory.
     pub(crate) least: u64,
 }
 
@@ -49,7 +51,7 @@ pub struct Directory {
     spare: SpareBytes,
     pub(crate) bounds: Bounds,
     pub(crate) files: BTreeMap<FileId, File>,
-    /// The file that this node writes. None: the next write begins one.
+    /// The file that this node writes to. With `None`, the next write creates one.
     current: Option<FileId>,
     /// The highest number of a file of this node.
     last_number: u64,
@@ -58,7 +60,7 @@ pub struct Directory {
 }
 
 impl Directory {
-    /// Opens the files in `path` for the node `me`. Files that cannot be used lead to warnings.
+    /// Opens the files in `path` for the node `me`. Unusable files produce warnings.
     pub fn open(path: &Path, me: NodeId, name: &str, spare: SpareBytes) -> Directory {
         let path = path.to_owned();
         let name = name.to_owned();
@@ -72,7 +74,7 @@ impl Directory {
         directory
     }
 
-    /// Opens the files that are not open. On a full disk that can fail, so it is repeated.
+    /// Opens any files that are not open yet. This can fail on a full disk, so it is retried later.
     fn open_files(&mut self) {
         let parse = |name: &str| {
             let (node, number) = name.strip_suffix(".db")?.split_once('-')?;
@@ -119,12 +121,12 @@ impl Directory {
             self.remove(id);
         } else if id.node == self.me {
             self.warnings.insert(format!(
-                "cannot use the history in {path}: {error}; new history is kept in memory until the disk takes it"
+                "cannot use the history in {path}: {error}; new history is kept in memory until it can be written"
             ));
         }
     }
 
-    /// Uses a file, and deletes it if that shows it to be damaged.
+    /// Runs `work` on a file, and deletes the file if it turns out to be corrupt.
     pub(crate) fn with<T>(&mut self, id: FileId, work: impl FnOnce(&mut File) -> Result<T>) -> Result<T> {
         let file = self.files.get_mut(&id).ok_or(Error::Refused("the file was deleted"))?;
         work(file).inspect_err(|error| self.failed(id, error))
@@ -134,7 +136,8 @@ impl Directory {
     pub fn record(&mut self, events: &[EventRecord], slots: &[Slot]) {
         let write = |file: &mut File| file.write(events, slots, &[]);
         if self.current.is_none_or(|id| self.with(id, write).is_err()) {
-            // Not below the time: other nodes may have copies of files that this one has lost.
+            // Base the number on the time to avoid reuse: other nodes may hold copies of files that this node
+            // has lost.
             self.last_number = clock::now().wall_ms.max(self.last_number.saturating_add(1));
             let id = FileId { node: self.me, number: self.last_number };
             self.files.extend(File::in_memory(&self.name).ok().map(|file| (id, file)));
@@ -148,13 +151,15 @@ impl Directory {
             if fits && self.with(id, |file| file.save(&path, true).map(|saved| *file = saved)).is_ok() {
                 self.open_files();
             } else {
+                // `with` records a failure as a warning, and the next write tries again.
                 let _ = self.with(id, |file| if file.bytes > least { file.shrink(least) } else { Ok(()) });
             }
         }
         self.bound_node(id, self.bounds.node);
     }
 
-    /// Deletes the oldest history of a node beyond a size. `written`: the file that it writes.
+    /// Deletes a node's oldest history until it fits in `bytes`. `written` is the file that the node
+    /// currently writes to.
     fn bound_node(&mut self, written: FileId, bytes: u64) {
         let node = written.node;
         if self.of(node).count() > MAX_FILES_PER_NODE
@@ -211,8 +216,8 @@ impl Directory {
         }
     }
 
-    /// The next rows for a keeper, whose positions by file number are `known`. For a file that is not among them the batch is
-    /// empty, and asks for the position. None: the keeper has everything.
+    /// Returns the next rows for a keeper, or `None` if it is up to date. `known` has the keeper's position
+    /// for each file number. For any other file, an empty batch is returned to query the position.
     pub fn next_batch(&mut self, known: &BTreeMap<u64, Position>) -> Option<Batch> {
         let lacking = self.of(self.me).filter(|(id, file)| known.get(&id.number) != Some(&file.position));
         lacking.map(|(id, _)| id).collect::<Vec<_>>().into_iter().rev().find_map(|id| {
@@ -224,10 +229,11 @@ impl Directory {
         })
     }
 
-    /// Adds a batch to the copy of a node's file. Returns the position of the copy. `alive`: the nodes that are.
+    /// Appends a batch to the copy of a node's file, and returns the copy's position. `alive` lists the live
+    /// nodes.
     ///
     /// # Errors
-    /// The batch is not valid, or the disk does not take it.
+    /// Fails if the batch is invalid or cannot be written.
     pub fn store(
         &mut self,
         (node, name): (NodeId, &str),
@@ -258,8 +264,8 @@ impl Directory {
         position
     }
 
-    /// Answers from this node's own files, and lists the copies. With `copy`, answers from that copy only. A file that cannot be
-    /// read is left out.
+    /// Runs a query on this node's own files, and lists the copies that it holds. If `copy` is set, queries
+    /// only that copy. Unreadable files are skipped.
     pub fn read(&mut self, query: &Query, copy: Option<FileId>) -> Answer {
         let node = match query {
             Query::Events { call, .. } => call.node.as_ref(),

@@ -16,7 +16,7 @@ pub enum Error {
 pub(crate) type Result<T> = std::result::Result<T, Error>;
 
 impl Error {
-    /// Whether the content of the file is wrong, so that another attempt cannot succeed.
+    /// Returns whether the file is corrupt, so that a retry cannot succeed.
     pub(crate) fn is_damage(&self) -> bool {
         use rusqlite::Error::{InvalidColumnType, QueryReturnedNoRows};
         let Error::Sqlite(error) = self else { return false };

@@ -10,9 +10,9 @@ use wire::{EventRecord, EventsCall};
 
 use crate::number::{int, uint};
 
-/// Bytes of an event's text: a refusal with its reason is shorter.
+/// The maximum length of an event's text, which is enough for a refusal with its reason.
 const MAX_TEXT_BYTES: usize = 1_000;
-/// Bytes of a name in an event.
+/// The maximum length of a name in an event.
 const MAX_NAME_BYTES: usize = 128;
 
 pub(crate) const SCHEMA: &str = "
@@ -21,7 +21,7 @@ pub(crate) const SCHEMA: &str = "
     CREATE INDEX events_by_time ON events (time_ms);
     CREATE INDEX events_by_job ON events (job, time_ms) WHERE job IS NOT NULL;";
 
-/// The event with its texts truncated. Users choose some of them.
+/// Truncates an event's strings, some of which are user-controlled.
 pub fn bounded(mut event: EventRecord) -> EventRecord {
     for name in [&mut event.job, &mut event.owner, &mut event.about, &mut event.by] {
         *name = name.take().map(|name| truncate(name, MAX_NAME_BYTES));
@@ -36,8 +36,8 @@ pub fn bounded(mut event: EventRecord) -> EventRecord {
     }
 }
 
-/// Whether a call selects an event. `owners`: those whose jobs the reader may see; none: all. `call.node` is not checked: it
-/// selects whole files.
+/// Returns whether an event matches a call. `owners`, if set, restricts job events to the owners that the
+/// reader may see. `call.node` is not checked here, because it selects whole files.
 pub fn selects(call: &EventsCall, owners: Option<&BTreeSet<String>>, event: &EventRecord) -> bool {
     let time = parse_rfc3339(&event.time).unwrap_or(0);
     // The events of a job include those of its scheduled runs.
@@ -88,7 +88,8 @@ pub(crate) fn after(db: &Connection, seq: u64, limit: usize) -> Result<Vec<Event
     select.query_map([int(seq)], |row| decode(row, ""))?.take(limit).collect()
 }
 
-/// The latest events that a call selects, newest first. The statement only saves work; `selects` decides.
+/// Returns the latest events that match a call, newest first. The SQL only prefilters, and `selects` makes
+/// the final decision.
 pub(crate) fn latest(
     db: &Connection,
     node: &str,
@@ -96,7 +97,8 @@ pub(crate) fn latest(
     owners: Option<&BTreeSet<String>>,
 ) -> Result<Vec<EventRecord>> {
     let job = call.job.as_ref().map(|job| &job.name);
-    // For the runs of a schedule (`NAME.NUMBER`; `/` follows `.`), `+` selects the index by time, so that nothing is sorted.
+    // Scheduled runs are named `NAME.NUMBER`, and `/` is the character after `.`. The unary `+` makes SQLite
+    // use the time index, which avoids a sort.
     let has_runs =
         db.prepare("SELECT 1 FROM events WHERE job > ?1 || '.' AND job < ?1 || '/'")?.exists([job])?;
     let of_job = match job {

@@ -21,20 +21,20 @@ use crate::{
 pub(crate) const LOG_BYTES: u64 = 512 << 10;
 const MAX_BATCH_EVENTS: usize = 500;
 const MAX_BATCH_ROWS: usize = 4_000;
-/// Bytes of the name of an owner, a job or a node.
+/// The maximum length of the name of an owner, a job or a node.
 pub(crate) const MAX_NAME_BYTES: usize = 63;
-/// The most events in a file. Many events must not displace the usage.
+/// The maximum number of events in a file, so that a flood of events cannot displace the usage data.
 const MAX_EVENTS: usize = 100_000;
-/// So many events are written between two checks of their number.
+/// The number of events written between checks of `MAX_EVENTS`.
 const EVENTS_PER_CHECK: usize = 1_000;
 
 pub(crate) struct File {
-    /// Others only read it.
+    /// The connection. Other modules must only read from it.
     pub(crate) db: Connection,
     /// The name of the node that has recorded it.
     pub(crate) node: String,
     pub(crate) position: Position,
-    /// Without the write-ahead log.
+    /// The size of the database, excluding the write-ahead log.
     pub(crate) bytes: u64,
     pub(crate) is_in_memory: bool,
     /// The last write since it was opened.
@@ -55,10 +55,11 @@ impl File {
         File::new(db, true)
     }
 
-    /// `durable`: each write is forced to disk. Otherwise a power failure loses the last ones.
+    /// Opens an existing file. With `durable`, each write is synced to disk. Otherwise, a power failure can
+    /// lose the latest writes.
     pub(crate) fn open(path: &Path, durable: bool) -> Result<File> {
         let db = Connection::open(path)?;
-        // SQLite takes an empty file for a new database.
+        // Check the schema, because SQLite treats an empty file as a new database.
         db.query_row("SELECT 1 FROM sqlite_schema WHERE name = 'file'", [], |_| Ok(()))?;
         db.pragma_update(None, "journal_mode", "WAL")?;
         db.pragma_update(None, "synchronous", if durable { "FULL" } else { "NORMAL" })?;
@@ -133,11 +134,11 @@ impl File {
         Ok(Batch { file, after, events, minutes: usage::after(&self.db, after.minute, MAX_BATCH_ROWS)? })
     }
 
-    /// Writes a batch of another node, unless it does not continue this copy.
+    /// Appends a batch from another node. A batch that does not start at this copy's position is ignored.
     pub(crate) fn append(&mut self, Batch { after, events, minutes, .. }: Batch) -> Result<()> {
         let mut subjects = minutes.iter().flat_map(|minute| &minute.rows).map(|(subject, _)| subject);
         let rows: usize = minutes.iter().map(|minute| minute.rows.len().max(1)).sum();
-        // A number that is used twice would leave rows that nothing deletes.
+        // A duplicate sequence number would leave rows that are never deleted.
         let numbers = [after.minute].into_iter().chain(minutes.iter().map(|minute| minute.seq)).map(int);
         if events.len() > MAX_BATCH_EVENTS
             || rows > MAX_BATCH_ROWS
@@ -176,13 +177,13 @@ impl File {
         self.db.query_row("SELECT max(time_ms) FROM events", [], |row| uint(row, 0)).ok()
     }
 
-    /// The time of the minute that has `count` later ones, in seconds since 1970.
+    /// Returns the Unix time of the minute that lies `count` recorded minutes before the newest one.
     pub(crate) fn minute_before(&self, count: u64) -> Result<Option<u64>> {
         let sql = "SELECT time_s FROM minutes ORDER BY time_s DESC LIMIT 1 OFFSET ?";
         Ok(self.db.query_row(sql, [int(count)], |row| uint(row, 0)).optional()?)
     }
 
-    /// Deletes all before a time. Returns whether anything is left.
+    /// Deletes all rows older than `time_s`. Returns whether any rows remain.
     pub(crate) fn expire(&mut self, time_s: u64) -> Result<bool> {
         self.transaction(|db| {
             db.execute("DELETE FROM events WHERE time_ms < ?", [int(time_s * 1000)])?;
@@ -211,7 +212,7 @@ impl File {
     }
 }
 
-/// `NODE-NUMBER`.
+/// Returns a file's base name, `NODE-NUMBER`.
 pub(crate) fn name(id: FileId) -> String {
     format!("{}-{}", id.node, id.number)
 }
@@ -221,7 +222,7 @@ pub(crate) fn remove(path: &Path) {
     for suffix in ["-wal", "-shm", "-journal", ""] {
         let mut name = path.as_os_str().to_owned();
         name.push(suffix);
-        // Most of them do not exist.
+        // Most of these files usually do not exist.
         let _ = fs::remove_file(name);
     }
 }

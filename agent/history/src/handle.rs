@@ -27,21 +27,22 @@ use crate::{
     sampler::Slot,
 };
 
-/// How long an event and a slot wait for others to share their transaction.
+/// How long events and slots are buffered, so that several share a transaction.
 const EVENT_DELAY: Duration = Duration::from_millis(200);
 const SLOT_DELAY: Duration = Duration::from_secs(21);
-/// While further events keep coming, as at the start of a large job, the first one waits this long.
+/// The maximum delay of an event while more keep arriving, for example when a large job starts.
 const MAX_EVENT_DELAY: Duration = Duration::from_secs(1);
-/// The most events and slots that wait for the disk. Users can cause events faster than a slow disk writes them.
+/// The maximum number of buffered events and slots. Users can generate events faster than a slow disk can
+/// write them.
 const MAX_PENDING: usize = 12_000;
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(3_600);
-/// The least time between two batches of one node.
+/// The minimum interval between two batches from one node.
 const BATCH_INTERVAL: Duration = Duration::from_millis(100);
 
 enum Job {
     Event(Box<EventRecord>),
     Slot(Slot),
-    /// `true`: all that waits is written first.
+    /// Runs a closure on the directory. If the flag is set, buffered data is written first.
     Call(bool, Box<dyn FnOnce(&mut Directory) + Send>),
     Close(oneshot::Sender<()>),
 }
@@ -50,7 +51,7 @@ enum Job {
 #[derive(Debug, Clone, Copy, Default)]
 pub struct LastEvent {
     pub seq: u64,
-    /// In milliseconds since 1970.
+    /// The time of the event, in Unix milliseconds.
     pub time_ms: u64,
 }
 
@@ -59,7 +60,7 @@ pub struct LastEvent {
 pub struct History {
     jobs: mpsc::Sender<Job>,
     pending: Arc<AtomicUsize>,
-    /// One query at a time is in the thread's queue, so that writes and copies wait for no more.
+    /// Admits one query at a time to the thread's queue, so that writes and replication wait for at most one.
     queries: Arc<Semaphore>,
     /// The nodes whose batches are being stored.
     senders: Arc<Mutex<BTreeSet<NodeId>>>,
@@ -67,10 +68,10 @@ pub struct History {
 }
 
 impl History {
-    /// Opens the files in a directory, and starts the thread. Files that cannot be used lead to warnings.
+    /// Opens the files in a directory, and starts the history thread. Unusable files produce warnings.
     ///
     /// # Errors
-    /// The thread cannot be started.
+    /// Fails if the thread cannot be spawned.
     pub fn open(
         path: &Path,
         me: NodeId,
@@ -93,12 +94,12 @@ impl History {
         Ok((History { jobs, pending, queries, senders, written }, last))
     }
 
-    /// Records an event. Drops it if too many wait for the disk.
+    /// Records an event, or drops it if the write buffer is full.
     pub fn add_event(&self, event: EventRecord) {
         self.add(Job::Event(Box::new(event)));
     }
 
-    /// Records the usage in a slot, like an event.
+    /// Records the usage in a slot, or drops it if the write buffer is full.
     pub fn add_slot(&self, slot: Slot) {
         self.add(Job::Slot(slot));
     }
@@ -109,7 +110,7 @@ impl History {
         }
     }
 
-    /// None: the history is closed.
+    /// Runs `work` on the history thread. Returns `None` if the history is closed.
     async fn call<T: Send + 'static>(
         &self,
         flush: bool,
@@ -122,13 +123,13 @@ impl History {
         result.await.ok()
     }
 
-    /// Answers from all that this node has recorded so far, and lists the copies that it has. With `copy`, answers from that
-    /// copy only.
+    /// Runs a query on everything that this node has recorded so far, and lists the copies that it holds. If
+    /// `copy` is set, queries only that copy.
     pub async fn read(&self, query: Query, copy: Option<FileId>) -> Answer {
         self.query(true, move |directory| Ok(directory.read(&query, copy))).await.unwrap_or_default()
     }
 
-    /// Like `call`, in the turn of a query.
+    /// Runs `work` on the history thread, after any earlier query has finished.
     async fn query<T: Send + 'static>(
         &self,
         flush: bool,
@@ -142,10 +143,11 @@ impl History {
         self.call(flush, work).await.unwrap_or(Err(Error::Refused("the agent is ending")))
     }
 
-    /// The next rows of a scan. Before the first page of daily sums, those are brought up to date.
+    /// Returns the next page of a scan. The daily sums are brought up to date before their first page is
+    /// read.
     ///
     /// # Errors
-    /// The request is not valid, this node does not have the file, or cannot read it.
+    /// Fails if the request is invalid, or if the file is missing or unreadable.
     pub async fn page(&self, request: PageRequest) -> Result<Page> {
         if request.file.is_none() && request.from.is_none() {
             self.sum_days().await;
@@ -153,7 +155,7 @@ impl History {
         self.query(false, move |directory| directory.page(&request)).await
     }
 
-    /// Adds all new minutes to the daily sums. Other work goes on between the days.
+    /// Adds all new minutes to the daily sums, yielding to other work after each day.
     pub async fn sum_days(&self) {
         while let Ok(true) = self.query(false, |directory| Ok(directory.sum_next_day())).await {}
     }
@@ -168,36 +170,39 @@ impl History {
         self.call(false, Directory::summed_nodes).await.unwrap_or_default()
     }
 
-    /// One message of the daily sums of a node, after the first `skipped`.
+    /// Returns one batch of a node's daily sums, starting at offset `skipped`.
     ///
     /// # Errors
-    /// They cannot be read.
+    /// Fails if the database cannot be read.
     pub async fn sums_of(&self, node: NodeId, skipped: usize) -> Result<Vec<DailySum>> {
         self.query(false, move |directory| directory.sums_of(node, skipped)).await
     }
 
-    /// Adds daily sums that another node has sent.
+    /// Stores daily sums received from another node.
     ///
     /// # Errors
-    /// They are not valid, there are too many, or the disk does not take them.
+    /// Fails if the sums are invalid or too many, or if they cannot be written.
     pub async fn store_sums(&self, sums: Vec<DailySum>) -> Result<()> {
         self.query(false, move |directory| directory.store_sums(&sums)).await
     }
 
-    /// Changes when this node has written rows of its own.
+    /// Returns a receiver that is notified whenever this node writes rows of its own.
     pub fn written(&self) -> watch::Receiver<()> {
         self.written.clone()
     }
 
-    /// The next rows for a keeper that has these positions, by file number. None: it has everything.
+    /// Returns the next rows for a keeper, given its position for each file number. Returns `None` if it is
+    /// up to date.
     pub async fn next_batch(&self, known: BTreeMap<u64, Position>) -> Option<Batch> {
         self.call(false, move |directory| directory.next_batch(&known)).await?
     }
 
-    /// Adds a batch to the copy of a node's file, and returns the position of the copy. Not cancel-safe.
+    /// Appends a batch to the copy of a node's file, and returns the copy's position. This method is not
+    /// cancel-safe.
     ///
     /// # Errors
-    /// The node's last batch is not answered yet, the batch is not valid, or the disk does not take it.
+    /// Fails if the node's previous batch is still in progress, or if the batch is invalid or cannot be
+    /// written.
     pub async fn store(
         &self,
         node: NodeId,
@@ -225,15 +230,17 @@ impl History {
         self.call(false, |directory| std::mem::take(&mut directory.warnings)).await.unwrap_or_default()
     }
 
-    /// Writes all that waits.
+    /// Writes all buffered data.
     pub async fn flush(&self) {
         self.call(true, |_| ()).await;
     }
 
-    /// Writes all that waits, and ends the thread. Later events are dropped.
+    /// Writes all buffered data, and stops the thread. Later events are dropped.
     pub async fn close(&self) {
         let (reply, closed) = oneshot::channel();
+        // Sending fails only if the thread has already stopped.
         let _ = self.jobs.send(Job::Close(reply));
+        // The thread signals completion by dropping the sender, so an error is expected.
         let _ = closed.await;
     }
 }
@@ -242,7 +249,7 @@ struct Writer {
     directory: Directory,
     events: Vec<EventRecord>,
     slots: Vec<Slot>,
-    /// When they must be written.
+    /// When the buffered events and slots must be written.
     due: Option<Instant>,
     expired: Option<Instant>,
     pending: Arc<AtomicUsize>,

@@ -1,11 +1,14 @@
-//! The history of a node in SQLite: its events, the usage of its tasks, and copies of the same of other nodes. docs/history.md
-//! describes the tables and the bounds.
+//! Stores a node's history in SQLite: a week of events and task usage, plus copies of other nodes' histories.
+//! docs/history.md describes the tables and the limits.
 //!
-//! - `file` is one database; `events` and `usage` write and read its tables
-//! - `directory` has all files of a node, and decides what is deleted
-//! - `days` has the daily sums of a year; `scan` reads the rows that a statement of `covey sql` needs
-//! - `handle` runs the directory in a thread, so that nothing waits for the disk
-//! - `sampler` turns measurements into rows; `answer` merges the answers of many nodes
+//! `History` is the async handle that the agent uses, and `Directory` is the blocking store behind it. This
+//! crate must not know about the network or containers.
+//!
+//! - `file` wraps one database, and `events` and `usage` read and write its tables.
+//! - `directory` manages all files on a node, and decides what to delete.
+//! - `days` keeps a year of daily sums, and `scan` reads rows for `covey sql`.
+//! - `handle` runs the directory on its own thread, so that callers do not block on the disk.
+//! - `sampler` turns measurements into rows, and `answer` merges the results of many nodes.
 
 pub mod answer;
 mod days;

@@ -1,6 +1,6 @@
-//! SQLite has no unsigned numbers.
+//! Converts between `u64` and SQLite's integers, which are always signed.
 
-/// A number as SQLite stores it. The maximum leaves room for sums.
+/// Converts a number for storage, capping it to leave room for sums.
 pub(crate) fn int(number: u64) -> i64 {
     number.min(1 << 56).cast_signed()
 }

@@ -13,21 +13,22 @@ pub const SLOT_S: u64 = 10;
 /// The usage in one slot.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Slot {
-    /// Its beginning, in seconds since 1970.
+    /// The start of the slot, in Unix seconds.
     pub time_s: u64,
     pub rows: Vec<(Subject, Measured)>,
 }
 
-/// The sums of the present slot.
+/// Accumulates the measurements of the current slot.
 #[derive(Debug, Default)]
 pub struct Sampler {
     time_s: u64,
-    /// With the number of measurements.
+    /// The sum and the number of measurements for each subject.
     sums: BTreeMap<Subject, (Measured, u64)>,
 }
 
 impl Sampler {
-    /// Adds a measurement of all running tasks. Returns the previous slot if this is the first of another one.
+    /// Adds a measurement of all running tasks. Returns the completed slot if this measurement begins a new
+    /// one.
     pub fn add(&mut self, wall_ms: u64, tasks: Vec<(Subject, Measured)>) -> Option<Slot> {
         let time_s = wall_ms / 1000 / SLOT_S * SLOT_S;
         let ended = (time_s != self.time_s && !self.sums.is_empty()).then(|| {

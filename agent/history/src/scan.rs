@@ -1,5 +1,5 @@
-//! Reads the rows of the tables of `covey sql`, a page at a time. No text of a user's statement gets here: only names of known
-//! columns, and values as parameters.
+//! Reads the tables of `covey sql`, one page at a time. The user's SQL never reaches this module: it receives
+//! only known column names, and binds values as parameters.
 
 use std::collections::{BTreeMap, btree_map::Entry};
 
@@ -16,19 +16,21 @@ use crate::{
     error::{Error, Result},
 };
 
-/// A page ends after about so many stored rows, or so many bytes. The thread of the history does nothing else meanwhile.
+/// The approximate number of stored rows or bytes after which a page ends. Reading a page blocks the history
+/// thread.
 const PAGE_ROWS: u32 = 16_000;
 const PAGE_BYTES: usize = 256 << 10;
-/// It does not end within a minute or a day, but may not be larger than this.
+/// The hard limit for a page. A page can exceed `PAGE_BYTES` because it never ends in the middle of a minute
+/// or a day.
 const MAX_PAGE_BYTES: usize = 2 << 20;
 
 /// Where the rows of a table are stored.
 #[derive(Clone, Copy)]
 struct Source {
     table: &'static str,
-    /// The order of pages. It is the same in a file and its copies.
+    /// The column to paginate by. Its order is the same in a file and in its copies.
     key: &'static str,
-    /// Tells a row from the others of its file.
+    /// An expression that uniquely identifies a row within its file.
     id: &'static str,
     /// The names of tasks are in the table `subjects`.
     has_subjects: bool,
@@ -78,10 +80,10 @@ fn expression<'a>(table: &Table, column: &'a str) -> &'a str {
 }
 
 impl Directory {
-    /// The next rows of a scan, without the events that its reader may not see.
+    /// Returns the next page of a scan, omitting events that the reader may not see.
     ///
     /// # Errors
-    /// The request is not valid, this node does not have the file, or cannot read it.
+    /// Fails if the request is invalid, or if the file is missing or unreadable.
     pub fn page(&mut self, request: &PageRequest) -> Result<Page> {
         match (Table::of(&request.scan), request.file) {
             (Some(table), Some(id)) if table.newest_by.is_none() => {
@@ -90,7 +92,7 @@ impl Directory {
             (Some(table), None) if table.newest_by.is_some() => {
                 self.with_days(|db, _| read(db, "", table, request))
             }
-            _ => Err(Error::Refused("it does not know the table, a column or a condition")),
+            _ => Err(Error::Refused("unknown table, column or condition")),
         }
     }
 }
@@ -121,13 +123,13 @@ fn filter(table: &Table, source: &Source, request: &PageRequest) -> (String, Vec
                 format!("IN ({})", numbers.join(", "))
             }
         };
-        // `+` keeps SQLite from using another index than that of the key.
+        // The unary `+` stops SQLite from using any index but the key's.
         filter += &match source.is_of_subject(column) {
             true => format!(" AND +subject IN (SELECT id FROM subjects WHERE {value} {test})"),
             false => format!(" AND +({value}) {test}"),
         };
     }
-    // All users see all usage.
+    // Only events are filtered by owner. Usage is visible to all users.
     if let Some(owners) = request.owners.as_ref().filter(|_| table.name == "events") {
         filter +=
             &format!(" AND (owner IS NULL OR owner IN (SELECT value FROM json_each(?{})))", values.len() + 4);
@@ -145,7 +147,7 @@ fn read(db: &Connection, node: &str, table: &Table, request: &PageRequest) -> Re
         "SELECT {key} FROM {stored} WHERE {key} BETWEEN ? AND ? ORDER BY {key} LIMIT 1 OFFSET {PAGE_ROWS}"
     );
     let end: Option<i64> = db.query_row(&end, [from, to], |row| row.get(0)).optional()?;
-    // Each with its place in a row of the page.
+    // Pair each column with its position in the page's rows.
     let placed = columns.iter().map(String::as_str).zip(1usize..);
     let (of_subject, of_row): (Vec<_>, Vec<_>) = placed.partition(|(column, _)| source.is_of_subject(column));
     let list = |columns: &[(&str, usize)]| -> String {
@@ -172,7 +174,7 @@ fn read(db: &Connection, node: &str, table: &Table, request: &PageRequest) -> Re
                 return Ok(page.finish(Some(key)));
             }
             if page.bytes() > MAX_PAGE_BYTES {
-                return Err(Error::Refused("it has too many rows for one time"));
+                return Err(Error::Refused("too many rows share one timestamp"));
             }
         }
         let cells = match subjects.entry(row.get(2)?) {

@@ -75,7 +75,8 @@ fn insert<'a>(
     Ok(())
 }
 
-/// Writes slots of this node, and computes their minutes again. A time that the clock shows twice is stored once.
+/// Writes this node's slots, and recomputes the minutes that contain them. If the clock repeats a time, the
+/// later slot replaces the earlier one.
 pub(crate) fn insert_slots(db: &Connection, slots: &[Slot]) -> Result<()> {
     let Some(now_s) = slots.last().map(|slot| slot.time_s) else { return Ok(()) };
     insert(db, SLOTS, slots.iter().map(|slot| (slot.time_s, &slot.rows)))?;
@@ -89,7 +90,8 @@ pub(crate) fn insert_slots(db: &Connection, slots: &[Slot]) -> Result<()> {
             );
             db.execute(&sql, [minute])?;
         }
-        // Not below the time, so that a file from a backup overtakes its copies.
+        // Keep the sequence number at or above the time, so that a file restored from a backup overtakes its
+        // copies.
         db.execute("UPDATE file SET last_minute = max(last_minute + 1, ?)", [int(now_s)])?;
         db.execute("REPLACE INTO minutes SELECT last_minute, ? FROM file", [minute])?;
     }
@@ -133,7 +135,7 @@ fn measured(row: &Row<'_>) -> Result<Measured> {
     Ok(Measured { slots: uint(row, 2)?, cpu: figures(3)?, memory: figures(7)? })
 }
 
-/// `first`: the column of the owner.
+/// Decodes a subject from the columns starting at `first`.
 fn subject(row: &Row<'_>, first: usize) -> Result<Subject> {
     Ok(Subject {
         owner: row.get(first)?,
@@ -144,7 +146,7 @@ fn subject(row: &Row<'_>, first: usize) -> Result<Subject> {
     })
 }
 
-/// The minutes that follow a sequence number, as long as they have at most `max_rows` together.
+/// Returns the minutes after sequence number `seq`, up to a total of `max_rows` rows.
 pub(crate) fn after(db: &Connection, seq: u64, max_rows: usize) -> Result<Vec<Minute>> {
     let [tasks, bands] = MINUTES
         .map(|table| format!("SELECT * FROM {table} CROSS JOIN subjects ON id = subject WHERE time_s = ?1"));
@@ -174,7 +176,7 @@ fn scan(
     end_s: u64,
     mut each: impl FnMut(u64, Measured),
 ) -> Result<()> {
-    // The job, and the runs of its schedule: `NAME.NUMBER`. `/` follows `.`.
+    // Match the job and its scheduled runs, which are named `NAME.NUMBER`. `/` is the character after `.`.
     const SUBJECTS: &str = "SELECT id FROM subjects WHERE owner = ?1
         AND job >= ?2 AND job < ?2 || '/' AND (job = ?2 OR job > ?2 || '.')
         AND (?3 IS NULL OR task_index = ?3) AND (?4 IS NULL OR band = ?4)";
@@ -209,7 +211,7 @@ pub(crate) fn series(
         scan(db, SLOTS, call, start_s, end_s, |time, row| {
             add(sums.entry(time).or_default(), &row, 1, Peaks::Sum)
         })?;
-        // A copy has only minutes.
+        // Fill the gaps from the minute rows, because copies have no slots.
         let exact: BTreeSet<u64> = sums.keys().copied().collect();
         scan(db, MINUTES, call, start_s / 60 * 60, end_s, |minute, row| {
             let times = (0..6).filter(|slot| row.slots >> slot & 1 == 1).map(|slot| minute + slot * SLOT_S);
@@ -232,7 +234,7 @@ pub(crate) fn series(
     Ok(steps)
 }
 
-/// What the tasks have used since the minute of a time, by group.
+/// Returns the total usage of each group, starting with the minute that contains `call.since_ms`.
 pub(crate) fn totals(
     db: &Connection,
     node: &str,
@@ -254,7 +256,7 @@ pub(crate) fn totals(
     Ok(totals)
 }
 
-/// Calls `each` with what each task has used in a period, in seconds since 1970.
+/// Calls `each` with every task's total usage in `period`, which is given in Unix seconds.
 pub(crate) fn by_subject(
     db: &Connection,
     period: std::ops::Range<u64>,

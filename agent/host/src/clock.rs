@@ -13,7 +13,7 @@ pub fn now() -> Now {
     Now { mono_ms: millis(mono), wall_ms: wall_ms(SystemTime::now()) }
 }
 
-/// The milliseconds since 1970 of a time; 0 for an earlier one.
+/// Converts a time to Unix milliseconds. Times before the epoch become 0.
 pub fn wall_ms(time: SystemTime) -> u64 {
     millis(time.duration_since(UNIX_EPOCH).unwrap_or_default())
 }
@@ -21,18 +21,19 @@ pub fn wall_ms(time: SystemTime) -> u64 {
 /// The age of a process in milliseconds. `start_ticks`: its start, in clock ticks since the boot
 /// (`/proc/PID/stat`).
 pub fn process_age_ms(start_ticks: u64) -> u64 {
-    // SAFETY: only returns a number.
+    // SAFETY: `sysconf` takes no pointers and only returns a number.
     let a_second = u64::try_from(unsafe { libc::sysconf(libc::_SC_CLK_TCK) }).unwrap_or(100).max(1);
     now().mono_ms.saturating_sub(start_ticks.saturating_mul(1000) / a_second)
 }
 
-/// RFC 3339 with milliseconds, UTC. The format ends with the year 9999, so a later time becomes its last moment.
+/// Formats Unix milliseconds as RFC 3339 in UTC. Times are clamped to the end of the year 9999, the last that
+/// the format supports.
 pub fn rfc3339(wall_ms: u64) -> String {
     let wall_ms = wall_ms.min(253_402_300_799_999);
     humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(wall_ms)).to_string()
 }
 
-/// The milliseconds since 1970 of a time in RFC 3339, UTC.
+/// Parses an RFC 3339 time in UTC into Unix milliseconds.
 pub fn parse_rfc3339(text: &str) -> Option<u64> {
     humantime::parse_rfc3339(text).ok()?.duration_since(UNIX_EPOCH).ok().map(millis)
 }

@@ -1,5 +1,7 @@
-//! What the agent needs of the machine: clocks, private files, compaction of databases, and supervision of the
-//! agent's own components.
+//! Host utilities for the agent: clocks, coalesced timers, private files, and database compaction.
+//!
+//! `supervision::Supervisor` runs the agent's components, and reports when one of them ends. This crate must
+//! not know about cells.
 
 pub mod clock;
 pub mod compact;

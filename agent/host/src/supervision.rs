@@ -21,7 +21,7 @@ use tokio::{
 const PANIC_VARIABLE: &str = "COVEY_TEST_PANIC";
 
 task_local! {
-    /// The component whose code runs on this thread. `None`: code whose panics are caught.
+    /// The name of the running component, or `None` for code whose panics are caught.
     static COMPONENT: Option<&'static str>;
 }
 
@@ -42,6 +42,7 @@ impl Supervisor {
         panic::set_hook(Box::new(move |info| {
             before(info);
             if let Some(component) = component() {
+                // Sending fails only if the receiver is gone, in which case the agent is already exiting.
                 let _ = report.send(panicked(&component, info));
             }
         }));
@@ -60,6 +61,7 @@ impl Supervisor {
         tokio::spawn(supervised(name, async move {
             assert!(!panics, "{PANIC_VARIABLE} names it");
             work.await;
+            // Sending fails only if the receiver is gone, in which case the agent is already exiting.
             let _ = reports.send(format!("the component `{name}` has ended"));
         }))
     }
@@ -70,7 +72,7 @@ pub fn supervised<T>(name: &'static str, work: impl Future<Output = T>) -> impl 
     COMPONENT.scope(Some(name), work)
 }
 
-/// Runs `job`. The caller catches its panics.
+/// Runs `job` without supervision, so that a panic does not end the agent. The caller must catch it.
 pub fn unsupervised<T>(job: impl FnOnce() -> T) -> T {
     COMPONENT.sync_scope(None, job)
 }

@@ -16,7 +16,7 @@ pub async fn tick(interval: Duration) {
     sleep_until(next_tick(interval)).await;
 }
 
-/// The moment at which the monotonic clock shows this time; now if that has passed.
+/// Converts a monotonic time to an `Instant`. A time in the past becomes the current instant.
 pub fn instant_at(mono_ms: u64) -> Instant {
     let wait = Duration::from_millis(mono_ms.saturating_sub(crate::clock::now().mono_ms));
     Instant::now() + wait

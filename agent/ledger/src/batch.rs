@@ -1,5 +1,5 @@
-//! The payload of one Raft entry: all ledger entries that were waiting, since one flush costs the same for any
-//! number.
+//! The payload of one Raft entry. All waiting ledger entries are batched together, because a flush costs the
+//! same for any number of them.
 
 use std::sync::OnceLock;
 
@@ -16,14 +16,20 @@ use serde_json::value::RawValue;
 pub struct Batch(Vec<Box<RawValue>>);
 
 impl Batch {
+    /// Creates a batch with a single entry.
+    ///
+    /// # Errors
+    /// Fails if the entry cannot be serialized.
     pub fn one(entry: &Entry) -> Result<Batch, serde_json::Error> {
         Ok(Batch(vec![serde_json::value::to_raw_value(entry)?]))
     }
 
+    /// Moves the entries of `other` to the end of this batch.
     pub fn append(&mut self, mut other: Batch) {
         self.0.append(&mut other.0);
     }
 
+    /// Returns the number of entries.
     pub fn len(&self) -> usize {
         self.0.len()
     }
@@ -32,7 +38,7 @@ impl Batch {
         self.0.is_empty()
     }
 
-    /// Bytes of text.
+    /// Returns the total size of the entries' JSON, in bytes.
     pub fn size(&self) -> usize {
         self.0.iter().map(|entry| entry.get().len()).sum()
     }
@@ -42,16 +48,16 @@ impl Batch {
         self.0.iter().map(|entry| entry.get())
     }
 
-    /// The parsed entries. An error means an unknown kind of entry, or damage.
+    /// Parses the entries. An error means that an entry is corrupt or of an unknown kind.
     pub fn entries(&self) -> impl Iterator<Item = Result<Entry, serde_json::Error>> {
         self.0.iter().map(|entry| read_entry(entry.get()))
     }
 }
 
-/// Reads an entry of the ledger.
+/// Parses a ledger entry.
 ///
 /// # Errors
-/// It needs a higher ledger level than this version knows, or it is damaged.
+/// Fails if the entry is corrupt, or needs a higher ledger level than this version supports.
 pub fn read_entry(text: &str) -> Result<Entry, serde_json::Error> {
     let needs = serde_json::from_str::<EntryLevel>(text)?.level;
     if needs > known_level() {
@@ -71,5 +77,6 @@ pub fn known_level() -> u32 {
 
 /// Sets the newest level that this process knows. It must be called before a ledger is opened.
 pub fn assume_level(level: u32) {
+    // The level must not change once it is set, so only the first call has an effect.
     let _ = KNOWN.set(level);
 }

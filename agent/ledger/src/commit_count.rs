@@ -1,8 +1,11 @@
-//! `ledger.commits`: how many commits `ledger.redb` has had.
+//! `ledger.commits`, which counts the commits of `ledger.redb`.
 //!
-//! If the process was killed and the last commit is damaged, redb takes that commit for incomplete and returns to the one before.
-//! An acknowledged entry or a vote would be lost in silence. So the count is also written outside of the file, after each commit.
-//! It is not synced, and so is never ahead of the ledger. After a power loss it may be behind, and shows nothing then.
+//! If the process was killed and the last commit is corrupt, redb treats that commit as incomplete and rolls
+//! it back. That would silently lose an acknowledged entry or a vote. To detect this, the count is written to
+//! a separate file after each commit.
+//!
+//! The count is never ahead of an intact ledger. It is not synced, so after a power loss it may lag, in which
+//! case it detects nothing.
 
 use std::{
     fs::File,
@@ -13,7 +16,7 @@ use std::{
 
 use host::private_files;
 
-/// Of the largest count. The file always has this length.
+/// The number of digits in the largest count. The file always has this length.
 const DIGITS: usize = 20;
 
 #[derive(Debug)]
@@ -28,14 +31,15 @@ impl CommitCount {
         private_files::open_file(&CommitCount::path(ledger)).map(CommitCount)
     }
 
-    /// Whether a ledger with this many commits has lost its last one. One that lacks more was restored from a backup.
+    /// Returns whether a ledger with this many commits has lost exactly its last one. A larger gap means that
+    /// it was restored from a backup.
     pub(super) fn is_one_ahead_of(&self, commits: u64) -> bool {
         let mut text = [0; DIGITS];
         self.0.read_exact_at(&mut text, 0).is_ok() && text == digits(commits.saturating_add(1)).as_bytes()
     }
 
     pub(super) fn set(&self, commits: u64) {
-        // A count that is behind does no harm.
+        // A failed write only leaves the count behind the ledger, which is harmless.
         let _ = self.0.write_all_at(digits(commits).as_bytes(), 0);
     }
 }

@@ -17,9 +17,9 @@ use crate::{log_limit::MIN_SNAPSHOT_INTERVAL_BYTES, read_entry};
 
 /// The whole ledger as JSON, under `ledger`.
 const FULL: TableDefinition<&str, &[u8]> = TableDefinition::new("whole");
-/// Index → a later entry, as JSON.
+/// The entries after the full ledger, as JSON, keyed by index.
 const ENTRIES: TableDefinition<u64, &[u8]> = TableDefinition::new("entries");
-/// After this many entries, or as many as it has jobs, the whole ledger is written again.
+/// The full ledger is rewritten once the number of entries exceeds both this value and the number of jobs.
 const MAX_ENTRIES: u64 = 5_000;
 /// redb's default cache may grow to a gigabyte.
 const CACHE_BYTES: usize = 256 << 10;
@@ -63,7 +63,8 @@ pub struct LedgerCopy {
     view: Arc<LedgerView>,
     /// The last entry in the file.
     stored_index: u64,
-    /// How many more bytes of entries it takes before the whole ledger is written again, as with the log of a voter.
+    /// How many more bytes of entries can be appended before the full ledger is rewritten. A voter's log uses
+    /// the same rule.
     room_bytes: usize,
     /// The cell generation of the last pull; before the first, that of the file.
     generation: CellGeneration,
@@ -75,7 +76,7 @@ impl LedgerCopy {
     pub(super) fn open(path: &Path, view: Arc<LedgerView>) -> Result<LedgerCopy, CopyError> {
         let make_again = |why: String| {
             tracing::warn!("the copy of the ledger is damaged, and is made again: {why}");
-            // If that fails, the second attempt reports the damage.
+            // If the rename fails, opening the file again reports the corruption.
             let _ = fs::rename(path, path.with_extension("damaged"));
             open_file(path)
         };
@@ -95,7 +96,8 @@ impl LedgerCopy {
         Ok(LedgerCopy { db, path, view, stored_index: kept, room_bytes, generation })
     }
 
-    /// The cell generation to ask another node for. What is pulled is refused if this node has entered another one meanwhile.
+    /// Returns the cell generation to request from another node. The pulled data is rejected if this node
+    /// changes generation in the meantime.
     pub fn begin_pull(&mut self) -> CellGeneration {
         let present = self.view.ledger().cell_generation();
         if std::mem::replace(&mut self.generation, present) != present {
@@ -161,7 +163,7 @@ impl LedgerCopy {
             None => self.room_bytes.saturating_sub(new.iter().map(|(_, text)| text.len()).sum()),
         };
         if rewrite || self.room_bytes == 0 {
-            // So the next `append` writes the whole ledger.
+            // Force the next `append` to write the full ledger.
             self.stored_index = 0;
         }
         Ok(())

@@ -1,7 +1,7 @@
-//! Calls of the Raft core that end when the core stops.
+//! Wraps calls to the Raft core so that they fail when the core stops.
 //!
-//! openraft 0.9 sends a call through a tokio channel. A call that is sent while the core drops its receiver stays in that
-//! channel, so its caller gets neither an answer nor an error.
+//! openraft 0.9 sends each call through a tokio channel. A call that is sent while the core is dropping its
+//! receiver stays in the channel, so the caller would get neither a response nor an error.
 
 use openraft::{Raft, error::Fatal};
 use placement::ids::NodeId;
@@ -16,7 +16,7 @@ pub(super) async fn core_stopped(raft: &Raft<TokioTypeConfig>) -> Fatal<NodeId> 
     raft.metrics().borrow().running_state.clone().err().unwrap_or(Fatal::Panicked)
 }
 
-/// The result of `call`, or why the core has stopped without an answer.
+/// Returns the result of `call`, or the fatal error if the core stops first.
 pub(super) async fn call_core<T>(
     raft: &Raft<TokioTypeConfig>,
     call: impl Future<Output = T>,

@@ -43,10 +43,12 @@ const HEAD: &str = "head";
 const COMMITS: &str = "commits";
 const CURRENT: &str = "current";
 
-/// redb's page cache. Small, since the kernel caches the file too, and mostly the newest entry is read again.
+/// The size of redb's page cache. It is small because the kernel caches the file too, and most reads are of
+/// the newest entry.
 const CACHE_BYTES: usize = 512 << 10;
 
-/// A disk hangs if a write takes this long. It is half of the time for which a change waits for a placer.
+/// The disk counts as stalled if a write takes this long. This is half the time that a change waits for a
+/// placer.
 pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// `ledger.redb`. Clones share the file. It is closed when the last one is dropped, or by
@@ -55,7 +57,7 @@ pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct LedgerFile {
     queue: mpsc::Sender<Job>,
     inner: Arc<Inner>,
-    /// The opening of the file that this handle belongs to.
+    /// The value of `Inner::era` for which this handle is valid.
     era: u64,
 }
 
@@ -65,7 +67,8 @@ struct Inner {
     node: NodeId,
     /// `None` while closed.
     database: RwLock<Option<Database>>,
-    /// Counts how often the file was opened. Writes of a Raft core that was replaced are rejected by it.
+    /// Incremented each time the file is closed or reopened, to reject writes from a Raft core that has been
+    /// replaced.
     era: AtomicU64,
     /// The first error since the file was opened. After a failed write redb only reports that an earlier one
     /// failed.
@@ -119,12 +122,12 @@ impl LedgerFile {
         self.inner.close();
     }
 
-    /// Watches whether the disk hangs.
+    /// Watches whether the disk is stalled.
     pub(super) fn stalled(&self) -> watch::Receiver<bool> {
         self.inner.stalled.subscribe()
     }
 
-    /// The error while the disk hangs.
+    /// Returns an error if the disk is currently stalled.
     pub(super) fn stall(&self) -> Option<DiskError> {
         self.inner.stalled.borrow().then(|| DiskError::Stalled { path: self.inner.path.clone() })
     }
@@ -190,7 +193,7 @@ fn write_all(inner: &Inner, jobs: &mpsc::Receiver<Job>) {
         // The callers get `DiskError::Closed`.
         drop(late);
         let result = inner.commit(jobs.iter().flat_map(|job| &job.changes));
-        // Whoever has noticed the stall may not wait any more.
+        // Clear the flag here too, because the caller that noticed the stall may have stopped waiting.
         inner.stalled.send_if_modified(std::mem::take);
         for job in jobs {
             // The receiver is gone if the Raft core was stopped. The data is written all the same.
@@ -232,7 +235,7 @@ impl Inner {
         Ok(())
     }
 
-    /// A panic of the job counts as damage of `what`.
+    /// Runs `job`, and reports a panic as corruption of `what`.
     fn guard<T>(&self, what: &str, job: impl FnOnce() -> T) -> Result<T, DiskError> {
         guarded(job).map_err(|panic| self.damaged(what, panic))
     }
@@ -265,7 +268,7 @@ impl Inner {
         Err(self.remember(error))
     }
 
-    /// Returns the default if the file has no log yet.
+    /// Runs `job` on the log table. Returns the default value if the file has no log yet.
     fn read_log<T: Default>(&self, job: impl FnOnce(Log) -> Result<T, redb::Error>) -> Result<T, DiskError> {
         self.read(|database| match database.begin_read()?.open_table(LOG) {
             Err(TableError::TableDoesNotExist(_)) => Ok(T::default()),
@@ -296,7 +299,7 @@ impl Inner {
                 self.foreign(e)
             }
             DatabaseError::Storage(redb::StorageError::Io(e)) if e.kind() == io::ErrorKind::UnexpectedEof => {
-                self.damaged("the file", "it is cut short".into())
+                self.damaged("the file", "it is truncated".into())
             }
             DatabaseError::Storage(redb::StorageError::Corrupted(why)) => self.damaged("the file", why),
             error => match self.cannot_write(error.into()) {
@@ -327,7 +330,7 @@ impl Inner {
     }
 }
 
-/// Returns the number of commits, with this one.
+/// Commits the changes, and returns the new commit count.
 fn commit<'a>(
     database: &Database,
     changes: impl Iterator<Item = &'a DiskChange>,
@@ -376,7 +379,8 @@ fn get(
     }
 }
 
-/// redb may panic on damaged pages. The panic becomes an error of this file, and does not end the agent.
+/// Catches a panic in `job` and returns its message. redb can panic on corrupt pages, which must not end the
+/// agent.
 pub(super) fn guarded<T>(job: impl FnOnce() -> T) -> Result<T, String> {
     catch_unwind(AssertUnwindSafe(|| unsupervised(job))).map_err(|panic| {
         let text = panic.downcast_ref::<String>().map(String::as_str);

@@ -16,7 +16,8 @@ use super::{
     record::{FORMAT, LogPosition, LogRecord, Members, Payload, Snapshot, VoteRecord, written_by},
 };
 
-/// Begins the line with the generation before a call. The calls of the first generation have none.
+/// The first byte of the line that prefixes an RPC with its cell generation. RPCs of the first generation
+/// have no prefix.
 const MARK: u8 = b'#';
 
 /// The ledger while its Raft core is stopped: it neither votes nor commits. If this is dropped, the core continues with its log.
@@ -37,12 +38,12 @@ pub(super) struct Replacement {
 }
 
 impl Halted {
-    /// Replaces the log in one write. This node is then the only voter of the generation of `ledger`, and leads it.
+    /// Atomically replaces the log, making this node the sole voter and leader of the generation of `ledger`.
     pub async fn lead(self, ledger: Arc<Ledger>) -> Result<(), ProposeError> {
         self.replace(ledger, true).await
     }
 
-    /// Deletes the log in one write. This node then has no vote, and `ledger` is its copy.
+    /// Atomically deletes the log, making this node a non-voter with `ledger` as its copy.
     pub async fn follow(self, ledger: Arc<Ledger>) -> Result<(), ProposeError> {
         self.replace(ledger, false).await
     }
@@ -60,13 +61,13 @@ struct Entered {
     ledger: Arc<Ledger>,
 }
 
-/// The state with which the node has entered the generation of its log. None: the first generation.
+/// Returns the state with which this node entered its log's generation, or `None` in the first generation.
 pub(super) fn entered(disk: &impl Disk) -> Result<Option<Arc<Ledger>>, DiskError> {
     let record = disk.meta(MetaKey::Generation)?;
     record.map(|text| Ok(decode::<Entered>(disk, &text, "the cell generation")?.ledger)).transpose()
 }
 
-/// The changes that replace all on the disk. `leader`: this node, if it is to be the only voter.
+/// Returns the changes that replace everything on disk. Set `leader` to this node to make it the sole voter.
 pub(super) fn replacement(
     disk: &impl Disk,
     ledger: Arc<Ledger>,
@@ -75,7 +76,7 @@ pub(super) fn replacement(
     let entered = encode(disk, &Entered { ledger: ledger.clone() })?;
     let mut changes = vec![DiskChange::Clear, DiskChange::Meta(MetaKey::Generation, entered)];
     let Some(node) = leader else { return Ok(changes) };
-    // As if the log had been compacted: other nodes get the snapshot.
+    // Make the log look compacted, so that other nodes receive the snapshot.
     let last = Some(LogPosition { index: 1, term: 1, leader: node });
     let members = Members { voters: vec![BTreeSet::from([node])], learners: BTreeSet::new() };
     let snapshot =
@@ -88,7 +89,7 @@ pub(super) fn replacement(
     Ok(changes)
 }
 
-/// The stored snapshot with all entries of the log, committed or not.
+/// Applies all log entries, committed or not, to the stored snapshot.
 pub(super) fn replay(disk: &impl Disk) -> Result<Ledger, DiskError> {
     let snapshot =
         disk.snapshot()?.map(|text| decode::<Snapshot>(disk, &text, "the snapshot")).transpose()?;
@@ -121,7 +122,7 @@ pub(super) fn marked(send: SendRpc, generation: CellGeneration) -> SendRpc {
     Arc::new(move |node, call| send(node, [mark.as_slice(), &call].concat()))
 }
 
-/// The call without its generation, which must be this one.
+/// Strips the generation prefix from an RPC. Fails if it does not match `generation`.
 pub(super) fn unmarked(call: &[u8], generation: CellGeneration) -> Result<&[u8], RaftCallError> {
     let rest = call.strip_prefix(mark(generation).as_slice());
     rest.filter(|rest| rest.first() != Some(&MARK)).ok_or(RaftCallError::OtherGeneration)

@@ -1,4 +1,4 @@
-//! The interface of the ledger for the daemon.
+//! The daemon's interface to the ledger.
 
 use std::{
     collections::BTreeSet,
@@ -35,19 +35,19 @@ use super::{
     voter_set,
 };
 
-/// Proposals that may wait for the Raft core. Further proposers wait until there is a free place.
+/// The maximum number of proposals queued for the Raft core. Further proposers wait until there is room.
 const MAX_QUEUED_REQUESTS: usize = 4096;
-/// Most bytes of one entry. Job documents have a much smaller limit; this one protects the log.
+/// The maximum size of an entry, which protects the log. Job documents have a much smaller limit.
 const MAX_ENTRY_BYTES: usize = 8 << 20;
 
 /// The role of this node in the ledger.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
-    /// This node leads, and its proposals are accepted. `start` counts the starts of the Raft core in this
-    /// process: a restarted core leads in the same term, but the daemon must activate itself again (PROTOCOL
-    /// 3).
+    /// This node is the leader and accepts proposals. `start` counts the starts of the Raft core in this
+    /// process. A restarted core leads in the same term, but the daemon needs a new activation to keep
+    /// generations ordered (PROTOCOL 3).
     Leader { term: u64, start: u64 },
-    /// Another node leads, or none yet.
+    /// Another node is the leader, or none has been elected yet.
     Follower { leader: Option<NodeId> },
     /// The disk failed or hangs. Proposals are rejected with the reason until it works again.
     Broken,
@@ -62,7 +62,7 @@ impl Role {
 /// Why an entry was not committed.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum ProposeError {
-    /// Propose it to the leader instead.
+    /// This node is not the leader. Send the proposal to the leader instead.
     #[error("this node does not lead the ledger{}", leader.map(|id| format!("; node {id} does")).unwrap_or_default())]
     NotLeader { leader: Option<NodeId> },
     /// The entry is probably not in the ledger, but it may be. Repeat it with the same request id.
@@ -76,7 +76,7 @@ pub enum ProposeError {
     TooLarge { size: usize },
     #[error("the entry cannot be written as JSON: {0}")]
     Encode(Arc<serde_json::Error>),
-    /// Shut down meanwhile. As with `Disk`, the entry may be in the ledger.
+    /// The ledger was shut down during the proposal. The entry may still have been committed.
     #[error("the ledger is shut down")]
     Closed,
 }
@@ -104,7 +104,8 @@ pub struct LedgerHandle {
     admitted: Arc<AtomicBool>,
     /// Held during a change of voters.
     changing_voters: Arc<Semaphore>,
-    /// Held while a call is noted, and from the check of the silence until the core has the order to campaign.
+    /// Serializes recording an incoming RPC with `campaign`, which holds it from checking for silence until
+    /// the election is triggered.
     campaigning: Arc<tokio::sync::Mutex<()>>,
     stop: watch::Sender<bool>,
 }
@@ -191,8 +192,8 @@ impl LedgerHandle {
         self.send(all, true).await.map(drop)
     }
 
-    /// Commits one entry and returns the state machine's answer. Then it is on the disks of a majority of
-    /// voters. If the future is dropped, the entry may still be committed.
+    /// Commits one entry, and returns the state machine's response. A committed entry is on the disks of a
+    /// majority of voters. If the future is dropped, the entry may still be committed.
     pub async fn propose(&self, entry: &Entry) -> Result<Answer, ProposeError> {
         if let Err(refusal) = self.check_complete().and_then(|()| self.state().supports(entry)) {
             return Ok(Answer::Refused(refusal));
@@ -230,13 +231,17 @@ impl LedgerHandle {
         self.role.clone()
     }
 
-    /// On the leader: milliseconds since it sent the last heartbeats that a majority has answered (PROTOCOL 6).
-    /// The clock also counts while the machine is suspended. 0 for a sole voter; `None` on other nodes.
+    /// Returns the milliseconds since this leader sent the last heartbeats that a quorum acknowledged. The
+    /// placer may act only while they are recent (PROTOCOL 6).
+    ///
+    /// The clock includes time spent suspended. Returns 0 for a sole voter, and `None` if this node is not
+    /// the leader.
     pub fn millis_since_quorum_ack(&self) -> Option<u64> {
         self.role.borrow().is_leader().then(|| self.quorum_clock.age_ms())
     }
 
-    /// Whether this node leads, a majority has answered within a second, and it has applied all entries of earlier leaders.
+    /// Returns whether this node is the leader, has heard from a quorum within the last second, and has
+    /// applied all entries of earlier leaders.
     pub fn is_up_to_date(&self) -> bool {
         let Some(metrics) = self.core.borrow().as_ref().map(Raft::metrics) else { return false };
         let metrics = metrics.borrow();
@@ -244,12 +249,13 @@ impl LedgerHandle {
             && self.millis_since_quorum_ack().is_some_and(|millis| millis < 1_000)
     }
 
-    /// The voters, as applied on this node. During a change: the old and the new ones.
+    /// Returns the voters as applied on this node. During a change, this includes both the old and the new
+    /// ones.
     pub fn voters(&self) -> BTreeSet<NodeId> {
         self.view.members().voter_ids().collect()
     }
 
-    /// The voters, if this node has applied the last change of them in its log, and that change is complete.
+    /// Returns the voters if the last membership change in this node's log is complete and applied.
     pub fn committed_voters(&self) -> Option<BTreeSet<NodeId>> {
         let newest = self.core.borrow().as_ref()?.metrics().borrow().membership_config.clone();
         let is_applied = self.view.members().log_id() == newest.log_id();
@@ -265,18 +271,18 @@ impl LedgerHandle {
         self.view.members().membership().learner_ids().collect()
     }
 
-    /// Voters and learners, for [`placement::voters::next_step`]. `None` unless this node leads, a majority has
-    /// just answered, and no change is under way.
+    /// Returns the voters and learners, for [`placement::voters::next_step`]. Returns `None` unless this node
+    /// is the leader, has just heard from a quorum, and has no change in progress.
     pub fn voter_set(&self) -> Option<VoterSet> {
         voter_set(&self.core.borrow().as_ref()?.metrics().borrow())
     }
 
-    /// Reports a node that has answered none of this leader's calls for long enough.
+    /// Returns details if the node has not responded to this leader's RPCs for too long.
     pub fn unresponsive(&self, node: NodeId) -> Option<Unresponsive> {
         self.responses.unresponsive(node, clock::now().mono_ms)
     }
 
-    /// Whether the node has answered this leader that its ledger is empty.
+    /// Returns whether the node has told this leader that its ledger is empty.
     pub fn has_lost_ledger(&self, node: NodeId) -> bool {
         self.responses.has_lost_ledger(node)
     }
@@ -287,7 +293,7 @@ impl LedgerHandle {
         self.admitted.store(true, Ordering::Release);
     }
 
-    /// What a copy lacks that has all entries up to `after`.
+    /// Returns the updates for a copy that has all entries up to `after`.
     pub fn updates_since(&self, after: u64) -> LedgerUpdate {
         self.view.updates_since(after)
     }
@@ -300,8 +306,7 @@ impl LedgerHandle {
         spawn_blocking(move || LedgerCopy::open(&path, view)).await.map_err(|_| CopyError::TaskFailed)?
     }
 
-    /// Makes one change of the voters and waits until it is committed. A second one at the same time is
-    /// refused.
+    /// Makes one change to the voters, and waits until it is committed. Concurrent changes are rejected.
     pub async fn change_voters(&self, step: VoterStep) -> Result<(), VoterChangeError> {
         let _alone = self.changing_voters.try_acquire().map_err(|_| VoterChangeError::NotReady { step })?;
         if let VoterStep::AddLearner(node) = step {
@@ -324,12 +329,12 @@ impl LedgerHandle {
     /// sender.
     pub async fn handle_rpc(&self, call: &[u8]) -> Result<Vec<u8>, RaftCallError> {
         if let Some(stall) = self.file.stall() {
-            // The core would queue the calls without a limit.
+            // Reject the RPC, because a stalled core would queue them without bound.
             return Err(RaftCallError::Core { why: stall.to_string() });
         }
         let core = self.core.borrow().clone();
         let core = core.ok_or(RaftCallError::Closed)?;
-        // Read after the core: if the generation has changed in between, that core has stopped.
+        // Read the generation after the core. If it changed in between, that core has already stopped.
         let call = generation::unmarked(call, self.generation())?;
         let campaigning = self.campaigning.lock().await;
         self.quorum_clock.record_call();
@@ -342,20 +347,21 @@ impl LedgerHandle {
         answer.map_err(|fatal| RaftCallError::Core { why: fatal.to_string() })?
     }
 
-    /// Whether this node may call elections when there is no leader. A voter that cannot reach a majority could
-    /// not win, and its calls would disturb the others.
+    /// Sets whether this node may start elections. A voter that cannot reach a quorum could not win, and
+    /// would only disrupt the others.
     pub fn allow_candidacy(&self, on: bool) {
         if let Some(core) = self.core.borrow().as_ref() {
             core.runtime_config().elect(on);
         }
     }
 
-    /// The cell generation of this node's log. Only voters of the same one get answers.
+    /// Returns the cell generation of this node's log. RPCs from other generations are rejected.
     pub fn generation(&self) -> CellGeneration {
         *self.generation.borrow()
     }
 
-    /// The sets of voters of which the log needs a majority each (two during a change), and the log index that names them.
+    /// Returns the voter sets that each need a majority (two during a change), and the index of the log entry
+    /// that defines them.
     pub fn quorums(&self) -> (Vec<BTreeSet<NodeId>>, u64) {
         let members =
             self.core.borrow().as_ref().map(|core| core.metrics().borrow().membership_config.clone());
@@ -374,13 +380,14 @@ impl LedgerHandle {
         halted.await.map_err(|_| ProposeError::Closed)?
     }
 
-    /// Milliseconds since another voter last called this node. None: none has since its start.
+    /// Returns the milliseconds since the last RPC from another voter, or `None` if there has been none since
+    /// startup.
     pub fn millis_since_call(&self) -> Option<u64> {
         self.quorum_clock.since_call_ms()
     }
 
-    /// Calls an election now, without Raft's random timeout (PROTOCOL 134). Does nothing within the leader's lease: a candidate
-    /// votes for itself.
+    /// Starts an election immediately, skipping Raft's random timeout (PROTOCOL 134). Does nothing during the
+    /// leader's lease, because a candidate votes for itself.
     pub async fn campaign(&self) {
         let _alone = self.campaigning.lock().await;
         let core = self.core.borrow().clone();

@@ -1,16 +1,18 @@
-//! The ledger on this node: a Raft log (openraft) on redb, applied to [`placement::ledger::Ledger`].
+//! The replicated ledger on one node: a Raft log (openraft) stored in redb and applied to
+//! [`placement::ledger::Ledger`].
 //!
-//! Modules, from the daemon's side down:
-//! - `handle` is the interface of the daemon; `supervisor` runs behind it.
-//! - `log` and `state` are openraft's storage. They use a `disk`: `file` (redb), or the simulation's.
-//! - `log_limit` limits the bytes of the log.
-//! - `record` is the format on disk, `rpc` the format between voters, `network` sends it.
-//! - `voter_change` changes who votes, `responses` notes which voters answer.
-//! - `copy` is the ledger on a node that does not vote.
+//! The daemon proposes entries through a `LedgerHandle` and reads the state through a `LedgerView`. This
+//! crate only replicates entries, and must not make decisions about jobs or nodes.
+//!
+//! - `handle` is the daemon's interface, and `supervisor` runs the Raft core behind it.
+//! - `log` and `state` implement openraft's storage on a `disk`, which is either `file` (redb) or a simulated
+//!   one.
+//! - `log_limit` limits the size of the log.
+//! - `record` defines the disk format, and `rpc` the messages between voters, which `network` sends.
+//! - `voter_change` changes the voters, and `responses` tracks which of them respond.
+//! - `copy` stores the ledger on a node that does not vote.
 //! - `newer_copy` stops a sole voter that has lost entries.
 //! - `generation` replaces the log when the cell is recovered.
-//!
-//! Nothing here decides anything about jobs or nodes.
 
 mod batch;
 mod commit_count;

@@ -27,7 +27,7 @@ pub struct RaftLog<D> {
     /// The last committed entry. It is written with the next append: an fsync of its own would double the cost
     /// of a proposal.
     committed: Option<LogId<NodeId>>,
-    /// The last entry of the snapshot on disk. It is closed when the state machine has failed.
+    /// The last entry covered by the snapshot on disk. The channel closes if the state machine fails.
     snapshot: watch::Receiver<Option<LogId<NodeId>>>,
 }
 
@@ -66,10 +66,12 @@ impl<C: LedgerTypeConfig, D: Disk> RaftLogReader<C> for RaftLog<D> {
         entries.collect::<Result<_, _>>().map_err(failed)
     }
 
-    /// Entries for another voter. A leader that was deposed and then took a snapshot may still run a
-    /// replication whose range was purged meanwhile. openraft 0.9.25 would send the rest of the range after the
-    /// old `prev`, and a voter that does not know the new leader yet would append it, with a gap. So nothing is
-    /// sent then.
+    /// Reads the entries to replicate to another voter. Returns none if the start of the range has been
+    /// purged.
+    ///
+    /// A leader that was deposed and then took a snapshot may still be replicating such a range. openraft
+    /// 0.9.25 would send the rest of it with the old `prev`, and a voter that does not know the new leader
+    /// yet would append it, leaving a gap.
     async fn limited_get_log_entries(
         &mut self,
         start: u64,
@@ -77,7 +79,7 @@ impl<C: LedgerTypeConfig, D: Disk> RaftLogReader<C> for RaftLog<D> {
     ) -> Result<Vec<Entry<C>>, StorageError<NodeId>> {
         let mut entries = Vec::new();
         let mut bytes = 0;
-        // Not much more than one message takes: the whole range may have hundreds of megabytes.
+        // Read only about one message's worth, because the whole range may be hundreds of megabytes.
         for index in start..end {
             let next: Vec<Entry<C>> = self.try_get_log_entries(index..=index).await?;
             let Some(entry) = next.into_iter().next() else { break };

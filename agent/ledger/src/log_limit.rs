@@ -1,4 +1,5 @@
-//! Limits the bytes of the log. openraft only counts its entries, and one of them may have megabytes.
+//! Limits the size of the log in bytes. openraft only counts entries, but a single entry can be several
+//! megabytes.
 
 use std::sync::{
     Arc,
@@ -13,16 +14,16 @@ use super::TokioTypeConfig;
 /// snapshots never costs more than writing entries.
 pub(super) const MIN_SNAPSHOT_INTERVAL_BYTES: usize = 16 << 20;
 
-/// Bytes of JSON, as the state machine counts them.
+/// The sizes of the snapshot and the log as JSON, tracked by the state machine.
 #[derive(Debug, Default)]
 pub(super) struct LogBytes {
     pub(super) snapshot: AtomicUsize,
-    /// Of the entries that were applied after it.
+    /// The size of the entries applied since the snapshot.
     pub(super) entries: AtomicUsize,
 }
 
-/// Asks for a snapshot when the log has grown enough, and then purges the log up to the snapshot before it. So a voter that lags a
-/// little needs no snapshot. Ends with the Raft core.
+/// Triggers a snapshot when the log has grown enough, and then purges the log up to the previous snapshot, so
+/// that a slightly lagging voter can still catch up from the log. Returns when the Raft core stops.
 pub(super) async fn limit_log(raft: Raft<TokioTypeConfig>, bytes: Arc<LogBytes>) -> Option<()> {
     let mut metrics = raft.metrics();
     let is_large =

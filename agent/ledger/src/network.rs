@@ -22,18 +22,20 @@ use super::{
     rpc::{RaftCall, RaftCallError, RaftReply, decode_reply},
 };
 
-/// Most bytes of entries in one message. One entry is always sent. openraft gives a message one heartbeat interval, and then
-/// sends the same again: with larger ones a new leader may never get an answer.
+/// The maximum size of the entries in one message, although at least one entry is always sent. openraft
+/// retries a message after one heartbeat interval, so with larger messages a new leader might never get a
+/// response.
 pub(super) const MAX_APPEND_BYTES: usize = 128 << 10;
 /// How long one call of openraft waits for the reply to a larger entry: half of the time that openraft gives it.
 const LARGE_ENTRY_WAIT: Duration = Duration::from_millis(50);
-/// After so many waits, about 5 s, the entry counts as lost and is sent again.
+/// After this many waits (about 5 s), a large entry is considered lost and is sent again.
 const MAX_LARGE_ENTRY_WAITS: u32 = 100;
 /// Time between two attempts to reach a node.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// Time until a leader checks again whether the entry that takes a node's vote away is committed.
 const HOLD_INTERVAL: Duration = Duration::from_millis(10);
 
+/// The pending reply to an RPC between voters.
 pub type RpcFuture = Pin<Box<dyn Future<Output = Result<Vec<u8>, VoterUnreachable>> + Send>>;
 /// Sends a voter's call to a node, which passes it to `LedgerHandle::handle_rpc`, and returns the reply. It
 /// needs no timeout: openraft has one.
@@ -69,7 +71,7 @@ pub struct VoterConnection {
 /// An entry of more than [`MAX_APPEND_BYTES`] that is on its way to the voter.
 struct LargeEntry {
     id: Option<LogId<NodeId>>,
-    /// The lock only makes it `Sync`.
+    /// The pending reply. The mutex only serves to make the future `Sync`.
     reply: Mutex<RpcFuture>,
     waits: u32,
 }
@@ -86,15 +88,17 @@ impl VoterConnection {
         self.reply((self.send)(self.to, call).await)
     }
 
-    /// Sends a heartbeat, and then a large entry. A slow link or disk needs more time for that than openraft gives, so the next call
-    /// goes on waiting for the same reply. None: the voter has only answered the heartbeat so far.
+    /// Sends a heartbeat followed by a large entry. A slow link or disk can exceed openraft's timeout, so the
+    /// next call keeps waiting for the same reply. Returns `None` if only the heartbeat has been acknowledged
+    /// so far.
     async fn append_large<C: LedgerTypeConfig>(
         &mut self,
         request: AppendEntriesRequest<C>,
     ) -> Result<Option<RaftReply>, RpcError> {
         let AppendEntriesRequest { vote, prev_log_id, leader_commit, .. } = request;
         let heartbeat = AppendEntriesRequest::<C> { vote, prev_log_id, leader_commit, entries: Vec::new() };
-        // The leader takes each reply as a sign of life from the time of this call.
+        // The leader treats any reply as proof that the voter was alive when this call began, so a fresh
+        // heartbeat is needed.
         match self.call(&RaftCall::append(heartbeat), &[]).await? {
             RaftReply::Appended => {}
             other => return Ok(Some(other)),
@@ -148,10 +152,12 @@ impl<C: LedgerTypeConfig> RaftNetworkFactory<C> for RaftTransport {
     }
 }
 
-/// Removes the entries from the first one on by which the node has no vote, until that one is committed.
+/// Withholds an uncommitted entry that removes the vote of `to`, and all entries after it. Returns whether
+/// any were withheld.
 ///
-/// Until then, a new leader may need the node's vote. With the entry, the node refuses it to all candidates that lack the
-/// entry, and openraft never makes it a candidate itself: if the leader then fails, nobody can be elected.
+/// Until that entry is committed, a new leader may need the node's vote. A node that has the entry rejects
+/// all candidates that lack it, and openraft never makes it a candidate itself. If the leader then failed, no
+/// node could be elected.
 fn hold_removal<C: LedgerTypeConfig>(request: &mut AppendEntriesRequest<C>, to: NodeId) -> bool {
     let committed = request.leader_commit;
     let removes = |entry: &openraft::Entry<C>| match &entry.payload {
@@ -165,7 +171,7 @@ fn hold_removal<C: LedgerTypeConfig>(request: &mut AppendEntriesRequest<C>, to: 
     true
 }
 
-/// In bytes.
+/// Returns the size of an entry's payload in bytes.
 pub(super) fn size<C: LedgerTypeConfig>(entry: &openraft::Entry<C>) -> usize {
     match &entry.payload {
         EntryPayload::Normal(batch) => batch.size(),

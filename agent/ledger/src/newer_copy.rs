@@ -1,5 +1,6 @@
-//! The only voter has lost entries that a copy still has (PROTOCOL 143): its file was damaged, or restored from a backup. It then takes
-//! no more entries, until the cell is recovered from that copy.
+//! Detects that the sole voter has lost entries that another node's copy still has, because its file was
+//! corrupted or restored from a backup (PROTOCOL 143). The voter then rejects new entries until the cell is
+//! recovered from that copy.
 
 use placement::{
     ids::NodeId,
@@ -13,7 +14,8 @@ use super::LedgerHandle;
 pub struct NewerCopy {
     pub node: NodeId,
     pub generation: CellGeneration,
-    /// The index of its last entry, and its clock in milliseconds since 1970.
+    /// The index of the copy's last entry. `changed_ms` is the ledger's clock at that entry, in Unix
+    /// milliseconds.
     pub applied: u64,
     pub changed_ms: u64,
 }
@@ -28,7 +30,7 @@ impl LedgerHandle {
             return false;
         }
         let ledger = self.state();
-        // New entries take the indexes of the lost ones, but not their times.
+        // New entries reuse the indexes of lost ones, so compare the timestamps too.
         let differs = copy.applied > ledger.applied
             || self.view.clock_after(copy.applied).is_some_and(|clock_ms| clock_ms != copy.changed_ms);
         let is_comparable = copy.generation == ledger.cell_generation() && role == *self.role().borrow();
@@ -48,7 +50,7 @@ impl LedgerHandle {
     /// Checks that no copy is known to have entries that this ledger has lost.
     ///
     /// # Errors
-    /// `conflict`, with the node on which to recover.
+    /// Returns `conflict`, naming the node on which to run the recovery.
     pub fn check_complete(&self) -> Result<(), Rejection> {
         let Some(NewerCopy { node, .. }) = self.newer_copy() else { return Ok(()) };
         let name = self.state().member_name(node);

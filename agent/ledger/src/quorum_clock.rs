@@ -1,10 +1,10 @@
-//! How long ago other voters were heard.
+//! Tracks when other voters were last heard from.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use host::clock;
 
-/// When a majority of voters last answered this leader.
+/// Records when a quorum last acknowledged this leader.
 #[derive(Debug, Default)]
 pub(super) struct QuorumClock {
     acked_ms: AtomicU64,
@@ -17,11 +17,13 @@ pub(super) struct QuorumClock {
 /// A leader whose messages arrive, but which receives none, would stay leader forever: Raft does not detect
 /// one-way loss. After this time it stops sending, so that the others elect a new leader.
 const ISOLATED_TIMEOUT_MS: u64 = 1_000;
-/// It tries again at this interval. The others may be unable to elect: a learner that has missed its promotion never calls.
+/// An isolated leader resumes sending at this interval, because the others may be unable to elect a new one.
+/// A learner that missed its promotion never campaigns.
 const ISOLATED_RETRY_INTERVAL_MS: u64 = 6_000;
 
 impl QuorumClock {
-    /// `millis_ago`: None if no majority has answered yet. The time then counts from the moment at which this node began to lead.
+    /// Updates the clock from Raft's metrics. `millis_ago` is `None` until a quorum has responded, in which
+    /// case the age counts from when this node became the leader.
     pub(super) fn update(&self, millis_ago: Option<u64>, alone: bool, leads: bool) {
         let led = self.leads.swap(leads, Ordering::Relaxed);
         if let Some(millis_ago) = millis_ago.or((!led || alone).then_some(0)) {
@@ -30,7 +32,7 @@ impl QuorumClock {
         self.alone.store(alone, Ordering::Relaxed);
     }
 
-    /// Another voter called: the network works in that direction.
+    /// Records an RPC from another voter, which proves that incoming traffic works.
     pub(super) fn record_call(&self) {
         self.called_ms.store(clock::now().mono_ms, Ordering::Relaxed);
     }
@@ -40,14 +42,15 @@ impl QuorumClock {
         (called_ms > 0).then(|| clock::now().mono_ms.saturating_sub(called_ms))
     }
 
-    /// Whether this node leads, and has received neither a call nor a majority's answers for too long, and does not try again just now.
+    /// Returns whether this leader should stop sending, because it has received neither an RPC nor a quorum's
+    /// acknowledgement for too long. Returns false during the periodic retries.
     pub(super) fn is_isolated(&self) -> bool {
         let called = clock::now().mono_ms.saturating_sub(self.called_ms.load(Ordering::Relaxed));
         let silent_ms = self.age_ms().min(called);
         self.leads.load(Ordering::Relaxed) && silent_ms % ISOLATED_RETRY_INTERVAL_MS >= ISOLATED_TIMEOUT_MS
     }
 
-    /// Milliseconds since a majority last answered.
+    /// Returns the milliseconds since a quorum last responded.
     pub(super) fn age_ms(&self) -> u64 {
         if self.alone.load(Ordering::Relaxed) {
             return 0;

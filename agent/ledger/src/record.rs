@@ -49,7 +49,7 @@ impl From<LogPosition> for LogId<NodeId> {
     }
 }
 
-/// A node's vote. `committed`: a majority has granted it.
+/// A node's vote. `committed` means that a majority has granted it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct VoteRecord {
     pub term: u64,
@@ -102,6 +102,7 @@ pub struct LogRecord {
     pub payload: Payload,
 }
 
+/// The content of a Raft log entry.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Payload {
@@ -113,6 +114,7 @@ pub enum Payload {
 }
 
 impl LogRecord {
+    /// Converts an openraft entry to the stored format.
     pub fn new<C: LedgerTypeConfig>(entry: Entry<C>) -> LogRecord {
         LogRecord {
             at: entry.log_id.into(),
@@ -150,6 +152,7 @@ pub struct Snapshot<L = Ledger> {
 }
 
 impl<L> Snapshot<L> {
+    /// Returns the snapshot's metadata in openraft's format.
     pub fn meta(&self) -> SnapshotMeta<NodeId, EmptyNode> {
         let last: Option<LogId<NodeId>> = self.last.map(Into::into);
         SnapshotMeta {
@@ -158,7 +161,7 @@ impl<L> Snapshot<L> {
                 self.members_at.map(Into::into),
                 self.members.clone().into(),
             ),
-            // The same on all voters, since the same log position has the same state.
+            // The id is identical on all voters, because the log position determines the state.
             snapshot_id: last.map_or_else(|| "empty".to_owned(), |last| last.to_string()),
         }
     }

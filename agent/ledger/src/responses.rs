@@ -1,5 +1,5 @@
-//! Which voters and learners answer the leader. It calls each of them ten times a second, so it notices an
-//! unresponsive one long before SWIM does. No I/O here.
+//! Tracks which voters and learners respond to the leader. The leader calls each of them ten times a second,
+//! so it detects a failure long before SWIM does. This module does no I/O.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,28 +9,29 @@ use placement::{ids::NodeId, voters::Unresponsive};
 
 use super::{network::SendRpc, rpc::is_not_admitted};
 
-/// After a longer pause between two calls, the time without an answer starts again.
+/// A longer gap between two calls restarts the response timeout.
 const MAX_CALL_GAP_MS: u64 = 2_000;
 /// How long the state of a node is kept after the last call. So a node that was just found unresponsive is not
 /// tried again immediately.
 const EXPIRY_MS: u64 = 5_000;
-/// After this time without an answer a node is unresponsive. Shorter gaps happen: a message is lost, or a disk
-/// is slow.
+/// A node is unresponsive after this long without a response. Shorter gaps are normal when a message is lost
+/// or a disk is slow.
 const UNRESPONSIVE_TIMEOUT_MS: u64 = 1_500;
-/// How long the answer of a node counts that its ledger is empty. It is repeated with each call. An older answer may be from an
-/// election: since then, another leader may have admitted the node, which has its ledger and its vote again.
+/// How long a node's response that its ledger is empty stays valid. The node repeats it on every call. An
+/// older response may date from an election, after which another leader may have restored the node's ledger
+/// and vote.
 const LOST_LEDGER_EXPIRY_MS: u64 = 700;
 
-/// Shared by the transport and the code that chooses voters.
+/// Tracks the responses of each node. It is shared by the transport and the code that chooses voters.
 #[derive(Debug, Clone, Default)]
 pub struct ResponseTracker(Arc<Mutex<BTreeMap<NodeId, Calls>>>);
 
 #[derive(Debug, Clone, Copy, Default)]
 struct Calls {
     last_ms: u64,
-    /// The time of the first call since the last answer.
+    /// The time of the first call since the last response.
     unanswered_since_ms: Option<u64>,
-    /// The time of the last answer, if it was that the node's ledger is empty.
+    /// The time of the last response, if it said that the node's ledger is empty.
     lost_ledger_ms: Option<u64>,
 }
 
@@ -51,7 +52,7 @@ impl ResponseTracker {
         }
     }
 
-    /// Whether the node answers that its ledger is empty.
+    /// Returns whether the node has recently reported an empty ledger.
     pub fn has_lost_ledger(&self, node: NodeId) -> bool {
         let recent = |calls: &Calls| {
             calls.lost_ledger_ms.is_some_and(|at| calls.last_ms <= at.saturating_add(LOST_LEDGER_EXPIRY_MS))
@@ -59,12 +60,12 @@ impl ResponseTracker {
         self.0.lock().get(&node).is_some_and(recent)
     }
 
-    /// Forgets the answers of a node that is admitted again.
+    /// Clears the state of a node that is being readmitted.
     pub fn forget(&self, node: NodeId) {
         self.0.lock().remove(&node);
     }
 
-    /// Reports a node that has answered no call for long enough.
+    /// Returns details if the node has not responded for too long.
     pub fn unresponsive(&self, node: NodeId, now_ms: u64) -> Option<Unresponsive> {
         let calls = self.0.lock().get(&node).copied()?;
         let silence = Unresponsive { since_ms: calls.unanswered_since_ms?, called_ms: calls.last_ms };
@@ -73,7 +74,7 @@ impl ResponseTracker {
     }
 }
 
-/// Wraps a transport so that answers are recorded. `now_ms` is a monotonic clock.
+/// Wraps a transport to record its calls and responses. `now_ms` is a monotonic clock.
 pub fn track_responses(ask: SendRpc, responses: ResponseTracker, now_ms: fn() -> u64) -> SendRpc {
     Arc::new(move |node, call| {
         responses.record_call(node, now_ms());

@@ -17,23 +17,24 @@ use super::{
     record::{LogPosition, LogRecord, Members, VoteRecord},
 };
 
-/// Most bytes of one call or reply. Larger ones are rejected unread. One log entry always fits.
+/// The maximum size of a call or reply. Larger ones are rejected without parsing. A single log entry always
+/// fits.
 pub const MAX_RPC_BYTES: usize = 16 << 20;
 
 /// A request from one voter to another.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum RaftCall {
-    /// From the leader: the entries after `prev`. Without entries it is a heartbeat.
+    /// The leader sends the entries after `prev`, or a heartbeat if there are none.
     Append {
         vote: VoteRecord,
         prev: Option<LogPosition>,
         entries: Vec<LogRecord>,
         committed: Option<LogPosition>,
     },
-    /// From a candidate, whose last log entry is `last`.
+    /// A candidate requests a vote. `last` is its last log entry.
     Vote { vote: VoteRecord, last: Option<LogPosition> },
-    /// From the leader: a chunk of a snapshot. Its bytes follow the JSON.
+    /// The leader sends a chunk of a snapshot, whose bytes follow the JSON.
     Install {
         vote: VoteRecord,
         id: String,
@@ -45,6 +46,7 @@ pub enum RaftCall {
     },
 }
 
+/// A voter's response to a `RaftCall`.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum RaftReply {
@@ -115,6 +117,7 @@ impl From<serde_json::Error> for RaftCallError {
 }
 
 impl RaftCall {
+    /// Converts an openraft append request.
     pub fn append<C: LedgerTypeConfig>(request: AppendEntriesRequest<C>) -> RaftCall {
         RaftCall::Append {
             vote: request.vote.into(),
@@ -124,6 +127,7 @@ impl RaftCall {
         }
     }
 
+    /// Converts an openraft vote request.
     pub fn vote(request: &VoteRequest<placement::ids::NodeId>) -> RaftCall {
         RaftCall::Vote { vote: request.vote.into(), last: request.last_log_id.map(Into::into) }
     }
@@ -142,6 +146,10 @@ impl RaftCall {
         (call, request.data)
     }
 
+    /// Serializes the call, followed by the snapshot `chunk` if it is not empty.
+    ///
+    /// # Errors
+    /// Fails if the message cannot be serialized or exceeds `MAX_RPC_BYTES`.
     pub fn encode(&self, chunk: &[u8]) -> Result<Vec<u8>, RaftCallError> {
         let mut bytes = serde_json::to_vec(self)?;
         if !chunk.is_empty() {
@@ -153,7 +161,7 @@ impl RaftCall {
     }
 }
 
-/// The JSON contains no line break, so the first one ends it.
+/// Splits a message into its call and its snapshot chunk at the first newline. The JSON never contains one.
 fn decode(bytes: &[u8]) -> Result<(RaftCall, &[u8]), RaftCallError> {
     check_size(bytes)?;
     let (call, chunk) = match bytes.iter().position(|byte| *byte == b'\n') {
@@ -185,8 +193,9 @@ pub(super) fn is_empty<C: LedgerTypeConfig>(raft: &Raft<C>) -> bool {
 
 /// Passes another voter's call to this node's Raft core, and returns the reply.
 ///
-/// `admitted`: a leader whose voters do not include this node has told it to take part. Without that, an empty
-/// ledger answers no call. The majority that took the vote away knows all that this node may have confirmed.
+/// A node with an empty ledger rejects all calls unless it is `admitted`, which means that a leader that does
+/// not count it as a voter has invited it. That is safe because the majority that removed its vote has every
+/// entry that it may have acknowledged.
 pub async fn handle_rpc<C: LedgerTypeConfig>(
     raft: &Raft<C>,
     admitted: bool,
@@ -205,8 +214,8 @@ pub async fn handle_rpc<C: LedgerTypeConfig>(
                 leader_commit: committed.map(Into::into),
             };
             match raft.append_entries(request).await.map_err(stopped)? {
-                // The core never confirms a part of the entries: only the sender's side makes partial
-                // successes.
+                // The core never acknowledges only some of the entries. Partial successes are created on the
+                // sender's side.
                 AppendEntriesResponse::Success | AppendEntriesResponse::PartialSuccess(_) => {
                     RaftReply::Appended
                 }

@@ -29,7 +29,7 @@ use super::{
 /// bytes of JSON.
 const MAX_RECENT_ENTRIES: usize = 4_096;
 const MAX_RECENT_BYTES: usize = 4 << 20;
-/// Most entries in one answer to a copy.
+/// The maximum number of entries in one response to a pull.
 pub const MAX_UPDATE_ENTRIES: usize = 512;
 
 /// The applied ledger. Reading clones an `Arc`.
@@ -58,7 +58,7 @@ struct Recent {
 /// What changed in the ledger after a given entry.
 #[derive(Debug, Clone, PartialEq)]
 pub enum LedgerUpdate {
-    /// The entries after the given one, in order. Possibly none, and possibly not all of them.
+    /// The entries after the given one, in order. The list may be empty or truncated.
     Entries(Vec<Value>),
     /// The whole ledger, since the entries are not in memory any more.
     Full(Arc<Ledger>),
@@ -67,7 +67,7 @@ pub enum LedgerUpdate {
 impl LedgerView {
     /// The applied ledger or the copy, whichever is newer.
     pub fn ledger(&self) -> Arc<Ledger> {
-        // The copy first: it is dropped once the applied ledger has caught up.
+        // Read the copy first, because it is dropped once the applied ledger has caught up.
         let copy = self.copy.read().clone();
         let applied = self.ledger.read().clone();
         if version(&copy) > version(&applied) { copy } else { applied }
@@ -108,7 +108,7 @@ impl LedgerView {
         self.publish_index();
     }
 
-    /// Forgets all of the present cell generation, if `ledger` is of another one.
+    /// Switches to the cell generation of `ledger` if it differs, discarding all state of the current one.
     pub(super) fn enter(&self, ledger: Arc<Ledger>) {
         let _copying = self.copying.lock();
         if self.ledger().cell_generation() != ledger.cell_generation() {
@@ -124,7 +124,7 @@ impl LedgerView {
         self.applied.send_if_modified(|known| std::mem::replace(known, applied) != applied);
     }
 
-    /// What a copy lacks that has all entries up to `after`.
+    /// Returns the updates for a copy that has all entries up to `after`.
     pub fn updates_since(&self, after: u64) -> LedgerUpdate {
         let ledger = self.ledger();
         if ledger.applied <= after {
@@ -170,7 +170,8 @@ fn version(ledger: &Ledger) -> (u64, u64) {
     (ledger.cell.as_ref().map_or(0, |cell| cell.generation), ledger.applied)
 }
 
-/// Knows how far the snapshot on disk goes. openraft builds one in the background, and may install a newer one meanwhile.
+/// Tracks the position of the snapshot on disk. openraft builds snapshots in the background, and may install
+/// a newer one in the meantime.
 #[derive(Debug, Default)]
 struct StoredSnapshot {
     last: watch::Sender<Option<LogId<NodeId>>>,
@@ -273,16 +274,16 @@ impl<D: Disk> StateMachine<D> {
             last: self.last.map(Into::into),
             members_at: self.members.log_id().map(Into::into),
             members: self.members.membership().into(),
-            // Not the copy: it may contain entries after `last`, which would be applied twice.
+            // Do not use the copy, which may contain entries after `last` that would then be applied twice.
             ledger: self.view.ledger.read().clone(),
         }
     }
 }
 
-/// Applies a batch. The ledger counts its entries itself: Raft's index counts batches, and openraft's own
-/// entries.
+/// Applies a batch. The ledger numbers its entries itself, because Raft's index counts batches and openraft's
+/// internal entries.
 fn apply(ledger: &mut Ledger, batch: &Batch, view: &LedgerView) -> Result<Vec<Answer>, serde_json::Error> {
-    // The whole batch is applied, or nothing of it.
+    // Parse everything first, so that the batch is applied atomically.
     let entries = batch.entries().collect::<Result<Vec<_>, _>>()?;
     let mut answers = Vec::with_capacity(entries.len());
     for (entry, text) in entries.iter().zip(batch.texts()) {
@@ -362,7 +363,7 @@ pub struct SnapshotBuilder<D> {
     disk: D,
     stored: Arc<StoredSnapshot>,
     log_bytes: Arc<LogBytes>,
-    /// `build` takes it out.
+    /// The state to write, until `build` consumes it.
     snapshot: Option<Snapshot<Arc<Ledger>>>,
 }
 

@@ -117,6 +117,7 @@ impl RaftSupervisor {
         let _ = self.raft.shutdown().await;
         self.setup.role.send_replace(Role::Follower { leader: None });
         let file = self.setup.file;
+        // This fails only on a panic or when the runtime is shutting down. All commits are already durable.
         let _ = spawn_blocking(move || file.close()).await;
         // The queue is dropped here, last: `LedgerHandle::shutdown` waits for that.
     }
@@ -155,7 +156,7 @@ impl RaftSupervisor {
             };
             match committed {
                 Err(error @ (ProposeError::Disk(_) | ProposeError::Core { .. })) => {
-                    // The role changes before the proposers get their answer: they look at it next.
+                    // Update the role before responding, because the proposers check it next.
                     self.mark_broken().await;
                     answer(waiting, Err(error.clone()));
                     return End::Failed(error);
@@ -195,6 +196,7 @@ impl RaftSupervisor {
         // A core that failed right after its start is not restarted immediately.
         let mut wait = self.started.elapsed() < RETRY_INTERVAL;
         loop {
+            // This fails only if the core panicked, in which case it has stopped anyway.
             let _ = self.raft.shutdown().await;
             if !std::mem::take(&mut wait) {
                 match self.restart().await {
@@ -218,11 +220,11 @@ impl RaftSupervisor {
         }
     }
 
-    /// Called once for each core.
+    /// Unpublishes the failed core and sets the role to `Broken`. Must be called only once per core.
     async fn mark_broken(&mut self) {
         self.setup.core.send_replace(None);
         self.role_task.abort();
-        // Aborted, or already ended.
+        // The task was aborted or had already ended. Only its termination matters.
         let _ = (&mut self.role_task).await;
         self.setup.role.send_if_modified(|known| std::mem::replace(known, Role::Broken) != Role::Broken);
     }
@@ -273,7 +275,7 @@ fn publish_role(raft: &Raft<TokioTypeConfig>, setup: &Setup, start: u64) -> Join
         };
         shown.send_if_modified(|known| std::mem::replace(known, new) != new);
     };
-    // Immediately, so that the role is known when the ledger is open.
+    // Publish immediately, so that the role is known as soon as the ledger is open.
     publish(&metrics.borrow_and_update(), false);
     tokio::spawn(async move {
         loop {
@@ -285,7 +287,8 @@ fn publish_role(raft: &Raft<TokioTypeConfig>, setup: &Setup, start: u64) -> Join
                     }
                     publish(&metrics, *stalled.borrow());
                 }
-                // After the stall the role waits for new metrics: the old ones do not tell how old they are.
+                // After a stall, the role is restored only by fresh metrics, because the age of the old ones
+                // is unknown.
                 Ok(()) = stalled.changed() => if *stalled.borrow() {
                     raft.runtime_config().tick(true);
                     role.send_replace(Role::Broken);
@@ -318,9 +321,10 @@ async fn start_core(setup: &Setup) -> Result<Raft<TokioTypeConfig>, ProposeError
     Ok(raft)
 }
 
-/// If this node is the sole voter: waits until it leads and has applied its log. That depends on no other node.
+/// If this node is the sole voter, waits until it is the leader and has applied its log. That needs no other
+/// node.
 async fn caught_up(raft: &Raft<TokioTypeConfig>, node: NodeId) -> Result<(), Fatal<NodeId>> {
-    // Answered by the core itself: so it runs, and the metrics are current.
+    // The core itself handles this call, which proves that it is running and that the metrics are current.
     call_core(raft, raft.is_initialized()).await??;
     let mut metrics = raft.metrics();
     let ready = |metrics: &Metrics| {
@@ -344,7 +348,7 @@ async fn stopped(stop: &mut watch::Receiver<bool>) {
 
 type Waiting = Vec<(usize, oneshot::Sender<Result<Vec<Answer>, ProposeError>>)>;
 
-/// Sends each proposer its part of the answers, or the same error to all.
+/// Sends each proposer its share of the responses, or the same error to all.
 fn answer(waiting: Waiting, committed: Result<Vec<Answer>, ProposeError>) {
     let mut answers = committed.map(Vec::into_iter);
     for (count, reply) in waiting {

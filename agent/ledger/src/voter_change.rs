@@ -1,9 +1,9 @@
-//! Which nodes vote or learn, and changes of that, one step at a time.
+//! Reads and changes the set of voters and learners, one step at a time.
 //!
-//! openraft changes voters by two entries: first the old and the new set must both agree (joint consensus),
-//! then only the new one counts. If the leader fails between the two, the next leader completes the change by
-//! [`VoterStep::Finish`]. A step is refused, not queued, while the last one is not applied or no majority
-//! answers.
+//! openraft changes voters with two entries: first both the old and the new set must agree (joint consensus),
+//! then only the new one counts. If the leader fails between the two, the next leader completes the change
+//! with [`VoterStep::Finish`]. A step is rejected, not queued, if the previous one is not applied yet or
+//! there is no quorum.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -20,7 +20,7 @@ use super::LedgerTypeConfig;
 
 /// A learner that lacks at most this many entries has caught up: the next message brings the rest.
 const MAX_LEARNER_LAG: u64 = 32;
-/// The leader is healthy if a majority answered at most this many milliseconds ago: a few heartbeats.
+/// The leader is healthy if a quorum responded within this many milliseconds, which is a few heartbeats.
 const MAX_QUORUM_AGE_MS: u64 = 300;
 /// How long a step may take. After it, the change may still be committed.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -84,7 +84,7 @@ pub async fn change_voters<C: LedgerTypeConfig>(
         voter_set(&metrics).ok_or(VoterChangeError::NotReady { step })?
     };
     let change = change(&now, step)?;
-    // Removed voters stay as learners. So they hear that they were removed, and do not call elections.
+    // Removed voters remain learners, so that they learn of their removal and do not start elections.
     let change = async {
         let changed = raft.change_membership(change, true).await?;
         // The metrics change after the response. A caller that reads them next must see the new voters.

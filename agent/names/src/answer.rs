@@ -1,4 +1,4 @@
-//! The answer to a DNS message, by what the cell knows.
+//! Builds responses to DNS queries from the cell's zone.
 
 use std::{io, net::Ipv4Addr};
 
@@ -17,13 +17,13 @@ use crate::{
     zone::{JobEntry, Stack, TaskEntry},
 };
 
-/// How long clients may remember that a name exists, and that it does not.
+/// How long clients may cache positive and negative responses.
 const TTL: Ttl = Ttl::from_secs(5);
 const NEGATIVE_TTL: Ttl = Ttl::from_secs(1);
-/// The largest answer over UDP for a client that does not name its limit, and for others: no network fragments it.
+/// The UDP response size limits without and with EDNS. The maximum is small enough to avoid fragmentation.
 const MIN_UDP_BYTES: u16 = 512;
 const MAX_UDP_BYTES: u16 = 1232;
-/// Of the record by which both sides name that limit.
+/// The size of the EDNS OPT record, in which both sides advertise their UDP limit.
 const OPT_BYTES: usize = 11;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,7 +32,7 @@ pub(crate) enum Transport {
     Tcp,
 }
 
-/// Which job is needed for the answer.
+/// The job to look up for a query.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Wanted<'a> {
     Name { owner: &'a str, job: &'a str },
@@ -43,28 +43,28 @@ pub(crate) enum Wanted<'a> {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Reply {
     Answer(Vec<u8>),
-    /// Ask the host's resolver.
+    /// Forward the query to the host's resolver.
     Forward(Fallback),
-    /// It is no question.
+    /// Ignore the message, because it is not a valid query.
     Nothing,
 }
 
-/// The answer if the host's resolver has none.
+/// The response to send if the host's resolver provides none.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Fallback {
     pub(crate) answer: Vec<u8>,
-    /// The name may belong to a job: this answer also replaces "no such name".
+    /// Whether the fallback also replaces an NXDOMAIN response. Set if the name may belong to a job.
     pub(crate) replaces_unknown: bool,
 }
 
-/// The task that asks.
+/// The task that sent the query.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Task<'a> {
     pub(crate) owner: &'a str,
     pub(crate) stack: Option<&'a Stack>,
 }
 
-/// Reply to `message`. `task` is None if it is not known who asks.
+/// Decides how to respond to `message`. `task` is `None` if the client is unknown.
 pub(crate) fn reply(
     message: &[u8],
     transport: Transport,
@@ -123,7 +123,7 @@ pub(crate) fn reply(
     found.unwrap_or_else(|_| Reply::Answer(writer.error(Rcode::SERVFAIL)))
 }
 
-/// The records of an answer.
+/// The records of a response.
 enum Records<'a> {
     None,
     Soa,
@@ -139,7 +139,7 @@ struct Writer<'a> {
 }
 
 impl Writer<'_> {
-    /// The answer about a job that exists.
+    /// Builds the response for an existing job.
     fn job(&self, job: &JobEntry, name: &JobName, kind: Rtype) -> Vec<u8> {
         let tasks = || job.tasks.iter().filter(|task| name.index.is_none_or(|index| task.index == index));
         let address = match (name.index, tasks().next()) {
@@ -156,13 +156,13 @@ impl Writer<'_> {
                 let ports = ports.filter(|(_, (name, _))| asked(name)).map(|(task, (_, port))| (task, *port));
                 Records::Ports(job, ports.collect())
             }
-            // No AAAA record is no error: otherwise musl would find no address at all.
+            // A missing AAAA record must not be an error, or musl would discard the IPv4 address too.
             _ => Records::None,
         };
         self.write(Rcode::NOERROR, records)
     }
 
-    /// An answer without records.
+    /// Builds an error response without records.
     fn error(&self, code: Rcode) -> Vec<u8> {
         let Ok(builder) = MessageBuilder::from_target(StaticCompressor::new(Vec::new()));
         let mut answer = builder.start_error(self.query, code);
@@ -174,7 +174,7 @@ impl Writer<'_> {
         self.try_write(code, records).unwrap_or_else(|| self.error(Rcode::SERVFAIL))
     }
 
-    /// None: a name is too long, or the answer does not fit at all.
+    /// Builds a response. Returns `None` if a name is too long or the response cannot fit.
     fn try_write(&self, code: Rcode, records: Records<'_>) -> Option<Vec<u8>> {
         let Ok(mut builder) = MessageBuilder::from_target(StaticCompressor::new(Vec::with_capacity(512)));
         builder.set_push_limit(self.max_bytes() - OPT_BYTES);
@@ -186,10 +186,10 @@ impl Writer<'_> {
             Records::Soa => answer.push(self.soa(&name)).ok()?,
             Records::Address(address) => answer.push((name, TTL, A::new(address))).ok()?,
             Records::Pointer(job) => answer.push((name, TTL, Ptr::new(self.job_domain(job)?))).ok()?,
-            // As many as fit. Each target has an address: it is a name of its own.
+            // Add as many SRV records as fit. Each target is a task name that resolves to an address.
             Records::Ports(job, mut ports) if !ports.is_empty() => {
                 let domain = self.job_domain(job)?;
-                // If not all fit, not always the same are missing.
+                // Rotate the list, so that truncation does not always drop the same tasks.
                 let first = usize::from(self.query.header().id()) % ports.len();
                 ports.rotate_left(first);
                 for (task, port) in ports {
@@ -208,12 +208,13 @@ impl Writer<'_> {
     fn finish(&self, answer: AnswerBuilder<StaticCompressor<Vec<u8>>>, soa: Option<SoaRecord>) -> Vec<u8> {
         let mut authority = answer.authority();
         if let Some(soa) = soa {
-            // Without it the client only asks again sooner.
+            // If the SOA record does not fit, the client merely repeats its query sooner.
             let _ = authority.push(soa);
         }
         let mut additional = authority.additional();
         if let Some(asked) = self.query.opt() {
             additional.clear_push_limit();
+            // Room for the OPT record was reserved, and the response is usable without it.
             let _ = additional.opt(|opt| {
                 opt.set_udp_payload_size(MAX_UDP_BYTES);
                 opt.set_dnssec_ok(asked.dnssec_ok());
@@ -233,13 +234,13 @@ impl Writer<'_> {
         }
     }
 
-    /// `web.ann.prod.covey.internal`
+    /// Returns a job's full domain name, such as `web.ann.prod.covey.internal`.
     fn job_domain(&self, job: &JobEntry) -> Option<Name<Vec<u8>>> {
         let Domain { cell, suffix } = self.domain;
         format!("{}.{}.{cell}.{suffix}", job.name, job.owner).parse().ok()
     }
 
-    /// Says how long clients may remember that something does not exist. Its name must be one that `name` ends with.
+    /// Builds the SOA record that sets the negative caching TTL. Its owner name must be a suffix of `name`.
     fn soa(&self, name: &impl ToName) -> SoaRecord {
         let Domain { cell, suffix } = self.domain;
         let domains = [format!("{cell}.{suffix}"), suffix.to_string()];

@@ -1,14 +1,15 @@
-//! DNS for the tasks of a node: `db` is the address of the job `db`, everything else is answered by the host's own
-//! resolver.
+//! DNS for a node's tasks. A name such as `db` resolves to the job `db`, and all other queries are forwarded
+//! to the host's resolver.
 //!
-//! The *responder* is a process of its own ([`main()`]), because a task without DNS cannot even reach the internet by
-//! name: it goes on while the agent is replaced or has failed. The agent writes what it knows into a file
-//! ([`Zone::write`]), and starts the process or finds the running one ([`Responder::start`]).
+//! The *responder* is a separate process ([`main()`]) that keeps running while the agent is replaced or down,
+//! because tasks need DNS even to reach the internet. The agent writes the zone to a file ([`Zone::write`]),
+//! and starts the process or finds the running one ([`Responder::start`]). This crate receives only names and
+//! addresses, and must not depend on covey's model of cells and jobs.
 //!
-//! The responder takes no port 53 on the node, which others may need: packet rules lead port 53 of certain addresses to
-//! its own port. Who asks is known by these addresses ([`Zone::clients`]).
+//! The responder does not bind port 53, which other programs may need. Instead, packet rules redirect port 53
+//! of certain addresses to its own port. These addresses also identify the client ([`Zone::clients`]).
 //!
-//! Pure: what a name means (`meaning`), the answer to a message (`answer`). The rest does the I/O.
+//! `meaning` interprets names and `answer` builds responses. Both are pure, and the other modules do the I/O.
 
 mod answer;
 mod meaning;

@@ -1,4 +1,4 @@
-//! What a name means for the one who asks.
+//! Interprets a DNS name from the point of view of the client.
 
 use std::net::Ipv4Addr;
 
@@ -13,35 +13,38 @@ pub(crate) struct Domain<'a> {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Meaning {
-    /// `db.ann.prod.covey.internal`: a job, or what belongs to it.
+    /// The full name of a job or of one of its tasks or ports, such as `db.ann.prod.covey.internal`.
     Job(JobName),
-    /// `db`: the job of the client's owner if there is one, else a name of the world.
+    /// A short name such as `db`. A job of the client's owner takes precedence over an external name.
     OwnJob(JobName),
-    /// `db.ann`, `3.web`: a name of the world if there is one, since `web.dev` is a real site. Else a job.
+    /// A name such as `db.ann` or `3.web`. An external name takes precedence over a job, because `web.dev` is
+    /// a real site.
     WorldOrJob(JobName),
-    /// The address of a job, if it is one.
+    /// A reverse lookup of an address that may belong to a job.
     Address(Ipv4Addr),
     /// The cell's domain, or that of an owner in it: it exists, but has no address.
     Domain,
-    /// It would belong to a cell, but does not exist.
+    /// A name under the cells' suffix that does not exist.
     Nothing,
-    /// Not the cell's business.
+    /// An external name.
     World,
 }
 
-/// A job, or what belongs to it. Lower case.
+/// The lowercase name of a job, or of one of its tasks or ports.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct JobName {
     pub(crate) owner: String,
     pub(crate) job: String,
-    /// `3.web`: one of its tasks.
+    /// The task index, as in `3.web`.
     pub(crate) index: Option<u32>,
-    /// `_http._tcp.web`: one of its ports. Empty for `_tcp.web`, which exists because of the names below it.
+    /// The port name, as in `_http._tcp.web`. It is empty for `_tcp.web`, which exists only as the parent of
+    /// such names.
     pub(crate) port: Option<String>,
 }
 
 impl Meaning {
-    /// `labels` of the name, without the root, in lower case. `owner`: of the task that asks.
+    /// Interprets a name, given as lowercase `labels` without the root. `owner` is the owner of the querying
+    /// task.
     pub(crate) fn of(labels: &[String], domain: Domain<'_>, owner: Option<&str>) -> Meaning {
         let labels: Vec<&str> = labels.iter().map(String::as_str).collect();
         let suffix: Vec<String> = domain.suffix.split('.').map(str::to_ascii_lowercase).collect();
@@ -53,8 +56,10 @@ impl Meaning {
         }
     }
 
-    /// What the name means instead for a task of this stack, and the address if it is not the job's. The search list makes
-    /// `db.ann.prod.covey.internal` of `db`, so an alias counts there too.
+    /// Resolves the name as an alias of `stack`. Returns the job, and the address that overrides the job's,
+    /// if any.
+    ///
+    /// The search list expands `db` to `db.ann.prod.covey.internal`, so aliases also apply to full names.
     pub(crate) fn in_stack(
         &self,
         labels: &[String],
@@ -74,7 +79,7 @@ impl Meaning {
     }
 }
 
-/// A complete name, without the cell's domain.
+/// Interprets the labels that precede the cell's domain.
 fn in_cell(labels: &[&str]) -> Meaning {
     match labels {
         [] | [_] => Meaning::Domain,
@@ -86,7 +91,7 @@ fn outside(labels: &[&str], owner: Option<&str>) -> Meaning {
     if let [d, c, b, a, "in-addr", "arpa"] = labels {
         return format!("{a}.{b}.{c}.{d}").parse().map_or(Meaning::World, Meaning::Address);
     }
-    // `_http._tcp.web` and `3.web` have one label more than the job's own name.
+    // In `_http._tcp.web` and `3.web`, a port or an index precedes the job's name.
     if let ([start @ .., job], Some(owner)) = (labels, owner)
         && let Some(name) = job_name(start, job, owner)
     {
@@ -100,7 +105,7 @@ fn outside(labels: &[&str], owner: Option<&str>) -> Meaning {
     Meaning::World
 }
 
-/// `start`: what stands before the job: a port, an index, both or nothing.
+/// Parses a job name. `start` has the labels before the job: a port, an index, both or neither.
 fn job_name(start: &[&str], job: &str, owner: &str) -> Option<JobName> {
     let (port, index) = match start {
         [port, "_tcp" | "_udp", index @ ..] => (Some(port.strip_prefix('_')?.to_string()), index),
@@ -112,7 +117,7 @@ fn job_name(start: &[&str], job: &str, owner: &str) -> Option<JobName> {
         [index] => Some(index.parse().ok().filter(|number: &u32| number.to_string() == *index)?),
         _ => return None,
     };
-    // So the names of jobs and owners begin; indexes and ports do not.
+    // Job and owner names start with a letter, unlike indexes and ports.
     let valid = |name: &str| name.starts_with(|first: char| first.is_ascii_lowercase());
     (valid(job) && valid(owner)).then(|| JobName { owner: owner.into(), job: job.into(), index, port })
 }

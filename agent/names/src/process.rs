@@ -1,6 +1,6 @@
-//! The responder's process: how the agent starts it, finds it again, and replaces it by another version.
+//! The responder process: how the agent starts it, finds it again, and replaces it with another version.
 //!
-//! It locks its state file as long as it lives, and ends soon after somebody has removed that file.
+//! The process holds a lock on its state file while it runs, and exits soon after that file is deleted.
 
 use std::{
     ffi::{CStr, OsString},
@@ -34,16 +34,16 @@ use crate::{
 /// The name of the state file in the responder's directory.
 const STATE_FILE: &str = "responder";
 const STATE_BYTES: usize = 256;
-/// In `/proc/PID/comm`.
+/// The process name, as shown in `/proc/PID/comm`.
 const PROCESS_NAME: &CStr = c"covey-dns";
-/// The agent locks the state file for a moment to see whether the process runs.
+/// How long to retry the lock, because the agent takes it briefly to check whether a responder is running.
 const GLANCE_TIMEOUT: Duration = Duration::from_millis(20);
 /// How long an older process may take to release the lock, before it is killed.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
-/// How often the process looks whether its directory still exists.
+/// How often the process checks that its state file still exists.
 const REMOVAL_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
-/// A running responder. It goes on when this is dropped.
+/// A handle to a running responder. Dropping it leaves the process running.
 #[derive(Debug)]
 pub struct Responder {
     state: State,
@@ -59,6 +59,7 @@ struct State {
     sockets: [i32; 2],
 }
 
+/// Why the responder could not be started.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     #[error("cannot start the DNS responder {exe}: {source}", exe = exe.display())]
@@ -68,13 +69,13 @@ pub enum StartError {
 }
 
 impl Responder {
-    /// Find the responder of the directory `dir`, or start it. If it runs another binary than `exe`, it is replaced
-    /// without losing a question. Blocking, for some milliseconds.
+    /// Finds or starts the responder for `dir`. A responder that runs a different binary is replaced without
+    /// dropping any queries. Blocks for a few milliseconds.
     ///
-    /// - `exe`: a covey binary.
-    /// - `dir`: an existing directory on a local disk, with a zone file ([`crate::Zone::write`]). When it is removed, the
-    ///   process ends.
-    /// - `cgroups`: where the process runs, so that it does not belong to the agent.
+    /// - `exe` is a covey binary.
+    /// - `dir` is an existing directory on a local disk, with a zone file ([`crate::Zone::write`]). The
+    ///   process exits when it is deleted.
+    /// - `cgroups` are the cgroups that the process moves into, so that it is independent of the agent.
     pub fn start(exe: &Path, dir: &Path, cgroups: &[PathBuf]) -> Result<Responder, StartError> {
         if let Some(running) = Responder::find(dir)
             && running.executes(exe)
@@ -83,10 +84,10 @@ impl Responder {
         }
         let failed = |source| StartError::Execute { exe: exe.to_path_buf(), source };
         let mut command = Command::new(exe);
-        // The process has another working directory.
+        // The path must be absolute, because the responder changes its working directory.
         let dir = path::absolute(dir).map_err(failed)?;
         command.arg(SUBCOMMAND).arg(&dir).args(cgroups).env_clear().stdin(Stdio::null());
-        // It closes both pipes when it is ready.
+        // The responder closes both pipes when it is ready.
         let output = command.output().map_err(failed)?;
         if !output.status.success() || !output.stderr.is_empty() {
             return Err(StartError::Failed(String::from_utf8_lossy(&output.stderr).trim().to_string()));
@@ -103,7 +104,7 @@ impl Responder {
         Some(Responder { state, path })
     }
 
-    /// Its port on all addresses of the node, UDP and TCP.
+    /// Returns the UDP and TCP port on which the responder listens, on all of the node's addresses.
     pub fn port(&self) -> u16 {
         self.state.port
     }
@@ -112,16 +113,19 @@ impl Responder {
         self.state.pid
     }
 
-    /// Block until it has ended, or another process has replaced it. Then call [`Responder::start`] again.
+    /// Blocks until the responder exits or is replaced. The caller should then call [`Responder::start`]
+    /// again.
     pub fn wait(&self) {
         if let Ok(file) = File::open(&self.path) {
+            // A failure only ends the wait early, and `start` then finds the responder still running.
             let _ = file.lock_shared();
         }
     }
 
-    /// End it, after the last use of its names. Questions that it has begun to answer are answered.
+    /// Stops the responder once it is no longer needed. Queries in progress are still answered.
     pub fn stop(self) {
         if self.state.is_responder() {
+            // The process may have exited already.
             let _ = kill(Pid::from_raw(self.state.pid), Signal::SIGTERM);
             self.wait();
         }
@@ -146,7 +150,8 @@ impl State {
         name.is_ok_and(|name| name.trim_end().as_bytes() == PROCESS_NAME.to_bytes())
     }
 
-    /// Always of the same length, so that a full disk does not keep a new version from starting.
+    /// Writes the state padded to a fixed length, so that a full disk cannot prevent a new version from
+    /// starting.
     fn write(&self, file: &mut File) -> io::Result<()> {
         let text = serde_json::to_string(self)?;
         file.rewind()?;
@@ -178,12 +183,15 @@ pub fn main(args: impl Iterator<Item = OsString>) -> ExitCode {
     served.inspect_err(|why| eprintln!("{why}")).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
 }
 
-/// Leave what belongs to the agent.
+/// Detaches the process from the agent's descriptors, session, working directory and cgroups.
 fn detach(cgroups: &[PathBuf]) {
     // SAFETY: nothing in this process owns a descriptor but the standard three.
     unsafe { libc::syscall(libc::SYS_close_range, 3, libc::c_uint::MAX, 0) };
+    // This fails only for a process group leader, which a freshly forked child is not.
     let _ = setsid();
+    // The responder uses only absolute paths, so it works in any directory.
     let _ = chdir("/");
+    // This cannot fail for a valid name.
     let _ = prctl::set_name(PROCESS_NAME);
     for dir in cgroups {
         // If a hierarchy refuses, the process stays in the agent's cgroup there.
@@ -224,7 +232,7 @@ fn serve(dir: &Path) -> io::Result<()> {
     }
 }
 
-/// Get the lock and the sockets, from the process that has them if there is one.
+/// Acquires the lock and the sockets, taking them over from a running responder if there is one.
 fn take_over(file: &mut File) -> io::Result<Sockets> {
     if lock_within(file, GLANCE_TIMEOUT) {
         return Sockets::bind(State::read(file).map_or(0, |state| state.port));
@@ -234,8 +242,10 @@ fn take_over(file: &mut File) -> io::Result<Sockets> {
         return Err(io::Error::other("another process locks the state file"));
     }
     let sockets = Sockets::take(running.pid, running.sockets);
+    // The old responder may have exited already. The lock shows whether it has.
     let _ = kill(Pid::from_raw(running.pid), Signal::SIGTERM);
     if !lock_within(file, RELEASE_TIMEOUT) {
+        // The old responder may have exited in the meantime.
         let _ = kill(Pid::from_raw(running.pid), Signal::SIGKILL);
         file.lock()?;
     }

@@ -1,24 +1,24 @@
-//! `resolv.conf`: that of a task, and what that of the host says.
+//! Generates a task's `resolv.conf`, and parses the host's.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV6};
 
-/// As many as the C library uses.
+/// The maximum number of name servers, matching the C library.
 const MAX_SERVERS: usize = 3;
 const DNS_PORT: u16 = 53;
 
-/// The `resolv.conf` of a task.
+/// Generates the `resolv.conf` of a task.
 ///
-/// - `host`: the text of the host's file. Its search list and options apply to the task too.
-/// - `server`: where the task reaches the responder. No other server is named: some clients ask all at once, and another
-///   server's "no such name" may be faster.
-/// - `owner`, `cell`, `suffix`: the domain in which the task's own jobs are.
+/// - `host` is the content of the host's file, whose search list and options also apply to the task.
+/// - `server` is the address at which the task reaches the responder. No other server is listed, because some
+///   clients query all servers at once, and another server's NXDOMAIN could arrive first.
+/// - `owner`, `cell` and `suffix` form the domain of the owner's jobs.
 pub fn resolv_conf(host: &str, server: Ipv4Addr, owner: &str, cell: &str, suffix: &str) -> String {
     let mut search = "";
     let mut options = String::new();
     for line in host.lines().map(str::trim) {
         let (keyword, rest) = line.split_once(char::is_whitespace).unwrap_or((line, ""));
         match keyword {
-            // The last one counts.
+            // The last `search` or `domain` line wins.
             "search" | "domain" => search = rest.trim(),
             "options" => options.push_str(&format!("options {}\n", rest.trim())),
             _ => {}
@@ -50,7 +50,8 @@ fn server(text: &str) -> Option<SocketAddr> {
     Some(SocketAddrV6::new(address.parse().ok()?, DNS_PORT, 0, link).into())
 }
 
-/// Packet rules lead port 53 of addresses in 127.64.0.0/10 to the responder: it would ask itself.
+/// Returns whether forwarding to this address would loop. Packet rules redirect port 53 in 127.64.0.0/10 to
+/// the responder itself.
 fn is_responder(address: IpAddr) -> bool {
     matches!(address.to_canonical(), IpAddr::V4(v4) if matches!(v4.octets(), [127, 64..=127, ..]))
 }

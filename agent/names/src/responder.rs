@@ -1,4 +1,4 @@
-//! The responder's loop: one thread, which waits for all its sockets at once.
+//! The responder's single-threaded event loop.
 
 mod forward;
 mod sockets;
@@ -25,34 +25,36 @@ use crate::{
 
 const RESOLV_CONF: &str = "/etc/resolv.conf";
 const MAX_RESOLV_CONF_BYTES: u64 = 1 << 16;
-/// Questions that the host's resolver has not answered yet: of all clients, and of one. Then the oldest is given up.
+/// The maximum number of forwarded queries in flight, in total and per client. At the limit, the oldest is
+/// abandoned.
 const MAX_FORWARDS: usize = 256;
 const MAX_CLIENT_FORWARDS: usize = 64;
-/// TCP connections of clients. Then the one that was quiet for the longest time is closed.
+/// The maximum number of client TCP connections. At the limit, the one that has been idle longest is closed.
 const MAX_CONNECTIONS: usize = 32;
-/// Questions of one connection that are not answered yet. Then no more are read.
+/// The maximum number of unanswered queries per connection. At the limit, no more are read.
 const MAX_OPEN_QUESTIONS: usize = 8;
 const MAX_QUESTION_BYTES: usize = 4096;
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a responder that was replaced answers what it has begun.
+/// How long a replaced responder may take to finish its pending queries.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) struct Server {
     sockets: Sockets,
     zone: ZoneFile,
     connections: Vec<Connection>,
-    /// Oldest first.
+    /// The forwarded queries in flight, oldest first.
     forwards: Vec<Forwarded>,
     random: sockets::Random,
     buffer: Vec<u8>,
-    /// Since when nothing new is accepted, plus the timeout.
+    /// The deadline for draining. Once it is set, no new datagrams or connections are accepted.
     ends: Option<Instant>,
 }
 
 struct Connection {
     stream: Stream,
     from: Asker,
-    /// Also those that are ignored: who sends such has to connect again.
+    /// The number of unanswered queries. Ignored messages stay counted, so a client that keeps sending them
+    /// has to reconnect.
     open_questions: usize,
     last_used: Instant,
     ready: bool,
@@ -77,7 +79,7 @@ enum Source {
 pub(crate) enum Pause {
     Event,
     Timeout,
-    /// All that was begun is answered.
+    /// Draining has finished or timed out.
     Drained,
 }
 
@@ -94,12 +96,12 @@ impl Server {
         }
     }
 
-    /// From now on accept nothing new: another process does.
+    /// Stops accepting new queries, because another process has taken over.
     pub(crate) fn drain(&mut self) {
         self.ends = Some(Instant::now() + DRAIN_TIMEOUT);
     }
 
-    /// Answer until `event` is readable, or until that time.
+    /// Serves queries until `event` is readable, `until` has passed, or draining has finished.
     pub(crate) fn run(&mut self, event: BorrowedFd<'_>, until: Instant) -> io::Result<Pause> {
         loop {
             if self.ends.is_some_and(|ends| !self.is_busy() || Instant::now() >= ends) {
@@ -130,7 +132,7 @@ impl Server {
         }
     }
 
-    /// Whether somebody waits for an answer.
+    /// Returns whether any client is still waiting for a response.
     fn is_busy(&self) -> bool {
         let waits = |connection: &Connection| connection.open_questions > 0 || !connection.stream.is_idle();
         !self.forwards.is_empty() || self.connections.iter().any(waits)
@@ -158,7 +160,7 @@ impl Server {
         let deadlines = self.forwards.iter().map(|forwarded| forwarded.forward.deadline());
         let deadlines = deadlines.chain(self.connections.iter().map(|c| c.last_used + CONNECTION_TIMEOUT));
         let deadline = deadlines.chain(self.ends).fold(until, Instant::min);
-        // Rounded up: otherwise it would return just before the deadline, many times.
+        // Round up, or `poll` would repeatedly return just before the deadline.
         let left = deadline.saturating_duration_since(Instant::now()) + Duration::from_millis(1);
         let timeout = PollTimeout::try_from(left).unwrap_or(PollTimeout::MAX);
         match poll(&mut polled, timeout) {
@@ -170,7 +172,7 @@ impl Server {
     }
 
     fn serve_datagrams(&mut self, now: Instant) {
-        // Not without end: others wait too.
+        // Limit the batch, so that the other sockets are not starved.
         for _ in 0..64 {
             let Ok((length, from)) = self.sockets.receive(&mut self.buffer) else { return };
             if length <= MAX_QUESTION_BYTES {
@@ -215,7 +217,7 @@ impl Server {
         }
     }
 
-    /// Read questions, send answers, and close connections that have ended.
+    /// Reads queries, sends responses, and closes finished or idle connections.
     fn serve_connections(&mut self, now: Instant) {
         let mut index = 0;
         while index < self.connections.len() {
@@ -248,7 +250,7 @@ impl Server {
         if done || quiet { Err(io::ErrorKind::ConnectionAborted.into()) } else { Ok(()) }
     }
 
-    /// Answer a question now or later.
+    /// Responds to a query, or forwards it.
     fn answer(&mut self, question: Vec<u8>, from: Asker, now: Instant) {
         let zone = self.zone.current();
         let header = &zone.header;
@@ -293,7 +295,7 @@ impl Server {
         }
     }
 
-    /// Deliver what the host's resolver has answered.
+    /// Delivers the responses from the host's resolver.
     fn collect_answers(&mut self, now: Instant) {
         let mut index = 0;
         while let Some(forwarded) = self.forwards.get_mut(index) {
@@ -312,7 +314,7 @@ impl Server {
         if to.connection.is_none() {
             return self.sockets.send(answer, to);
         }
-        // It may have been closed.
+        // The connection may have been closed in the meantime.
         if let Some(connection) = self.connections.iter_mut().find(|c| c.from.connection == to.connection) {
             connection.open_questions = connection.open_questions.saturating_sub(1);
             connection.stream.send(answer);
@@ -321,14 +323,15 @@ impl Server {
     }
 }
 
-/// The socket has all addresses of the node, but answers only its tasks and its own programs: what anybody can ask is
-/// used to flood others with answers.
+/// Returns whether a client is allowed. The socket listens on all addresses, but serves only local tasks and
+/// programs, because an open resolver can be abused for amplification attacks.
 fn may_ask(header: &Header, Asker { asked, client, .. }: Asker) -> bool {
-    // Packets for the loopback may come from elsewhere, where `route_localnet` is set.
+    // Check the source too: with `route_localnet`, packets to a loopback address can come from other hosts.
     (asked.is_loopback() && client.ip().is_loopback()) || header.clients.contains_key(client.ip())
 }
 
-/// Empty if there is none, or if it is no such file.
+/// Reads the host's `resolv.conf`. Returns an empty string if it is missing, too large, or not a regular
+/// file.
 fn read_resolv_conf() -> String {
     let usable = fs::metadata(RESOLV_CONF).is_ok_and(|it| it.is_file() && it.len() <= MAX_RESOLV_CONF_BYTES);
     if usable { fs::read_to_string(RESOLV_CONF).unwrap_or_default() } else { String::new() }

@@ -1,4 +1,4 @@
-//! What the responder knows, and the file with which the agent tells it.
+//! The zone that the responder serves, and the file through which the agent provides it.
 
 use std::{
     collections::BTreeMap,
@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 /// The name of the file in the responder's directory. Its first line is a [`Header`], each other line a [`JobEntry`].
 pub(crate) const ZONE_FILE: &str = "zone";
-/// While it is written.
+/// The temporary name of the zone file while it is being written.
 const NEW_ZONE_FILE: &str = "zone.new";
 
 /// The names of a cell, as a node knows them.
@@ -24,24 +24,26 @@ pub struct Zone {
     pub cell: String,
     /// The domain of all cells, such as `covey.internal`. All names below it are answered here.
     pub suffix: String,
-    /// Who may ask, and whose jobs it means by a name such as `db`: the owner by the address that was asked
-    /// (in 127.64.0.0/10, for tasks on the node's network), or by the address of the one who asks (for private tasks).
+    /// Maps each allowed client to the owner whose jobs its short names, such as `db`, refer to.
+    ///
+    /// A task on the node's network is identified by the address that it queries (in 127.64.0.0/10), and a
+    /// task on a private network by its source address.
     pub clients: BTreeMap<Ipv4Addr, String>,
     /// The stacks that have tasks on this node.
     pub stacks: Vec<Stack>,
     pub jobs: Vec<JobEntry>,
 }
 
-/// The names that only the tasks of one stack know. They hide all others.
+/// The names that are visible only to the tasks of one stack. They shadow all other names.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stack {
-    /// Its tasks, as in [`Zone::clients`].
+    /// The addresses that identify the stack's tasks, as in [`Zone::clients`].
     pub clients: Vec<Ipv4Addr>,
-    /// By alias, in lower case.
+    /// The aliases, keyed by their lowercase names.
     pub aliases: BTreeMap<String, Alias>,
 }
 
-/// What an alias means.
+/// The target of an alias.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Alias {
     /// A job of the stack's owner.
@@ -68,7 +70,7 @@ pub struct TaskEntry {
     pub index: u32,
     /// The address of its node.
     pub node: Ipv4Addr,
-    /// The node's ports by the names that the job gives them. Empty: the task has an address, but no SRV record.
+    /// The task's ports on the node, by name. A task without ports has an address but no SRV record.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub ports: BTreeMap<String, u16>,
 }
@@ -81,19 +83,21 @@ pub(crate) struct Header {
     pub(crate) clients: BTreeMap<Ipv4Addr, String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) stacks: Vec<Stack>,
-    /// The number of lines that follow: a file that was not written to its end is not used.
+    /// The number of lines that follow, which is used to detect a truncated file.
     pub(crate) jobs: usize,
 }
 
 impl Zone {
-    /// Replace the zone file in the responder's directory `dir`. The responder uses it from its next answer on.
+    /// Replaces the zone file in the responder's directory `dir`. The change takes effect with the next
+    /// query.
     ///
-    /// The whole file is written, and read by the responder: collect frequent changes. Nothing is flushed to disk: write
-    /// it anew when the agent starts.
+    /// The whole file is rewritten and reread, so callers should batch frequent changes. It is not synced to
+    /// disk, so the agent must write it again at startup.
     pub fn write(&self, dir: &Path) -> io::Result<()> {
         let new = dir.join(NEW_ZONE_FILE);
         let path = dir.join(ZONE_FILE);
-        // After an interrupted write this may be a zone that the responder has open. A pipe stays: a test blocks the write with one.
+        // After an interrupted write, the responder may have this file open, so unlink it instead of
+        // overwriting it. A FIFO is left in place, because a test uses one to block the write.
         if new.is_file() {
             fs::remove_file(&new)?;
         }

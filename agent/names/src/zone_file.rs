@@ -1,5 +1,5 @@
-//! Reads the zone file. Only an index of it is kept in memory, about 24 bytes for each job; the rest is read when
-//! somebody asks.
+//! Reads the zone file. Only an index is kept in memory (about 24 bytes per job), and entries are read on
+//! demand.
 
 use std::{
     fs::{self, File},
@@ -14,13 +14,13 @@ use serde::Deserialize;
 
 use crate::zone::{Header, JobEntry, ZONE_FILE, Zone};
 
-/// A larger file is not read. 100,000 tasks take 6 MiB.
+/// The maximum size of a zone file. 100,000 tasks take 6 MiB.
 const MAX_ZONE_BYTES: u64 = 64 << 20;
 
-/// The zone file, whatever the agent does with it.
+/// The zone file, which is reloaded when the agent replaces it.
 pub(crate) struct ZoneFile {
     path: PathBuf,
-    /// Which file was read last, also if it could not be used.
+    /// Identifies the file that was read last, even if it was invalid.
     read: FileId,
     zone: OpenZone,
 }
@@ -45,7 +45,7 @@ struct Line {
     length: u32,
 }
 
-/// What the index needs of a line.
+/// The fields of a line that the index needs.
 #[derive(Deserialize)]
 struct Key<'a> {
     owner: &'a str,
@@ -54,7 +54,7 @@ struct Key<'a> {
 }
 
 impl Zone {
-    /// Whether `dir` has a zone with which a responder can start. A power loss may have left a part of one.
+    /// Returns whether `dir` contains a valid zone. A power loss can leave a truncated one.
     pub fn is_readable(dir: &Path) -> bool {
         ZoneFile::open(dir).is_ok()
     }
@@ -66,7 +66,7 @@ impl ZoneFile {
         Ok(ZoneFile { read: file_id(&path)?, zone: OpenZone::open(&path)?, path })
     }
 
-    /// The newest complete zone: if the file is missing or damaged, the one before.
+    /// Returns the current zone. If the file is missing or corrupt, keeps using the previous one.
     pub(crate) fn current(&mut self) -> &OpenZone {
         if let Ok(id) = file_id(&self.path)
             && id != self.read

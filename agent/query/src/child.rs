@@ -1,5 +1,5 @@
-//! The process of one statement. It may do nothing but compute: it is not root, opens no files, and has little memory and time.
-//! It gets only the rows that its user may see.
+//! The sandboxed process that runs one SQL statement. It is unprivileged, cannot open files, and has limited
+//! memory and time. It receives only the rows that its user may see.
 
 use std::{
     fs,
@@ -23,21 +23,21 @@ use crate::{
     message::{Agent, FromChild, NextPage, Start},
 };
 
-/// The hidden verb that starts it.
+/// The hidden subcommand that starts this process.
 pub const SUBCOMMAND: &str = "evaluate-sql";
 /// The user and the group `nobody`.
 const NOBODY: u32 = 65_534;
-/// The agent gets the CPU first.
+/// The nice value, which gives the agent priority for the CPU.
 const NICENESS: i32 = 10;
 
-/// Runs before any thread exists.
+/// The entry point of the process. Must be called before any thread is spawned.
 pub fn main() -> ExitCode {
     let start: Start = receive();
     let agent: Arc<dyn Agent> = Arc::new(Parent);
     match confine(&start) {
         Ok(()) => engine::run(&start, &agent),
         Err(error) => {
-            let message = format!("cannot limit the process of the statement: {error}");
+            let message = format!("cannot sandbox the SQL process: {error}");
             agent.send(FromChild::Failed(Refusal::new(
                 ErrorCode::Failed,
                 message,
@@ -74,7 +74,7 @@ fn confine(start: &Start) -> io::Result<()> {
     ] {
         setrlimit(resource, most, most)?;
     }
-    // The agent ends the process sooner, unless it was killed itself.
+    // This is a backstop in case the agent dies. Normally the agent kills the process sooner.
     alarm::set(start.seconds.max(1));
     Ok(())
 }

@@ -20,9 +20,10 @@ use crate::{
 /// The longest text or blob, in bytes.
 const MAX_VALUE_BYTES: i32 = 512 << 10;
 const MAX_COLUMNS: i32 = 200;
-/// Characters of the name of a column. Without `as`, its name is its whole expression.
+/// The maximum length of a column name in characters. Without `as`, the name is the column's whole
+/// expression.
 const MAX_NAME_LENGTH: usize = 100;
-/// About the size of a message with rows.
+/// The approximate size of one batch of result rows.
 const BATCH_BYTES: usize = 128 << 10;
 
 /// Sends the result of a statement to the agent. The last message is `Done` or `Failed`.
@@ -37,7 +38,7 @@ fn open(user: String, agent: &Arc<dyn Agent>) -> Result<Connection> {
     db.set_limit(Limit::SQLITE_LIMIT_LENGTH, MAX_VALUE_BYTES)?;
     db.set_limit(Limit::SQLITE_LIMIT_COLUMN, MAX_COLUMNS)?;
     db.set_limit(Limit::SQLITE_LIMIT_ATTACHED, 0)?;
-    // A misspelt "column" would be a text.
+    // Otherwise SQLite would treat a misspelt double-quoted column name as a string literal.
     db.set_db_config(rusqlite::config::DbConfig::SQLITE_DBCONFIG_DQS_DML, false)?;
     let flags = FunctionFlags::SQLITE_UTF8 | FunctionFlags::SQLITE_DETERMINISTIC;
     db.create_scalar_function("current_user", 0, flags, move |_| Ok(user.clone()))?;
@@ -60,7 +61,7 @@ fn authorize(context: AuthContext<'_>) -> Authorization {
 fn select(db: &Connection, sql: &str, agent: &dyn Agent) -> Result<()> {
     let mut statement = db.prepare(sql)?;
     let width = statement.column_count();
-    // The authorizer is not asked about VACUUM.
+    // SQLite does not consult the authorizer for VACUUM.
     if !statement.readonly() || width == 0 {
         return Err(Error::InvalidQuery);
     }
@@ -84,7 +85,7 @@ fn select(db: &Connection, sql: &str, agent: &dyn Agent) -> Result<()> {
     Ok(())
 }
 
-/// A name that occurs again gets a number: `job`, `job_2`.
+/// Makes names unique by numbering duplicates: `job`, `job_2`.
 pub(crate) fn unique(names: impl Iterator<Item = String>) -> Vec<String> {
     let mut all = Vec::new();
     for name in names {
@@ -99,7 +100,7 @@ pub(crate) fn unique(names: impl Iterator<Item = String>) -> Vec<String> {
     all
 }
 
-/// A blob becomes hexadecimal text, and an infinite number null.
+/// Converts an SQLite value to JSON. Blobs become hex strings, and infinite numbers become null.
 pub(crate) fn json(value: ValueRef<'_>) -> Value {
     match value {
         ValueRef::Null => Value::Null,

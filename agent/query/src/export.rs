@@ -13,11 +13,11 @@ use crate::{
 /// A file format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Format {
-    /// With a header. Null is an empty field, and an empty text is `""`.
+    /// CSV with a header row. Null is an empty field, and an empty string is `""`.
     Csv,
-    /// An object for each row.
+    /// One JSON object per row.
     JsonLines,
-    /// An object container file, which has its schema.
+    /// An Avro object container file, which embeds its schema.
     Avro,
 }
 
@@ -36,16 +36,16 @@ impl FromStr for Format {
 /// Turns rows into the bytes of a file.
 pub enum Encoder {
     Csv,
-    /// The names of the columns, as JSON.
+    /// Holds the column names, already encoded as JSON.
     JsonLines(Vec<String>),
     Avro(Box<Avro>),
 }
 
 impl Encoder {
-    /// Returns the encoder and the beginning of the file. `table`: the one that the columns are of, if any.
+    /// Returns the encoder and the file's header. `table` is the table that the columns belong to, if any.
     ///
     /// # Errors
-    /// Avro does not accept the schema.
+    /// Fails if Avro rejects the schema.
     pub fn new(format: Format, columns: &[String], table: Option<&Table>) -> io::Result<(Encoder, Vec<u8>)> {
         let names: Vec<Value> = columns.iter().map(|name| json!(name)).collect();
         Ok(match format {
@@ -60,10 +60,10 @@ impl Encoder {
         })
     }
 
-    /// The bytes of some rows. The file is complete after each call.
+    /// Encodes a batch of rows. The file is valid after each batch, and needs no footer.
     ///
     /// # Errors
-    /// For Avro, a value has another type than its column.
+    /// For Avro, fails if a value does not match its column's type.
     pub fn rows(&self, rows: &[Vec<Value>]) -> io::Result<Vec<u8>> {
         match self {
             Encoder::Csv => Ok(rows.iter().map(|row| csv_line(row)).collect::<String>().into_bytes()),
@@ -97,7 +97,7 @@ pub struct Avro {
     schema: Schema,
     /// The name of each field, and the types of its union after null.
     fields: Vec<(String, Vec<Kind>)>,
-    /// It ends the header and each block.
+    /// The sync marker that ends the header and each block.
     marker: [u8; 16],
 }
 
@@ -106,7 +106,8 @@ fn codec() -> Codec {
 }
 
 impl Avro {
-    /// A column of a table has its type and description. An expression may have another type in each row.
+    /// Builds the schema and the header. Table columns keep their type and description. An expression gets a
+    /// union of all types, because its type can vary by row.
     fn new(columns: &[String], table: Option<&Table>) -> Result<(Avro, Vec<u8>), apache_avro::Error> {
         let mut fields = Vec::new();
         let mut described = Vec::new();
@@ -139,7 +140,7 @@ impl Avro {
             let fields =
                 self.fields.iter().zip(row).map(|((name, kinds), value)| match union(kinds, value) {
                     Some(value) => Ok((name.clone(), value)),
-                    None => Err(io::Error::other(format!("the column {name} has a value of another type"))),
+                    None => Err(io::Error::other(format!("the column {name} has a value of the wrong type"))),
                 });
             let record = AvroValue::Record(fields.collect::<io::Result<_>>()?);
             writer.unvalidated_append_value_ref(&record).map_err(io::Error::other)?;
@@ -148,7 +149,7 @@ impl Avro {
     }
 }
 
-/// The value as the first of the kinds that can hold it.
+/// Encodes a value as the first branch of the union that can hold it.
 fn union(kinds: &[Kind], value: &Value) -> Option<AvroValue> {
     if value.is_null() {
         return Some(AvroValue::Union(0, Box::new(AvroValue::Null)));
@@ -163,7 +164,7 @@ fn union(kinds: &[Kind], value: &Value) -> Option<AvroValue> {
     })
 }
 
-/// Avro allows letters, digits and `_`, and no digit at the beginning.
+/// Converts a column name to a valid Avro name: only letters, digits and `_`, and no leading digit.
 fn avro_name(column: &str) -> String {
     let name = column.replace(|c: char| !c.is_ascii_alphanumeric(), "_");
     if name.starts_with(|c: char| !c.is_ascii_digit()) { name } else { format!("_{name}") }

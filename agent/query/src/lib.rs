@@ -1,9 +1,14 @@
-//! SQL over the history of a cell, and the formats of `covey export`. docs/sql.md describes both.
+//! Runs SQL statements over a cell's history, and encodes the formats of `covey export`. docs/sql.md
+//! describes both.
 //!
-//! - `tables` and `examples` say what can be asked
-//! - `page` is the form in which rows travel; `rows` holds and sorts them
-//! - `engine` runs a statement in SQLite. Its tables are virtual (`virtual_table`): SQLite says which columns and rows it needs
-//! - `child` is the process in which that happens, and `message` what it and the agent say to each other
+//! The agent supplies all rows, so this crate must not know about the network or where rows are stored.
+//!
+//! - `tables` defines each `Table`, and `examples` has sample queries.
+//! - `page` is the wire format of rows, and `rows` stores and sorts them in memory.
+//! - `engine` runs a statement in SQLite. Its tables are virtual (`virtual_table`), so only the required
+//!   columns and rows are fetched.
+//! - `child` is the sandboxed process that runs the engine, and `message` is its protocol with the agent.
+//! - `export` has the `Encoder` for CSV, JSON Lines and Avro.
 
 pub mod child;
 mod engine;

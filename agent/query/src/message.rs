@@ -1,4 +1,5 @@
-//! What the agent and the process of a statement say to each other: a line of JSON for each message. Both are the same binary.
+//! The protocol between the agent and the SQL process. Each message is a line of JSON. Both sides are the
+//! same binary.
 
 use std::panic::RefUnwindSafe;
 
@@ -18,11 +19,11 @@ pub struct Start {
     pub seconds: u32,
 }
 
-/// A message of the process. Scans have numbers that it chooses.
+/// A message from the SQL process to the agent. The process chooses the number of each scan.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum FromChild {
     Open(u32, Scan),
-    /// The agent answers with a [`NextPage`].
+    /// Requests the next page of a scan. The agent responds with a [`NextPage`].
     Next(u32),
     Close(u32),
     /// The statement is valid, and its result has these columns.
@@ -32,22 +33,22 @@ pub enum FromChild {
     Failed(Refusal),
 }
 
-/// A page, with a number for the file that it comes from. None: the scan is complete.
+/// A page and the number of its source file, or `None` at the end of the scan.
 pub type NextPage = Option<(u16, Page)>;
 
 /// The agent, as the engine sees it.
 pub(crate) trait Agent: Send + Sync + RefUnwindSafe {
     fn send(&self, message: FromChild);
-    /// Sends `Next`, and waits for the answer.
+    /// Sends `Next`, and waits for the response.
     fn next_page(&self, scan: u32) -> NextPage;
 }
 
-/// The error of a statement that needs more memory than it may have.
+/// Returns the error for a statement that exceeds its memory limit.
 pub fn out_of_memory(memory_bytes: u64) -> Refusal {
     let message = format!("the statement needs more than {} MiB of memory", memory_bytes >> 20);
     Refusal::new(ErrorCode::TooLarge, message, Some(LESS_HINT))
 }
 
-/// What helps if a statement takes too much.
+/// The hint for a statement that exceeds a resource limit.
 pub const LESS_HINT: &str =
     "ask for fewer rows or columns, for example with a condition on time_s, owner or job";

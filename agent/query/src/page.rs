@@ -1,5 +1,7 @@
-//! The form in which rows travel. Each value is a *cell* of 64 bits: an integer, the bits of a real, or the number of a text in
-//! the page's list. A page has the difference of each cell from the one above it, which mostly takes one byte.
+//! The wire format of rows.
+//!
+//! Each value is a 64-bit *cell*: an integer, the bits of a real, or an index into the page's string table.
+//! Each cell is delta-encoded against the previous row, which usually takes one byte.
 
 use std::collections::HashMap;
 
@@ -9,12 +11,12 @@ use wire::sql::Page;
 
 use crate::tables::Kind;
 
-/// The cell of a null. It is the lowest, as in SQL's order.
+/// The cell that represents null. It sorts first, as in SQL.
 pub(crate) const NULL: i64 = i64::MIN;
 
-/// Makes a page of values.
+/// Encodes rows into a page.
 pub struct PageWriter {
-    /// For each column, with its last cell.
+    /// The type of each column, and its cell in the previous row.
     columns: Vec<(Kind, i64)>,
     cells: Vec<u8>,
     texts: HashMap<Vec<u8>, i64>,
@@ -22,13 +24,14 @@ pub struct PageWriter {
 }
 
 impl PageWriter {
-    /// `kinds`: those of `Table::kinds`.
+    /// Creates a writer for the column types returned by `Table::kinds`.
     pub fn new(kinds: &[Kind]) -> PageWriter {
         let columns = kinds.iter().map(|kind| (*kind, 0)).collect();
         PageWriter { columns, cells: Vec::new(), texts: HashMap::new(), text_bytes: 0 }
     }
 
-    /// The cell of a value in the column at a place. It is valid for this page. A value of the wrong type counts as null.
+    /// Converts a value for the column at `place` into a cell, which is valid only in this page. A value of
+    /// the wrong type becomes null.
     #[inline]
     pub fn cell(&mut self, place: usize, value: ValueRef<'_>) -> i64 {
         match (self.columns.get(place), value) {
@@ -52,7 +55,7 @@ impl PageWriter {
     pub fn push(&mut self, row: &[i64]) {
         for ((_, above), &cell) in self.columns.iter_mut().zip(row) {
             let difference = cell.wrapping_sub(std::mem::replace(above, cell));
-            // The sign goes to the lowest bit, so that small differences have few bits.
+            // Zigzag encoding keeps small negative differences short.
             let mut rest = ((difference << 1) ^ (difference >> 63)).cast_unsigned();
             while rest >= 0x80 {
                 self.cells.push(rest as u8 | 0x80);
@@ -67,7 +70,7 @@ impl PageWriter {
         self.cells.len() + self.text_bytes
     }
 
-    /// `next`: where the next page begins.
+    /// Completes the page. `next` is the key at which the following page begins.
     pub fn finish(self, next: Option<i64>) -> Page {
         let mut texts: Vec<_> = self.texts.into_iter().collect();
         texts.sort_by_key(|(_, number)| *number);
@@ -76,7 +79,7 @@ impl PageWriter {
     }
 }
 
-/// The cells of a page, row by row. None: it is not valid.
+/// Decodes the cells of a page, row by row. Returns `None` if the page is malformed.
 pub(crate) fn cells(page: &Page, kinds: &[Kind]) -> Option<Vec<i64>> {
     let mut cells: Vec<i64> = Vec::new();
     let mut number = 0u64;

@@ -1,4 +1,4 @@
-//! Rows in memory, and their order. The first cell of a row is its id.
+//! Stores and sorts rows in memory. The first cell of each row is its id.
 
 use std::{cmp::Ordering, collections::HashMap, ops::Range};
 
@@ -10,13 +10,13 @@ use crate::{
     tables::Kind,
 };
 
-/// The bits of an id that the history sets. The others have the number of the file.
+/// The number of low bits in a row id that come from the history. The remaining bits hold the file number.
 const ID_BITS: u32 = 48;
 
-/// The place of a cell in its row, and whether the order by it descends.
+/// A column's position in the row, and whether it is sorted in descending order.
 pub(crate) type SortKey = (usize, bool);
 
-/// The place of a cell in its row, and the lowest and highest value that it may have.
+/// A column's position in the row, and its inclusive minimum and maximum.
 pub(crate) type Bound = (usize, i64, i64);
 
 #[derive(Default)]
@@ -27,7 +27,8 @@ pub(crate) struct Rows {
 }
 
 impl Rows {
-    /// `file`: a number that makes the ids unique in the cell. None if they are already.
+    /// Decodes a page. `file` is merged into the row ids to make them unique across nodes. Pass `None` if
+    /// they already are.
     pub(crate) fn of_page(page: Page, kinds: &[Kind], file: Option<u16>) -> Option<Rows> {
         let mut cells = page::cells(&page, kinds)?;
         if let Some(file) = file {
@@ -37,7 +38,8 @@ impl Rows {
         Some(Rows { kinds: kinds.to_vec(), cells, texts: page.texts })
     }
 
-    /// Joins pages. In the result the texts are sorted, so all cells have the order of their values.
+    /// Concatenates pages. The strings are sorted, so that all cells compare in the same order as their
+    /// values.
     pub(crate) fn join<E>(
         kinds: &[Kind],
         mut next: impl FnMut() -> Result<Option<Rows>, E>,
@@ -51,7 +53,7 @@ impl Rows {
             };
             let new: Vec<i64> = std::mem::take(&mut page.texts).into_iter().map(number).collect();
             page.renumber(&new);
-            // Doubling would count against the limit of memory.
+            // Grow in small steps, because unused capacity counts against the memory limit.
             if all.cells.capacity() - all.cells.len() < page.cells.len() {
                 all.cells.reserve_exact(page.cells.len() + all.cells.len() / 8);
             }
@@ -76,7 +78,7 @@ impl Rows {
         }
     }
 
-    /// Of rows with the same id, keeps the one with the highest cell at a place.
+    /// Removes rows with duplicate ids, keeping the one with the highest value in the column at `place`.
     pub(crate) fn keep_newest(&mut self, place: usize) {
         let mut order = self.sorted(&[(0, false), (place, true)]);
         let width = self.kinds.len();
@@ -109,14 +111,16 @@ impl Rows {
         std::hint::black_box(ends.fold(0, |all, ends| all ^ ends));
     }
 
-    /// The cell of a text in joined rows. None: no row has it.
+    /// Returns the cell for a string, or `None` if no row contains it. The rows must come from `join`.
     pub(crate) fn cell_of(&self, text: &str) -> Option<i64> {
         self.texts.binary_search_by(|other| other.as_str().cmp(text)).ok().map(|rank| rank as i64)
     }
 
-    /// The numbers of joined rows, in an order. As many keys as fit are packed into one number, which is much faster to sort by.
+    /// Returns the row indices sorted by `keys`. The rows must come from `join`. As many keys as fit are
+    /// packed into one integer, which is much faster to sort.
     pub(crate) fn sorted(&self, keys: &[SortKey]) -> Vec<u32> {
-        // The place, the cell that comes first, and the bits of the largest distance from it.
+        // For each key, compute its position, the value that sorts first, and the bits needed for an offset
+        // from that value.
         let part = |&(place, descends): &SortKey| {
             let cells = self.cells.iter().skip(place).step_by(self.kinds.len());
             let (min, max) =
@@ -125,7 +129,7 @@ impl Rows {
         };
         let mut parts: Vec<(usize, i64, u32)> = keys.iter().map(part).collect();
         let mut order: Vec<(u64, u32)> = (0..self.count() as u32).map(|row| (0, row)).collect();
-        // The last keys first: the sort is stable.
+        // The sort is stable, so start with the least significant keys.
         while !parts.is_empty() {
             let mut bits = 0;
             let fitting = parts.iter().rev().take_while(|part| {
@@ -144,7 +148,8 @@ impl Rows {
         order.iter().map(|(_, row)| *row).collect()
     }
 
-    /// The part of `order` within the bounds. It must ascend by their places, and only the last may allow several values.
+    /// Returns the range of `order` that lies within the bounds. `order` must be ascending in the bounded
+    /// columns, and only the last bound may span several values.
     pub(crate) fn find(&self, order: &[u32], bounds: &[Bound]) -> Range<usize> {
         let compare = |row: &u32| {
             let mut sides = bounds.iter().map(|&(place, min, max)| match self.cell(*row as usize, place) {

@@ -4,23 +4,24 @@ use wire::sql::{Condition, Scan};
 
 use self::Kind::{Integer, Real, Text};
 
-/// The most conditions of a scan, and the most texts in one. SQLite checks all others itself.
+/// The maximum number of conditions in a scan, and of strings in one condition. SQLite evaluates any other
+/// conditions itself.
 pub(crate) const MAX_CONDITIONS: usize = 16;
 pub(crate) const MAX_TEXTS: usize = 100;
 /// The longest text in a condition, in bytes.
 pub(crate) const MAX_TEXT_BYTES: usize = 600;
 
-/// The type of a column. Each may also be null.
+/// The type of a column. All columns are nullable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     Integer,
-    /// Never negative, so that its bits have its order.
+    /// A non-negative float, so that its bit pattern sorts like its value.
     Real,
     Text,
 }
 
 impl Kind {
-    /// As in SQL.
+    /// Returns the SQL name of the type.
     pub fn name(self) -> &'static str {
         match self {
             Integer => "integer",
@@ -44,10 +45,10 @@ pub struct Table {
     pub name: &'static str,
     pub about: &'static str,
     pub columns: &'static [Column],
-    /// None: one holder sends the rows of each history file. Otherwise all nodes send all rows that they have, and of equal ones
-    /// that with the highest value in this column counts.
+    /// The column that resolves duplicates. If it is set, every node sends all of its rows, and the duplicate
+    /// with the highest value wins. With `None`, each history file is read from only one node.
     pub newest_by: Option<&'static str>,
-    /// Its usual size, from which SQLite chooses the order of a join.
+    /// The typical row count, which SQLite uses to choose the join order.
     pub(crate) usual_rows: f64,
 }
 
@@ -57,7 +58,8 @@ impl Table {
         TABLES.iter().find(|table| table.name == name)
     }
 
-    /// The table of a scan. None: the scan names what does not exist, or is too large.
+    /// Validates a scan, and returns its table. Returns `None` if it names an unknown table or column, or
+    /// exceeds a limit.
     pub fn of(scan: &Scan) -> Option<&'static Table> {
         let table = Table::named(&scan.table)?;
         let fits = |(name, condition): &(String, Condition)| match (table.kind(name), condition) {

@@ -1,7 +1,10 @@
-//! The tables as SQLite sees them. For each use of a table it names the columns, the conditions and the order that it needs, and
-//! the rows are fetched accordingly. It checks all conditions again, so further rows do no harm.
+//! Exposes the tables to SQLite as virtual tables.
 //!
-//! Rows that are read once and in any order pass through, a page at a time. All others are kept in memory, and sorted.
+//! For each use of a table, SQLite specifies the columns, conditions and order that it needs, and rows are
+//! fetched accordingly. SQLite rechecks all conditions, so returning extra rows is harmless.
+//!
+//! Rows that are read once in any order are streamed page by page. All others are loaded into memory and
+//! sorted.
 
 use std::{
     borrow::Cow,
@@ -33,7 +36,7 @@ use crate::{
     tables::{Kind, MAX_CONDITIONS, MAX_TEXT_BYTES, MAX_TEXTS, TABLES, Table},
 };
 
-/// Sorted rows lie far apart in memory, so the next ones are read together.
+/// Sorted rows are scattered in memory, so this many are prefetched at a time.
 const PREFETCHED_ROWS: usize = 64;
 
 /// Adds all tables to a connection.
@@ -56,15 +59,15 @@ enum Comparison {
     Among,
 }
 
-/// Conditions, with the places of their columns in a row.
+/// Conditions, each with the position of its column in a row.
 type Conditions = Vec<(usize, Condition)>;
 
 /// One way in which SQLite may read a table.
 #[derive(Default)]
 struct Plan {
-    /// The numbers of the columns that are fetched. Their places in a row begin with 1.
+    /// The indices of the fetched columns. Their positions in a row start at 1, after the id.
     columns: Vec<usize>,
-    /// By the number of the column.
+    /// The position in a row of each table column, if it is fetched.
     places: Vec<Option<usize>>,
     arguments: Vec<(usize, Comparison)>,
     order: Vec<SortKey>,
@@ -74,9 +77,9 @@ struct Plan {
 /// What a plan has read so far. In a join it is used again for each row of the other table.
 #[derive(Default)]
 struct State {
-    /// Conditions that all uses had. None: there was no use.
+    /// The conditions shared by all uses so far, or `None` before the first use.
     common: Option<Conditions>,
-    /// All rows that fulfil them.
+    /// The cached rows that satisfy `common`.
     rows: Option<Rc<Rows>>,
     orders: BTreeMap<Vec<SortKey>, Rc<Vec<u32>>>,
 }
@@ -90,8 +93,8 @@ impl Plan {
         })
     }
 
-    /// The conditions for some arguments. An argument of another type than its column is left to SQLite's conversions. None: no row
-    /// can match.
+    /// Builds the conditions for the given arguments. An argument whose type differs from its column's is
+    /// left to SQLite. Returns `None` if no row can match.
     fn conditions(&self, table: &Table, values: &Filters<'_>) -> Result<Option<Conditions>> {
         let text = |value: ValueRef<'_>| {
             value.as_str().ok().filter(|text| text.len() <= MAX_TEXT_BYTES).map(str::to_owned)
@@ -122,7 +125,8 @@ impl Plan {
         Ok(Some(all))
     }
 
-    /// What to search joined rows for: single values, and then a range if that does not disturb the order. None: no row matches.
+    /// Returns the search bounds for the cached rows: exact values first, then one range if no order is
+    /// required. Returns `None` if no row can match.
     fn bounds<'a>(
         &self,
         rows: &Rows,
@@ -176,7 +180,7 @@ impl Drop for Pages {
 
 #[repr(C)]
 struct VirtualTable {
-    /// SQLite needs it first.
+    /// SQLite requires this to be the first field.
     base: sqlite3_vtab,
     table: &'static Table,
     agent: Arc<dyn Agent>,
@@ -212,7 +216,8 @@ impl VirtualTable {
         self.table.columns.iter().position(|column| Some(column.name) == self.table.newest_by)
     }
 
-    /// The column and the comparison of SQLite's constraint with this number. None: nodes cannot check it.
+    /// Returns the column and comparison of SQLite's constraint `number`, or `None` if it cannot be pushed
+    /// down to the nodes.
     fn comparison(&self, info: &IndexInfo, number: usize) -> Option<(usize, Comparison)> {
         let constraint = info.constraints().nth(number).filter(|constraint| constraint.is_usable())?;
         let column = usize::try_from(constraint.column()).ok()?;
@@ -273,7 +278,7 @@ unsafe impl VTab for VirtualTable {
             }
             rows /= if comparison == Comparison::Equal { 10.0 } else { 3.0 };
         }
-        // With a limit, and for DISTINCT, SQLite needs less memory than all rows take.
+        // Leave sorting to SQLite for LIMIT and DISTINCT, where it needs less memory than loading all rows.
         let has_limit =
             info.constraints().any(|it| matches!(it.operator(), Op::SQLITE_INDEX_CONSTRAINT_LIMIT));
         let sorts = !has_limit && matches!(info.distinct(), DistinctMode::Ordered | DistinctMode::Grouped);
@@ -302,14 +307,14 @@ unsafe impl VTab for VirtualTable {
 
 #[repr(C)]
 struct Cursor<'a> {
-    /// SQLite needs it first.
+    /// SQLite requires this to be the first field.
     base: sqlite3_vtab_cursor,
     table: &'a VirtualTable,
     plan: Rc<Plan>,
     rows: Rc<Rows>,
-    /// The numbers of the rows. None: their own order.
+    /// The row indices in output order, or `None` for the stored order.
     order: Option<Rc<Vec<u32>>>,
-    /// The present row and the following ones, in that order.
+    /// The remaining positions in `order`, starting with the current row.
     left: Range<usize>,
     /// Where further rows come from.
     pages: Option<Pages>,
@@ -333,11 +338,12 @@ impl Cursor<'_> {
         Ok(())
     }
 
-    /// Selects from the plan's rows in memory. They are fetched again if they lack some that are wanted now.
+    /// Searches the plan's cached rows, refetching them if the cache does not cover `wanted`.
     fn search(&mut self, state: &mut State, wanted: &Conditions) -> Result<()> {
         let common = state.common.get_or_insert_with(|| wanted.clone());
         if !common.iter().all(|condition| wanted.contains(condition)) {
-            // Single values that stayed the same so far may come from the other table too. They get no further chance.
+            // Equality conditions that were constant so far may also come from the joined table. After a
+            // second miss, drop them all to avoid further refetches.
             let is_second_time = state.rows.take().is_some();
             let is_range = |it: &Condition| matches!(it, Condition::Between(min, max) if min != max);
             common.retain(|it| wanted.contains(it) && (!is_second_time || is_range(&it.1)));

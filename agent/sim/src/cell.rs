@@ -1,4 +1,4 @@
-//! The ledgers of several nodes on one network, each with its disk, and checks of what must always hold.
+//! Simulates the ledgers of several nodes, each with its own disk, and checks their invariants.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,7 +24,7 @@ use super::{
 struct Node {
     disk: MemoryDisk,
     view: Arc<LedgerView>,
-    /// Which nodes have answered its ledger, since its last start.
+    /// Tracks which nodes have responded to this one since its last start.
     responses: ResponseTracker,
     /// The index at which its ledger was last compared with the others.
     checked: u64,
@@ -43,7 +43,7 @@ impl Node {
     }
 }
 
-/// The cell from outside, with access to the state of all nodes.
+/// A simulated cell, with access to the state of all nodes.
 pub(crate) struct Cell {
     pub(crate) net: Net,
     nodes: BTreeMap<NodeId, Node>,
@@ -107,7 +107,7 @@ impl Cell {
         self.nodes[&id].view.ledger()
     }
 
-    /// Which nodes have answered this node's ledger, since its last start.
+    /// Returns the tracker of which nodes have responded to this one since its last start.
     pub(crate) fn responses(&self, id: NodeId) -> ResponseTracker {
         self.nodes[&id].responses.clone()
     }
@@ -145,6 +145,7 @@ impl Cell {
         let (started, start) = oneshot::channel();
         spawn_in(group, async move {
             let machine = StateMachine::open(disk, view).unwrap();
+            // The receiver is dropped only if the start was cancelled.
             let _ = started.send(Raft::new(id, config, transport, machine.log(), machine).await);
         });
         match start.await {
@@ -152,7 +153,7 @@ impl Cell {
                 self.net.join(id, raft.clone());
                 self.nodes.get_mut(&id).unwrap().running = Some((group, raft));
             }
-            // Its disk is full. It is started again later.
+            // The node's disk is full. It is restarted later.
             _ => kill(group),
         }
     }
@@ -164,7 +165,7 @@ impl Cell {
         }
     }
 
-    /// The node crashes, and its ledger is gone.
+    /// Crashes the node and erases its ledger.
     pub(crate) fn lose_ledger(&mut self, id: NodeId) {
         self.crash(id);
         self.nodes.get_mut(&id).unwrap().disk = MemoryDisk::default();
@@ -204,7 +205,8 @@ impl Cell {
         self.leaders.len()
     }
 
-    /// Checks: one ledger per index, voters change one at a time, and all records can be decoded.
+    /// Asserts that all nodes have the same ledger at each index, that voters change one at a time, and that
+    /// all records can be decoded.
     pub(crate) fn check(&mut self) {
         for id in self.ids() {
             if let Some(term) = self.led_term(id) {
@@ -238,7 +240,7 @@ impl Cell {
         self.ids().into_iter().filter(|id| self.nodes[id].running.is_some()).collect()
     }
 
-    /// The group of a running node, for tasks beside its ledger.
+    /// Returns the task group of a running node, for spawning tasks alongside its ledger.
     pub(crate) fn group(&self, id: NodeId) -> Option<Group> {
         self.nodes[&id].running.as_ref().map(|(group, _)| *group)
     }
@@ -277,7 +279,7 @@ impl Cell {
     }
 }
 
-/// Proposes an entry once. `None`: it failed, or its result is not known.
+/// Proposes an entry once. Returns `None` if that failed or the outcome is unknown.
 pub(crate) async fn propose(raft: &Raft<SimTypeConfig>, entry: &Entry) -> Option<Answer> {
     let batch = Batch::one(entry).unwrap();
     let write = raft.client_write(batch);

@@ -38,7 +38,7 @@ impl MemoryDisk {
     }
 }
 
-/// A write in progress. If its node crashes meanwhile, it is done with probability 1/2.
+/// A write in progress. If its node crashes, the write is applied with probability 1/2.
 struct PendingWrite {
     stored: Arc<Mutex<Stored>>,
     changes: Vec<DiskChange>,

@@ -1,8 +1,8 @@
-//! The layers of ARCHITECTURE.md: what a crate may depend on, proven by `cargo tree`.
+//! Uses `cargo tree` to enforce the dependency rules in ARCHITECTURE.md.
 
 use std::{env, process::Command};
 
-/// A crate, and the crates that must not be anywhere below it.
+/// Each crate, with the crates that it must not depend on, even transitively.
 const FORBIDDEN: [(&str, &[&str]); 12] = [
     ("placement", &["wire", "tokio", "nix", "libc", "tracing"]),
     ("wire", &["gossip", "tokio", "nix", "ring", "tracing"]),
@@ -15,7 +15,7 @@ const FORBIDDEN: [(&str, &[&str]); 12] = [
     ("web", &["gossip", "oci", "agent-core", "ledger"]),
     ("render", &["wire", "gossip", "oci", "agent", "tokio"]),
     ("compose", &["placement", "wire", "tokio", "nix"]),
-    // The interpreter is for the command line.
+    // Only the CLI may contain the Starlark interpreter.
     ("agent", &["render", "starlark"]),
 ];
 

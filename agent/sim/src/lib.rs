@@ -1,12 +1,13 @@
-//! Deterministic simulation of a cell in one thread: virtual time, seeded random numbers, and disks and a
-//! network that fail. The same seed gives the same run, poll by poll.
+//! A deterministic, single-threaded simulation of a cell, with virtual time, seeded randomness, and faulty
+//! disks and networks. The same seed reproduces the same run, poll by poll. This crate contains only tests,
+//! and must not depend on the daemon.
 //!
-//! - `runtime` is the executor. It knows nothing of covey; `raft_runtime` adapts it for openraft.
-//! - `disk`, `net` and `cell` run the real ledgers of several nodes on it.
-//! - `raft` tests them with crashes, partitions and full disks, `voters` with nodes that join, leave, and lose their
-//!   ledger.
-//! - `whole` adds the rest of the cell. `whole/placer` and `whole/agent` say what they share with the real
-//!   agent.
+//! - `runtime` is the executor, which knows nothing about covey. `raft_runtime` adapts it for openraft.
+//! - `cell` runs the real ledgers of several nodes as a `Cell`, on a `MemoryDisk` each and a shared `Net`.
+//! - `raft` tests the ledgers with crashes, partitions and full disks. `voters` tests nodes that join, leave
+//!   and lose their ledger.
+//! - `whole` adds the rest of the cell. `whole/placer` and `whole/agent` document which code they share with
+//!   the real agent.
 #![cfg(test)]
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 

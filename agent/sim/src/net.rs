@@ -38,7 +38,7 @@ struct State {
     cuts: BTreeSet<(NodeId, NodeId)>,
     /// Nodes that have lost their ledger, and are not admitted again.
     lost_ledgers: BTreeSet<NodeId>,
-    /// Lost messages, in thousandths.
+    /// The message loss rate, in thousandths.
     loss: u64,
     /// Chunks of snapshots that were delivered.
     chunks: u64,
@@ -56,7 +56,7 @@ impl Net {
         self.0.lock().unwrap().live.remove(&node);
     }
 
-    /// The node has lost its ledger.
+    /// Marks a node as having lost its ledger.
     pub(crate) fn lose_ledger(&self, node: NodeId) {
         self.0.lock().unwrap().lost_ledgers.insert(node);
     }
@@ -65,7 +65,7 @@ impl Net {
         self.0.lock().unwrap().lost_ledgers.contains(&node)
     }
 
-    /// A leader is about to make the node a learner, and tells it.
+    /// Readmits a node, as a leader does before making it a learner.
     pub(crate) fn admit(&self, node: NodeId) {
         self.0.lock().unwrap().lost_ledgers.remove(&node);
     }
@@ -125,7 +125,7 @@ impl Net {
 enum CallFailure {
     /// The connection was refused.
     Refused,
-    /// The call or its answer was lost.
+    /// The call or its response was lost.
     NoAnswer,
 }
 

@@ -81,7 +81,7 @@ pub(super) fn spawn_client(cell: &Cell, number: u64, clients: &Arc<Clients>) {
         for _ in 0..6 {
             let Some(raft) = rafts.get(random_in(0..rafts.len().max(1) as u64) as usize) else { break };
             if let Some(answer) = propose(raft, &entry).await {
-                // Done by this attempt or an earlier one, but only once.
+                // The request must take effect exactly once, in this attempt or an earlier one.
                 assert_eq!(
                     answer,
                     Answer::Done { job: None, access: None, changed: true },
@@ -131,7 +131,7 @@ async fn scenario() -> Outcome {
                 }
             }
         }
-        // Mostly the next action follows soon. Sometimes there is time for an election.
+        // The next action usually follows quickly, but sometimes leaves time for an election.
         let micros = if chance(150) { random_in(500_000..1_500_000) } else { random_in(0..100_000) };
         sleep(Duration::from_micros(micros)).await;
         cell.remove_stopped();
@@ -180,7 +180,7 @@ fn nothing_acknowledged_is_lost_and_the_ledger_comes_back() {
     let all = all.into_inner().unwrap();
     println!("{count} seeds: {all:?}");
     if count >= 50 {
-        // The runs must have tested something.
+        // Make sure that the runs actually exercised commits, elections and snapshots.
         assert!(all.acknowledged > 10 * count, "{all:?}");
         assert!(all.elections > 2 * count, "{all:?}");
         assert!(all.chunks as usize > count, "{all:?}");

@@ -68,7 +68,7 @@ impl SubAssign<Duration> for Instant {
 impl Sub for Instant {
     type Output = Duration;
     fn sub(self, earlier: Instant) -> Duration {
-        // Like tokio's: never negative.
+        // Saturates at zero, as tokio's `Instant` does.
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }
 }
@@ -98,7 +98,7 @@ pub(crate) struct Elapsed;
 
 impl fmt::Display for Elapsed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("the time was up")
+        f.write_str("timed out")
     }
 }
 
@@ -117,7 +117,7 @@ impl<F: Future> Future for Timeout<F> {
     }
 }
 
-/// The random numbers of the run.
+/// A random number generator that draws from the run's seed.
 #[derive(Debug)]
 pub(crate) struct SimRng;
 

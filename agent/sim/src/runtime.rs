@@ -18,7 +18,8 @@ use std::{
     time::Duration,
 };
 
-/// Tasks that are killed together: one start of a node. 0 is the run itself.
+/// A set of tasks that are killed together. Each start of a node gets its own group; group 0 belongs to the
+/// run itself.
 pub(crate) type Group = u64;
 type TaskId = u64;
 type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
@@ -41,7 +42,7 @@ struct Executor {
 struct Entry {
     group: Group,
     waker: Arc<TaskWaker>,
-    /// `None` while it is polled.
+    /// `None` while the task is being polled.
     task: Option<Task>,
 }
 
@@ -104,7 +105,7 @@ pub(crate) fn run<T: Send + 'static>(seed: u64, main: impl Future<Output = T> + 
         }
         world.next_timer();
     };
-    // The destructors still belong to the run.
+    // Drop the tasks while the executor is still installed, because their destructors may use it.
     let tasks = std::mem::take(&mut *world.tasks.borrow_mut());
     drop(tasks);
     WORLD.set(None);
@@ -233,7 +234,8 @@ struct Timer {
     waker: Mutex<Option<Waker>>,
 }
 
-/// Not part of the order: deadline and number decide it.
+/// A timer in the heap. All values compare equal, so only the deadline and the sequence number determine the
+/// order.
 struct TimerRef(Arc<Timer>);
 
 impl PartialEq for TimerRef {

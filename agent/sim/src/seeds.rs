@@ -1,8 +1,9 @@
-//! The seeds to run, on all CPUs.
+//! Selects the seeds to run, and runs them in parallel.
 
 use std::{ops::Range, sync::Mutex};
 
-/// `SEED=N` runs one seed, `SEEDS=N` this many, otherwise the default number.
+/// Returns the seeds to run: only seed N with `SEED=N`, the first N with `SEEDS=N`, and otherwise the first
+/// `usual`.
 pub(super) fn seeds(usual: u64) -> Range<u64> {
     let number = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
     match (number("SEED"), number("SEEDS")) {
@@ -12,7 +13,7 @@ pub(super) fn seeds(usual: u64) -> Range<u64> {
     }
 }
 
-/// Runs the seeds on all CPUs until one fails. Returns that one with its error.
+/// Runs the seeds on all CPUs until one fails. Returns the failing seed and its error.
 pub(super) fn run_seeds(
     seeds: Range<u64>,
     run: impl Fn(u64) -> Result<(), String> + Sync,

@@ -29,7 +29,8 @@ use super::{
 const NODES: u64 = 7;
 /// Time between two checks of a node.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// So many checks in a row must find a node dead, or alive, until its state changes. This replaces SWIM here.
+/// The number of consecutive checks that must find a node dead before its state changes. These checks stand
+/// in for SWIM.
 const CHECKS_UNTIL_DEAD: u64 = 40;
 const CHECKS_UNTIL_ALIVE: u64 = 10;
 /// After the last fault the voters must be correct within this time: it covers the detection, the replacement
@@ -86,7 +87,7 @@ async fn manage_voters(
             let mismatch_count = mismatches.entry(node).or_default();
             *mismatch_count = if known.alive == reached { 0 } else { *mismatch_count + 1 };
             let enough = if reached { CHECKS_UNTIL_ALIVE } else { CHECKS_UNTIL_DEAD };
-            // Sometimes a wrong result.
+            // Occasionally declare a live node dead by mistake.
             if *mismatch_count >= enough || (node != id && known.alive && chance(2)) {
                 known.alive = !known.alive;
                 known.since_ms = now_ms;
@@ -186,7 +187,7 @@ impl Scenario {
         }
     }
 
-    /// Starts all nodes but these.
+    /// Starts every node that is neither running nor in `stopped`.
     async fn start_except(&mut self, stopped: &BTreeSet<NodeId>) {
         for id in self.cell.ids() {
             if !stopped.contains(&id) && !self.cell.live().contains(&id) {
@@ -204,7 +205,7 @@ impl Scenario {
             {
                 return;
             }
-            assert!(now() < limit, "nothing is committed though a majority is there");
+            assert!(now() < limit, "nothing was committed despite a quorum");
             sleep(CHECK_INTERVAL).await;
             self.start_except(stopped).await;
         }
@@ -317,7 +318,8 @@ impl Scenario {
             17 => ids.iter().for_each(|id| self.cell.set_disk_full(*id, false)),
             _ => self.submit(),
         }
-        // Mostly soon. Sometimes there is time for an election, or to detect a dead node and replace it.
+        // Most pauses are short. Some are long enough for an election, or for a dead node to be detected and
+        // replaced.
         let millis = match random_in(0..20) {
             0 => 9_000,
             1..=4 => 1_500,
@@ -427,7 +429,7 @@ fn voters_follow_the_nodes_and_nothing_is_lost() {
     let all = all.into_inner().unwrap();
     println!("{count} seeds: {all:?}");
     if count >= 10 {
-        // The runs must have tested something.
+        // Make sure that the runs actually exercised voter changes and elections.
         assert!(all.steps.done > 20 * count, "{all:?}");
         assert!(all.elections > 3 * count, "{all:?}");
     }

@@ -35,12 +35,14 @@ use super::{
     seeds::{self, seeds},
 };
 
-/// After the last fault, each wanted index must run again within this time where a majority is.
+/// After the last fault, every desired index must be running again within this time on the side that has a
+/// quorum.
 const RECOVERY_TIMEOUT_MS: u64 = 30_000;
 /// When everything is repaired, the placer must have nothing left to do after this time.
 const CONVERGENCE_TIMEOUT_MS: u64 = 40_000;
 
-/// One seed of this many is a long run, in a larger cell. The others have few events, so that there can be many of them.
+/// One in this many seeds is a long run in a larger cell. The other runs are short, so that we can afford
+/// many of them.
 const LONG_RUN_INTERVAL: u64 = 20;
 
 /// Statistics of a run.
@@ -49,7 +51,7 @@ struct Outcome {
     event_counts: BTreeMap<String, u32>,
     acknowledged: usize,
     elections: usize,
-    /// How long it took until everything ran again, and until the placer had nothing left to do.
+    /// The time from the last fault until all tasks were running again.
     recovery_ms: u64,
     convergence_ms: u64,
     trace: String,
@@ -91,7 +93,8 @@ async fn scenario(seed: u64, telling: TraceMode, without: Option<Rule>) -> Resul
     Ok(outcome)
 }
 
-/// `WITHOUT=Watch` leaves a rule out, to see how a check notices it.
+/// Reads the rule to disable from the environment (for example `WITHOUT=Watch`), to see how a check detects
+/// its absence.
 fn rule_from_environment() -> Option<Rule> {
     let name = std::env::var("WITHOUT").ok()?;
     let rule = Rule::ALL.into_iter().find(|rule| format!("{rule:?}") == name);
@@ -127,12 +130,12 @@ fn whole_cell() {
     let all = Mutex::default();
     let count = seeds.clone().count();
     if let Some((seed, text)) = run_seeds(seeds, &all, rule_from_environment()) {
-        panic!("{text}\nplay it alone: {}", replay_command(seed, rule_from_environment()));
+        panic!("{text}\nreplay it with: {}", replay_command(seed, rule_from_environment()));
     }
     let all = all.into_inner().unwrap();
     println!("{count} seeds: {all:?}");
     if count >= 10_000 {
-        // The runs must have tested something.
+        // Make sure that the runs actually exercised each kind of event.
         let count = count / LONG_RUN_INTERVAL as usize;
         let often = [
             "accepted",

@@ -1,5 +1,5 @@
-//! `audit.redb`: the entries that this node has written, and its copies of others'. Each node's entries are a sequence that only grows
-//! at its end, so one number says how much of it a node has.
+//! `audit.redb` holds this node's audit entries and its copies of other nodes' entries. Each node's entries
+//! form an append-only sequence, so a single number, the position, says how much of it is stored here.
 
 use std::{cmp::Reverse, ops::Bound, path::Path};
 
@@ -10,11 +10,13 @@ use wire::audit::{AuditEntry, AuditFilter, MAX_ENTRIES, Positions};
 
 use super::RETENTION_MINUTES;
 
-/// Node and `seq` → the value of `AGE` when it was stored, and its JSON.
+/// Maps a node and a `seq` to the value of `AGE` when the entry was stored, and the entry's JSON.
 const ENTRIES: TableDefinition<(u64, u64), (u64, &[u8])> = TableDefinition::new("entries");
-/// Node → its last `seq`. It stays when entries are deleted, so they are not copied here again.
+/// Maps each node to its last `seq`. The position outlives deleted entries, so they are not replicated here
+/// again.
 const POSITIONS: TableDefinition<u64, u64> = TableDefinition::new("positions");
-/// Minutes that were seen to pass. The wall clock deletes nothing: it may jump.
+/// The number of minutes that the agent has seen pass. Expiry does not use the wall clock, because that may
+/// jump.
 const AGE: TableDefinition<(), u64> = TableDefinition::new("age");
 const CACHE_BYTES: usize = 256 << 10;
 
@@ -29,7 +31,8 @@ fn parse(json: &[u8]) -> Result<AuditEntry, Error> {
     serde_json::from_slice(json).map_err(|error| Error::Io(error.into()))
 }
 
-/// Keeps the newest entries, oldest first, each once and with its highest count.
+/// Truncates `entries` to the newest `limit`, sorted oldest first. Among duplicates, the one with the highest
+/// count is kept.
 pub(crate) fn newest(entries: &mut Vec<AuditEntry>, limit: u32) {
     entries.sort_by_key(|entry| (entry.node_id, entry.id, Reverse(entry.count)));
     entries.dedup_by_key(|entry| (entry.node_id, entry.id));
@@ -65,7 +68,7 @@ impl AuditFile {
         self.insert(entries)
     }
 
-    /// Stores the entries that continue their node's sequence. None is ever replaced.
+    /// Stores the entries that extend their node's sequence. Existing entries are never replaced.
     pub(super) fn insert(&self, entries: &[AuditEntry]) -> Result<(), Error> {
         if entries.is_empty() {
             return Ok(());
@@ -86,7 +89,8 @@ impl AuditFile {
         Ok(write.commit()?)
     }
 
-    /// The next entries for a node that has these positions, without those before `since_ms`.
+    /// Returns up to `most` entries that a node with the positions `after` lacks, skipping those older than
+    /// `since_ms`.
     pub(super) fn following(
         &self,
         after: &Positions,
@@ -113,14 +117,15 @@ impl AuditFile {
         let times = rfc3339(filter.since_ms.unwrap_or(0))..=rfc3339(filter.until_ms.unwrap_or(u64::MAX));
         let mut found = Vec::new();
         for node in self.positions()?.into_keys() {
-            // Later counts of earlier entries do not count for the limit: they are written out of order.
+            // Count updates for earlier entries are written out of order, so they do not count towards the
+            // limit.
             let mut left = filter.limit.min(MAX_ENTRIES);
             for row in table.range(keys(node, after))?.rev() {
                 let entry = parse(row?.1.value().1)?;
                 if left == 0 {
                     break;
                 }
-                // A user's entries include those of his tasks.
+                // A user's entries include those of their tasks.
                 let is_of = |user: &String| {
                     entry.user.strip_prefix(user).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
                 };
@@ -134,7 +139,7 @@ impl AuditFile {
         Ok(found)
     }
 
-    /// Lets this time pass, and deletes the entries that are old enough then.
+    /// Advances the log's age by `minutes`, and deletes the expired entries.
     pub(super) fn age(&self, minutes: u64) -> Result<(), Error> {
         let write = self.0.begin_write()?;
         {

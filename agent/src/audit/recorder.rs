@@ -1,5 +1,5 @@
-//! Makes entries of requests, and bounds what one user can add: repeated refusals are counted, and changes beyond a daily share are
-//! not admitted. Pure.
+//! Turns requests into audit entries, and limits how many one user can add: repeated refusals share an entry,
+//! and changes beyond a daily quota are rejected. This module does no I/O.
 
 use std::collections::BTreeMap;
 
@@ -15,14 +15,16 @@ use wire::{
     calls,
 };
 
-/// For how long repetitions are counted in one entry.
+/// The period during which repeated requests are counted in a single entry.
 const REPEAT_INTERVAL_MS: u64 = 3_600_000;
-/// Different refusals of a user in that time. Further ones are counted together.
+/// The maximum number of distinct refusals per user in one `REPEAT_INTERVAL_MS`. Any further refusals are
+/// counted together.
 pub(super) const MAX_DIFFERENT_REFUSALS: usize = 100;
-/// Changes of a user through one node in a day.
+/// The maximum number of changes that a user can make through one node per day.
 pub(super) const MAX_DAILY_CHANGES: u32 = 20_000;
 const DAY_MS: u64 = 24 * 3_600_000;
-/// Entries that wait for the disk. From half of it on only root's changes are admitted.
+/// The maximum number of entries waiting to be written. Once half of it is reached, only root may make
+/// changes.
 const MAX_UNWRITTEN: usize = 10_000;
 const MAX_ARGUMENT_BYTES: usize = 500;
 const MAX_DETAIL_BYTES: usize = 200;
@@ -38,20 +40,20 @@ pub(crate) struct Report {
     pub(crate) detail: String,
 }
 
-/// Outcome, login, verb and arguments.
+/// Identifies repetitions of a request by outcome, login, verb and arguments.
 type RepeatKey = (Outcome, Option<String>, &'static str, String);
 
 #[derive(Default)]
 pub(super) struct Recorder {
     node: (NodeId, String),
     last_id: u64,
-    /// The monotonic time of the first call, and the time from then to the last one.
+    /// The monotonic time of the first call, from which `elapsed_ms` is measured.
     first_ms: Option<u64>,
     elapsed_ms: u64,
-    /// By user: entries that count repetitions, each with the count that was last reported.
+    /// Each user's entries that count repetitions, with the count that was last reported.
     repeated: BTreeMap<String, BTreeMap<RepeatKey, (AuditEntry, u64)>>,
     changes_today: BTreeMap<String, u32>,
-    /// Oldest first. They have no `seq` yet.
+    /// The entries waiting to be written, oldest first. They have no `seq` yet.
     pub(super) unwritten: Vec<AuditEntry>,
 }
 
@@ -60,7 +62,8 @@ impl Recorder {
         Recorder { node: (node, name.into()), ..Recorder::default() }
     }
 
-    /// Root is never refused: it must be able to repair the node, and could delete the file anyway.
+    /// Checks that a change by this user can be recorded. Root is never refused, because root must be able to
+    /// repair the node and could delete the file anyway.
     pub(super) fn admits(&mut self, user: &str, now: Now) -> Result<(), Refusal> {
         self.advance(now);
         let user = &account(user);
@@ -104,7 +107,7 @@ impl Recorder {
             *reported = entry.count;
             entry.clone()
         } else {
-            // From the clock, so that ids are not used again after the file was lost.
+            // IDs are derived from the clock, so that they are not reused if the file is lost.
             self.last_id = (self.last_id + 1).max(now.wall_ms.saturating_mul(1000));
             let entry = AuditEntry {
                 time: rfc3339(now.wall_ms),
@@ -163,12 +166,12 @@ impl Report {
     pub(crate) const JOIN: &str = "join";
 }
 
-/// For whom the bounds count: a user, or all tasks of an owner together.
+/// Returns the account that the limits apply to: a user, or all tasks of one owner together.
 fn account(user: &str) -> String {
     Principal(user.into()).account().0
 }
 
-/// Users choose these texts. Control characters would forge lines, and take six bytes each in JSON.
+/// Sanitizes a user-supplied text. Control characters could forge log lines, and take six bytes each in JSON.
 fn clean(text: String, most: usize) -> String {
     truncate(text, most).replace(char::is_control, " ")
 }

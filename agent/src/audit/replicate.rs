@@ -1,5 +1,5 @@
-//! Copies the audit log to the keepers. A node sends all that it has and they lack, also copies: so a new keeper gets the entries of
-//! nodes that are gone.
+//! Replicates the audit log to the keepers. A node sends every entry that a keeper lacks, including its
+//! copies of other nodes' entries, so a new keeper also gets the entries of nodes that are gone.
 
 use std::time::Duration;
 
@@ -19,11 +19,11 @@ use super::{Audit, RETENTION_MINUTES};
 use crate::cell::Cell;
 
 const KEEPERS: usize = 3;
-/// Entries in one message.
+/// The maximum number of entries per message.
 const MAX_BATCH: usize = 500;
-/// Pause before or after a round, so that many entries share one.
+/// The pause before or after a replication round, which batches entries.
 const COPY_INTERVAL: Duration = Duration::from_millis(200);
-/// How often the keepers are determined, and failed copies repeated.
+/// How often the keepers are recomputed and failed replication is retried.
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 
 /// The nodes that keep all entries: the oldest full nodes that are alive, since these change least.
@@ -34,13 +34,15 @@ pub(crate) fn keepers(cell: &Cell) -> Vec<NodeId> {
     alive.into_iter().take(KEEPERS).map(|(node, _)| *node).collect()
 }
 
-/// Whether the copy can wait for [`COPY_INTERVAL`]. The ledger already says who has submitted a version, and its tasks need the keepers'
-/// disks now. Other requests may be the last thing that this node does.
+/// Whether replicating this entry can wait for `COPY_INTERVAL`.
+///
+/// A successful submission can wait: the ledger already records who made it, and its tasks need the keepers'
+/// disks right now. Any other request may be the last thing that this node does.
 pub(super) fn can_wait(entry: &AuditEntry) -> bool {
     entry.verb == calls::Run::VERB.name() && entry.outcome.is(Outcome::Done)
 }
 
-/// Runs as long as the agent.
+/// Replicates entries to the keepers. Runs for the lifetime of the agent.
 pub(crate) async fn replicate(audit: Audit, cell: Cell) {
     let mut written = audit.0.written.subscribe();
     let mut known = Vec::new();
@@ -48,6 +50,7 @@ pub(crate) async fn replicate(audit: Audit, cell: Cell) {
     loop {
         let mut has_waited = false;
         tokio::select! {
+            // This cannot fail, because `audit` keeps the sender alive.
             _ = written.changed() => {
                 has_waited = timeout(COPY_INTERVAL, audit.0.urgent.notified()).await.is_err();
                 written.mark_unchanged();
@@ -57,7 +60,7 @@ pub(crate) async fn replicate(audit: Audit, cell: Cell) {
         }
         let keepers = keepers(&cell);
         if keepers != known {
-            // The one that is gone may have sent its last entries only to some.
+            // A keeper that has gone may have sent its last entries to only some of the others.
             complete.clear();
             known = keepers;
         }
@@ -72,9 +75,9 @@ pub(crate) async fn replicate(audit: Audit, cell: Cell) {
     }
 }
 
-/// Returns the node if it has everything now.
+/// Sends the node `to` the entries that it lacks. Returns the node if it is now up to date.
 async fn copy(audit: Audit, cell: Cell, to: NodeId) -> Option<NodeId> {
-    // Each node keeps what it gets for the whole time, so old entries are not passed on.
+    // Skip expired entries, because the receiver would keep them for another full retention period.
     let since_ms = clock::now().wall_ms.saturating_sub(RETENTION_MINUTES * 60_000);
     let mut entries = Vec::new();
     while audit.0.path.exists() {

@@ -12,7 +12,7 @@ use std::{
 use serde_json::json;
 use wire::audit::AuditEntry;
 
-/// Entries that wait for a slow reader.
+/// The maximum number of entries buffered for a slow reader.
 const MAX_WAITING: usize = 4_096;
 const SYSLOG_SOCKET: &str = "/dev/log";
 /// The facility authpriv with the severity notice (RFC 3164).
@@ -37,7 +37,7 @@ impl FromStr for AuditSink {
     }
 }
 
-/// Starts a thread, since a reader may block the writer for any time.
+/// Starts the sink on its own thread, because a reader can block the writer indefinitely.
 pub(super) fn start(sink: AuditSink) -> SyncSender<AuditEntry> {
     let (sender, entries) = sync_channel(MAX_WAITING);
     thread::spawn(move || {

@@ -1,4 +1,4 @@
-//! The second phase of an agent's start: it creates all parts and connects them. No part runs yet.
+//! The second phase of agent startup creates and connects all components, but does not run them yet.
 
 use std::{collections::BTreeMap, mem::take, net::SocketAddr, sync::Arc};
 
@@ -43,7 +43,7 @@ use crate::{
     volumes::{Volumes, anonymous::AnonymousVolumes},
 };
 
-/// The parts of an agent that were made of an [`Opened`], ready to start.
+/// The components of an agent, built from an `Opened` and ready to start.
 pub(super) struct Agent {
     pub(super) https_port: Option<https::Port>,
     pub(super) node: NodeLoop,
@@ -118,7 +118,8 @@ pub(super) fn assemble(config: &Config, opened: &mut Opened) -> Result<Agent, Ag
     Ok(Agent { https_port, node, withdrawals, first, placer, services, report })
 }
 
-/// The node's core and its first actions, from what an earlier agent has stored and the runs that were found.
+/// Restores the node's core from the previous agent's stored state and the runs that were found. Returns the
+/// core and its first actions.
 fn restore_core(
     config: &Config,
     Opened { dir, identity, state, warnings, .. }: &mut Opened,
@@ -180,7 +181,7 @@ fn node_access(config: &Config) -> NodeAccess {
     let allowed = &config.private_network.allow_ports;
     NodeAccess {
         ports: allowed.iter().map(|port| *port..=*port).chain([TASK_PORTS]).collect(),
-        // A port that the kernel chooses is closed like any other of the node.
+        // A port chosen by the kernel is closed like any other port of the node.
         agent_port: Some(config.listen.port()).filter(|port| *port != 0 && !allowed.contains(port)),
         metadata: config.private_network.allow_metadata,
     }

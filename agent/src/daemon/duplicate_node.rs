@@ -1,7 +1,10 @@
-//! Prevents two agents from running with the same identity (PROTOCOL 22). An agent with a copy of a data
-//! directory is refused while the original's node runs. If it cannot detect this at its start, it ends once
-//! it does. A directory that was restored from a backup while its containers run is recognised by its epoch,
-//! which the machine also stores until it is switched off.
+//! Prevents two agents from running with the same identity (PROTOCOL 22).
+//!
+//! An agent with a copied data directory refuses to start while the original node is running. If it only
+//! detects the original later, it exits then.
+//!
+//! A directory that was restored from a backup while its containers kept running is recognised by its epoch,
+//! which the machine also stores until it is powered off.
 
 use std::{
     fs, io,
@@ -37,7 +40,7 @@ pub(super) async fn refuse(dir: &DataDir, identity: &Identity) -> Result<(), Age
         Ok(Some(_)) => Err(AgentError::DuplicateNode { dir: dir.path().to_path_buf(), addr: last }),
         Ok(None) => Ok(()),
         Err(error) => {
-            tracing::debug!("whether this node runs elsewhere: {error}");
+            tracing::debug!("cannot check whether this node runs elsewhere: {error}");
             Ok(())
         }
     }
@@ -48,24 +51,26 @@ fn is_free(addr: SocketAddr) -> bool {
     UdpSocket::bind(addr).is_ok()
 }
 
-/// Stores the address to check at the next start: this agent's, or that of the duplicate node because of
-/// which it ends.
+/// Stores the address to check at the next start: either this agent's own, or that of the duplicate node that
+/// is making it exit.
 pub(super) fn remember(dir: &DataDir, addr: SocketAddr) -> Result<(), AgentError> {
     Ok(dir::write_json(&path(dir), &addr)?)
 }
 
-/// `/run/covey/NODE.epoch`, beside the socket: the last epoch. Like the containers, it is gone after a reboot.
+/// The file `/run/covey/NODE.epoch` next to the socket, which holds the last epoch. Like the containers, it
+/// does not survive a reboot.
 pub(super) struct EpochFile(PathBuf);
 
 impl EpochFile {
-    /// None for a throw-away cell, which is never started again.
+    /// Returns `None` for a throw-away cell, which is never restarted.
     pub(super) fn of(config: &Config, identity: &Identity) -> Option<EpochFile> {
         let run = config.socket.parent().unwrap_or(Path::new("."));
         (!config.dev).then(|| EpochFile(run.join(format!("{}.epoch", identity.node))))
     }
 
-    /// Removes that of a node with the default socket, whose containers are gone.
+    /// Removes the epoch file of a node that uses the default socket, once its containers are gone.
     pub(super) fn remove(node: NodeId) {
+        // The file may not exist, and a leftover one disappears at the next reboot.
         let _ = fs::remove_file(Path::new(SOCKET).with_file_name(format!("{node}.epoch")));
     }
 

@@ -1,5 +1,5 @@
-//! Calls an election as soon as the lease of a leader ends whose node does not answer at all (PROTOCOL 134). A leader that is
-//! only slow keeps the whole of Raft's timeout.
+//! Starts an election as soon as the leader's lease expires if its node does not respond at all (PROTOCOL
+//! 134). A leader that is merely slow gets Raft's full timeout.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use tokio::time::sleep;
 
 use crate::cell::Cell;
 
-/// After this time without a call, two heartbeats are missing, and the leader's node is probed.
+/// After this long without a Raft message, two heartbeats have been missed, and the leader's node is probed.
 const PROBE_AFTER_MS: u64 = 300;
 /// The other voters may have received the last heartbeat a little later than this one.
 const LEASE_MARGIN_MS: u64 = 30;
@@ -32,7 +32,7 @@ pub(super) async fn run(cell: Cell) {
             sleep(Duration::from_millis(PROBE_AFTER_MS - silent_ms)).await;
             continue;
         }
-        // Later than its turn, this node was paused, or the election is not possible.
+        // If this node's turn has already passed, either the node was paused or no election is possible.
         if let Some(due_ms) = turn(&cell, leader).map(|turn| lease_ms + LEASE_MARGIN_MS + turn * TURN_MS)
             && silent_ms + TURN_MS < due_ms
         {
@@ -42,7 +42,7 @@ pub(super) async fn run(cell: Cell) {
                 cell.ledger.campaign().await;
             }
         }
-        // A former voter is never called again.
+        // Back off, because a former voter never hears from the leader again.
         sleep(Duration::from_millis(silent_ms.min(1_000))).await;
     }
 }
@@ -54,8 +54,8 @@ fn leader_of(role: Role) -> Option<NodeId> {
     }
 }
 
-/// This node's position among the live voters that could follow the leader. None: it is no candidate. Lower ids come first,
-/// since within a term openraft lets a higher id outvote a lower one.
+/// Returns this node's position among the live voters that could succeed the leader, or `None` if it is not a
+/// candidate. Lower IDs go first, because within a term openraft lets a higher ID outvote a lower one.
 fn turn(cell: &Cell, leader: NodeId) -> Option<u64> {
     let voters = cell.ledger.voters();
     let mut alive = cell.peers.alive();

@@ -1,4 +1,4 @@
-//! The causes of an agent's end, and its last steps.
+//! Why an agent exits, and how it shuts down.
 
 use std::{
     fs::File,
@@ -21,34 +21,35 @@ use crate::{
 
 /// Time from SIGTERM to SIGKILL for the containers of a throw-away cell.
 const DEV_GRACE_PERIOD: Duration = Duration::from_secs(2);
-/// Timeout of the last writes to disk. Data that is not written by then is lost.
+/// The timeout for the final writes to disk. Data that is not written by then is lost.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The same for the estimates and for the usage history, which are also stored regularly.
+/// The timeout for the final write of the estimates and the usage history. It is short because both are also
+/// saved periodically.
 const USAGE_WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) enum End {
     /// A signal was received.
     Told,
-    /// The binary at this path continues in this process.
+    /// The process executes the binary at this path.
     Upgrade(PathBuf),
     /// The node was promoted or demoted. The same binary starts again in this process.
     NewRole,
-    /// The machine has this new address. The same binary starts again, as for a new role.
+    /// The machine has this new address. The same binary restarts in this process.
     NewAddress(IpAddr),
     /// The node has left its cell.
     Left,
     /// Another agent with this node's key started earlier, at this address.
     DuplicateNode(SocketAddr),
-    /// A part of the agent ended, for this reason.
+    /// A component of the agent failed for this reason.
     Fault(String),
 }
 
 /// The parts of a running agent that must be closed.
 pub(super) struct Running {
     pub(super) dir: DataDir,
-    /// Says that this agent runs.
+    /// A locked file that shows that this agent is running.
     pub(super) record: Option<File>,
-    /// Service discovery, which would install again what the end removes.
+    /// The service discovery task. It must be aborted, or it would reinstall what the shutdown removes.
     pub(super) discovery: AbortHandle,
     /// The task that serves the local socket.
     pub(super) requests: AbortHandle,
@@ -90,14 +91,20 @@ impl Running {
         let ledger = &cell.ledger;
         let is_shutting_down = timeout(USAGE_WRITE_TIMEOUT, node.read(|core| core.is_shutting_down())).await;
         end.record(journal, is_shutting_down == Ok(Some(true)));
+        // Estimates are saved periodically, so a timeout loses only the latest changes.
         let _ = timeout(USAGE_WRITE_TIMEOUT, measure::learned::keep_now(node, store)).await;
+        // The usage history is saved periodically, so a timeout loses only the latest samples.
         let _ = timeout(USAGE_WRITE_TIMEOUT, history_file::write(node, store)).await;
-        // Each of these parts may be the one that has failed, so they have a timeout.
+        // Any of these components may be the one that failed, so each gets a timeout and the shutdown
+        // continues regardless.
         let _ = timeout(WRITE_TIMEOUT, store.flush()).await;
+        // The ledger survives a crash, so it does not need a clean shutdown.
         let _ = timeout(WRITE_TIMEOUT, ledger.shutdown()).await;
+        // A timeout loses at most the history entries that are not written yet.
         let _ = timeout(WRITE_TIMEOUT, journal.history().close()).await;
         let stays = !matches!(end, End::Left | End::DuplicateNode(_)) && !dev;
         if let End::Left = end {
+            // If the announcement fails, the other nodes detect that this one is gone.
             let _ = spawn_blocking(move || driver.leave()).await;
         }
         if !stays || containers.tree.list().is_empty() {
@@ -111,9 +118,10 @@ impl Running {
                     containers.end_all(DEV_GRACE_PERIOD);
                 }
                 if let Err(error) = containers.networks.open_all_ports() {
-                    tracing::debug!("the packet rules of closed ports stay: {error}");
+                    tracing::debug!("cannot remove the packet rules of closed ports: {error}");
                 }
             });
+            // This fails only if the cleanup panicked, and the agent is exiting anyway.
             let _ = cleared.await;
         }
         match end {
@@ -123,7 +131,7 @@ impl Running {
                     && let Err(error) = containers.clear()
                 {
                     // No container runs, so the cgroups are not needed. The next agent creates them again.
-                    tracing::debug!("the node's cgroups stay: {error}");
+                    tracing::debug!("cannot remove the node's cgroups: {error}");
                 }
                 Ok(())
             }

@@ -1,4 +1,4 @@
-//! Why an agent could not start, or ended.
+//! The errors that prevent an agent from starting or make it exit.
 
 use std::{error::Error as _, io, iter, net::SocketAddr, path::PathBuf};
 
@@ -15,7 +15,7 @@ use crate::{
     store::StoreError,
 };
 
-/// An agent that could not start, or had to end.
+/// Why an agent could not start or had to exit.
 #[derive(Debug, thiserror::Error)]
 pub enum AgentError {
     #[error(
@@ -23,7 +23,7 @@ pub enum AgentError {
          copy. Start this agent with an empty data directory, or stop the other agent first"
     )]
     DuplicateNode { dir: PathBuf, addr: SocketAddr },
-    #[error("an agent makes containers, and so needs root: run it with sudo, or as a system service")]
+    #[error("the agent needs root to create containers: run it with sudo, or as a system service")]
     NotRoot,
     #[error(transparent)]
     Dir(#[from] DirError),
@@ -57,7 +57,7 @@ pub enum AgentError {
     Io { what: &'static str, path: PathBuf, source: io::Error },
     #[error(transparent)]
     ForkServer(Box<oci::container::Error>),
-    #[error("cannot name the image of covey's own: {0}")]
+    #[error("invalid name for the built-in image: {0}")]
     Hello(#[source] oci::reference::ParseError),
     #[error(transparent)]
     Scan(#[from] ScanError),
@@ -67,10 +67,10 @@ pub enum AgentError {
     Part(String),
     #[error("cannot listen for signals: {0}")]
     Signals(#[source] io::Error),
-    #[error("{source}. Name another address or port (--listen IP:PORT), or end what uses it")]
+    #[error("{source}. Choose another address or port (--listen IP:PORT), or stop the process that uses it")]
     Listen { source: driver::StartError },
     #[error(
-        "cannot listen on UDP {addr}: {source}. Name another address or port (--listen IP:PORT), or end what uses it"
+        "cannot listen on UDP {addr}: {source}. Choose another address or port (--listen IP:PORT), or stop the process that uses it"
     )]
     Port { addr: SocketAddr, source: io::Error },
     #[error("cannot keep a copy of the ledger: {0}")]
@@ -84,12 +84,13 @@ pub enum AgentError {
 pub enum Lasting {
     /// A file in the data directory is damaged or lost.
     Damage,
-    /// Somebody has to correct a file that he has written, or the version that he has installed.
+    /// The operator has to correct a file that they wrote, or the version that they installed.
     Mistake,
 }
 
 impl AgentError {
-    /// None: it may pass by itself, as a full disk or a port in use does, or it is about the options.
+    /// Returns why a restart would fail too. Returns `None` if the error may be transient, such as a full
+    /// disk or a port in use, or if it concerns the options.
     pub fn lasting(&self) -> Option<Lasting> {
         let damage = |is: bool| is.then_some(Lasting::Damage);
         match self {
@@ -126,7 +127,7 @@ pub(super) fn is_ledger_damage(error: &DiskError) -> bool {
     }
 }
 
-/// The disk's errors say themselves what was attempted.
+/// Formats a ledger error. Disk errors get no prefix, because they already say what was attempted.
 fn ledger_error(error: &ProposeError) -> String {
     match error {
         ProposeError::Disk(disk) => disk.to_string(),

@@ -5,10 +5,12 @@ use std::{mem::replace, time::Duration};
 use tokio::{sync::watch, time::timeout};
 use wire::{PlacerCommand, ToAgent};
 
-/// A node whose copy cannot be written still deletes its records. A session with a lost placer ends long before.
+/// The longest that a command is held back, so that a node that cannot write its ledger copy still deletes
+/// its records. A session with a lost placer ends long before this.
 const MAX_DELAY: Duration = Duration::from_secs(120);
 
-/// Passes on the message. Its command follows once `applied`, the last index of the copy, is high enough.
+/// Delivers the message, but delays its command until `applied`, the last index of the ledger copy, has
+/// reached the required entry.
 pub(super) fn deliver(
     mut message: ToAgent,
     mut applied: watch::Receiver<u64>,
@@ -18,10 +20,11 @@ pub(super) fn deliver(
     if needed <= *applied.borrow() {
         return tell(message);
     }
-    // Changes of services must stay in order.
+    // Deliver the rest of the message now, because service changes must stay in order.
     let late = ToAgent::new(message.session, replace(&mut message.command, PlacerCommand::Heartbeat));
     tell(message);
     tokio::spawn(async move {
+        // After the timeout, the command is deliberately delivered without the entry.
         let _ = timeout(MAX_DELAY, async { drop(applied.wait_for(|index| *index >= needed).await) }).await;
         tell(late);
     });

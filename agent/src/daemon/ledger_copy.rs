@@ -1,4 +1,4 @@
-//! Keeps this node's copy of the ledger up to date by pulling from other nodes, and answers their pulls.
+//! Keeps this node's copy of the ledger up to date by pulling from other nodes, and serves their pulls.
 
 use std::{
     collections::BTreeSet,
@@ -31,13 +31,13 @@ use wire::{
 
 use crate::{cell::Cell, node_handle::NodeHandle, peers::AskError, session, standby::is_large, sync::locked};
 
-/// Longest time that an answer may wait for new entries.
+/// The longest that a pull may wait for new entries.
 const MAX_WAIT: Duration = Duration::from_secs(10);
-/// Interval between the pulls of a voter, which detect that it is no longer one.
+/// The interval between a voter's pulls, which let it detect that it has been demoted.
 const VOTER_PULL_INTERVAL: Duration = Duration::from_secs(3);
-/// For each so many members a worker pauses once more between two pulls.
+/// A worker waits one extra pull delay for every this many members.
 const MEMBERS_PER_DELAY: u32 = 50;
-/// Bytes of text in one message.
+/// The maximum number of bytes of ledger text in one message.
 const MAX_PART_BYTES: usize = 1 << 20;
 
 #[derive(Debug, thiserror::Error)]
@@ -46,13 +46,14 @@ enum PullError {
     Ask(#[from] AskError),
     #[error(transparent)]
     Copy(#[from] CopyError),
-    #[error("node {0} answers another question")]
+    #[error("unexpected response from node {0}")]
     Unfitting(NodeId),
 }
 
-/// Pulls until the ledger is shut down, except while this node is the leader, which has all entries.
-/// Keeps a connection to each voter, so that the next placer needs no handshakes (PROTOCOL 135), and in a large cell leaves a
-/// standby report with them (310).
+/// Pulls entries until the ledger is shut down, except while this node is the leader and so has all entries.
+///
+/// Also keeps a connection to each voter, so that the next placer needs no handshakes (PROTOCOL 135), and in
+/// a large cell leaves a standby report with the voters (PROTOCOL 310).
 pub(super) async fn keep(cell: Cell, copy: LedgerCopy, node: NodeHandle) {
     let sources = watch::Sender::new(CopySources::default());
     let voters = || sources.borrow().voters() | &cell.ledger.voters();
@@ -97,7 +98,7 @@ async fn pull_all(cell: &Cell, copy: LedgerCopy, sources: &watch::Sender<CopySou
         if wait.is_zero() {
             while_raft_delivers(cell).await;
         } else if cell.peers.is_worker_here() {
-            // Each answer has the whole roster.
+            // Workers pull less often in a large cell, because each response contains the whole roster.
             sleep(pull_delay(members) * (1 + members as u32 / MEMBERS_PER_DELAY)).await;
         } else if has.saturating_sub(had) < MAX_UPDATE_ENTRIES as u64 {
             sleep(pull_delay(members)).await;
@@ -105,17 +106,20 @@ async fn pull_all(cell: &Cell, copy: LedgerCopy, sources: &watch::Sender<CopySou
     }
 }
 
-/// Pauses between the pulls of a voter. While entries arrive it is one, and a pull would only write them a second time.
+/// Waits between a voter's pulls. As long as Raft delivers entries, the node is still a voter, and a pull
+/// would only write them a second time.
 async fn while_raft_delivers(cell: &Cell) {
     let mut applied = cell.ledger.applied_index();
-    // The last entry that Raft delivers takes the vote away.
+    // The last entry that Raft delivers is the one that demotes this node.
     while cell.ledger.voters().contains(&cell.me())
         && let Ok(Ok(())) = timeout(VOTER_PULL_INTERVAL, applied.changed()).await
     {}
 }
 
-/// The node to pull from, and how long its answer may wait for new entries. Raft sends all entries to a
-/// voter, unless it was removed from the voters while it was offline. So a voter's pull does not wait.
+/// Returns the node to pull from, and how long the pull may wait for new entries.
+///
+/// A voter's pull does not wait, because Raft sends it all entries unless it was demoted while it was
+/// offline.
 fn whom(cell: &Cell, sources: &watch::Sender<CopySources>) -> Option<(NodeId, Duration)> {
     let me = cell.me();
     let role = *cell.ledger.role().borrow();
@@ -173,7 +177,8 @@ async fn pull(
     }
 }
 
-/// Waits until the ledger has an entry after `after`, at most `wait_ms`. It does not wait for another generation.
+/// Waits for at most `wait_ms` until the ledger has an entry past `after`. Does not wait for an entry if the
+/// ledger is of another cell generation.
 async fn await_entry(cell: &Cell, generation: CellGeneration, after: u64, wait_ms: u64) {
     let begun = Instant::now();
     let mut applied = cell.ledger.applied_index();
@@ -201,7 +206,7 @@ fn other_generation() -> PeerResponse {
     PeerResponse::Refused(Refusal::new(ErrorCode::Conflict, "its ledger is of another cell generation", None))
 }
 
-/// Answers the `PullPart` of the node `from`.
+/// Handles a `PullPart` request from the node `from`.
 pub(super) async fn answer_part(
     mut stream: Stream,
     cell: &Cell,
@@ -226,7 +231,7 @@ pub(super) async fn answer_part(
     }
 }
 
-/// Answers a `PullLedger` request.
+/// Handles a `PullLedger` request.
 pub async fn answer(
     mut stream: Stream,
     cell: &Cell,
@@ -248,12 +253,13 @@ pub async fn answer(
     };
     match sent {
         Ok(()) => stream.finish().await,
-        // The other node has disconnected, or pulls again.
-        Err(error) => tracing::debug!("a copy of the ledger was not told: {error}"),
+        // The other node has disconnected or will pull again.
+        Err(error) => tracing::debug!("cannot send a ledger update: {error}"),
     }
 }
 
-/// Empty unless this node is a voter with a leader: else it may know neither the voters nor the newest entries.
+/// Returns the current voters if this node is a voter with a live leader. Otherwise returns an empty set,
+/// because its view of the voters and entries may be stale.
 fn present_voters(cell: &Cell) -> BTreeSet<NodeId> {
     let has_leader = match *cell.ledger.role().borrow() {
         Role::Leader { .. } => true,
@@ -263,7 +269,7 @@ fn present_voters(cell: &Cell) -> BTreeSet<NodeId> {
     Some(cell.ledger.voters()).filter(|voters| has_leader && voters.contains(&cell.me())).unwrap_or_default()
 }
 
-/// Answers a request for the whole ledger, of whatever cell generation. A worker gets its part.
+/// Handles a request for the whole ledger, regardless of the cell generation. A worker gets only its part.
 pub(super) async fn answer_whole(mut stream: Stream, cell: &Cell, from: NodeId) {
     let ledger = cell.state();
     let part = cell.peers.is_worker(from).then(|| ledger.part_for(from));

@@ -34,7 +34,7 @@ const WRITE_DELAY: Duration = Duration::from_millis(500);
 const DISCONNECT_DELAY: Duration = Duration::from_secs(1);
 /// How long an event waits for the name of a new node.
 const NAME_TIMEOUT: Duration = Duration::from_secs(3);
-/// Number of addresses that are stored.
+/// The maximum number of stored addresses.
 const MAX_STORED_ADDRESSES: usize = 1_000;
 
 /// `DIR/members.json`: the last addresses of the other nodes.
@@ -48,8 +48,8 @@ pub(super) fn kept(dir: &DataDir) -> Vec<SocketAddr> {
     dir::read_json(&path(dir), "a list of members").ok().flatten().unwrap_or_default()
 }
 
-/// Records membership events.
-/// `ends` receives the address of an agent that has this node's key and started earlier: this agent must end.
+/// Records membership events. If an agent with this node's key started earlier, sends its address to `ends`,
+/// which makes this agent exit.
 pub(super) async fn note(
     mut events: mpsc::Receiver<MembershipEvent>,
     cell: Cell,
@@ -75,6 +75,7 @@ pub(super) async fn note(
             MembershipEvent::DuplicateNode { addr, first } => {
                 record_duplicate_node(&cell, &journal, addr);
                 if first {
+                    // If the receiver is gone, the agent is already shutting down.
                     let _ = ends.send(End::DuplicateNode(addr));
                 }
             }
@@ -83,10 +84,11 @@ pub(super) async fn note(
     }
 }
 
-/// The name of a node. A node that has just joined is in the ledger of this one a moment later.
+/// Returns a node's name. Waits briefly, because a node that has just joined takes a moment to appear in the
+/// local ledger.
 async fn name_soon(cell: &Cell, node: NodeId) -> String {
     let known = cell.wait_until(|| cell.state().roster.contains_key(&node));
-    // After the timeout its id has to do.
+    // After a timeout, the node's ID is used instead.
     let _ = timeout(NAME_TIMEOUT, known).await;
     cell.name(node)
 }
@@ -170,7 +172,8 @@ pub(super) async fn keep(cell: Cell, path: PathBuf) {
     }
 }
 
-/// Nodes that are not alive now are kept, as far as there is room: at the next start, one of them may be the only one that is.
+/// Returns the addresses to store. Addresses of dead nodes are kept as long as there is room, because one of
+/// them may be the only live node at the next start.
 fn to_store(alive: BTreeSet<SocketAddr>, written: &BTreeSet<SocketAddr>) -> BTreeSet<SocketAddr> {
     if alive.len() >= written.len() {
         return alive;

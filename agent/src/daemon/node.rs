@@ -29,30 +29,32 @@ use crate::{
     sync::send_if_changed,
 };
 
+/// Owns the node's core and the handles needed to execute its actions.
 pub struct NodeLoop {
     pub core: NodeCore,
     pub store: Store,
     pub runner: Runner,
     pub journal: Journal,
-    /// Receives the answer to the last hello, and then the session's reports.
+    /// The channel for the response to the latest hello, and later for the session's reports.
     out: Option<UnboundedSender<ToPlacer>>,
     /// The open session. Reports are sent only to it.
     session: Option<(SessionId, UnboundedSender<ToPlacer>)>,
     wake: Option<Instant>,
     /// The newest snapshot, for the evictors.
     tasks: watch::Sender<Arc<Snapshot>>,
-    /// Events since the last snapshot.
+    /// The number of events handled since the last snapshot.
     unpublished: u32,
-    /// The services, and the runs that are about to be stopped, for service discovery.
+    /// Publishes the services to service discovery. `withdrawals` tells it which runs are about to be
+    /// stopped.
     services: watch::Sender<LocalServices>,
     withdrawals: UnboundedSender<Withdrawal>,
 }
 
-/// Events that may pass before a busy loop publishes a snapshot.
+/// The number of events after which even a busy loop publishes a snapshot.
 const MAX_UNPUBLISHED: u32 = 64;
 
 impl NodeLoop {
-    /// `services` and `withdrawals`: for service discovery.
+    /// Creates the loop. `services` and `withdrawals` connect it to service discovery.
     pub fn new(
         core: NodeCore,
         store: Store,
@@ -85,7 +87,7 @@ impl NodeLoop {
         send_if_changed(&self.services, self.core.local_services());
     }
 
-    /// The node's tasks for the evictors: always the newest snapshot.
+    /// Subscribes to the latest snapshot of the node's tasks, which the evictors read.
     pub fn snapshots(&self) -> watch::Receiver<Arc<Snapshot>> {
         self.tasks.subscribe()
     }
@@ -96,7 +98,7 @@ impl NodeLoop {
         send_if_changed(&self.tasks, Arc::new(self.core.eviction_snapshot()));
     }
 
-    /// Runs until all handles are dropped. `first`: the first actions of the core.
+    /// Executes the core's `first` actions, then runs until all handles are dropped.
     pub async fn run(mut self, first: Vec<Action>, mut inbox: UnboundedReceiver<NodeMsg>) {
         for action in &first {
             if let Action::Remove { run, .. } = action {
@@ -105,7 +107,8 @@ impl NodeLoop {
         }
         self.carry_out(first);
         loop {
-            // Here, and not after an event: the message that emptied the inbox may have been none.
+            // Publish here rather than after each event, because the message that emptied the inbox may not
+            // have been an event.
             if self.unpublished >= MAX_UNPUBLISHED || self.unpublished > 0 && inbox.is_empty() {
                 self.publish();
             }
@@ -152,6 +155,7 @@ impl NodeLoop {
                     if let Some((session, out)) = &self.session
                         && *session == report.session
                     {
+                        // If the session has ended, the next one starts with a full report.
                         let _ = out.send(ToPlacer::Report(report));
                     }
                 }
@@ -169,8 +173,9 @@ impl NodeLoop {
                 Action::StopProbes { run } => self.runner.unprobe(run),
                 Action::AwaitPorts { run, ports, needed } => self.runner.await_ports(run, ports, needed),
                 Action::Withdraw { run, ports } => {
-                    // The task must have left the services when the withdrawal is answered.
+                    // The task must be gone from the published services before the withdrawal is confirmed.
                     self.publish_services();
+                    // Service discovery only stops receiving when the agent shuts down.
                     let _ = self.withdrawals.send((run, self.runner.accept_queue(run, ports)));
                 }
             }
@@ -182,6 +187,7 @@ impl NodeLoop {
         if let Welcome::Open { session, .. } = welcome {
             self.session = Some((session, out.clone()));
         }
+        // If the stream is already closed, the placer sends a new hello.
         let _ = out.send(ToPlacer::Welcome(welcome));
     }
 }

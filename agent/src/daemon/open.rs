@@ -43,13 +43,13 @@ use crate::{
     store::{Store, StoredState},
 };
 
-/// Names another program for the image `hello:1` than the agent's own binary. `make test` sets it, because the unoptimised binary is so
-/// large that copying it into the image of each agent would take a third of the tests' time.
+/// Selects a program for the `hello:1` image other than the agent's own binary. `make test` sets it, because
+/// copying the large unoptimised binary into each agent's image would take a third of the test time.
 const HELLO_VARIABLE: &str = "COVEY_HELLO";
 
-/// A clock that was set back further is reported. Certificates tolerate an hour.
+/// The agent warns if the clock was set back by more than this. Certificates tolerate one hour.
 const MAX_SETBACK_MS: u64 = 3_600_000;
-/// The names of the links to containers begin with this.
+/// The name prefix of the network links to containers.
 const CONTAINER_LINKS: &str = "cv";
 /// The image that covey provides, made from its own binary.
 const HELLO: &str = "hello:1";
@@ -148,7 +148,8 @@ async fn open_in(config: &Config, dir: DataDir) -> Result<Opened, AgentError> {
     })
 }
 
-/// A damaged ledger is quarantined if other nodes have its entries. Such a voter gives no vote until it has them again.
+/// Opens the ledger. A damaged ledger is quarantined if other nodes have its entries; the node then does not
+/// vote until it has caught up.
 async fn open_ledger(dir: &DataDir, identity: &Identity, peers: &Peers) -> Result<LedgerHandle, AgentError> {
     let path = dir.join("ledger.redb");
     let open = || LedgerHandle::open_with_peers(&path, identity.node, raft_transport::ask(peers.clone()));
@@ -188,7 +189,7 @@ fn open_store(
     let (store, state) = match catch_unwind(AssertUnwindSafe(|| unsupervised(open))) {
         Ok(Err(error)) if error.is_damage() => again(&error.to_string())?,
         Ok(opened) => opened?,
-        // redb does that with some damaged files.
+        // redb panics on some damaged files.
         Err(_) => again("reading it caused a panic")?,
     };
     if let Some(Err(error)) = epoch.map(|epoch| epoch.remember(state.epoch)) {
@@ -218,7 +219,7 @@ fn open_journal(
     Ok(Journal::new(&identity.name, last.seq, history))
 }
 
-/// A warning if this node has recorded events later than now.
+/// Returns a warning if this node has recorded events that lie in the future.
 fn clock_warning(last_ms: u64, now_ms: u64) -> Option<String> {
     (last_ms > now_ms + MAX_SETBACK_MS).then(|| {
         let last = clock::rfc3339(last_ms);
@@ -230,8 +231,8 @@ fn clock_warning(last_ms: u64, now_ms: u64) -> Option<String> {
     })
 }
 
-/// The identity of this node: the one in the data directory, else one in the cell to join, else one in a new
-/// cell.
+/// Returns the identity in the data directory. If there is none, joins the configured cell or creates a new
+/// one.
 pub(super) async fn enter(config: &Config, dir: &DataDir) -> Result<Identity, AgentError> {
     let name = config.name.as_deref();
     let cell = config.cell.as_deref();
@@ -243,7 +244,8 @@ pub(super) async fn enter(config: &Config, dir: &DataDir) -> Result<Identity, Ag
     Ok(join::join(dir, &config.join, &token, name, cell, setback).await?)
 }
 
-/// The last known addresses of other nodes. Those of the loopback come last: a node without a network has reported one.
+/// Returns the last known addresses of other nodes. Loopback addresses come last, because they were reported
+/// by a node without a network.
 fn seeds(config: &Config, dir: &DataDir, identity: &Identity) -> Vec<SocketAddr> {
     let mut seeds = member_events::kept(dir);
     seeds.extend(identity.members.iter().copied());
@@ -296,7 +298,8 @@ pub(super) fn reachable(listen: SocketAddr, others: &[SocketAddr]) -> SocketAddr
     SocketAddr::new(ip.unwrap_or_else(|| first_address().into()), listen.port())
 }
 
-/// For a machine without a default route: the address of its first interface that works, else that of the loopback.
+/// The fallback for a machine without a default route: the address of its first running interface, or else
+/// the loopback address.
 fn first_address() -> Ipv4Addr {
     let works = |flags: InterfaceFlags| {
         flags.contains(InterfaceFlags::IFF_RUNNING) && !flags.contains(InterfaceFlags::IFF_LOOPBACK)
@@ -328,9 +331,11 @@ async fn content(
     opened.await.unwrap_or(Err(AgentError::Broken))
 }
 
-/// Creates the cell in a new ledger: this node is then the first member and the only voter. A node that has
-/// answered a placer had a ledger. A new one in its place would orphan all running tasks and lose all jobs,
-/// so that is an error.
+/// Creates the cell in a new ledger, with this node as the first member and only voter.
+///
+/// # Errors
+/// Fails if the node has ever accepted a placer, which means that it had a ledger. Replacing that ledger
+/// would orphan all running tasks and lose all jobs.
 async fn create_cell(
     ledger: &LedgerHandle,
     dir: &DataDir,
@@ -351,7 +356,7 @@ async fn create_cell(
     let found =
         Command::CreateCell { cell: identity.cell.clone(), name: identity.cell_name.clone(), generation: 1 };
     let admit = Command::Admit { node: identity.node, name: identity.name.clone() };
-    // All voters of a new cell, this node, know its level.
+    // This node is the only voter of the new cell, so its level can be used immediately.
     let raise = Command::RaiseLevel { level: known_level() };
     Ok(ledger.initialize(vec![entry(found), entry(admit), entry(raise)]).await?)
 }

@@ -1,5 +1,7 @@
-//! An agent that has chosen its address itself follows that of its machine. Otherwise nobody could reach it after a change, or
-//! after a start before the network. As the leader it would still reach the voters, so that they would not elect another one.
+//! Detects changes of the machine's address if the agent chose its address automatically.
+//!
+//! Without this, the agent would be unreachable after an address change, or after starting before the network
+//! is up. If it were the leader, it could still reach the voters, so they would not elect another one.
 
 use std::{
     future::pending,
@@ -14,8 +16,10 @@ use crate::config::Config;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Waits until `own` is of no use and a start would choose another address, and returns that. A new route, as that of a VPN, changes
-/// nothing, and a machine that has lost its network keeps its address. `seeds`: the other nodes, as at the start.
+/// Waits until `own` is unusable and a restart would choose another address, then returns that address.
+/// `seeds` are the other nodes' addresses from startup.
+///
+/// A new route, such as a VPN's, changes nothing, and a machine that has lost its network keeps its address.
 pub(super) async fn changed(config: &Config, own: IpAddr, seeds: Vec<SocketAddr>) -> IpAddr {
     if config.advertise.is_some() || !config.listen.ip().is_unspecified() {
         return pending().await;

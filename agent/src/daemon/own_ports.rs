@@ -1,5 +1,5 @@
-//! Takes the agent's ports back from tasks. A task on the node's network can open them while no agent runs. The agent could not
-//! start then, and so nobody could stop that task.
+//! Reclaims the agent's ports from tasks. A task on the node's network can bind them while no agent is
+//! running. The agent could then not start, so nobody could stop that task.
 
 use std::{
     collections::BTreeSet,

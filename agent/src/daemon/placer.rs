@@ -47,6 +47,7 @@ use crate::{
     standby::is_large,
 };
 
+/// The task that owns the placer's core, its lease, and its sessions with the agents.
 pub struct PlacerLoop {
     core: PlacerCore,
     lease: PlacerLease,
@@ -59,18 +60,19 @@ pub struct PlacerLoop {
     tell: UnboundedSender<PlacerMsg>,
     changed: watch::Sender<u64>,
     sessions: BTreeMap<NodeId, Link>,
-    /// The roster as `liveness` has it, and the nodes that may need a stream.
+    /// The roster that `liveness` was last updated with. `unreached` holds the nodes that may need a new
+    /// stream.
     roster: SharedMap<NodeId, Member>,
     unreached: BTreeSet<NodeId>,
     opening: Arc<Semaphore>,
-    /// The core gets no ledger before this time.
+    /// The core receives no new ledger state before this time.
     next_ledger: Instant,
-    /// The same for messages.
+    /// The core receives no messages before this time.
     next_messages: Instant,
-    /// Number of streams opened so far. It identifies messages from old streams.
+    /// The number of streams opened so far, used to recognise messages from old streams.
     attempts: u64,
     wake: Option<Instant>,
-    /// No new activation attempt before this time.
+    /// The node attempts no new activation before this time.
     patience: Option<Instant>,
 }
 
@@ -83,25 +85,29 @@ struct Link {
 
 /// Pause before the next attempt to connect to a live agent, or to activate.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
-/// Interval at which an active placer checks that a majority still answers. It also checks before each event.
+/// How often an active placer checks that it still has a quorum. It also checks before each event.
 const QUORUM_CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// The interval of this check in a cell of one node, which is the majority itself.
+/// The quorum check interval in a single-node cell, where the node is a quorum by itself.
 const SINGLE_NODE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
-/// The interval of this check while no majority answers.
+/// The quorum check interval while no quorum responds.
 const NO_QUORUM_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 /// Timeout when no timer is set. Its length does not matter.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(3_600);
-/// The most messages that are taken from the inbox at once.
+/// The maximum number of messages taken from the inbox at once.
 const MAX_MESSAGES_PER_PLAN: usize = 4096;
-/// After a plan for new entries or reports, further ones wait for three times its duration, but at most this long. So a stream of
-/// submissions leaves most of the CPU to the ledger, and the first reports of a large cell leave it to the sessions.
+/// After each plan, new entries or reports wait for three times the plan's duration, up to this limit.
+///
+/// This leaves most of the CPU to the ledger during a burst of submissions, and to the sessions while a large
+/// cell sends its first reports.
 const MAX_PLAN_PAUSE: Duration = Duration::from_millis(100);
-/// In a large cell, messages wait so much longer while sessions wait to be opened: each plan then looks at all jobs (PROTOCOL 313).
+/// In a large cell, messages are delayed by up to this much more while sessions are waiting to be opened,
+/// because each plan then examines all jobs (PROTOCOL 313).
 const OPENING_PAUSE: Duration = Duration::from_millis(500);
-/// Reports do not wait after a shorter plan: timers count in milliseconds.
+/// Reports skip any pause shorter than this, because timers have only millisecond resolution.
 const MIN_REPORT_PAUSE: Duration = Duration::from_millis(3);
 
 impl PlacerLoop {
+    /// Creates the loop, and a handle through which other components reach it.
     pub fn new(cell: Cell, own: NodeHandle, journal: Journal) -> (PlacerLoop, PlacerHandle) {
         let (tell, inbox) = unbounded_channel();
         let (changed, seen) = watch::channel(0);
@@ -160,7 +166,8 @@ impl PlacerLoop {
                     sleep_until(self.next_messages).await;
                 }
                 if is_opening_many {
-                    // Its turn comes when no other session waits.
+                    // We get a permit once no session is waiting for one. Only the wait matters, not the
+                    // permit.
                     let _ = timeout_at(self.next_messages + OPENING_PAUSE, self.opening.acquire()).await;
                 }
                 self.inbox.recv_many(&mut messages, MAX_MESSAGES_PER_PLAN).await
@@ -171,7 +178,7 @@ impl PlacerLoop {
                 change = entries => match change {
                     Ok(()) => {
                         self.new_entries().await;
-                        // Neither a stream of entries nor one of reports may keep the other waiting.
+                        // Also drain the inbox, so that entries and reports cannot starve each other.
                         messages.extend(std::iter::from_fn(|| self.inbox.try_recv().ok()).take(MAX_MESSAGES_PER_PLAN));
                         self.messages(messages).await;
                     }
@@ -207,7 +214,7 @@ impl PlacerLoop {
         self.next_ledger = Instant::now() + plan_pause(begun);
     }
 
-    /// Reports that arrive together get one plan. Reads see its result.
+    /// Handles a batch of messages. All reports in the batch share one plan, and reads see its result.
     async fn messages(&mut self, messages: Vec<PlacerMsg>) {
         let mut events = Vec::new();
         let mut reads = Vec::new();
@@ -224,7 +231,7 @@ impl PlacerLoop {
                 PlacerMsg::Proposed { done } => {
                     match self.lease.on_proposal_result(done, &self.observe_leader()) {
                         Some(step) => {
-                            // They belong to the sessions of an earlier activation.
+                            // The events collected so far belong to the sessions of an earlier activation.
                             events.clear();
                             self.step(step).await;
                         }
@@ -242,7 +249,8 @@ impl PlacerLoop {
         reads.into_iter().for_each(|read| read(&self.core));
     }
 
-    /// This node's present view of the ledger's leadership (PROTOCOL 3, 5, 6).
+    /// Returns this node's current view of the ledger's leadership, which decides whether it may act as the
+    /// placer (PROTOCOL 3, 5, 6).
     fn observe_leader(&self) -> LeaderObservation {
         let ledger = &self.cell.ledger;
         let leading_term = match *ledger.role().borrow() {
@@ -282,7 +290,7 @@ impl PlacerLoop {
                     link.task.abort();
                 }
                 self.wake = None;
-                self.journal.node("placer", "acts as the placer no more".to_string());
+                self.journal.node("placer", "no longer acts as the placer".to_string());
                 self.handle(vec![PlacerEvent::Deposed]);
             }
         }
@@ -306,6 +314,7 @@ impl PlacerLoop {
                     false
                 }
             };
+            // The placer's loop only stops receiving when the agent shuts down.
             let _ = tell.send(PlacerMsg::Proposed { done });
         });
     }
@@ -333,8 +342,8 @@ impl PlacerLoop {
         self.events(vec![event]).await;
     }
 
-    /// Passes events to the core. While this node is the active placer, they wait until a majority
-    /// has answered recently: without a majority, the core must not send commands.
+    /// Passes events to the core. An active placer first waits until a quorum has responded recently, because
+    /// the core must not send commands without one.
     async fn events(&mut self, events: Vec<PlacerEvent>) {
         if events.is_empty() {
             return;
@@ -362,7 +371,7 @@ impl PlacerLoop {
         }
     }
 
-    /// Ends the stream to a node. `reach` opens the next one.
+    /// Closes the stream to a node. The next iteration of the loop opens a new one.
     fn drop_link(&mut self, node: NodeId) {
         self.sessions.remove(&node).into_iter().for_each(|link| link.task.abort());
         self.unreached.insert(node);
@@ -393,6 +402,8 @@ impl PlacerLoop {
                     if let Some(Link { open: Some((session, orders)), .. }) = self.sessions.get(&node)
                         && *session == order.session
                     {
+                        // If the session has ended, the core is about to learn that, and the next session
+                        // starts with a full report.
                         let _ = orders.send(order);
                     }
                 }

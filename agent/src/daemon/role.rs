@@ -1,5 +1,7 @@
-//! A node that is promoted or demoted (PROTOCOL 277). It gets a certificate with its new role, and its agent restarts in the same
-//! process, so that nothing stays in its memory. At that start it deletes what belongs to its earlier role.
+//! Handles the promotion or demotion of this node (PROTOCOL 277).
+//!
+//! The node obtains a certificate for its new role, and the agent re-executes itself so that nothing remains
+//! in memory. On startup, it deletes the files that belong to its previous role.
 
 use std::{fs, future::pending, time::Duration};
 
@@ -16,9 +18,10 @@ use crate::{
 };
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// The ledger in any form. Neither role can go on with that of the other.
+/// The files that hold the ledger in any form. Neither role can use the other role's ledger.
 const LEDGER: [&str; 5] = ["ledger.redb", "ledger.commits", "copy.redb", "copy.damaged", SURPLUS];
-/// What else a worker must not have. The history of a full node has copies, and events about all jobs.
+/// The other files that a worker must not have. A full node's history contains copies from other nodes and
+/// events about all jobs.
 const OF_FULL_NODES: [&str; 8] = [
     "authority.copy",
     "authority.json",
@@ -30,7 +33,7 @@ const OF_FULL_NODES: [&str; 8] = [
     quarantine::DIRECTORY,
 ];
 
-/// Deletes what belongs to another role than that of the certificate. Returns whether the node is a worker.
+/// Deletes the files that do not belong to the role in the certificate. Returns whether the node is a worker.
 pub(super) fn tidy(dir: &DataDir, identity: &Identity) -> Result<bool, AgentError> {
     let is_worker = identity.credentials()?.is_of_worker();
     let mark = dir.join(WORKER);
@@ -41,14 +44,14 @@ pub(super) fn tidy(dir: &DataDir, identity: &Identity) -> Result<bool, AgentErro
         let deleted = if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };
         if_found(deleted).map_err(|source| AgentError::Io { what: "delete", path, source })?;
     }
-    // The mark changes last, so that an interrupted start does all again.
+    // Change the marker last, so that an interrupted cleanup is repeated at the next start.
     let sync = || fs::File::open(dir.path())?.sync_all();
     let marked = sync().and_then(|()| if is_worker { fs::write(&mark, "") } else { fs::remove_file(&mark) });
     marked.and_then(|()| sync()).map_err(|source| AgentError::Io { what: "change", path: mark, source })?;
     Ok(is_worker)
 }
 
-/// Ends the agent when the node has the certificate of another role. Never returns.
+/// Restarts the agent once the node has obtained a certificate for a different role. Never returns.
 pub(super) async fn follow(cell: Cell, held: IdentityHandle, journal: Journal, ends: UnboundedSender<End>) {
     let was_worker = cell.peers.is_worker_here();
     loop {
@@ -66,11 +69,13 @@ pub(super) async fn follow(cell: Cell, held: IdentityHandle, journal: Journal, e
         sleep(RETRY_INTERVAL).await;
     }
     recording::copy_now(journal.history(), &cell).await;
+    // If the receiver is gone, the agent is already shutting down.
     let _ = ends.send(End::NewRole);
     pending().await
 }
 
-/// Asks another node for a certificate, and keeps it if it has another role. Returns whether it has.
+/// Requests a certificate from another node, and stores it if it is for a different role. Returns whether the
+/// role changed.
 async fn renew(cell: &Cell, held: &IdentityHandle, was_worker: bool) -> Result<bool, CertificateError> {
     let identity = held.identity();
     let key = gossip::tls::Key::from_pem(&identity.key)?;
@@ -79,7 +84,7 @@ async fn renew(cell: &Cell, held: &IdentityHandle, was_worker: bool) -> Result<b
     if new.credentials().map_err(IdentityError::Make)?.is_of_worker() == was_worker {
         return Ok(false);
     }
-    // With that key, the next start could issue itself the certificate of a full node.
+    // Drop the authority's key, or the restarted agent could issue itself a full node's certificate.
     held.drop_authority()?;
     held.renewed(certificate)?;
     Ok(true)

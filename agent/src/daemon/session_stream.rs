@@ -22,6 +22,7 @@ pub(super) struct SessionStream {
 
 impl SessionStream {
     pub(super) fn new(stream: Stream) -> SessionStream {
+        // This fails only on a closed stream, which the next write reports.
         let _ = stream.outgoing.set_priority(PRIORITY);
         SessionStream { stream, ended: false }
     }
@@ -30,6 +31,7 @@ impl SessionStream {
 impl Drop for SessionStream {
     fn drop(&mut self) {
         if !self.ended {
+            // A stream that is already closed needs no reset.
             let _ = self.stream.outgoing.reset(1u32.into());
         }
     }

@@ -1,5 +1,5 @@
-//! The third phase of an agent's start: it runs all parts. Each is a component of the supervisor: if one
-//! ends, the agent ends.
+//! The third phase of agent startup runs all components under the supervisor. If one of them ends, the agent
+//! exits.
 
 use std::{path::Path, sync::Arc};
 
@@ -28,7 +28,7 @@ use crate::{
 };
 
 impl Agent {
-    /// With `ends` a part asks for the agent's end.
+    /// Starts all components. A component can ask the agent to exit by sending to `ends`.
     pub(super) fn start(
         self,
         opened: Opened,
@@ -97,7 +97,7 @@ impl Agent {
     }
 }
 
-/// Starts the parts that keep the proxy and the certificates of domains, while this node is the placer.
+/// Starts the components that maintain the proxy and the domain certificates while this node is the placer.
 fn start_domains(supervisor: &Supervisor, services: &Services) {
     let keeper = crate::domains::Keeper {
         cell: services.cell.clone(),
@@ -110,7 +110,8 @@ fn start_domains(supervisor: &Supervisor, services: &Services) {
     supervisor.spawn("domain certificates", keeper.keep_certificates());
 }
 
-/// Starts the parts that record usage and metrics, copy the history and the volumes, and evaluate the rules of alerts.
+/// Starts the components that record usage and metrics, replicate the history, back up volumes, and evaluate
+/// alert rules.
 fn start_recording(supervisor: &Supervisor, services: &Arc<Services>, tasks: Snapshots) {
     let Services { node, cell, journal, .. } = &**services;
     supervisor.spawn("usage samples", recording::sample(node.clone(), journal.clone(), cell.clone()));
@@ -122,18 +123,18 @@ fn start_recording(supervisor: &Supervisor, services: &Arc<Services>, tasks: Sna
     supervisor.spawn("alerts", server::alerts::run(services.clone()));
 }
 
-/// Starts the parts of upgrades and recoveries. `dir`: the data directory.
+/// Starts the components for upgrades and recovery. `dir` is the data directory.
 fn start_upgrades_and_recovery(supervisor: &Supervisor, services: &Arc<Services>, dir: &Path) {
     let Services { upgrades, cell, placer, .. } = &**services;
     supervisor.spawn("upgrades", upgrade::roll::run(upgrades.clone(), placer.clone()));
-    // These two end when their work is done.
+    // These two tasks are not supervised, because they finish when their work is done.
     tokio::spawn(level::follow(cell.clone(), dir.to_path_buf(), upgrades.known_since.clone()));
     tokio::spawn(upgrades.clone().end_trial());
     supervisor.spawn("cell generation", server::recover::give_way::run(services.clone(), dir.join(SURPLUS)));
     supervisor.spawn("automatic recovery", server::recover::automatic::run(services.clone()));
 }
 
-/// Starts the parts that manage the cell: voters, elections, the roster, certificates and the audit log.
+/// Starts the components that manage the cell: voters, elections, the roster, certificates and the audit log.
 fn start_cell(supervisor: &Supervisor, services: &Services, ends: UnboundedSender<End>) {
     let Services { node, placer, cell, journal, identity, .. } = services;
     let cell = || cell.clone();
@@ -159,7 +160,7 @@ fn start_cell(supervisor: &Supervisor, services: &Services, ends: UnboundedSende
     supervisor.spawn("role", role::follow(cell(), identity(), journal.clone(), ends));
 }
 
-/// Starts the parts that copy, report and delete images and volumes.
+/// Starts the components that copy, report and delete images and volumes.
 fn start_storage(supervisor: &Supervisor, services: &Services, config: &Config) {
     let Services { node, cell, journal, containers, storage, .. } = services;
     let images = || storage.images.clone();
@@ -186,7 +187,8 @@ fn start_storage(supervisor: &Supervisor, services: &Services, config: &Config) 
     supervisor.spawn("secrets", containers.clone().watch_secrets(node.clone()));
 }
 
-/// Starts the parts that enforce the limits of tasks, and that evict tasks when the node runs short.
+/// Starts the components that enforce task limits, and that evict tasks when the node runs short of
+/// resources.
 fn start_evictors(supervisor: &Supervisor, services: &Services, tasks: Snapshots, config: &Config) {
     let Services { node, journal, containers, .. } = services;
     let node = || node.clone();

@@ -1,4 +1,4 @@
-//! Passes each stream from another node or a client to the part that answers it.
+//! Dispatches each stream from another node or a client to its handler.
 
 use std::sync::Arc;
 
@@ -42,7 +42,7 @@ pub(super) async fn serve(mut arrived: mpsc::Receiver<Event>, services: Arc<Serv
                     let name = from.0.clone();
                     if let Err(error) = server::remote(stream, from, key, &services).await {
                         // The client has disconnected, so it cannot receive the error.
-                        tracing::debug!("a request of {name}: {error}");
+                        tracing::debug!("request from {name} failed: {error}");
                     }
                 });
             }
@@ -59,7 +59,7 @@ pub(super) async fn serve(mut arrived: mpsc::Receiver<Event>, services: Arc<Serv
                     let record =
                         |wanted: &_, answer: &_| server::record_join(&services.audit, from, wanted, answer);
                     if let Err(error) = join::handle_join(cell, held, stream, binding, record).await {
-                        tracing::debug!("{from} wanted to join: {error}");
+                        tracing::debug!("join request from {from} failed: {error}");
                     }
                 });
             }
@@ -96,7 +96,7 @@ async fn answer(from: NodeId, kind: StreamKind, stream: Stream, services: Arc<Se
         StreamKind::Request => {
             if let Err(error) = server::answer_forwarded(stream, from, &services).await {
                 // The node that forwarded the request has disconnected, or its client has.
-                tracing::debug!("a request that node {from} forwarded: {error}");
+                tracing::debug!("request forwarded by node {from} failed: {error}");
             }
         }
         // The gossip driver handles `StateSync`. Only nodes and clients outside the cell use `Join`.
@@ -111,7 +111,8 @@ async fn placed(from: NodeId, stream: Stream, services: &Services) {
             tracing::warn!("node {from} calls itself the placer {}: its session is refused", hello.placer);
         }
         AgentEnd::Hello { hello, fresh, out } => {
-            // Before the promise is written: a node whose disk hangs still forwards requests.
+            // Record the placer before the promise is written, so that a node with a hung disk can still
+            // forward requests.
             services.cell.heard(Acting { node: hello.placer, activation: hello.activation });
             services.node.session(AgentEnd::Hello { hello, fresh, out });
         }
@@ -132,7 +133,7 @@ async fn asked(from: NodeId, mut stream: Stream, services: &Services) {
     let request = match stream.read::<PeerRequest>().await {
         Ok(Some(request)) => request,
         Ok(None) => return,
-        Err(error) => return tracing::debug!("a request of node {from}: {error}"),
+        Err(error) => return tracing::debug!("cannot read a request from node {from}: {error}"),
     };
     if let Err(refusal) = worker::check(services, from, request.passage(), || worker::name_of(&request)) {
         return tell(stream, PeerResponse::Refused(refusal)).await;
@@ -163,7 +164,7 @@ async fn dispatch(from: NodeId, request: PeerRequest, stream: Stream, services: 
             return ledger_copy::answer_whole(stream, cell, from).await;
         }
         PeerRequest::KeepReport(report) => {
-            // Else the stream is dropped, and the node sends it again if this one is a voter by then.
+            // A non-voter drops the stream. The sender retries if this node has become a voter by then.
             if cell.ledger.voters().contains(&cell.me()) {
                 cell.kept_reports.keep(from, report, stream).await;
             }
@@ -177,7 +178,7 @@ async fn dispatch(from: NodeId, request: PeerRequest, stream: Stream, services: 
             return transfer::send(&upgrades.binaries, &digest, stream).await;
         }
         PeerRequest::Backup(request) => return server::backups::serve(services, from, request, stream).await,
-        // These are answered with one message.
+        // The remaining requests get a single response message.
         PeerRequest::Worker(request) => worker::answer(services, from, request).await,
         PeerRequest::Recovery(request) => server::recover::answer(services, from, request).await,
         PeerRequest::Upgrade(UpgradeRequest::Switch { id }) => Ok(PeerResponse::Switch(upgrades.switch(id))),
@@ -196,14 +197,17 @@ async fn dispatch(from: NodeId, request: PeerRequest, stream: Stream, services: 
                 None => server::answer_peer_request(&request, services).await,
             };
             // The stream is dropped, so the other node receives an error.
-            let Some(answer) = answer else { return tracing::debug!("node {from} asks what nobody answers") };
+            let Some(answer) = answer else {
+                return tracing::debug!("no handler for a request from node {from}");
+            };
             answer
         }
     };
     tell(stream, answer.unwrap_or_else(PeerResponse::Refused)).await
 }
 
-/// A ledger that has lost entries must not continue or replace a copy that has them (PROTOCOL 143).
+/// Rejects a pull if this node's ledger has lost entries. Such a ledger must not extend or replace a copy
+/// that still has them (PROTOCOL 143).
 fn check_copy(services: &Services, copy: Option<NewerCopy>) -> Result<(), Refusal> {
     let is_news = copy.is_some_and(|copy| services.cell.ledger.compare_copy(copy));
     services.cell.ledger.check_complete().map_err(Refusal::from).inspect_err(|refusal| {
@@ -214,10 +218,10 @@ fn check_copy(services: &Services, copy: Option<NewerCopy>) -> Result<(), Refusa
     })
 }
 
-/// Sends an answer that consists of one message.
+/// Sends a response that consists of one message.
 async fn tell(mut stream: Stream, told: PeerResponse) {
     match stream.write(&told).await {
         Ok(()) => stream.finish().await,
-        Err(error) => tracing::debug!("an answer to another node: {error}"),
+        Err(error) => tracing::debug!("cannot send a response to another node: {error}"),
     }
 }

@@ -28,15 +28,15 @@ use crate::{
 
 /// Interval between checks, much shorter than the timeouts in `placement::voters`.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
-/// The interval in a cell with a single node, where a joining node ends the wait early. `stand` uses half of
-/// it, since it is notified of most changes.
+/// The check interval in a single-node cell, where a joining node ends the wait early. The candidacy check is
+/// notified of most changes, so it polls at half this interval even with several voters.
 const SINGLE_NODE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Interval at which the second node with the authority gets it again: it may have lost it.
+/// How often the authority's key is resent to its second holder, which may have lost it.
 const ENTRUST_INTERVAL: Duration = Duration::from_secs(600);
 /// The label that names a node's failure domain.
 const RACK: &str = "rack";
 
-/// Runs until the ledger is shut down.
+/// Adjusts the voters whenever this node is the leader. Runs until the ledger is shut down.
 pub(super) async fn run(
     cell: Cell,
     placer: PlacerHandle,
@@ -46,7 +46,7 @@ pub(super) async fn run(
 ) {
     let own_key = Key::from_pem(&who.identity().key).ok().map(|key| key.public().clone());
     let mut company = NodeLiveness::default();
-    // The node without a vote that has got the authority, and when to send it again.
+    // The non-voter that has received the authority's key, and when to resend it.
     let mut entrusted: Option<(NodeId, Instant)> = None;
     let mut role = cell.ledger.role();
     let mut applied = cell.ledger.applied_index();
@@ -59,6 +59,7 @@ pub(super) async fn run(
         let about = placer.nodes().await;
         let ledger = cell.state();
         let alive = cell.peers.alive();
+        // The returned events are meant for the placer's core. Only the liveness state is needed here.
         let _ = company.update(ledger.full_nodes().map(|(node, _)| *node), &alive, now);
         let drained = |id| ledger.roster.get(&id).is_some_and(|member| member.draining);
         let leaving = |id| ledger.roster.get(&id).is_some_and(|member| member.leaving);
@@ -97,9 +98,10 @@ pub(super) async fn run(
     }
 }
 
-/// Lets this node ask for votes only while it sees a majority of the voters. A node that can send but not
-/// receive would otherwise depose every leader. Shortly after a start, no other node is seen yet, and there
-/// is no leader.
+/// Allows this node to campaign only while it sees a majority of the voters. Otherwise, a node that can send
+/// but not receive would depose every leader.
+///
+/// Right after startup, the node sees no other nodes yet, and there is no leader.
 pub(super) async fn stand(cell: Cell) {
     let mut members = cell.peers.watch();
     let mut applied = cell.ledger.applied_index();
@@ -122,7 +124,7 @@ pub(super) async fn stand(cell: Cell) {
     }
 }
 
-/// Interval between checks whether this node is no longer a voter.
+/// How often to check whether this node has been demoted.
 const DEMOTION_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Deletes the certificate authority's key from a node that is no longer a voter.
@@ -143,7 +145,7 @@ pub(super) async fn let_go(cell: Cell, who: IdentityHandle) {
             && !cell.ledger.voters().contains(&me)
             && let Err(error) = who.drop_authority()
         {
-            tracing::warn!("the cell's authority stays on this node: {error}");
+            tracing::warn!("cannot delete the authority's key from this node: {error}");
         }
     }
 }
@@ -163,7 +165,7 @@ async fn note_members(cell: &Cell, own_key: Option<&PublicKey>) {
     let moved: Vec<Command> = moved.collect();
     drop(state);
     for command in moved {
-        // Tried again at the next check.
+        // A failed proposal is retried at the next check.
         let _ = cell.propose(command).await;
     }
 }
@@ -175,7 +177,7 @@ async fn raise_level(cell: &Cell, journal: &Journal, level: u32) {
             format!("the ledger has level {level} now: all nodes have known it for a day"),
         ),
         Ok(Answer::Refused(refusal)) => tracing::debug!("the ledger's level was not raised: {refusal}"),
-        // Tried again at the next check.
+        // The next check retries the proposal.
         Err(error) => tracing::debug!("the ledger's level was not raised: {error}"),
     }
 }
@@ -191,10 +193,10 @@ async fn take(cell: &Cell, who: &IdentityHandle, journal: &Journal, step: VoterS
     let record = |kind, name: String, what| journal.add(of_node(kind, &name, format!("{name} {what}")));
     match cell.ledger.change_voters(step).await.map(|()| step) {
         Ok(VoterStep::Promote(node)) => record("voter_added", cell.name(node), "votes now"),
-        Ok(VoterStep::Demote(node)) => record("voter_removed", cell.name(node), "votes no more"),
+        Ok(VoterStep::Demote(node)) => record("voter_removed", cell.name(node), "no longer votes"),
         Ok(VoterStep::Finish | VoterStep::AddLearner(_) | VoterStep::RemoveLearner(_)) => {}
-        // Chosen again at the next check.
-        Err(error) => tracing::debug!("a step of the voters: {error}"),
+        // The next check chooses a step again.
+        Err(error) => tracing::debug!("cannot change the voters: {error}"),
     }
 }
 

@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use super::Sources;
 
-/// Generated files have precedence.
+/// The directories with CDI files. Generated files take precedence.
 const DIRECTORIES: [&str; 2] = ["/var/run/cdi", "/etc/cdi"];
 const MAX_FILE_BYTES: u64 = 1 << 20;
 
@@ -76,7 +76,8 @@ impl Sources {
             items(&edits["mounts"]).iter().filter_map(|mount| paths(mount, "containerPath"))
         {
             let Some(source) = real(outside) else { continue };
-            // Instead of the hook that runs ldconfig: programs look for libcuda.so.1, not for libcuda.so.550.54.
+            // This replaces the hook that runs ldconfig: programs look for libcuda.so.1, not for
+            // libcuda.so.550.54.
             if let Some(((inside, _), (outside, _))) =
                 inside.split_once(".so.").zip(outside.split_once(".so."))
             {

@@ -14,7 +14,7 @@ struct Format {
     format: u32,
     /// `covey VERSION`, possibly followed by a remark.
     written_by: String,
-    /// An agent must know this level. None: the first.
+    /// The ledger level that an agent must support. `None` means level 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     ledger_level: Option<u32>,
 }
@@ -34,9 +34,10 @@ pub(super) fn check_major(dir: &Path) -> Result<(), DirError> {
     }
 }
 
-/// Refuses a newer format. A new directory gets the present one.
+/// Rejects a newer format, and writes the current format to a new directory.
 ///
-/// So does that of a node whose file is lost: the ledger has a format and levels of its own, and [`mark_level`] follows.
+/// A lost format file is also rewritten. That is safe because the ledger has its own format and levels, and
+/// `mark_level` is called later.
 pub(super) fn check(dir: &Path) -> Result<(), DirError> {
     let found =
         if has_node(dir) { quarantine::read_json(dir, &dir.join("format"), "a format") } else { read(dir) };
@@ -49,7 +50,7 @@ pub(super) fn check(dir: &Path) -> Result<(), DirError> {
     }
 }
 
-/// For a directory without a cell.
+/// Writes the format file of a directory that has no cell.
 pub(super) fn reset(dir: &Path) -> Result<(), DirError> {
     let format = Format { format: FORMAT, written_by: WRITTEN_BY.into(), ledger_level: None };
     write_json(&dir.join("format"), &format)
@@ -63,7 +64,7 @@ pub(crate) fn check_level(dir: &Path, known: u32) -> Result<(), DirError> {
     }
 }
 
-/// Notes that the ledger has reached this level.
+/// Records that the ledger has reached this level.
 pub(crate) fn mark_level(dir: &Path, level: u32) -> Result<(), DirError> {
     if level <= read(dir)?.and_then(|format| format.ledger_level).unwrap_or(1) {
         return Ok(());

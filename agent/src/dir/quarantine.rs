@@ -29,7 +29,7 @@ const EFFECTS: [(&str, &str); 14] = [
         "this node lacks the cell's authority; if no other voter has it, see docs/recovery.md",
     ),
     ("choice.json", "the installed binary runs: repeat `covey upgrade`"),
-    ("http-keys.json", "the keys of the HTTP API on this node have ended"),
+    ("http-keys.json", "this node's HTTP API keys are no longer valid"),
     (
         "ledger.redb",
         "the other voters send theirs; if this node was the only one, run `covey recover` on another",
@@ -38,7 +38,8 @@ const EFFECTS: [(&str, &str); 14] = [
     ("rotation.json", "this node may lack the cell's new authority; see docs/rotation.md"),
 ];
 
-/// Whether this binary is on trial in an upgrade: only then it has a timer (PROTOCOL 262).
+/// Whether this binary is on trial in an upgrade. Only such a binary has an interval timer set (PROTOCOL
+/// 262).
 pub(crate) fn is_on_trial() -> bool {
     let mut timer = [libc::timeval { tv_sec: 0, tv_usec: 0 }; 2];
     // SAFETY: the kernel writes two `timeval`s: the interval, and the time that is left.
@@ -46,7 +47,8 @@ pub(crate) fn is_on_trial() -> bool {
     (timer[1].tv_sec, timer[1].tv_usec) != (0, 0)
 }
 
-/// Where a file goes. A binary on trial moves nothing: the fault may be its own (PROTOCOL 265).
+/// Returns the quarantine path for a file. Fails while this binary is on trial, because the binary rather
+/// than the file may be at fault (PROTOCOL 265).
 fn place(data: &Path, path: &Path, why: &str) -> Result<PathBuf, DirError> {
     if is_on_trial() {
         return Err(DirError::OnTrial { path: path.to_owned(), why: why.into() });
@@ -57,12 +59,13 @@ fn place(data: &Path, path: &Path, why: &str) -> Result<PathBuf, DirError> {
     Ok(directory.join(path.file_name().unwrap_or_default()))
 }
 
-/// Moves a file of the data directory `data` into quarantine. It replaces an earlier one of its name.
+/// Moves a file of the data directory `data` into quarantine, replacing any earlier file of the same name.
 pub(crate) fn put(data: &Path, path: &Path, why: &str) -> Result<(), DirError> {
     fs::rename(path, place(data, path, why)?).map_err(io_error("move", path))
 }
 
-/// The same for a file directly in the data directory, whose place `copy` takes. At no moment the file is missing.
+/// Quarantines a file at the top level of the data directory and puts `copy` in its place, so that the file
+/// is never missing.
 pub(super) fn replace(path: &Path, copy: &Path, why: &str) -> Result<(), DirError> {
     let aside = place(path.parent().unwrap_or(path), path, why)?.with_extension("replaced");
     super::remove(&aside)?;
@@ -70,7 +73,8 @@ pub(super) fn replace(path: &Path, copy: &Path, why: &str) -> Result<(), DirErro
     kept.and_then(|()| fs::rename(copy, path)).map_err(io_error("replace", path))
 }
 
-/// Reads a JSON file. None: it does not exist, or was quarantined now.
+/// Reads a JSON file, and quarantines it if it is unreadable. Returns `None` if it is missing or was
+/// quarantined.
 pub(crate) fn read_json<T: DeserializeOwned>(
     data: &Path,
     path: &Path,
@@ -82,7 +86,7 @@ pub(crate) fn read_json<T: DeserializeOwned>(
     }
 }
 
-/// One for each file, until somebody deletes it.
+/// Returns a warning for each quarantined file. The warning persists until somebody deletes the file.
 pub(crate) fn warnings(data: &Path) -> impl Iterator<Item = String> {
     let directory = data.join(DIRECTORY);
     EFFECTS.into_iter().filter_map(move |(name, effect)| {

@@ -14,11 +14,11 @@ use tokio::{task::spawn_blocking, time::sleep};
 
 /// The size of the whole reserve, in bytes.
 const RESERVE_BYTES: u64 = 8 << 20;
-/// What one start needs, in bytes. The reserve is enough for some starts before the disk has space again.
+/// The space that one start needs, in bytes. The reserve covers several starts on a full disk.
 const BYTES_PER_START: u64 = 2 << 20;
-/// The reserve only takes this part of the free space, so that it does not fill a small disk itself.
+/// The reserve takes at most 1/`MAX_SHARE` of the free space, so that it does not fill a small disk itself.
 const MAX_SHARE: u64 = 4;
-/// ext4 counts up to so many blocks as free that not even root can write.
+/// ext4 reports up to this many blocks as free although not even root can write to them.
 const EXT4_OWN_BLOCKS: u64 = 4096;
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -26,7 +26,7 @@ fn path(dir: &Path) -> PathBuf {
     dir.join("reserve")
 }
 
-/// Frees a part of the reserve if the disk has too little space for a start. Returns a warning then.
+/// If the disk has too little space for a start, frees part of the reserve and returns a warning.
 pub(crate) fn release(dir: &Path) -> Option<String> {
     let free = free_bytes(dir)?;
     if free >= BYTES_PER_START {
@@ -44,13 +44,13 @@ pub(crate) fn release(dir: &Path) -> Option<String> {
     Some(format!("the disk of {} is full: free some space there; {what}", dir.display()))
 }
 
-/// Builds up the reserve whenever the disk has enough space for it. Runs for ever.
+/// Refills the reserve whenever the disk has enough space. Runs for the lifetime of the agent.
 pub(crate) async fn keep(dir: PathBuf) {
     loop {
         let here = dir.clone();
         match spawn_blocking(move || refill(&here)).await {
             Ok(Err(error)) => tracing::debug!("the reserve in {} was not built up: {error}", dir.display()),
-            // The runtime ends.
+            // The runtime is shutting down.
             Err(_) => return,
             Ok(Ok(())) => {}
         }
@@ -67,7 +67,7 @@ fn refill(dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// What root may still write, in bytes.
+/// Returns the number of bytes that root can still write.
 fn free_bytes(dir: &Path) -> Option<u64> {
     let disk = statvfs(dir).ok()?;
     let blocks = disk.blocks_free().saturating_sub(EXT4_OWN_BLOCKS).max(disk.blocks_available());

@@ -26,7 +26,7 @@ use super::{DirError, io_error};
 /// Restricts the data directory and its direct entries to root.
 pub(super) fn restrict_all(dir: &Path) -> Result<(), DirError> {
     let me = geteuid().as_raw();
-    let owner = fs::metadata(dir).map_err(io_error("look at", dir))?.uid();
+    let owner = fs::metadata(dir).map_err(io_error("inspect", dir))?.uid();
     if owner != me {
         chown(dir, Some(me), None).map_err(io_error("take over", dir))?;
     }
@@ -34,8 +34,8 @@ pub(super) fn restrict_all(dir: &Path) -> Result<(), DirError> {
     // From here on, no other user can add an entry.
     for entry in fs::read_dir(dir).map_err(io_error("list", dir))? {
         let path = entry.map_err(io_error("list", dir))?.path();
-        // The owner of the link itself: through a link of another user, root would write elsewhere.
-        let owner = fs::symlink_metadata(&path).map_err(io_error("look at", &path))?.uid();
+        // Check the owner of the link itself, because another user's symlink could redirect root's writes.
+        let owner = fs::symlink_metadata(&path).map_err(io_error("inspect", &path))?.uid();
         if owner != me {
             return Err(DirError::NotOurs { path, owner });
         }
@@ -45,8 +45,8 @@ pub(super) fn restrict_all(dir: &Path) -> Result<(), DirError> {
 }
 
 fn restrict(path: &Path) -> Result<(), DirError> {
-    let meta = super::if_found(fs::metadata(path)).map_err(io_error("look at", path))?;
-    // None: a link to a file that does not exist.
+    let meta = super::if_found(fs::metadata(path)).map_err(io_error("inspect", path))?;
+    // Skip dangling symlinks.
     let Some(meta) = meta else { return Ok(()) };
     let mode = match meta.file_type() {
         kind if kind.is_dir() => DIRECTORY_MODE,

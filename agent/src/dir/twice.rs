@@ -1,6 +1,6 @@
-//! Small files that nothing else can replace are stored twice: as `NAME.json`, and as `NAME.copy` (PROTOCOL 264).
+//! Small, irreplaceable files are stored twice, as `NAME.json` and as `NAME.copy` (PROTOCOL 264).
 //!
-//! The copy counts only while the first is damaged, and follows it at each reading.
+//! The copy is used only if the main file is damaged. Otherwise, each read brings the copy up to date.
 
 use std::path::{Path, PathBuf};
 
@@ -8,7 +8,7 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use super::{DirError, quarantine, read_json, write_json};
 
-/// Where the copy of a file is.
+/// Returns the path of a file's second copy.
 pub(crate) fn copy_of(path: &Path) -> PathBuf {
     path.with_extension("copy")
 }
@@ -18,7 +18,8 @@ pub(crate) fn write(path: &Path, value: &impl Serialize) -> Result<(), DirError>
     write_copy(path, value)
 }
 
-/// On a full disk there is no copy until the next start, which is better than an old one.
+/// Writes the second copy. If that fails, for example on a full disk, the copy is removed until the next
+/// start, because a stale copy is worse than none.
 fn write_copy(path: &Path, value: &impl Serialize) -> Result<(), DirError> {
     write_json(&copy_of(path), value).or_else(|_| super::remove(&copy_of(path)))
 }
@@ -27,7 +28,8 @@ pub(crate) fn remove(path: &Path) -> Result<(), DirError> {
     super::remove(&copy_of(path)).and_then(|()| super::remove(path))
 }
 
-/// Reads the file, and repairs it or its copy. If neither `is_sound`, the result is that of the file. The directory must be locked.
+/// Reads the file, and repairs it or its copy. If neither passes `is_sound`, returns the result of reading
+/// the main file. The directory must be locked.
 pub(crate) fn read<T: Serialize + DeserializeOwned + PartialEq>(
     path: &Path,
     what: &'static str,
@@ -42,7 +44,7 @@ pub(crate) fn read<T: Serialize + DeserializeOwned + PartialEq>(
             }
             return Ok(Some(value));
         }
-        Ok(Some(_)) if copy.is_some() => "its keys do not fit together".to_owned(),
+        Ok(Some(_)) if copy.is_some() => "its keys do not match".to_owned(),
         Err(DirError::Unreadable { why, .. }) if copy.is_some() => why,
         other => return other,
     };

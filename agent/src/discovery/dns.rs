@@ -1,4 +1,4 @@
-//! DNS for the node's tasks: runs the responder (crate `names`), and writes what it answers from.
+//! DNS for the node's tasks: runs the responder (the `names` crate), and writes the zone that it serves.
 
 use std::{
     collections::BTreeMap,
@@ -30,9 +30,10 @@ use crate::{
 
 /// The responder's directory in the node's data directory.
 const DIRECTORY: &str = "names";
-/// The time between two writes of the zone, for each job and task in it. Writing one takes a few microseconds.
+/// Each job and task in the zone adds this much to the interval between writes. Writing one entry takes a few
+/// microseconds.
 const WRITE_INTERVAL_PER_ENTRY: Duration = Duration::from_micros(100);
-/// Changes that add no name are gathered for at least this time.
+/// Changes that add no name are batched for at least this long.
 const MIN_WRITE_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_WRITE_INTERVAL: Duration = Duration::from_secs(5);
 /// How long the stored list may lack new endpoints of a large service.
@@ -41,14 +42,14 @@ const STORE_DELAY: Duration = Duration::from_secs(1);
 pub(super) enum DnsChange {
     /// The responder has ended.
     Ended,
-    /// A write has ended, with the reason if it has failed.
+    /// A write of the zone has finished. Contains the error if it failed.
     Written(Option<String>),
 }
 
 pub(super) struct Dns {
     tasks: TaskDns,
     exe: PathBuf,
-    /// The node's data directory, and the responder's in it.
+    /// The node's data directory. `dir` is the responder's directory inside it.
     data: PathBuf,
     dir: PathBuf,
     cgroups: Vec<PathBuf>,
@@ -61,9 +62,9 @@ pub(super) struct Dns {
     failure: Option<String>,
     /// When the last write began.
     last_write: Instant,
-    /// None: nothing has changed.
+    /// When the next write is due, or `None` if nothing has changed.
     next_write: Option<Instant>,
-    /// When the stored list has to catch up with `written`. None: it is not behind.
+    /// When the stored list has to catch up with `written`, or `None` if it is up to date.
     next_store: Option<Instant>,
     /// Notified when the responder has ended.
     ended: Arc<Notify>,
@@ -101,7 +102,7 @@ impl Dns {
 
     /// Starts the responder, or finds the running one.
     pub(super) async fn start(&mut self) -> Result<Resolver, String> {
-        // A damaged zone is replaced by an empty one, so the next write is due whatever has changed.
+        // A damaged zone is replaced by an empty one, so force the next write even if nothing has changed.
         self.finish_write().await;
         self.written = LocalServices::default();
         let exe = self.exe.clone();
@@ -119,7 +120,7 @@ impl Dns {
             }
             let responder = Responder::start(&exe, &dir, &cgroups).map_err(|e| e.to_string())?;
             let port = responder.port();
-            // Not a thread of the runtime, which would wait for it.
+            // Use a plain thread, because the runtime would wait for a blocking task at shutdown.
             thread::spawn(move || {
                 responder.wait();
                 ended.notify_one();
@@ -129,7 +130,7 @@ impl Dns {
         started.await.map_err(|e| e.to_string())?
     }
 
-    /// Waits until the responder has ended, or a write of the zone.
+    /// Waits until the responder exits or a write of the zone finishes.
     pub(super) async fn changed(&mut self) -> DnsChange {
         let ended = self.ended.clone();
         tokio::select! {
@@ -165,7 +166,7 @@ impl Dns {
         }
     }
 
-    /// Waits for the write that has begun, if any. Returns the reason if the last one has failed.
+    /// Waits for the write in progress, if any. Returns the error if the last write failed.
     pub(super) async fn finish_write(&mut self) -> Option<String> {
         if let Some(writing) = &mut self.writing {
             let result = writing.await.unwrap_or_else(|error| Err(error.to_string()));
@@ -221,11 +222,12 @@ impl Dns {
     }
 }
 
-/// The time from the last write to that of `services`. None: nothing has changed.
+/// Returns how long after the last write `services` should be written, or `None` if nothing has changed.
 ///
-/// It depends on the size of the zone, not on how long the last write took: one slow write must not delay the next name.
+/// The interval depends on the size of the zone rather than on the duration of the last write, so that one
+/// slow write does not delay the next name.
 fn write_interval(written: &LocalServices, services: &LocalServices) -> Option<Duration> {
-    // A new task asks at once.
+    // A new task queries DNS immediately.
     if services.clients != written.clients {
         return Some(Duration::ZERO);
     }
@@ -243,15 +245,17 @@ fn write_interval(written: &LocalServices, services: &LocalServices) -> Option<D
     )
 }
 
-/// Whether the stored list has to follow at once. An agent that starts with it must not lead connections to tasks that have left.
+/// Whether the stored list must be updated immediately. An agent that starts from it must not route
+/// connections to tasks that have left.
 fn must_store(written: &LocalServices, services: &LocalServices) -> bool {
     written.list.iter().next().is_none() || !written.list.only_grows_to(&services.list)
 }
 
-/// By owner and name.
+/// Stacks, keyed by owner and stack name.
 type Stacks = BTreeMap<(String, String), Stack>;
 
-/// Adds the clients and their stacks to the zone, and writes it; with `data` also the list of services. Returns what is written.
+/// Adds the clients and their stacks to the zone, and writes it. If `data` is set, also stores the service
+/// list there. Returns the services that were written.
 async fn write(
     mut zone: Zone,
     mut stacks: Stacks,

@@ -1,16 +1,18 @@
-//! What can keep service discovery from working on this node: the table of connections, and other firewalls.
+//! Diagnoses what can break service discovery on this node: the connection tracking table, and other
+//! firewalls.
 
 use std::{fs, path::Path, process::Command};
 
 use serde_json::Value;
 use wire::diagnosis::{BlockingFirewall, ServiceDiagnosis};
 
-/// Links to containers.
+/// The iptables pattern that matches the network links to containers.
 const LINKS: &str = "cv+";
-/// The ports of tasks, as firewalls write the range.
+/// The range of task ports, in the notations of ufw and firewalld.
 const PORTS: [&str; 2] = ["20000:31999", "20000-31999"];
 
-/// `problem`: why names do not work. Runs commands of other firewalls, unless `firewalls` has their result. Blocks.
+/// Diagnoses service discovery. `problem` is the reason why name resolution is broken, if it is. Blocks while
+/// it runs other firewalls' commands, unless `firewalls` already has their result.
 pub(crate) fn diagnose(
     problem: Option<String>,
     firewalls: Option<Vec<BlockingFirewall>>,
@@ -36,7 +38,7 @@ fn ufw() -> Option<BlockingFirewall> {
     ufw_lacks(&rules)
 }
 
-/// `rules`: the output of `iptables -S`.
+/// Returns the ufw commands that are still needed, given the output of `iptables -S`.
 fn ufw_lacks(rules: &str) -> Option<BlockingFirewall> {
     let mut commands = Vec::new();
     if !rules.contains(PORTS[0]) {
@@ -69,7 +71,8 @@ fn nftables() -> Option<BlockingFirewall> {
     nftables_lacks(&output("nft", &["--json", "list", "chains"])?, rules)
 }
 
-/// Finds chains that drop forwarded packets, in tables that do not name the links of tasks. `rules` lists a table.
+/// Finds chains that drop forwarded packets in tables that do not mention the tasks' links. `rules` returns
+/// the rules of a table.
 fn nftables_lacks(chains: &str, rules: impl Fn(&str) -> Option<String>) -> Option<BlockingFirewall> {
     let chains: Value = serde_json::from_str(chains).ok()?;
     let mut commands = Vec::new();
@@ -87,8 +90,8 @@ fn nftables_lacks(chains: &str, rules: impl Fn(&str) -> Option<String>) -> Optio
     (!commands.is_empty()).then(|| BlockingFirewall { name: "nftables".into(), commands })
 }
 
-/// Docker drops forwarded packets, and has a chain for the rules of others. Adds covey's links to it. Without Docker nothing
-/// happens.
+/// Allows covey's links in the `DOCKER-USER` chain, because Docker otherwise drops forwarded packets. Does
+/// nothing without Docker.
 pub(super) fn accept_in_docker() {
     for direction in ["-i", "-o"] {
         let rule = ["DOCKER-USER", direction, LINKS, "-j", "ACCEPT"];
@@ -104,7 +107,7 @@ pub(super) fn accept_in_docker() {
     }
 }
 
-/// What a command prints. None: it is not installed, or it failed.
+/// Returns a command's standard output, or `None` if it is not installed or fails.
 fn output(program: &str, args: &[&str]) -> Option<String> {
     let output = Command::new(program).args(args).output().ok()?;
     output.status.success().then(|| String::from_utf8_lossy(&output.stdout).into_owned())

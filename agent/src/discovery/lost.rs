@@ -1,4 +1,5 @@
-//! Ends connections with a lost node only when its machine is silent. Containers and their connections outlive an agent.
+//! Terminates connections with a lost node only once its machine stops responding, because containers and
+//! their connections outlive the agent.
 
 use std::{
     collections::BTreeMap,
@@ -12,10 +13,12 @@ use tokio::time::sleep;
 
 use crate::{cell::Cell, silent_machine::is_silent};
 
-/// Shorter than the reboot of a machine, which forgets its connections.
+/// The interval between probes. It must be shorter than a reboot, after which the machine has forgotten its
+/// connections.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Takes what is lost out of `changes`. Passes the part of each node to `end` later, unless that node comes back first.
+/// Removes the lost endpoints and clients from `changes`. Passes each node's share to `end` once its machine
+/// is silent, unless the node comes back first.
 pub(super) fn end_when_silent(
     cell: &Cell,
     changes: &mut RouteChanges,

@@ -1,5 +1,7 @@
-//! Decides which published ports this node serves. It holds each with a socket that accepts nothing: so no port is taken from a
-//! program of the node, and a program that starts later is told that the port is in use.
+//! Decides which published ports this node serves.
+//!
+//! Each port is reserved with a socket that accepts nothing. This way, covey never takes a port from a
+//! program on the node, and a program that starts later sees that the port is in use.
 
 use std::{
     collections::BTreeMap,
@@ -13,18 +15,19 @@ use oci::network::PublicPort;
 use placement::job::stack::Published;
 use tokio::{net::TcpSocket, time::Instant};
 
-/// Time until a port that could not be held is tried again.
+/// The delay before a port that could not be reserved is tried again.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 pub(super) struct PublishedPorts {
-    /// By port, protocol and address. None: it could not be held.
+    /// The sockets by port, protocol and address. `None` marks a port that could not be reserved.
     held: BTreeMap<(u16, bool, Option<Ipv4Addr>), Option<OwnedFd>>,
     pub(super) retry: Option<Instant>,
 }
 
 impl PublishedPorts {
-    /// Those of the wanted ports that this node serves. `warn` is told once of each that it cannot.
+    /// Reserves the wanted ports, and returns those that this node serves. Calls `warn` once for each port
+    /// that cannot be reserved.
     pub(super) fn hold(
         &mut self,
         wanted: Vec<(Published, Vec<SocketAddrV4>)>,
@@ -32,7 +35,8 @@ impl PublishedPorts {
     ) -> Vec<PublicPort> {
         let key = |published: &Published| (published.port, published.udp, published.address);
         let mut before = std::mem::take(&mut self.held);
-        // First those that are not wanted any more are closed: the same port may be wanted at another address.
+        // Close the sockets that are no longer wanted first, because the same port may now be wanted on
+        // another address.
         self.held = wanted.iter().filter_map(|(published, _)| before.remove_entry(&key(published))).collect();
         drop(before);
         let is_due = self.retry.take_if(|at| *at <= Instant::now()).is_some();
@@ -45,7 +49,7 @@ impl PublishedPorts {
             });
             let first_try = || match bind(published) {
                 Ok(socket) => Some(socket),
-                // The address is another node's.
+                // The address belongs to another node.
                 Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable => None,
                 Err(error) => {
                     warn(format!("the published port {published} does not answer on this node: {error}"));
@@ -68,7 +72,8 @@ fn bind(published: Published) -> io::Result<OwnedFd> {
         return UdpSocket::bind(at).map(OwnedFd::from);
     }
     let socket = TcpSocket::new_v4()?;
-    // Closed connections must not prevent it; but afterwards nobody may share the port.
+    // Set `SO_REUSEADDR` only during the bind: closed connections must not block it, but nobody may share the
+    // port afterwards.
     socket.set_reuseaddr(true)?;
     socket.bind(at)?;
     socket.set_reuseaddr(false)?;

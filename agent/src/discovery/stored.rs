@@ -12,7 +12,8 @@ const FILE: &str = "services.json";
 pub(crate) fn read(dir: &Path) -> ServiceList {
     let text = std::fs::read(dir.join(FILE)).unwrap_or_default();
     let stored = serde_json::from_slice(&text).unwrap_or_else(|_| StoredServices::default());
-    // The machines may have been off since (PROTOCOL 182).
+    // Do not trust the stored `depends_on` conditions, because the machines may have been off since they were
+    // met (PROTOCOL 182).
     stored.services.into_iter().map(|service| Service { reached: Vec::new(), ..service }).collect()
 }
 

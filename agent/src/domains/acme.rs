@@ -1,4 +1,4 @@
-//! One order of a certificate by ACME (RFC 8555), with the challenge `http-01`. The proxies answer it.
+//! Orders a certificate through ACME (RFC 8555). The proxies answer the `http-01` challenge.
 
 use std::{error::Error, pin::Pin, time::Duration};
 
@@ -22,12 +22,13 @@ const MAX_RESPONSE_BYTES: usize = 256 << 10;
 const MAX_FAILURE_CHARS: usize = 400;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 const POLLING: RetryPolicy = RetryPolicy::new().timeout(Duration::from_secs(70));
-/// The types of problems (RFC 8555, 6.7) which say that the server did not get the cell's answer at the name.
+/// The problem types (RFC 8555, 6.7) which mean that the server did not get the cell's response at the domain
+/// name.
 const ELSEWHERE: [&str; 5] = ["connection", "dns", "incorrectResponse", "tls", "unauthorized"];
 
 type Cause = Box<dyn Error + Send + Sync>;
 
-/// A certificate and its key, as PEM, and when it is valid, in milliseconds since 1970.
+/// A certificate and its key in PEM format, with the validity period in milliseconds since the Unix epoch.
 pub(super) struct Issued {
     pub(super) chain: String,
     pub(super) key: String,
@@ -35,12 +36,12 @@ pub(super) struct Issued {
     pub(super) until_ms: u64,
 }
 
-/// The problem of a challenge.
+/// Why a challenge failed, as reported by the ACME server.
 #[derive(Debug, thiserror::Error)]
 #[error("{}", .0.detail.as_deref().unwrap_or("the challenge has failed"))]
 struct Unanswered(Problem);
 
-/// The thumbprint of a key on P-256 (RFC 7638).
+/// Computes the thumbprint of a P-256 key (RFC 7638).
 pub(super) fn thumbprint(key: &KeyPair) -> String {
     // The byte 4, then both coordinates (SEC 1, 2.3.3).
     let [x, y] = [1..33, 33..65]
@@ -60,7 +61,7 @@ pub(super) async fn order(
             why.downcast_ref().and_then(|Unanswered(problem)| problem.r#type.as_deref()?.rsplit(':').next());
         let causes = std::iter::successors(Some(&*why as &dyn Error), |&why| why.source());
         let text = causes.map(ToString::to_string).collect::<Vec<_>>().join(": ");
-        // It can quote what the name has answered, and goes into events and to terminals.
+        // Sanitize the text: it may quote the domain's response, and it ends up in events and on terminals.
         let text =
             text.chars().map(|c| if c.is_control() { ' ' } else { c }).take(MAX_FAILURE_CHARS).collect();
         OrderFailure { text, leads_elsewhere: kind.is_some_and(|kind| ELSEWHERE.contains(&kind)) }
@@ -103,7 +104,8 @@ async fn problem_of_challenge(order: &mut Order) -> Option<Problem> {
     authorization.refresh().await.ok()?.challenges.iter().find_map(|challenge| challenge.error.clone())
 }
 
-/// With a certificate that does not fit its key, the proxies would refuse their whole configuration.
+/// Validates an issued certificate. If it did not match its key, the proxies would reject their whole
+/// configuration.
 fn check(chain: &str, key: &KeyPair) -> Result<Issued, Cause> {
     if chain.len() > MAX_CHAIN_BYTES {
         return Err(
@@ -120,7 +122,7 @@ fn check(chain: &str, key: &KeyPair) -> Result<Issued, Cause> {
     Ok(Issued { chain: chain.into(), key: key.serialize_pem(), from_ms, until_ms })
 }
 
-/// Sends the requests of instant-acme as those to registries are sent, and bounds the responses.
+/// An HTTP client for instant-acme that works like the registry client, and limits the size of responses.
 struct Client(reqwest::Client);
 
 impl Client {

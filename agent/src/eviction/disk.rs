@@ -31,14 +31,16 @@ use crate::{
 /// How long deleting unused files may take before a task is evicted.
 const COLLECT_TIMEOUT: Duration = Duration::from_secs(5);
 const URGENT_COLLECT_TIMEOUT: Duration = Duration::from_millis(500);
-/// Between two collections, unless a task has ended since; and while the file system does not answer.
+/// The interval between two cleanups, unless a task has ended in between. It is also the retry delay when the
+/// file system cannot be queried.
 const COLLECT_INTERVAL: Duration = Duration::from_secs(10);
-/// For measuring the directories of all tasks. Tasks that are not reached in time count as last measured.
+/// The time limit for measuring all tasks' directories. Tasks that are not reached in time keep their last
+/// measurement.
 const MEASURE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Evicting a task that has written less frees nothing.
+/// A task that has written fewer bytes than this is not worth evicting.
 const MIN_WRITTEN: u64 = 1 << 20;
 
-/// Runs until the node's loop ends. `changed` is called when the disk becomes short, and when that ends.
+/// Runs until the node's loop ends. `changed` is called when a disk shortage begins or ends.
 pub(crate) async fn run(
     containers: Arc<Containers>,
     tasks: Snapshots,
@@ -58,7 +60,7 @@ pub(crate) async fn run(
         }
         let bundles = evictor.containers.bundles.clone();
         let Some(disk) = spawn_blocking(move || disk(&bundles)).await.ok().flatten() else {
-            // No reason to evict anything.
+            // A failed measurement is no reason to evict anything.
             pause = COLLECT_INTERVAL;
             continue;
         };
@@ -81,7 +83,8 @@ struct DiskEvictor {
     node: NodeHandle,
     history: History,
     victims: DiskVictims,
-    /// The last collection, and whether the disk was short after it. If not, it may have left files that can be deleted.
+    /// When the last cleanup ran, and whether the disk was still short afterwards. If it was not, the cleanup
+    /// may have left deletable files.
     collected: Option<(Instant, bool)>,
 }
 
@@ -100,12 +103,14 @@ impl DiskEvictor {
             let containers = self.containers.clone();
             let until = bundles.clone();
             let history = self.history.clone();
-            // A task of its own: it goes on after the timeout.
+            // Spawn the cleanup, so that it continues after the timeout.
             let collecting = tokio::spawn(async move {
+                // If the history is slow to shrink, move on to images and logs.
                 let _ = tokio::time::timeout(limit / 2, history.give_way()).await;
                 let Storage { images, logs, retained, .. } = &containers.storage;
                 images.free_disk_space(logs, retained, move || !is_disk_short(&until)).await;
             });
+            // The disk is checked again below, whether or not the cleanup has finished.
             let _ = tokio::time::timeout(limit, collecting).await;
             let is_short = is_disk_short(&bundles);
             self.collected = Some((Instant::now(), is_short));
@@ -129,7 +134,8 @@ impl DiskEvictor {
     }
 }
 
-/// Measures what an eviction would free of each task: its root file system and its log. All its volumes stay.
+/// Measures how much evicting each task would free: its root file system and its log. Volumes are never
+/// deleted.
 fn measure(bundles: &Path, processes: impl Fn(&Candidate) -> BTreeSet<i32>, candidates: &mut [Candidate]) {
     let until = Instant::now() + MEASURE_TIMEOUT;
     for candidate in candidates {

@@ -29,14 +29,15 @@ use crate::{
     node_handle::NodeHandle,
 };
 
-/// Between two updates of the node's capacity and of production's memory protection.
+/// The interval between updates of the node's capacity and of production's memory protection.
 const UPDATE_INTERVAL: Duration = Duration::from_secs(2);
-/// The nice value of this thread, which runs for microseconds, and of membership's: an overloaded node must not look dead.
+/// The nice value of the evictor thread, which runs only for microseconds. The membership thread gets it too,
+/// so that an overloaded node does not look dead.
 const NICE: i32 = -10;
-/// The core is told of the free memory when it has changed by this fraction of the capacity.
+/// Free memory is reported to the core when it has changed by more than the capacity divided by this number.
 const REPORT_FRACTION: u64 = 20;
 
-/// What the evictor works with.
+/// The dependencies of the memory evictor.
 pub(crate) struct Parts {
     pub(crate) tree: Tree,
     pub(crate) tasks: Snapshots,
@@ -44,7 +45,7 @@ pub(crate) struct Parts {
     pub(crate) journal: Journal,
     /// The data directory: its file system is the node's disk.
     pub(crate) data: PathBuf,
-    /// The operator's limit.
+    /// The capacity limit that the operator has configured.
     pub(crate) limit: Resources,
 }
 
@@ -76,7 +77,7 @@ pub(crate) fn start(parts: Parts) {
 
 /// Raises the priority of a thread, if the agent may do so. 0 is the calling thread.
 fn raise_priority(thread: u32) {
-    // SAFETY: takes plain numbers, touches no memory.
+    // SAFETY: `setpriority` takes only integers and accesses no memory.
     unsafe { libc::setpriority(libc::PRIO_PROCESS, thread, NICE) };
 }
 
@@ -101,7 +102,7 @@ struct MemoryEvictor {
     capacity: Resources,
     updated: Option<Instant>,
     reported_free: Option<u64>,
-    /// The last warning: it is not repeated.
+    /// The last warning, kept to avoid repeating it.
     warning: Option<String>,
 }
 
@@ -135,7 +136,8 @@ impl MemoryEvictor {
         })
     }
 
-    /// Reads the memory once and evicts what the policy says. Returns how long to wait; `None` once the node's loop has ended.
+    /// Samples memory usage once, and evicts tasks as the policy decides. Returns the time until the next
+    /// check, or `None` once the node's loop has ended.
     fn check(&mut self) -> Option<Duration> {
         self.parts.tasks.has_changed().ok()?;
         if self.updated.is_none_or(|at| at.elapsed() >= UPDATE_INTERVAL) {
@@ -144,7 +146,7 @@ impl MemoryEvictor {
         let Some(sample) = self.monitor.sample(self.about.capacity) else {
             // The limits stay as they are.
             self.warn(
-                "the node's memory use cannot be read from its cgroups: batch and free get no more of it",
+                "the node's memory use cannot be read from its cgroups: batch and free tasks get no additional memory",
             );
             return Some(UPDATE_INTERVAL);
         };
@@ -178,8 +180,8 @@ impl MemoryEvictor {
         Some(Duration::from_millis(step.next_check_ms))
     }
 
-    /// Waits, but not longer than until a task stalls on memory, if the kernel can report that. A node without tasks has nothing to
-    /// evict or protect, and waits for the first one or the next update.
+    /// Waits for `pause`, or until the kernel reports that a task is stalling on memory. A node without tasks
+    /// has nothing to evict or protect, so it waits for its first task or the next update instead.
     fn wait(&mut self, pause: Duration) {
         if **self.parts.tasks.borrow() == Snapshot::default() {
             return thread::park_timeout(UPDATE_INTERVAL);

@@ -1,5 +1,7 @@
-//! The health figures that production reports of itself (`task.signal`). They are read each second. While one has been too high
-//! for as long as its job says, batch and free tasks get less CPU ([`CpuThrottle`]); for memory, one of them is evicted.
+//! Reads the health metrics of production tasks (`task.signal`) every second.
+//!
+//! When a metric has been too high for the duration set in its job, batch and free tasks get less CPU (see
+//! `CpuThrottle`). For memory pressure, one of them is evicted instead.
 
 use std::{collections::BTreeMap, mem::replace, net::SocketAddr, time::Duration};
 
@@ -29,17 +31,17 @@ use crate::{
 };
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// A task that takes longer to answer has no figure.
+/// If a task takes longer than this to respond, its metric has no value.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(900);
 
-/// What is remembered of one source.
+/// The state kept between readings of one signal.
 #[derive(Debug, Default)]
 struct Reading {
     stalled_us: Option<u64>,
     at_ms: u64,
-    /// Since when the figure has been too high.
+    /// When the value began to exceed its threshold.
     high_since_ms: Option<u64>,
-    /// It could not be read, and a warning says so.
+    /// Whether a warning about a failed read has already been recorded.
     failed: bool,
 }
 
@@ -72,7 +74,7 @@ impl Signals {
             if let Some((source, why)) = high.as_ref().filter(|(source, _)| for_memory(source)) {
                 self.evict(&mut victims, &running, why);
                 if let Some(reading) = readings.get_mut(&source.run) {
-                    // The eviction needs as long again to show its effect.
+                    // Restart the period, so that the eviction has time to take effect.
                     reading.high_since_ms = None;
                 }
             }
@@ -82,6 +84,7 @@ impl Signals {
                 continue;
             }
             let tree = self.tree.clone();
+            // `apply` logs its own errors, so this fails only on a panic or at shutdown.
             let _ = spawn_blocking(move || apply(&tree, &running, &throttle)).await;
             if let Some((_, why)) = high.filter(|_| !announced) {
                 self.journal
@@ -94,7 +97,7 @@ impl Signals {
         }
     }
 
-    /// Reads all figures; returns one that has been too high for long enough, and says so.
+    /// Reads all signals. Returns one that has been too high for long enough, with an explanation.
     async fn read<'a>(
         &self,
         sources: &'a [SignalSource],
@@ -171,7 +174,7 @@ fn apply(tree: &Tree, tasks: &[Preemptible], throttle: &CpuThrottle) {
     for task in tasks {
         let cgroup = tree.placement(cgroup_band(task.band), &task.run.to_string());
         if let Err(error) = cgroup.throttle_cpu(throttle.allowed_milli(task.band, task.cpu_milli)) {
-            // It has ended meanwhile, most likely.
+            // Most likely, the task has exited in the meantime.
             tracing::debug!("{}: {error}", task.run);
         }
     }

@@ -29,7 +29,7 @@ pub struct IdentityHandle {
 
 pub(super) struct State {
     pub(super) identity: Identity,
-    /// From `authority.json`.
+    /// The authority loaded from `authority.json`.
     pub(super) authority: Option<Arc<Authority>>,
     pub(super) rotation_keys: RotationKeys,
     /// The node is being removed at its own request, and deletes the cell's data itself.
@@ -37,7 +37,7 @@ pub(super) struct State {
 }
 
 impl IdentityHandle {
-    /// `identity`: as it was opened in `dir`.
+    /// Creates a handle for the `identity` that was opened in `dir`.
     pub fn new(dir: &DataDir, identity: Identity) -> Result<IdentityHandle, IdentityError> {
         let authority = identity.authority(dir)?.map(Arc::new);
         let rotation_keys = RotationKeys::read(dir.path(), &identity.cell_name)?;
@@ -49,7 +49,7 @@ impl IdentityHandle {
         locked(&self.state)
     }
 
-    /// The present identity.
+    /// Returns the current identity.
     pub fn identity(&self) -> Identity {
         self.state().identity.clone()
     }
@@ -67,8 +67,11 @@ impl IdentityHandle {
         present.or_else(|| state.rotation_keys.get(fingerprint).map(|(_, authority)| authority)).cloned()
     }
 
-    /// Held for reading by a change that may keep a ciphertext of the ledger, until it is committed; and for writing by the steps of a
-    /// rotation. Else an unchanged secret could count as a new version.
+    /// The lock that serializes secret changes with rotation steps. Without it, an unchanged secret could
+    /// count as a new version.
+    ///
+    /// A change that may reuse a ciphertext from the ledger holds it for reading until the change is
+    /// committed. A rotation step holds it for writing.
     pub(crate) fn sealing(&self) -> &RwLock<()> {
         &self.sealing
     }
@@ -79,7 +82,7 @@ impl IdentityHandle {
         self.key_in(&state, &state.identity.cell)
     }
 
-    /// The same of the authority with this fingerprint.
+    /// Returns the key of the authority with this fingerprint, if this node has it.
     pub fn key_of(&self, fingerprint: &CellId) -> Result<Option<AuthorityKey>, IdentityError> {
         self.key_in(&self.state(), fingerprint)
     }
@@ -98,8 +101,8 @@ impl IdentityHandle {
         })
     }
 
-    /// Stores the key of the certificate authority, since this node becomes a voter. The key of another cell
-    /// is refused, so any node may send it.
+    /// Stores the certificate authority's key when this node becomes a voter. Any node may send it, because
+    /// another cell's key is rejected.
     pub fn keep_authority(&self, key: &AuthorityKey) -> Result<(), IdentityError> {
         let mut state = self.state();
         let authority = Authority::open(key, &state.identity.cell_name)?;
@@ -131,7 +134,8 @@ impl IdentityHandle {
         Ok(credentials)
     }
 
-    /// Trusts only the authority with this fingerprint from now on, which has issued `certificate`. The key of the old one is deleted.
+    /// From now on, trusts only the authority with this fingerprint, which has issued `certificate`. Deletes
+    /// the old authority's key.
     pub fn trust(
         &self,
         fingerprint: &CellId,
@@ -144,7 +148,7 @@ impl IdentityHandle {
         if new.credentials()?.cell != new.cell {
             return Err(IdentityError::OtherAuthority);
         }
-        // First: an agent does not start with the key of another authority.
+        // Delete the old key first, because an agent refuses to start with another authority's key.
         twice::remove(&self.dir.join(AUTHORITY))?;
         state.authority = None;
         state.rotation_keys.change(&self.dir, |_| false, None)?;
@@ -168,7 +172,8 @@ impl IdentityHandle {
         Ok(true)
     }
 
-    /// Stores a new certificate of this node. One for another key or from another authority is refused.
+    /// Stores a new certificate for this node. Rejects a certificate for another key or from another
+    /// authority.
     pub fn renewed(&self, certificate: String) -> Result<Credentials, IdentityError> {
         let mut state = self.state();
         let new = Identity { certificate, ..state.identity.clone() };

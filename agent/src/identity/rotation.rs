@@ -1,4 +1,5 @@
-//! The identity during a rotation: the node has certificates of two authorities, and a voter both keys (PROTOCOL 291, 292).
+//! The identity during a rotation, in which a node has certificates from both authorities and a voter holds
+//! both keys (PROTOCOL 291, 292).
 
 use std::{path::Path, sync::Arc};
 
@@ -17,13 +18,14 @@ use crate::dir::{ROTATION_KEYS, quarantine, remove, twice, write_json};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OtherAuthority {
     pub fingerprint: CellId,
-    /// The node's certificate of it, PEM.
+    /// The node's certificate from this authority, in PEM format.
     pub certificate: String,
-    /// Its own certificate, PEM.
+    /// The authority's own certificate, in PEM format.
     pub authority: String,
 }
 
-/// The keys in `DIR/rotation.json`. It has both while `authority.json` and `identity.json` are replaced, so a crash loses neither.
+/// The keys in `DIR/rotation.json`. The file holds both keys while `authority.json` and `identity.json` are
+/// being replaced, so a crash loses neither.
 #[derive(Clone, Default)]
 pub(super) struct RotationKeys(Vec<(AuthorityKey, Arc<Authority>)>);
 
@@ -76,7 +78,8 @@ impl IdentityHandle {
         }
     }
 
-    /// Stores the key of one of the rotation's authorities. With `is_own` also of one that this node has made for it.
+    /// Stores the key of one of the rotation's authorities. With `is_own`, also accepts an authority that
+    /// this node has just created for the rotation.
     pub fn keep_rotation_key(
         &self,
         rotation: &Rotation,
@@ -94,7 +97,8 @@ impl IdentityHandle {
         Ok(fingerprint)
     }
 
-    /// Makes `new`, which has issued `certificate`, the other authority. Returns the node's credentials.
+    /// Installs `new`, which has issued `certificate`, as the second authority. Returns the node's
+    /// credentials.
     pub fn prepare(&self, new: &NewAuthority, certificate: String) -> Result<Credentials, IdentityError> {
         let mut state = self.state();
         let checked = Credentials::new(&state.identity.key, &certificate, &new.certificate)?;
@@ -105,7 +109,7 @@ impl IdentityHandle {
         self.replace(&mut state, identity)
     }
 
-    /// Exchanges the present authority and the other one. Returns the node's credentials.
+    /// Swaps the current authority with the second one. Returns the node's credentials.
     pub fn swap(&self) -> Result<Credentials, IdentityError> {
         let mut state = self.state();
         let old = state.identity.clone();
@@ -113,7 +117,7 @@ impl IdentityHandle {
         if let Some(held) = self.key_in(&state, &old.cell)?.zip(state.authority.clone()) {
             state.rotation_keys.change(&self.dir, |known| *known == new.fingerprint, Some(held))?;
         }
-        // First: an agent does not start with the key of another authority.
+        // Delete the old key file first, because an agent refuses to start with another authority's key.
         twice::remove(&self.dir.join(AUTHORITY))?;
         state.authority = None;
         let other = OtherAuthority {

@@ -59,12 +59,12 @@ impl FetchError {
     }
 }
 
-/// Most multiples of `Timing::retry_interval` between two attempts.
+/// The maximum delay between two attempts, as a multiple of `Timing::retry_interval`.
 const MAX_RETRY_FACTOR: u32 = 32;
 
 impl Images {
-    /// Retries until the image is complete, or can never be. `leases` protect the blobs that are complete, also
-    /// between attempts.
+    /// Retries until the image is complete or the error is permanent. `leases` protects the completed blobs,
+    /// even between attempts.
     pub(super) async fn fetch_with_retry(
         &self,
         name: &str,
@@ -97,17 +97,18 @@ impl Images {
             pause = if progress.bytes_done > before { 1 } else { (pause * 2).min(MAX_RETRY_FACTOR) };
             tokio::select! {
                 () = sleep(self.0.timing.retry_interval * pause) => {}
+                // This cannot fail, because `self` keeps the sender alive.
                 _ = changed.changed() => {}
                 Ok(()) = members.changed() => {}
             }
         }
     }
 
-    /// What an image says of itself. Fetches its manifest and its config if they are missing, but no layer.
+    /// Returns an image's metadata. Fetches its manifest and config if they are missing, but no layers.
     pub async fn describe(&self, name: &str, digest: Digest) -> Result<oci::content::Image, FetchError> {
         let phase = watch::Sender::new(FetchPhase::Locating);
         let mut leases = Vec::new();
-        // The manifest, then the config, which is listed before the layers.
+        // Fetch the manifest and then the config, which is listed before the layers.
         for _ in 0..2 {
             if self.0.store.image(&digest).is_ok() {
                 break;
@@ -133,7 +134,7 @@ impl Images {
         leases: &mut Vec<Lease>,
         progress: &mut FetchProgress,
     ) -> Result<(), FetchError> {
-        // The manifest first: it lists the other blobs.
+        // The first round fetches the manifest, which lists the other blobs.
         loop {
             let blobs = self.missing_blobs(name, digest).await?;
             if blobs.is_empty() {

@@ -41,7 +41,7 @@ impl Images {
     ) -> Result<RegistryLogin, Refusal> {
         let done = if login.is_some() { "logged in to" } else { "logged out of" };
         let known = self.credential_for(&registry);
-        // Newer than the known ones, even if this node's clock is slow.
+        // Make the credentials newer than the known ones, even if this node's clock is behind.
         let set_ms = known.map_or(0, |credential| credential.set_ms + 1).max(clock::now().wall_ms);
         let credential = Credential { registry: registry.clone(), login, set_ms };
         let changed = self.merge_credentials(vec![credential])?;
@@ -52,8 +52,8 @@ impl Images {
         Ok(RegistryLogin { registry, user: Some(user), changed, nodes, missing })
     }
 
-    /// Sends all credentials of this node. For each registry the newest ones are kept. Returns the nodes that
-    /// answered, and the others.
+    /// Sends all of this node's credentials to `nodes`, which keep the newest for each registry. Returns the
+    /// names of the nodes that responded and of those that did not.
     pub(super) async fn send_credentials(&self, nodes: Vec<NodeId>) -> (Vec<String>, Vec<String>) {
         let registries = self.0.registries.credentials();
         if registries.is_empty() || nodes.is_empty() {

@@ -1,5 +1,5 @@
-//! Names of images: those of one node, and of all nodes merged. If nodes have different images for a name, the
-//! newer one counts.
+//! Image names, both on one node and merged across all nodes. If nodes have different images for a name, the
+//! newer one wins.
 
 use std::{collections::BTreeMap, str::FromStr};
 
@@ -23,10 +23,12 @@ use super::{
     variants::{checked, pin_index, pin_named, pin_own},
 };
 
-/// The time of a name that a run has fetched from a registry: any other use of the name is newer.
+/// The timestamp given to a name that a run has fetched from a registry, so that any other assignment of the
+/// name is newer.
 pub(super) const RUN_NAME_MS: u64 = 1;
 
-/// The name under which an image is stored that a user has pulled: `ann.user.invalid/nginx:1`. No registry has such a name (RFC 6761).
+/// Returns the name under which a user's pulled image is stored, such as `ann.user.invalid/nginx:1`. No
+/// registry can have such a name (RFC 6761).
 pub(super) fn name_of_user(reference: &Reference, user: &str) -> Result<Reference, Refusal> {
     let name = reference.name().to_ascii_lowercase().replace(':', "__");
     format!("{user}.user.invalid/{name}:{}", reference.tag().unwrap_or_default()).parse().map_err(invalid)
@@ -39,17 +41,17 @@ pub struct CellImage {
     pub nodes: Vec<NodeId>,
 }
 
-/// The names of all nodes.
+/// The image names on all nodes.
 pub struct CellImages {
     /// Sorted by reference.
     pub names: Vec<CellImage>,
-    /// Names of the nodes that did not answer.
+    /// The names of the nodes that did not respond.
     pub unanswered: Vec<String>,
 }
 
 impl Images {
-    /// Resolves an image reference to the text of a [`Pinned`]: by the names on this node, then by the newest on other nodes,
-    /// then by the image's registry. A `file://` reference becomes a new image.
+    /// Resolves an image reference to the text of a `Pinned`. Tries the names on this node, then the newest
+    /// name on other nodes, then the image's registry. A `file://` reference creates a new image.
     pub async fn resolve(&self, text: &str) -> Result<String, Refusal> {
         match self.resolve_exactly(text).await {
             Err(refusal) if !text.starts_with(FILE_SCHEME) => {
@@ -59,7 +61,8 @@ impl Images {
         }
     }
 
-    /// Puts a name of the cell before the hint, if `text` may be a misspelling of it or only has another tag.
+    /// Prepends a "did you mean" to the hint if `text` looks like a misspelling of an image name in the cell,
+    /// or differs only in its tag.
     async fn with_similar_name(&self, text: &str, refusal: Refusal) -> Refusal {
         let (Ok(wanted), Ok(all)) = (Reference::from_str(text), self.list().await) else { return refusal };
         let names: Vec<&str> = all.names.iter().map(|image| image.name.reference.as_str()).collect();
@@ -116,7 +119,8 @@ impl Images {
         }
     }
 
-    /// Like [`Images::resolve`], for a job that `user` submits: what he has pulled or sent counts, unless an admin has set the name since.
+    /// Like `resolve`, but for a job that `user` submits. An image that they have pulled or uploaded takes
+    /// precedence, unless an admin has set the name since.
     pub async fn resolve_for(&self, text: &str, user: Option<&str>) -> Result<String, Refusal> {
         if let (Some(user), Some(shared)) = (user, self.0.registries.reference(text))
             && shared.digest().is_none()
@@ -130,8 +134,8 @@ impl Images {
         self.resolve(text).await
     }
 
-    /// The name of an image that a client sends. `user`: as for a pull. Where users may pull only from some registries, they
-    /// send no images.
+    /// Returns the name under which an uploaded image is stored. `user` is `None` for an admin. If users may
+    /// pull only from certain registries, they may not upload images.
     pub(crate) fn name_of_upload(&self, text: &str, user: Option<&str>) -> Result<Reference, Refusal> {
         let reference = Reference::from_str(text).map_err(invalid)?;
         match user {
@@ -144,7 +148,8 @@ impl Images {
         }
     }
 
-    /// Checks the registry of an image for a user who is not an admin. What the cell has needs no registry, unless he `pulls` it.
+    /// Checks that a non-admin user may use an image's registry. An image that the cell already has is always
+    /// allowed, unless `pulls` is set.
     pub(crate) async fn check_registry(&self, text: &str, pulls: bool) -> Result<(), Refusal> {
         let Some(registry) = self.0.registries.restricted(text) else { return Ok(()) };
         if !pulls && self.resolve_in_cell(text).await.is_ok() {
@@ -156,7 +161,8 @@ impl Images {
         Err(Refusal::new(ErrorCode::Denied, message, Some(hint)))
     }
 
-    /// For the digest of a manifest it returns that alone, whatever its architecture is.
+    /// Resolves a reference without contacting a registry. A manifest digest is returned as it is, regardless
+    /// of its architecture.
     async fn resolve_in_cell(&self, text: &str) -> Result<String, Refusal> {
         let reference = Reference::from_str(text).map_err(invalid)?;
         let hint = format!("load it on any node: covey image load FILE --name {text}");
@@ -170,7 +176,7 @@ impl Images {
             if locations.nodes.contains_key(&digest) {
                 return Ok(digest.to_string());
             }
-            // An index is not stored, but names know it.
+            // An index is not stored as a blob, but image names record its digest.
             let names = self.list().await?.names;
             let index = digest.to_string();
             let image = names.iter().map(|image| image.name.pinned()).find(|image| image.digest() == index);
@@ -184,7 +190,8 @@ impl Images {
             .map_err(|refusal| Refusal { hint: Some(hint), ..refusal })
     }
 
-    /// When a name was set, and to which image: on this node, else the newest on other nodes.
+    /// Returns when a name was set, and to which image. Prefers this node's entry, and otherwise takes the
+    /// newest on other nodes.
     async fn look_up(&self, reference: &Reference) -> Result<(u64, String), Refusal> {
         let here =
             self.0.store.lookup(reference).map_err(invalid)?.map(|named| (named.set_ms, pin_named(&named)));
@@ -204,7 +211,7 @@ impl Images {
         })
     }
 
-    /// The names on all nodes that answer.
+    /// Lists the image names on all nodes that respond.
     pub async fn list(&self) -> Result<CellImages, Refusal> {
         let here = self.local_names(None).await?;
         let (names, asked) = self.remote_names(None).await;
@@ -221,7 +228,7 @@ impl Images {
         Ok(CellImages { names: merged.into_values().collect(), unanswered: asked.unanswered })
     }
 
-    /// Removes the name from all nodes that answer, and its content unless something else needs it.
+    /// Removes the name from all nodes that respond, along with any content that nothing else needs.
     pub async fn remove(&self, text: &str) -> Result<ImageRemoved, Refusal> {
         let reference = Reference::from_str(text).map_err(invalid)?;
         if self.refuse_if_used(&reference).is_err() {
@@ -266,7 +273,7 @@ impl Images {
         }
     }
 
-    /// A job that has not ended needs the name for its next change.
+    /// Fails if an active job uses the name, because the job needs it for its next change.
     fn refuse_if_used(&self, reference: &Reference) -> Result<(), Refusal> {
         let ledger = self.0.cell.state();
         let is_it = |name: &String| Reference::from_str(name).is_ok_and(|name| name == *reference);
@@ -281,7 +288,7 @@ impl Images {
         Err(Refusal::conflict(text, "stop the job first, or let it use another image"))
     }
 
-    /// A name of this node, in the form for other nodes.
+    /// Looks up an image name on this node, and returns it in the form that is sent to other nodes.
     pub fn named_image(&self, reference: &Reference) -> Result<Option<ImageName>, oci::content::Error> {
         Ok(self.0.store.lookup(reference)?.map(|named| image_name(&self.0.store, named)))
     }
@@ -341,13 +348,13 @@ impl Images {
         listing.await
     }
 
-    /// The same of the other nodes, and which of them answered.
+    /// Returns all image names on the other nodes, or only the given one, and which nodes responded.
     async fn remote_names(&self, reference: Option<String>) -> (Vec<(NodeId, ImageName)>, QueriedNodes) {
         let mut all = Vec::new();
         let mut answered = Vec::new();
         let mut unanswered = Vec::new();
         for (node, answer) in self.request_each(self.other_nodes(), ImageRequest::Names { reference }).await {
-            match answer.inspect_err(|error| tracing::debug!("names of images: {error}")) {
+            match answer.inspect_err(|error| tracing::debug!("cannot list a node's image names: {error}")) {
                 Ok(ImageResponse::Names { names }) => {
                     answered.push(node);
                     all.extend(names.into_iter().map(|name| (node, name)));

@@ -16,19 +16,19 @@ use wire::{
 
 use super::Images;
 
-/// Nodes that are asked at the same time.
+/// The maximum number of nodes queried concurrently.
 const MAX_PARALLEL_REQUESTS: usize = 16;
 
 /// Which nodes have which blobs.
 #[derive(Debug, Default)]
 pub(super) struct BlobLocations {
     pub(super) nodes: BTreeMap<Digest, Vec<NodeId>>,
-    /// Nodes that answered, and those that did not.
+    /// The nodes that responded.
     pub(super) answered: Vec<NodeId>,
     pub(super) unanswered: Vec<NodeId>,
 }
 
-/// A node and its answer.
+/// A node and its response.
 type Answered = (NodeId, Result<ImageResponse, String>);
 
 impl Images {
@@ -37,12 +37,12 @@ impl Images {
         let within = self.0.timing.request_timeout;
         match self.0.cell.peers.ask_within(node, &request, within).await {
             Ok(PeerResponse::Image(response)) => (node, Ok(response)),
-            Ok(_) => (node, Err(format!("node {node} sent an answer to another request"))),
+            Ok(_) => (node, Err(format!("unexpected response from node {node}"))),
             Err(error) => (node, Err(error.to_string())),
         }
     }
 
-    /// All other full nodes that are alive. Workers keep no names and no replicas, and are no source.
+    /// Returns all other live full nodes. Workers keep no names or replicas, and never serve images.
     pub(super) fn other_nodes(&self) -> Vec<NodeId> {
         let mut nodes = self.other_members();
         nodes.retain(|node| !self.0.cell.peers.is_worker(*node));
@@ -54,7 +54,7 @@ impl Images {
         self.0.cell.peers.members().into_keys().filter(|node| self.0.cell.is_admitted(*node)).collect()
     }
 
-    /// The names of the members that are not alive, and so are not asked.
+    /// Returns the names of the full nodes that are not alive, and so are not queried.
     pub(super) fn absent_nodes(&self) -> Vec<String> {
         let me = self.0.cell.me();
         let alive = self.0.cell.peers.alive();
@@ -63,7 +63,7 @@ impl Images {
         absent.map(|(_, member)| member.name.clone()).collect()
     }
 
-    /// Sends a request to each of the nodes, and collects their answers.
+    /// Sends a request to each of the nodes, and collects their responses.
     pub(super) async fn request_each(
         &self,
         nodes: Vec<NodeId>,
@@ -73,8 +73,8 @@ impl Images {
         asking.buffer_unordered(MAX_PARALLEL_REQUESTS).collect().await
     }
 
-    /// Finds the nodes that have these blobs. In a large cell not all nodes are asked, only until every blob is
-    /// located.
+    /// Finds the nodes that have these blobs. Stops querying once every blob is located, so a large cell is
+    /// not searched completely.
     pub(super) async fn locate_blobs(&self, digests: &[Digest]) -> BlobLocations {
         let mut locations = BlobLocations::default();
         let request = ImageRequest::Have { digests: digests.iter().map(ToString::to_string).collect() };

@@ -23,7 +23,7 @@ use wire::{
 use super::{Images, format_bytes, join_names};
 use crate::{logs::RetainedLogs, retained::RetainedFiles};
 
-/// When unused images, and what ended runs have left, are removed.
+/// Determines when unused images and the leftovers of ended runs are removed.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct GcPolicy {
     /// Images that no job has used for this time are removed.
@@ -50,11 +50,11 @@ impl Default for GcPolicy {
     }
 }
 
-/// Time between two checks of disk usage, and most time between two checks of the images' ages.
+/// The interval between checks of disk usage.
 const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 const MAX_AGE_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
-/// Images that were used in this time stay under disk pressure too: they were probably fetched for a task that
-/// is about to start.
+/// Images used within this time are kept even under disk pressure, because they were probably fetched for a
+/// task that is about to start.
 const MIN_UNUSED_AGE_MS: u64 = 10 * 60_000;
 
 /// Runs the garbage collection, for as long as the agent runs.
@@ -83,8 +83,8 @@ pub async fn collect_garbage(
 }
 
 impl Images {
-    /// Removes images that no job has used for this time from all nodes that answer. `loaded`: also those that were loaded
-    /// from files.
+    /// Removes images that no job has used for `unused_ms` from all nodes that respond. With `loaded`, this
+    /// includes images that were loaded from files.
     pub async fn prune(&self, unused_ms: u64, loaded: bool) -> (Vec<NodePruned>, Vec<String>) {
         let others = self.request_each(self.other_members(), ImageRequest::Prune { unused_ms, loaded });
         let (here, others) = tokio::join!(self.prune_local(unused_ms, loaded), others);
@@ -147,7 +147,7 @@ impl Images {
         }
     }
 
-    /// Returns whether the disk is still too full.
+    /// Frees space if disk usage is above the high threshold. Returns whether the disk is still too full.
     async fn collect_under_disk_pressure(
         &self,
         policy: &GcPolicy,
@@ -198,7 +198,7 @@ impl Images {
     ) -> NodePruned {
         self.mark_images_in_use().await;
         let mut removed = NodePruned::default();
-        // At first it is not known which images the cell's jobs use.
+        // Until the ledger arrives, we do not know which images the cell's jobs use.
         while self.0.cell.state().cell.is_some() && !enough() {
             match self.collect_oldest().await {
                 Ok(one) if one.images.is_empty() && one.freed_bytes == 0 => break,
@@ -249,7 +249,7 @@ impl Images {
         self.collect(oldest, false).await
     }
 
-    /// Removes the unused images that `select` leaves in their list.
+    /// Removes the unused images that remain in the list after `select` has filtered it.
     async fn collect(
         &self,
         select: impl FnOnce(&mut Vec<StoredImage>) + Send + 'static,
@@ -275,6 +275,7 @@ impl Images {
             in_use.iter().for_each(|digest| store.mark_used(digest));
             Ok(())
         });
+        // The closure returns no error, so this fails only when the agent is shutting down.
         drop(noted.await);
     }
 

@@ -1,4 +1,4 @@
-//! Images on request: pulled from their registry by name, or made from a file.
+//! Pulls an image from its registry on request, or builds one from a file.
 
 use std::path::PathBuf;
 
@@ -22,7 +22,7 @@ use super::{
 /// The prefix of an image that is made from a file.
 pub const FILE_SCHEME: &str = "file://";
 
-/// The progress of a pull: the current step, the bytes done and in all.
+/// The progress of a pull: the current step, the bytes done, and the total bytes.
 pub type PullProgress = (String, u64, u64);
 
 /// The result of a pull.
@@ -34,7 +34,8 @@ pub struct PulledImage {
 }
 
 impl Images {
-    /// Resolves the name at its registry, fetches the image, unpacks and names it. With `user` the name counts only for that user.
+    /// Resolves a name at its registry, then fetches, unpacks and names the image. If `user` is set, the name
+    /// applies only to that user.
     pub async fn pull_image(
         &self,
         text: &str,
@@ -54,6 +55,7 @@ impl Images {
         let begun = Instant::now();
         self.0.registries.clear_failures();
         let from = self.registry_name(&reference);
+        // Progress is best effort: a slow or disconnected client just misses it.
         let _ = progress_sender.try_send((format!("asking {from} for {wanted}"), 0, 0));
         let (digest, variants) = self.ask_registry(text, &reference).await?;
         let mut phase = self.fetch(text, digest);
@@ -70,6 +72,7 @@ impl Images {
                         "pulling {wanted}, {} of {} blobs",
                         progress.blobs_done, progress.blobs_total
                     );
+                    // A dropped progress message is superseded by the next one.
                     let _ = progress_sender.try_send((what, progress.bytes_done, progress.bytes_total));
                 }
             }
@@ -79,6 +82,7 @@ impl Images {
                 () = sleep(self.0.timing.request_timeout) => {}
             }
         };
+        // Progress is best effort: a slow or disconnected client just misses it.
         let _ = progress_sender.try_send((format!("unpacking {wanted}"), fetched.bytes, fetched.bytes));
         let name = stored.clone();
         let kept = self.blocking(move |store| {
@@ -90,7 +94,7 @@ impl Images {
             Ok(())
         });
         kept.await?;
-        // Until here the fetch has protected the content.
+        // Up to this point, the fetch protected the content from garbage collection.
         drop(phase);
         let ms = begun.elapsed().as_millis();
         let text = match fetched.bytes {
@@ -106,7 +110,8 @@ impl Images {
         Ok(PulledImage { name, digest, fetched })
     }
 
-    /// What a name means at its registry: this node's manifest, and the index that has it.
+    /// Resolves a name at its registry. Returns the manifest for this node's architecture, and the index that
+    /// contains it, if any.
     async fn ask_registry(
         &self,
         text: &str,
@@ -119,8 +124,11 @@ impl Images {
         }
     }
 
-    /// Names an image that a run has fetched from a registry, if the name means that image there. The name then counts for all
-    /// users, and in a job it may stand for an image that its owner has sent.
+    /// Names an image that a run has fetched from a registry, provided that the registry resolves the name to
+    /// that image.
+    ///
+    /// The check is needed because the stored name applies to all users, whereas in a job it may refer to an
+    /// image that the owner uploaded.
     pub async fn name_pulled_image(&self, name: &str, image: Pinned<'_>, fetched: &Fetched) {
         let Some(reference) =
             self.0.registries.reference(name).filter(|r| fetched.from_registry && r.digest().is_none())
@@ -153,7 +161,7 @@ impl Images {
         self.0.store.mark_used(&made.digest);
         if let Some(name) = self.named_image(&made.reference).map_err(invalid)? {
             let images = self.clone();
-            // In the background: the job can already start on this node.
+            // Replicate in the background, because the job can already start on this node.
             tokio::spawn(async move {
                 let (progress_sender, _) = mpsc::channel(1);
                 images.replicate(name, progress_sender).await

@@ -1,7 +1,7 @@
-//! Which node pulls a blob from the registry, if several need it at the same time (PROTOCOL 210).
+//! Decides which node pulls a blob from the registry when several need it at once (PROTOCOL 210).
 //!
-//! A node claims the blob, and then asks the others for their claims. So of two nodes at least one sees the claim of the
-//! other. The claim also tells how much has arrived, so that `serve` can pass it on.
+//! A node first claims the blob and then queries the others' claims, so of any two nodes, at least one sees
+//! the other's claim. A claim also tracks how much has arrived, so that `serve` can relay it.
 
 use std::{fs::File, sync::Arc};
 
@@ -18,23 +18,23 @@ use wire::image::{self, ImageRequest, ImageResponse};
 
 use super::{Images, locked};
 
-/// Smaller blobs are pulled without asking other nodes first: that would take as long.
+/// Smaller blobs are pulled without consulting other nodes, which would take as long as the pull itself.
 const MIN_SHARED_BYTES: u64 = 1 << 20;
-/// Nodes to which one blob is passed on while it is pulled. Each takes as much bandwidth as the pull. Further nodes wait, and
-/// then have more sources.
+/// The maximum number of nodes to which a blob is relayed during its pull. Each uses as much bandwidth as the
+/// pull. Further nodes wait, and then have more sources.
 const MAX_RECEIVERS: usize = 8;
 
 /// The part of a blob that a node can send.
 #[derive(Clone)]
 pub(super) struct Readable {
     pub(super) file: Arc<File>,
-    /// Of the whole blob, in bytes.
+    /// The size of the whole blob, in bytes.
     pub(super) size: u64,
-    /// Bytes that are in the file.
+    /// The number of bytes written to the file so far.
     pub(super) written: u64,
 }
 
-/// A claim of this node, as requests of other nodes see it.
+/// The view of this node's claim that is used to serve other nodes' requests.
 #[derive(Clone)]
 pub(super) struct Pull {
     /// `None` until the pull begins. Closed when the claim ends.
@@ -57,7 +57,7 @@ impl PullClaim {
         Ok(())
     }
 
-    /// More bytes are in the blob that was given to `begin`.
+    /// Announces that more bytes have arrived in the blob that was passed to `begin`.
     pub(super) fn advance(&self, blob: &IncomingBlob) {
         self.readable.send_modify(|readable| {
             if let Some(readable) = readable {
@@ -76,24 +76,25 @@ impl Drop for PullClaim {
 /// Where a node that has claimed a blob gets it.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Origin {
-    /// These nodes have it.
+    /// These nodes have the blob.
     Stored(Vec<NodeId>),
-    /// These nodes pull it, or are about to.
+    /// These nodes are pulling the blob, or are about to.
     Pulling(Vec<NodeId>),
     Registry,
 }
 
-/// The other nodes, by what they say about a blob.
+/// The other nodes, grouped by what they report about a blob.
 #[derive(Default)]
 struct Answers {
     stored: Vec<NodeId>,
     pulling: Vec<NodeId>,
-    /// They have claimed it, and still ask the others.
+    /// Nodes that have claimed the blob and are still querying the others.
     claimed: Vec<NodeId>,
 }
 
 impl Answers {
-    /// `None` while nodes with higher ids have claims: they may have asked before this node had one, and so begin.
+    /// Decides where to get the blob. Returns `None` while only nodes with higher IDs have claims: they may
+    /// have queried before this node claimed the blob, and so may start pulling.
     fn origin(&self, me: NodeId) -> Option<Origin> {
         if !self.stored.is_empty() {
             return Some(Origin::Stored(self.stored.clone()));
@@ -110,7 +111,7 @@ impl Answers {
 }
 
 impl Images {
-    /// The caller holds the blob's lock, so there is no other claim.
+    /// Claims a blob. The caller must hold the blob's lock, which rules out another claim on this node.
     pub(super) fn claim_pull(&self, digest: Digest) -> PullClaim {
         let (readable, watched) = watch::channel(None);
         let pull = Pull { readable: watched, receivers: Arc::new(Semaphore::new(MAX_RECEIVERS)) };
@@ -131,8 +132,8 @@ impl Images {
         found.collect()
     }
 
-    /// Agrees with `nodes` on who pulls a blob that this node has claimed. Nodes that do not answer or decide in time do not
-    /// count: at worst the blob is pulled twice.
+    /// Agrees with `nodes` on who pulls a blob that this node has claimed. Nodes that do not respond or
+    /// decide in time are ignored; at worst, the blob is pulled twice.
     pub(super) async fn find_origin(&self, wanted: &ImageBlob, nodes: Vec<NodeId>) -> Origin {
         if wanted.size.is_none_or(|size| size < MIN_SHARED_BYTES) {
             return Origin::Registry;
@@ -145,7 +146,7 @@ impl Images {
                 None if Instant::now() >= until => return Origin::Registry,
                 None => sleep(self.0.timing.retry_interval / 10).await,
             }
-            // All other nodes see this node's claim when they ask.
+            // Query only the claimants again. Any other node will see this node's claim.
             answers = self.ask_about(&wanted.digest, answers.claimed).await;
         }
     }

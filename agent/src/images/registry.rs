@@ -38,12 +38,12 @@ pub use self::{
 };
 use super::locked;
 
-/// Most registries with a cached client. Users may name any number of registries.
+/// The maximum number of cached clients. The limit is needed because users can name any number of registries.
 const MAX_CLIENTS: usize = 64;
-/// For this time a mirror that did not answer is asked last.
+/// A mirror that did not respond is tried last for this long.
 const SILENT_MIRROR_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Who is asked first. The others are asked if that fails.
+/// Which endpoints are tried first. The others serve as fallbacks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Order {
     MirrorsFirst,
@@ -58,11 +58,11 @@ struct Inner {
     settings: Settings,
     roots: Vec<Certificate>,
     credentials: Credentials,
-    /// By host, and whether it has no TLS.
+    /// The cached clients, keyed by host and by whether they use plain HTTP.
     clients: Mutex<BTreeMap<(String, bool), Client>>,
-    /// The hosts of mirrors that did not answer, and until when they are asked last.
+    /// The hosts of mirrors that did not respond, each with the time until which it is tried last.
     silent_mirrors: Mutex<BTreeMap<String, Instant>>,
-    /// Blobs that a registry failed to deliver, and until when it is not asked for them again.
+    /// The blobs that a registry failed to deliver, each with the earliest time for a retry.
     failed: Mutex<BTreeMap<Digest, (Instant, RegistryError)>>,
 }
 
@@ -78,9 +78,9 @@ pub(super) struct BlobDownload {
 }
 
 impl Registries {
-    /// `file`: where the cell's credentials are stored.
+    /// Loads the configured root certificates, and the cell's credentials from `file`.
     pub fn open(settings: Settings, file: &Path) -> Result<Registries, RegistriesError> {
-        // reqwest's default. It fails if the process has installed a provider already.
+        // reqwest uses the default crypto provider. Installing it fails only if the process already has one.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let roots = settings.ca.iter().map(certificates).collect::<Result<Vec<_>, _>>()?;
         let credentials = Credentials::open(file, settings.auth_file.clone())?;
@@ -115,7 +115,7 @@ impl Registries {
         self.0.settings.registry(reference).unwrap_or_default().to_string()
     }
 
-    /// A manifest or an index. Its digest is verified if the reference has one.
+    /// Fetches a manifest or an index, and verifies its digest if the reference has one.
     pub(super) async fn manifest(&self, reference: &Reference) -> Result<Vec<u8>, RegistryError> {
         self.try_endpoints(reference, Order::MirrorsFirst, |endpoint, client| async move {
             let (repository, version) = endpoint.image(reference);
@@ -130,7 +130,7 @@ impl Registries {
         .await
     }
 
-    /// The blob from the offset `from` on.
+    /// Starts downloading a blob at the offset `from`.
     pub(super) async fn blob(
         &self,
         reference: &Reference,
@@ -157,7 +157,7 @@ impl Registries {
         failed.get(digest).map(|(_, error)| error.clone())
     }
 
-    /// Forgets all failures, since a user asks again.
+    /// Forgets all failures, so that a user's new request reaches the registry.
     pub(super) fn clear_failures(&self) {
         locked(&self.0.failed).clear();
     }
@@ -172,7 +172,7 @@ impl Registries {
         let context = endpoint.context(String::new(), Some(login));
         let tried = async { self.in_time(self.client(&endpoint, Some(login.clone()))?.try_login()).await };
         match tried.await.map_err(|why| why.with_context(&context)) {
-            // The login is accepted; there is only no content at this address.
+            // The login was accepted; the address just has no content.
             Err(RegistryError::NotFound { .. }) => Ok(()),
             tried => tried,
         }
@@ -187,7 +187,7 @@ impl Registries {
         Ok(changed)
     }
 
-    /// On a worker: replaces all credentials, and writes none to the disk.
+    /// Replaces all credentials in memory without writing them to disk. Used on workers.
     pub(super) fn replace_credentials(&self, credentials: Vec<Credential>) {
         if self.0.credentials.replace(credentials) {
             self.clear_failures();
@@ -215,7 +215,7 @@ impl Registries {
         endpoints
     }
 
-    /// Asks the mirrors and the registry itself. Returns the first success, or the registry's error.
+    /// Tries the mirrors and the registry itself. Returns the first success, or the registry's error.
     async fn try_endpoints<T, F: Future<Output = Result<T, RequestFailure>>>(
         &self,
         reference: &Reference,
@@ -250,7 +250,8 @@ impl Registries {
         timeout(limit, request).await.unwrap_or(Err(RequestFailure::Timeout(limit)))
     }
 
-    /// Users only see the registry's errors, so those of a mirror go to the log.
+    /// Logs a mirror's error, because users only see the registry's. A mirror that did not respond is tried
+    /// last for a while.
     fn note_mirror_failure(&self, host: &str, error: &RegistryError) {
         tracing::info!("a mirror has failed: {error}");
         if matches!(error, RegistryError::Unreachable { .. } | RegistryError::Timeout { .. }) {

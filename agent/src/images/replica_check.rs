@@ -1,8 +1,9 @@
-//! Checks that each loaded image has enough replicas, and removes names that another image has got meanwhile.
+//! Checks that each loaded image has enough replicas, and removes names that have since been assigned to
+//! another image.
 //!
-//! There is no central controller: each node with an image checks which others have it. If replicas are
-//! missing, the one with the lowest id adds them. If two nodes believe to be that one, there is one replica too
-//! many, which is harmless.
+//! There is no central controller: each node that has an image checks which others have it. If replicas are
+//! missing, the holder with the lowest ID adds them. If two nodes both take that role, the extra replica is
+//! harmless.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,7 +35,7 @@ pub async fn maintain_replicas(images: Images) {
         tokio::select! {
             () = sleep(images.0.timing.replica_check_interval) => {}
             changed = members.changed() => match changed {
-                // Often many nodes change at once.
+                // Wait briefly, because many nodes often change at once.
                 Ok(()) => sleep(images.0.timing.replica_check_interval / 12).await,
                 Err(_) => return,
             }
@@ -47,7 +48,7 @@ fn is_same_image(a: &ImageName, b: &ImageName) -> bool {
     a.reference == b.reference && a.pinned().is_same(b.pinned())
 }
 
-/// Whether `new` is another image than `old`, or the index to which `old` belongs.
+/// Whether `new` is a different image from `old`, or is the index that `old` belongs to.
 fn replaces(new: Pinned<'_>, old: Pinned<'_>) -> bool {
     !new.is_same(old) || new.is_index() && !old.is_index()
 }
@@ -87,7 +88,7 @@ impl Images {
         Ok(())
     }
 
-    /// Asks the nodes for their names again. A node that does not answer counts as having none.
+    /// Queries the nodes' image names again. A node that does not respond counts as having none.
     async fn refresh_names(&self, known: &mut NamesByNode, nodes: Vec<NodeId>) {
         for node in &nodes {
             known.remove(node);
@@ -133,8 +134,8 @@ impl Images {
         }
     }
 
-    /// Removes the name from this node if `name` is a newer image with it. The old content stays until garbage
-    /// collection.
+    /// Removes this node's entry for a name if `name` assigns it to a newer image. The old content stays
+    /// until garbage collection.
     pub(super) fn remove_superseded(&self, name: &ImageName) -> Result<bool, Refusal> {
         let reference: Reference = name.reference.parse().map_err(invalid)?;
         let here = self.0.store.lookup(&reference).map_err(invalid)?;

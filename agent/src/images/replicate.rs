@@ -19,14 +19,14 @@ use super::{
     variants::{own_manifest, variants_of},
 };
 
-/// Nodes that keep a loaded image, if the cell has that many.
+/// The number of nodes that keep a loaded image, if the cell has that many.
 pub(super) const DESIRED_REPLICAS: usize = 3;
 /// A node that sends no progress for this time has failed. Normally it reports several times a second.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(10);
 /// The label that names a node's rack. Replicas in one rack may be lost together.
 const RACK_LABEL: &str = "rack";
 
-/// The progress of a replica: its node, the bytes done and in all.
+/// The progress of a replica: its node, the bytes done, and the total bytes.
 pub type ReplicaProgress = (NodeId, u64, u64);
 
 impl Images {
@@ -112,10 +112,11 @@ impl Images {
                 let answer = timeout(PROGRESS_TIMEOUT, answers.next()).await.map_err(no_progress)?;
                 match answer.map_err(|error| error.to_string())? {
                     PeerResponse::Image(ImageResponse::Copying { done, total }) => {
+                        // Progress is best effort, and there may be no receiver.
                         let _ = progress_sender.try_send((node, done, total));
                     }
                     PeerResponse::Image(ImageResponse::Changed { .. }) => return Ok(()),
-                    _ => return Err("sent an answer to another request".into()),
+                    _ => return Err("sent an unexpected response".into()),
                 }
             }
         };
@@ -133,7 +134,7 @@ impl Images {
         let fetched = loop {
             match &*phase.borrow_and_update() {
                 FetchPhase::Done(fetched) => break fetched.clone(),
-                // The node that asked chooses another one.
+                // Give up instead of waiting. The requesting node then chooses another node.
                 FetchPhase::Waiting(error) | FetchPhase::Failed(error) => return Err(invalid(error)),
                 FetchPhase::Locating | FetchPhase::Fetching(_) => {}
             }
@@ -148,7 +149,7 @@ impl Images {
             Ok(set_name(store, &reference, &digest, variants, set_ms)? && !known)
         });
         let new = kept.await?;
-        // Until here the fetch has protected the content.
+        // Up to this point, the fetch protected the content from garbage collection.
         drop(phase);
         if new {
             let from = super::join_names(&fetched.sources);
@@ -164,7 +165,7 @@ impl Images {
         Ok(new)
     }
 
-    /// The progress of a running fetch, in bytes done and in all.
+    /// Returns the bytes done and the total bytes of a running fetch.
     pub(super) fn fetch_progress(&self, digest: &str) -> (u64, u64) {
         let fetch = digest.parse().ok().and_then(|digest| locked(&self.0.fetches).get(&digest).cloned());
         match fetch.map(|phase| phase.borrow().clone()) {

@@ -1,4 +1,4 @@
-//! Answers other nodes' requests about images.
+//! Handles image requests from other nodes.
 
 use std::{os::unix::fs::FileExt, sync::Arc, time::Duration};
 
@@ -23,20 +23,20 @@ use super::{Images, invalid, pull_claims::Readable};
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(2);
 /// A receiver that accepts no chunk for this time counts as gone.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Bytes of each blob that are in memory.
+/// The size of the buffer for each outgoing blob, in bytes.
 const CHUNK_BYTES: usize = 256 << 10;
-/// Most digests in one request.
+/// The maximum number of digests in one request.
 const MAX_DIGESTS: usize = 10_000;
-/// Lower than all other streams of the connection.
+/// The priority of blob streams, which is lower than that of any other stream on the connection.
 const STREAM_PRIORITY: i32 = -1;
 /// Time between two progress reports of a replica.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Answers one request. If the sender is gone, the answer is dropped.
+/// Handles one request. If the sender is gone, the response is dropped.
 pub async fn handle_request(request: ImageRequest, mut stream: Stream, images: &Images) {
     match answer(request, &mut stream, images).await {
         Ok(()) => stream.finish().await,
-        Err(error) => tracing::debug!("an answer about images was interrupted: {error}"),
+        Err(error) => tracing::debug!("an image response was interrupted: {error}"),
     }
 }
 
@@ -91,7 +91,8 @@ impl Images {
             )));
         }
         let known: Vec<Digest> = digests.iter().filter_map(|digest| digest.parse().ok()).collect();
-        // Claims first: a claim ends after its blob is stored, so a blob that is stored meanwhile is in one of the lists.
+        // Read the claims first. A claim ends only after its blob is stored, so a blob that completes in
+        // between appears in at least one list.
         let coming = self.pulls_under_way(&known);
         let held = digests.iter().filter_map(|digest| {
             let size = self.0.store.blob_size(&digest.parse().ok()?)?;
@@ -100,18 +101,19 @@ impl Images {
         Ok(ImageResponse::Blobs { blobs: held.collect(), coming })
     }
 
-    /// Sends a stored blob, or passes one on while this node pulls it. The receiver verifies it.
+    /// Sends a stored blob, or relays one that this node is still pulling. The receiver verifies it.
     async fn send_blob(&self, digest: &str, from: u64, stream: &mut Stream) -> Result<(), FrameError> {
+        // This fails only on a closed stream, which the next write reports.
         let _ = stream.outgoing.set_priority(STREAM_PRIORITY);
         let digest: Digest = match digest.parse() {
             Ok(digest) => digest,
             Err(error) => return respond(stream, Err(invalid(error))).await,
         };
-        // A pull has slots of its own: it keeps them for as long as the registry takes.
+        // A pull has its own slots, because it occupies them for as long as the registry takes.
         let pull = self.pull_of(&digest);
         let slots = pull.as_ref().map_or(&self.0.outgoing, |pull| &*pull.receivers);
         let Ok(Ok(_permit)) = timeout(QUEUE_TIMEOUT, slots.acquire()).await else {
-            let refusal = Refusal::new(ErrorCode::Busy, "this node sends to as many others as it can", None);
+            let refusal = Refusal::new(ErrorCode::Busy, "too many transfers from this node", None);
             return respond(stream, Err(refusal)).await;
         };
         if let Some(mut readable) = pull.as_ref().map(|pull| pull.readable.clone())
@@ -129,7 +131,7 @@ impl Images {
     }
 }
 
-/// Waits until the readable part of a blob is as wanted. `None`: it will not change any more.
+/// Waits until the readable part of a blob satisfies `is_wanted`. Returns `None` if it will no longer change.
 async fn wait_for(
     readable: &mut watch::Receiver<Option<Readable>>,
     is_wanted: impl Fn(&Readable) -> bool,
@@ -153,6 +155,7 @@ async fn send_chunks(
         let more = tokio::select! {
             biased;
             more = wait_for(&mut readable, move |readable| readable.written > from) => more,
+            // The receiver has stopped reading; the reason does not matter.
             _ = stream.outgoing.stopped() => None,
         };
         let Some(Readable { file, written, .. }) = more else { return Ok(()) };

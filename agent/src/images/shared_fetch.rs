@@ -30,7 +30,7 @@ pub struct FetchProgress {
     pub from_registry: bool,
     pub bytes_done: u64,
     pub bytes_total: u64,
-    /// Blobs that are complete, and all of them.
+    /// The number of completed blobs.
     pub blobs_done: usize,
     pub blobs_total: usize,
 }

@@ -1,5 +1,5 @@
-//! Transfer of one blob: from one node after another until it is complete. If no node has it, from a node that pulls it, or else
-//! from the image's registry.
+//! Transfers one blob, trying one node after another until it is complete. If no node has the blob, it comes
+//! from a node that is pulling it, or else from the image's registry.
 
 mod blob_lock;
 mod download;
@@ -36,29 +36,30 @@ use super::{
 /// Bytes that a node must send within `Timing::chunk_timeout`, or it counts as stuck. If another node has the blob too,
 /// it must send a whole chunk.
 const MIN_CHUNK_BYTES: usize = 16 << 10;
-/// A source with this many failures is not asked for this blob again. One failure counts as this many if the source sent
-/// no byte, or the wrong ones.
+/// A source with this many failures is not tried again for this blob. A source that sends nothing, or wrong
+/// content, reaches the limit at once.
 const MAX_FAILURES: u32 = 3;
-/// What wrong content counts for if it is the registry's. It is asked once more: something on the way may have
-/// changed it.
+/// How many failures wrong content from the registry counts as. The registry gets a second chance, because
+/// the content may have been corrupted in transit.
 const REGISTRY_MISMATCH_WEIGHT: u32 = 2;
-/// After this many `busy` answers all nodes are asked again for the blob: more may have it by now.
+/// After this many `busy` responses, the blob is located again, because more nodes may have it by now.
 const MAX_BUSY_ANSWERS: u32 = 4;
-/// After a failure, the registry is asked for the same blob again after `Timing::retry_interval` times this.
+/// After a failure, the same blob is not requested from the registry for this many times
+/// `Timing::retry_interval`.
 const FAILURE_RETRY_FACTOR: u32 = 60;
 
 /// How the download from one source ended.
 enum TransferEnd {
     Complete,
-    /// The bytes received so far can be used.
+    /// The transfer broke off. The bytes received so far can be used.
     Interrupted(String),
     /// The source has other content under that digest, or none.
     Invalid(String),
     /// The node pulls the blob, but is gone or too slow. The bytes received so far can be used.
     Left(String),
-    /// A mirror has begun to answer, and then failed. The registry itself may not.
+    /// A mirror began to respond and then failed. The registry itself may still work.
     MirrorFailed(String),
-    /// The node sends to as many others as it can.
+    /// The node has no free slot for another transfer.
     Busy,
     /// The registry has failed. The bytes received so far can be used.
     RegistryFailed(RegistryError),
@@ -73,7 +74,7 @@ enum Source {
 #[derive(Debug, Default)]
 struct Failures {
     count: u32,
-    /// The reason of the last one.
+    /// The reason for the latest failure.
     why: String,
 }
 
@@ -89,7 +90,7 @@ struct Transfer<'a> {
     image: &'a str,
     blob: ImageBlob,
     lock: &'a BlobLock,
-    /// Where the image's name leads, if to a registry.
+    /// The image's registry reference, if its name has a registry.
     registry: Option<Reference>,
     /// Nodes that have the blob.
     nodes: Vec<NodeId>,
@@ -98,7 +99,8 @@ struct Transfer<'a> {
     contributors: BTreeSet<Source>,
     /// Some bytes are from an earlier transfer. Their source is not known.
     resumed: bool,
-    /// The next source must send the whole blob. Set when a blob from several sources was wrong, to find out whose.
+    /// Whether the next source must send the whole blob. This is set when a blob assembled from several
+    /// sources was corrupt, to identify the culprit.
     single_source: bool,
     failures: BTreeMap<Source, Failures>,
     busy_answers: u32,
@@ -106,8 +108,8 @@ struct Transfer<'a> {
 }
 
 impl Images {
-    /// Gets one blob from one of `nodes`, else from the registry that the image's name leads to. The lease protects it
-    /// from garbage collection.
+    /// Fetches one blob from one of `nodes`, or else from the image's registry. The returned lease protects
+    /// it from garbage collection.
     pub(super) async fn transfer(
         &self,
         image: &str,
@@ -175,7 +177,7 @@ impl Transfer<'_> {
                 TransferEnd::Interrupted(why) => {
                     self.fail(source, if gained { 1 } else { MAX_FAILURES }, why);
                 }
-                // The node has left the pull to another one. It may have the blob later.
+                // The node has left the pull to another node, but may have the blob later.
                 TransferEnd::Invalid(why) if matches!(chosen, Chosen::Node(_, MinRate::Registry(_))) => {
                     self.fail(source, 1, why);
                 }
@@ -208,7 +210,8 @@ impl Transfer<'_> {
         self.images.choose_node(nodes, failures, &self.blob.digest)
     }
 
-    /// The next source; none if more nodes have the blob now: then choose again.
+    /// Chooses the next source. Returns `None` if more nodes have the blob now, and the caller should choose
+    /// again.
     async fn choose(&mut self) -> Result<Option<Chosen>, FetchError> {
         let nodes = self.usable(&self.nodes);
         if let Some(active) = self.choose_node(&nodes) {
@@ -235,7 +238,7 @@ impl Transfer<'_> {
                 if let Some(blob) = &self.incoming {
                     claim.begin(blob).map_err(|error| store_failed(self.image, error))?;
                 }
-                // What has failed may have been a mirror.
+                // The earlier failure may have come from a mirror, so retry with the registry first.
                 let has_failed = self.failures.contains_key(&Source::Registry);
                 let order = if has_failed { Order::RegistryFirst } else { Order::MirrorsFirst };
                 Ok(Some(Chosen::Registry(RegistryPull { reference, order, claim })))
@@ -252,7 +255,8 @@ impl Transfer<'_> {
         self.incoming.take().map_or_else(|| self.images.0.store.receive_blob(&self.blob, size), Ok)
     }
 
-    /// Verifies and stores the complete blob, whose last bytes are from `source`. False if its content is wrong.
+    /// Verifies and stores the complete blob, whose last bytes came from `source`. Returns false if the
+    /// content does not match the digest.
     async fn store(&mut self, mut lease: Lease, source: Source) -> Result<(Lease, bool), FetchError> {
         let Some(blob) = self.incoming.take() else { return Ok((lease, false)) };
         let size = blob.size();

@@ -1,5 +1,5 @@
-//! Images for several architectures (docs/architectures.md). A job keeps the manifests of all ([`Pinned`]), and a node takes its
-//! own. So fetches and the store deal with manifests only.
+//! Multi-architecture images (`docs/architectures.md`). A job pins the manifests of all architectures (see
+//! `Pinned`), and each node picks its own, so fetches and the store only deal with manifests.
 
 use std::time::Duration;
 
@@ -13,13 +13,13 @@ use tokio::time::timeout;
 
 use super::{Images, invalid};
 
-/// For the manifest and the config of an image. `covey run` waits for them.
+/// The timeout for fetching an image's manifest and config while `covey run` waits.
 const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The manifest for this node. `name` is for the message.
+/// Returns the manifest for this node's architecture. `name` is used in the error message.
 ///
 /// # Errors
-/// `invalid`: the image has none.
+/// Returns `invalid` if the image has no such manifest.
 pub fn own_manifest(name: &str, image: Pinned<'_>) -> Result<Digest, Refusal> {
     let Some((_, manifest)) = image.manifests().find(|(of, _)| of.name() == ARCHITECTURE) else {
         let message =
@@ -42,7 +42,7 @@ pub(super) fn pin_index(variants: &Variants) -> String {
     pin(&variants.index.to_string(), variants.manifests.iter().filter_map(manifest))
 }
 
-/// For an image without an index that runs on this node.
+/// Pins an image that has no index and is built for this node's architecture.
 pub(super) fn pin_own(digest: &Digest) -> String {
     pin(&digest.to_string(), Architecture::named(ARCHITECTURE).map(|of| (of, digest.to_string())))
 }
@@ -51,7 +51,7 @@ pub(super) fn pin_named(named: &NamedImage) -> String {
     named.variants.as_ref().map_or_else(|| pin_own(&named.digest), pin_index)
 }
 
-/// What another node has sent, without anything but valid digests.
+/// Validates a pinned image from another node, and rebuilds it so that it contains only valid digests.
 pub(super) fn checked(image: Pinned<'_>) -> Option<String> {
     let mut digests = image.manifests().map(|(_, manifest)| manifest).chain([image.digest()]);
     let is_valid = image.manifests().next().is_some() && digests.all(|text| text.parse::<Digest>().is_ok());
@@ -77,7 +77,7 @@ impl Images {
         }
     }
 
-    /// For a manifest without an index: fetches its config, which names its architecture.
+    /// Pins a manifest that has no index. Fetches its config to learn the architecture.
     pub(super) async fn pin_manifest(&self, name: &str, digest: Digest) -> Result<String, Refusal> {
         let image = self.describe_promptly(name, digest).await?;
         match Architecture::named(&image.architecture) {

@@ -14,7 +14,7 @@ use wire::{
 
 use super::{Images, handle_request};
 
-/// Answers a request of the worker `from`, as if this node had only the images of that worker's tasks.
+/// Handles a request from the worker `from` as if this node had only the images of that worker's tasks.
 pub async fn handle_for_worker(from: NodeId, request: ImageRequest, mut stream: Stream, images: &Images) {
     let allowed = images.blobs_for(from).await;
     let is_allowed = |digest: &String| digest.parse().is_ok_and(|digest| allowed.contains(&digest));
@@ -65,8 +65,8 @@ impl Images {
             .collect()
     }
 
-    /// On a worker: asks the placer for the credentials that its tasks need now. They stay in memory. Without an answer, the earlier
-    /// ones are tried.
+    /// On a worker, requests the credentials that its tasks currently need from the placer, and keeps them in
+    /// memory only. If there is no response, the earlier credentials are used.
     pub(super) async fn borrow_credentials(&self, image: &str) {
         let cell = &self.0.cell;
         let is_needed = cell.peers.is_worker_here() && self.0.registries.reference(image).is_some();

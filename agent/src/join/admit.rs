@@ -25,11 +25,11 @@ use crate::{cell::Cell, identity::IdentityHandle, peers::AskError};
 
 /// Timeout for a majority to commit the entry. The joining node waits longer.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Number of addresses that a new member receives. One that works is enough: membership provides the others.
+/// The maximum number of addresses that a new member receives. One reachable address is enough, because
+/// membership provides the rest.
 const MAX_MEMBER_ADDRESSES: usize = 32;
 
-/// Answers a join request that this node has received. If it cannot decide, it forwards the request to a node
-/// that can.
+/// Decides on a join request that this node has received, or forwards it to a node that can decide.
 pub async fn decide(cell: &Cell, held: &IdentityHandle, wanted: CertificateRequest) -> JoinResponse {
     let authority = held.authority();
     let returning = wanted.credentials == JoinCredentials::Returning;
@@ -42,12 +42,12 @@ pub async fn decide(cell: &Cell, held: &IdentityHandle, wanted: CertificateReque
     if returning {
         others.extend(cell.ledger.voters().into_iter().filter(|node| cell.peers.is_alive(*node)));
     }
-    let mut why = "nobody leads it now".to_string();
+    let mut why = "it has no leader".to_string();
     let question = PeerRequest::Join(Box::new(wanted));
     for node in others {
         match cell.peers.ask(node, &question).await {
             Ok(PeerResponse::Joined(joined)) => return *joined,
-            Ok(_) => why = format!("node {} answered something else than was asked", cell.name(node)),
+            Ok(_) => why = format!("unexpected response from node {}", cell.name(node)),
             Err(AskError::Refused { refusal, .. }) => return JoinResponse::Refused(refusal),
             Err(error) => why = format!("{}: {}", cell.name(node), error.of_it()),
         }
@@ -55,8 +55,8 @@ pub async fn decide(cell: &Cell, held: &IdentityHandle, wanted: CertificateReque
     JoinResponse::Refused(later(why))
 }
 
-/// Admits a node or user. Only the placer can do this, but any voter can renew the certificate of a returning
-/// member. `members`: addresses for the new member.
+/// Admits a node or user. Only the placer can do this, but any voter can renew a returning member's
+/// certificate. `members` lists the addresses to give to the newcomer.
 pub async fn admit(
     ledger: &LedgerHandle,
     authority: Option<&Authority>,
@@ -65,9 +65,9 @@ pub async fn admit(
     now: SystemTime,
 ) -> Result<JoinResponse, Refusal> {
     let key = &wanted.public_key;
-    // Checked before the token is used: otherwise, the token would lose a use without a result.
+    // Check this first, so that a use of the token is not wasted.
     let authority = authority.ok_or_else(|| later("its placer does not hold the authority yet"))?;
-    let Some(cell) = ledger.state().cell.clone() else { return Err(later("it is not founded yet")) };
+    let Some(cell) = ledger.state().cell.clone() else { return Err(later("it has not been created yet")) };
     let new_node = |certificate, promise| {
         let authority = authority.certificate().into();
         let cell = cell.name.clone();
@@ -88,7 +88,7 @@ pub async fn admit(
             Ok(JoinResponse::Renewed { certificate, authority: Some(authority.certificate().to_string()) })
         }
         JoinCredentials::Rejoining { secret } => {
-            // First, so that only a member uses the token.
+            // Issue the certificate first, so that only a member can use up the token.
             let certificate = renew(&ledger.state(), authority, key, now)?;
             let name =
                 ledger.state().roster.get(&key.node()).map(|member| member.name.clone()).unwrap_or_default();
@@ -103,12 +103,12 @@ pub async fn admit(
                 let hint = "leave out --cell, or join another cell";
                 return Err(Refusal::new(ErrorCode::Conflict, message, Some(hint)));
             }
-            // Before the entry, which would rename the member.
+            // Check the key before proposing the entry, which would rename the existing member.
             check_key(&ledger.state(), key)?;
             let token_hash = Token::hash(secret);
             let command = Command::Join { node: key.node(), name: name.clone(), token_hash, addr: None };
             let Access::Node { promise, .. } = propose(ledger, command).await? else { return Err(unlike()) };
-            // With the role that the roster has for it.
+            // The certificate gets the role that the roster lists for the node.
             Ok(new_node(renew(&ledger.state(), authority, key, now)?, promise))
         }
         JoinCredentials::Principal { secret } => {
@@ -128,15 +128,15 @@ pub async fn admit(
     }
 }
 
-/// The proof that a node was removed, for that node. If the placer had no authority when it removed the node, the
-/// ledger has no proof, and it is made here.
+/// Returns the proof of removal to present to a removed node. If the placer lacked the authority's key at the
+/// time, the ledger has no proof, and one is created here.
 pub(crate) fn removal(ledger: &Ledger, authority: Option<&Authority>, node: NodeId) -> Option<String> {
     let made = || authority?.prove_removal(node).ok();
     ledger.removed.contains(&node).then(|| ledger.removals.get(&node).cloned().or_else(made)).flatten()
 }
 
-/// Issues the next certificate of a node in the roster, with its name there. `key` is the node's own key,
-/// proven by its certificate or by a signature.
+/// Issues a new certificate for a node in the roster, under its name in the roster. `key` is the node's own
+/// key, proven by its certificate or by a signature.
 pub fn renew(
     ledger: &Ledger,
     authority: &Authority,
@@ -159,7 +159,7 @@ pub fn renew(
 }
 
 fn not_issued(why: impl std::fmt::Display) -> Refusal {
-    Refusal::new(ErrorCode::Internal, format_args!("no certificate can be made: {why}"), None)
+    Refusal::new(ErrorCode::Internal, format_args!("cannot issue a certificate: {why}"), None)
 }
 
 /// Refuses a key that has the id of a member, and is not that member's key.
@@ -173,7 +173,8 @@ fn check_key(ledger: &Ledger, key: &PublicKey) -> Result<(), Refusal> {
 }
 
 async fn propose(ledger: &LedgerHandle, command: Command) -> Result<Access, Refusal> {
-    // A refused entry is written by all voters too. So a stranger must not get as far as that.
+    // Reject unknown tokens up front. All voters write even a refused entry, and a stranger must not be able
+    // to cause that.
     if let Command::Join { token_hash, .. } | Command::Login { token_hash, .. } = &command
         && ledger.is_up_to_date()
         && !ledger.state().tokens.contains_key(token_hash)
@@ -212,5 +213,5 @@ pub(super) fn later(why: impl std::fmt::Display) -> Refusal {
 }
 
 fn unlike() -> Refusal {
-    Refusal::new(ErrorCode::Internal, "the ledger answered something else than was asked", None)
+    Refusal::new(ErrorCode::Internal, "unexpected response from the ledger", None)
 }

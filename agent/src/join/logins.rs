@@ -16,10 +16,11 @@ use wire::{
 
 use crate::{cell::Cell, identity::IdentityHandle};
 
-/// Then the next voter is asked.
+/// How long to wait for a voter before trying the next one.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// On the node that the user is connected to. None: he may not have a new certificate, or no voter has issued it.
+/// Obtains a new certificate for a user who is connected to this node. Returns `None` if they are not
+/// entitled to one, or if no voter issued it.
 pub(crate) async fn renew(
     cell: &Cell,
     who: &IdentityHandle,
@@ -46,11 +47,14 @@ pub(crate) async fn renew(
     None
 }
 
-/// On a node with the key of the new authority. The certificate expires when the first one of this login does. It is of use only to the
-/// holder of the private key, so any member may ask for it.
+/// Issues a user certificate from the new authority, whose key this node must have.
+///
+/// The certificate expires together with the login's first one. It is useless without the private key, so any
+/// member may request it.
 ///
 /// # Errors
-/// `denied`: the ledger has no login with this key. `no_quorum`: this node cannot issue it.
+/// Returns `denied` if the ledger has no login with this key, and `no_quorum` if this node cannot issue the
+/// certificate.
 pub(crate) fn issue(
     ledger: &Ledger,
     who: &IdentityHandle,
@@ -67,7 +71,8 @@ pub(crate) fn issue(
         .map_err(|error| Refusal::new(ErrorCode::Internal, error, None))
 }
 
-/// Not [`Ledger::has_login`]: for a user from before logins were stored, that accepts each key.
+/// Finds the login with this key. `Ledger::has_login` is not suitable here, because it accepts any key for a
+/// user who predates stored logins.
 fn login<'a>(ledger: &'a Ledger, principal: &Principal, key: &PublicKey) -> Option<&'a Login> {
     let hash = key.hash();
     ledger.principals.get(principal)?.logins.iter().find(|login| login.key == hash)

@@ -20,7 +20,7 @@ use crate::{
     identity::{IdentityError, IdentityHandle},
 };
 
-/// Handles a join request (`Event::Joining`) until it is answered. `record` gets the decision.
+/// Handles a join request (`Event::Joining`) and sends the response. `record` is called with the decision.
 pub async fn handle_join(
     cell: &Cell,
     held: &IdentityHandle,
@@ -36,8 +36,7 @@ pub async fn handle_join(
     .await
 }
 
-/// The complete answer to a request of the node `from`. None if the request is not about joins or
-/// certificates.
+/// Handles a request from the node `from`. Returns `None` if the request is not about joins or certificates.
 pub async fn asked(
     cell: &Cell,
     held: &IdentityHandle,
@@ -48,7 +47,8 @@ pub async fn asked(
     let authority = held.authority();
     let renewed = |certificate| PeerResponse::Renewed { certificate };
     let answer = match question {
-        // Forwarded once already, so it is not forwarded again: a node that does not lead refuses it.
+        // The request was already forwarded once, so a node that is not the leader rejects it instead of
+        // forwarding it again.
         PeerRequest::Join(wanted) => {
             let joined = admit(&cell.ledger, authority.as_deref(), wanted, members(cell), now).await;
             Ok(PeerResponse::Joined(Box::new(joined.unwrap_or_else(JoinResponse::Refused))))
@@ -68,7 +68,7 @@ pub async fn asked(
         }
         PeerRequest::Authorities => Ok(PeerResponse::Authorities(held.authorities())),
         PeerRequest::StoreAuthority(key) => match keep_key(cell, held, key) {
-            // The placer sends it to a node that it is about to make a learner.
+            // The placer sends the key to a node that it is about to make a learner.
             Ok(()) => {
                 cell.ledger.admit();
                 Ok(PeerResponse::Done)

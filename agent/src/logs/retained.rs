@@ -31,7 +31,8 @@ const NORMAL_MARK: &str = "normal";
 #[derive(Debug, Clone)]
 pub struct RetainedLogs {
     dir: PathBuf,
-    /// What the directory has, so that it is not read again at the end of each run. `None` until it is first needed.
+    /// A cache of the directory's contents, which avoids a rescan at the end of each run. `None` until it is
+    /// first needed.
     index: Arc<Mutex<Option<Vec<RetainedLog>>>>,
 }
 
@@ -49,6 +50,7 @@ impl RetainedLogs {
     pub(crate) fn retain(&self, run: RunId, log: &Path, outcome: RunOutcome) -> Result<(), DirError> {
         private_files::create_directory(&self.dir).map_err(io_error("create", &self.dir))?;
         if outcome == RunOutcome::Normal {
+            // Without the marker, the log is merely kept as long as that of a failed run.
             let _ = fs::File::create(log.join(NORMAL_MARK));
         }
         let target = self.path(run);

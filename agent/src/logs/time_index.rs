@@ -1,6 +1,8 @@
-//! An index from time to log position, for `logs --since` and the times of pieces of output. Programs' output has no timestamps, and the agent
-//! does not parse it. So the positions are recorded every few seconds, in a file beside the log's segments. A
-//! program that has used no CPU has written nothing, and is skipped.
+//! An index from time to log position, used for `logs --since` and to timestamp output.
+//!
+//! Program output has no timestamps, and the agent does not parse it. Instead, it records the log's end
+//! positions every few seconds in a file next to the segments. A program that has used no CPU cannot have
+//! written anything, and is skipped.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -19,11 +21,11 @@ use placement::time::Now;
 /// The index file: lines with the wall time (milliseconds since 1970), and the end offsets of both streams at
 /// that time.
 const FILE: &str = "times";
-/// Least time between two entries.
+/// The minimum time between two entries.
 const MIN_INTERVAL_MS: u64 = 1_500;
-/// Most bytes of the file. Beyond that every second entry is deleted.
+/// The maximum size of the index file. Beyond that, every other entry is deleted.
 const MAX_FILE_BYTES: u64 = 64 << 10;
-/// Bytes of a log that are read at once.
+/// The number of log bytes read at a time.
 const CHUNK_BYTES: usize = 64 << 10;
 
 /// The end offsets of stdout and stderr.
@@ -32,9 +34,10 @@ pub(crate) type StreamEnds = [u64; 2];
 /// The last check of a run's log.
 struct LastEntry {
     ends: StreamEnds,
-    /// The run's CPU time at that check, if it is known.
+    /// The run's CPU time at the last check, if it is known.
     cpu_us: Option<u64>,
-    /// The CPU time was the same at the check before. So all output has reached the disk.
+    /// Whether the CPU time was unchanged between the last two checks, which means that all output has
+    /// reached the disk.
     quiet: bool,
     /// Monotonic time of the check.
     at_ms: u64,
@@ -45,7 +48,7 @@ struct LastEntry {
 pub(crate) struct TimeIndex(BTreeMap<RunId, LastEntry>);
 
 impl TimeIndex {
-    /// Forgets all runs but these.
+    /// Forgets every run that is not in `runs`.
     pub(crate) fn retain_runs(&mut self, runs: impl Iterator<Item = RunId>) {
         let there: BTreeSet<RunId> = runs.collect();
         self.0.retain(|run, _| there.contains(run));
@@ -63,10 +66,11 @@ impl TimeIndex {
     }
 }
 
-/// Errors are ignored: without the entry, `--since` only shows more than it should.
+/// Appends an entry if the log has grown, and returns its end offsets.
 fn record_if_changed(dir: &Path, before: Option<&StreamEnds>, now_ms: u64) -> StreamEnds {
     let Ok(ends) = logs::end_offsets(dir) else { return before.copied().unwrap_or_default() };
     if before != Some(&ends) {
+        // Without this entry, `--since` merely shows more than it should.
         let _ = append_entry(&dir.join(FILE), now_ms, ends);
     }
     ends
@@ -74,7 +78,7 @@ fn record_if_changed(dir: &Path, before: Option<&StreamEnds>, now_ms: u64) -> St
 
 fn append_entry(path: &Path, now_ms: u64, [out, err]: StreamEnds) -> io::Result<()> {
     let mut file = File::options().create(true).append(true).open(path)?;
-    // One write, so that no reader sees a part of the line.
+    // Use a single write, so that no reader sees a partial line.
     file.write_all(format!("{now_ms} {out} {err}\n").as_bytes())?;
     if file.metadata()?.len() <= MAX_FILE_BYTES {
         return Ok(());
@@ -86,7 +90,7 @@ fn append_entry(path: &Path, now_ms: u64, [out, err]: StreamEnds) -> io::Result<
     fs::rename(aside, path)
 }
 
-/// Times, and the ends of the streams then. Oldest first.
+/// Index entries, oldest first. Each has a time and the streams' end offsets at that time.
 pub(crate) type Entries = Vec<(u64, StreamEnds)>;
 
 pub(crate) fn entries(dir: &Path) -> Entries {
@@ -98,8 +102,8 @@ pub(crate) fn entries(dir: &Path) -> Entries {
     text.lines().filter_map(entry).collect()
 }
 
-/// The positions from which to read what was written since then, or `start` if that is later. Some output of
-/// the seconds before may be included, but none is missing.
+/// Returns the positions from which to read the output since `since_ms`, or `start` if that is later. A few
+/// seconds of earlier output may be included, but nothing is missed.
 pub(crate) fn positions_since(dir: &Path, since_ms: u64, start: StreamEnds) -> StreamEnds {
     let entries = entries(dir);
     let then = entries.iter().take_while(|(at_ms, _)| *at_ms <= since_ms).last();
@@ -119,8 +123,10 @@ pub(crate) fn last_write_ms(dir: &Path) -> Option<u64> {
     segments.filter_map(|file| file.metadata().ok()?.modified().ok()).max().map(host::clock::wall_ms)
 }
 
-/// The length of the first piece of `bytes`, which begin at `offset` of a stream, and the time at which the index saw its
-/// beginning. A piece ends with a line. No time: it is newer than the index.
+/// Finds the first piece of `bytes`, which start at `offset` in a stream. A piece ends at a line break.
+///
+/// Returns its length, and the time at which the index saw its beginning. The time is `None` if the piece is
+/// newer than the index.
 pub(crate) fn first_piece(
     entries: &Entries,
     stream: usize,
@@ -134,8 +140,8 @@ pub(crate) fn first_piece(
     (line_end.map_or(bytes.len(), |more| last + more + 1), Some(*at_ms))
 }
 
-/// Output up to a mark was written before the output of the other stream after it. Marks between which only
-/// one stream has grown are left out.
+/// Returns marks for interleaving stdout and stderr: output before a mark was written before the other
+/// stream's output after it. Marks between which only one stream has grown are omitted.
 pub(crate) fn order_marks(dir: &Path) -> VecDeque<StreamEnds> {
     let mut marks: VecDeque<StreamEnds> = VecDeque::new();
     for (_, ends) in entries(dir) {
@@ -151,8 +157,8 @@ pub(crate) fn order_marks(dir: &Path) -> VecDeque<StreamEnds> {
     marks
 }
 
-/// The positions of the last `lines` lines of both streams together, by the order that the index gives, and of their
-/// ends. What is written meanwhile is left out.
+/// Returns the start and end positions of the last `lines` lines of both streams combined, in the order given
+/// by the index. Output written during the call is excluded.
 pub(crate) fn tail_positions(dir: &Path, lines: usize) -> Result<(StreamEnds, StreamEnds), logs::Error> {
     let marks = order_marks(dir);
     let mut all = Vec::new();
@@ -172,7 +178,8 @@ pub(crate) fn tail_positions(dir: &Path, lines: usize) -> Result<(StreamEnds, St
     Ok((from, ends))
 }
 
-/// Where the last lines of a stream begin, at least `lines` if there are as many, oldest first; and the stream's end.
+/// Returns the start offsets of a stream's last lines, oldest first, and the stream's end. There are at least
+/// `lines` offsets if the stream has that many lines.
 fn line_starts(dir: &Path, stream: Stream, lines: usize) -> Result<(Vec<u64>, u64), logs::Error> {
     let mut starts = Vec::new();
     let mut begins = true;

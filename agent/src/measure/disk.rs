@@ -1,10 +1,12 @@
-//! Measures the disk space of runs by a walk over the files that they have written. This is rare, and only
-//! done if the files can have changed.
+//! Measures the disk usage of runs by walking the files that they have written. Walks are infrequent, and
+//! happen only if the files can have changed.
 //!
-//! A run that has used no CPU since the last walk has written nothing. For others, the next walk follows
-//! after a pause that is proportional to the duration of the last one, so that all walks together take a
-//! small share of a core. Without a limit the figure is not urgent, and the pause is longer. If the free
-//! space of the file system has decreased by more than a run may still write, the run is measured early.
+//! A run that has used no CPU since the last walk has written nothing. For other runs, the pause before the
+//! next walk is proportional to the duration of the last one, so that all walks together use a small share of
+//! a core. The pause is longer for runs without a disk limit.
+//!
+//! A run is measured early if the file system has lost more free space than the run is still allowed to
+//! write.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,11 +19,11 @@ use oci::cgroup::Placement;
 
 use crate::runner::Containers;
 
-/// Shortest pause after a walk in milliseconds, with a limit and without one.
+/// The minimum pause after a walk for a run with a disk limit, in milliseconds.
 const MIN_LIMITED_INTERVAL_MS: u64 = 1_000;
 const MIN_UNLIMITED_INTERVAL_MS: u64 = 30_000;
-/// The pause as a multiple of the walk's duration: with a limit, with a limit that may be exceeded, and
-/// without one.
+/// The pause as a multiple of the walk's duration, for a run with a disk limit. `URGENT_PAUSE_FACTOR` applies
+/// if the limit may have been exceeded.
 const LIMITED_PAUSE_FACTOR: u64 = 20;
 const URGENT_PAUSE_FACTOR: u64 = 3;
 const UNLIMITED_PAUSE_FACTOR: u64 = 100;
@@ -40,7 +42,8 @@ struct Look {
     cpu_us: Option<u64>,
     /// Free space of the file system before the walk, in bytes.
     free: u64,
-    /// Monotonic times in milliseconds: when the next walk is due, and the earliest time for an urgent one.
+    /// When the next walk is due, in monotonic milliseconds. `soonest_ms` is the earliest time for an urgent
+    /// walk.
     next_ms: u64,
     soonest_ms: u64,
 }
@@ -53,7 +56,8 @@ impl Disks {
         self.free = oci::disk::free(bundles).unwrap_or(0);
     }
 
-    /// Bytes that a run has written and not freed, as of the last walk. `most`: its limit.
+    /// Returns a run's disk usage in bytes, and walks its files again if that is due. `most` is the run's
+    /// disk limit.
     pub(super) fn used(
         &mut self,
         containers: &Containers,

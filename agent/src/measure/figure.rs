@@ -1,4 +1,4 @@
-//! Figures of the kernel, and the checks that reject impossible ones.
+//! Usage values reported by the kernel, and the checks that reject impossible ones.
 
 use std::fmt;
 
@@ -10,14 +10,14 @@ use placement::task::ResourcePressure;
 /// machine allows. It is rejected if it exceeds this multiple.
 const MAX_CPU_FACTOR: u64 = 2;
 
-/// The upper limits of all figures.
+/// The machine's total CPU and memory, which bound all plausible usage values.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Machine {
     pub(super) cpu_milli: u64,
     pub(super) memory_bytes: u64,
 }
 
-/// A figure that is missing or impossible. Each kind is reported once.
+/// A usage value that is missing or impossible. Each kind is reported once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Trouble {
     NoCpu,
@@ -29,17 +29,14 @@ pub(super) enum Trouble {
 impl fmt::Display for Trouble {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let what = match self {
-            Trouble::NoCpu => "a task's cgroup does not tell how much CPU it uses",
+            Trouble::NoCpu => "a task's cgroup does not report its CPU usage",
             Trouble::OddCpu => {
-                "a task's cgroup tells of more CPU than this machine has, or of less than before"
+                "a task's cgroup reports more CPU than this machine has, or a decreasing CPU counter"
             }
-            Trouble::NoMemory => "a task's cgroup does not tell how much memory it uses",
-            Trouble::OddMemory => "a task's cgroup tells of more memory than this machine has",
+            Trouble::NoMemory => "a task's cgroup does not report its memory usage",
+            Trouble::OddMemory => "a task's cgroup reports more memory than this machine has",
         };
-        write!(
-            f,
-            "{what}: as long as that is so, such tasks count with their limits. Look at the cgroups below covey-*"
-        )
+        write!(f, "{what}: such tasks are assumed to use their full limits. Check the cgroups below covey-*")
     }
 }
 
@@ -82,7 +79,7 @@ impl Machine {
 pub(super) struct Counted {
     pub(super) at_ms: u64,
     pub(super) cpu_us: Option<u64>,
-    /// It has used CPU since the measurement before.
+    /// Whether any CPU was used since the previous measurement.
     pub(super) busy: bool,
     pub(super) counters: Counters,
 }

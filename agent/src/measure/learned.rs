@@ -23,7 +23,7 @@ pub(crate) fn read(
         Ok(learned) => Some(learned),
         Err(why) => {
             warnings.push(format!(
-                "what this node had learned of its tasks' needs cannot be read: {why}. They start with what \
+                "cannot read this node's usage estimates: {why}. Tasks start with what \
                  tasks of their jobs usually use"
             ));
             None
@@ -42,9 +42,7 @@ pub(crate) async fn keep(node: NodeHandle, store: Store, journal: Journal) {
         let Some(learned) = learned else { continue };
         let result = store.save_learned(learned).await.err();
         if let Some(why) = result.as_ref().filter(|_| trouble.is_none()) {
-            journal.warn(format!(
-                "what this node learns of its tasks' needs cannot be kept: {why}; it tries again each minute"
-            ));
+            journal.warn(format!("cannot save this node's usage estimates: {why}; retrying every minute"));
         }
         trouble = result;
     }
@@ -53,6 +51,7 @@ pub(crate) async fn keep(node: NodeHandle, store: Store, journal: Journal) {
 /// Stores the state when the agent ends.
 pub(crate) async fn keep_now(node: &NodeHandle, store: &Store) {
     if let Some(Some(learned)) = node.read(NodeCore::estimator_state).await {
+        // If this fails, the next agent starts from the last periodic save.
         let _ = store.save_learned(learned).await;
     }
 }

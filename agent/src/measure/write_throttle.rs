@@ -16,9 +16,10 @@ use tokio::{
 
 use crate::{machine::cgroup_band, node_handle::NodeHandle, runner::Containers};
 
-/// Intervals between checks. The first is for a task that has exceeded its limit before: a freeze follows
-/// from what it writes between two checks. The second is for other tasks, and the third is used without such
-/// tasks.
+/// The check interval while a task has exceeded its limit before. It is short because the length of a freeze
+/// depends on how much the task writes between two checks.
+///
+/// `CHECK_INTERVAL` applies to other tasks with IO limits, and `IDLE_CHECK_INTERVAL` when there are none.
 const EXCEEDED_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -26,8 +27,8 @@ const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const BYTES_PER_OPERATION: u64 = 128 << 10;
 /// The excess at which a task is frozen, in seconds of its limit.
 const FREEZE_EXCESS_S: f64 = 1.0;
-/// The most excess that is counted, in seconds of its limit. A task may write much before the first check,
-/// and would seem dead if it were frozen for all of it.
+/// The maximum excess that is counted, in seconds of the task's limit. A task may write a lot before the
+/// first check, and would appear dead if it were frozen for all of it.
 const MAX_EXCESS_S: f64 = 3.0;
 
 /// Checks tasks with IO limits until the node's loop ends.
@@ -43,7 +44,7 @@ pub(crate) async fn run(containers: Arc<Containers>, node: NodeHandle) {
     let mut before = Instant::now();
     loop {
         if containers.pauses.is_any_frozen() {
-            // A backup relies on it that nobody thaws a task.
+            // A backup has frozen a task, and relies on nobody thawing it.
             tick(CHECK_INTERVAL).await;
             continue;
         }
@@ -53,6 +54,7 @@ pub(crate) async fn run(containers: Arc<Containers>, node: NodeHandle) {
         before = Instant::now();
         let limited_starts = &containers.limited_starts;
         if limited.is_empty() && accounts.is_empty() {
+            // Both a notification and a timeout lead to the next check.
             let _ = timeout_at(next_tick(IDLE_CHECK_INTERVAL), limited_starts.notified()).await;
             continue;
         }
@@ -130,7 +132,7 @@ impl Account {
         let what =
             "it writes more than its IO limit through the page cache, which cgroup v1 does not throttle";
         Some(match can {
-            true => format!("{what}: it is stopped for moments, so that it stays below"),
+            true => format!("{what}: it is paused briefly to keep it within the limit"),
             false => format!("{what}, and this node has no unified cgroups to stop it with"),
         })
     }
@@ -142,7 +144,7 @@ impl Account {
     }
 }
 
-/// By how much a task exceeds its rate.
+/// Tracks how far a task is ahead of its allowed write rate.
 #[derive(Default)]
 struct Bucket {
     ahead: f64,

@@ -1,5 +1,5 @@
-//! `/run/covey/NODE.dir`: the data directory of each node that has left packet rules on this machine. Like these, it is gone
-//! after a reboot. The running agent locks the file.
+//! `/run/covey/NODE.dir` records the data directory of each node that has packet rules on this machine. Like
+//! the rules, it does not survive a reboot. A running agent holds a lock on the file.
 
 use std::{
     collections::BTreeMap,
@@ -22,15 +22,16 @@ const EXTENSION: &str = "dir";
 /// The kernel's limit for paths.
 const MAX_BYTES: u64 = 4096;
 
-/// The record of any agent.
+/// The record of one agent on this machine.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Recorded {
     pub(super) data: PathBuf,
-    /// Its agent runs.
+    /// Whether the agent is running.
     pub(super) runs: bool,
 }
 
-/// Beside the default socket, also for agents with another one: this is about the whole machine.
+/// Returns the directory of the default socket. Agents with another socket use it too, because the records
+/// are machine-wide.
 fn directory() -> &'static Path {
     Path::new(SOCKET).parent().unwrap_or(Path::new("/run"))
 }
@@ -48,9 +49,9 @@ pub(crate) fn write(node: NodeId, data: &Path) -> io::Result<File> {
 fn write_in(run: &Path, node: NodeId, data: &Path) -> io::Result<File> {
     loop {
         let mut file = private_files::open_file(&path(run, node))?;
-        // Not exclusive: two agents with the same data are detected elsewhere.
+        // A shared lock is enough, because two agents with the same data are detected elsewhere.
         file.lock_shared()?;
-        // Another agent may have removed it in between.
+        // Another agent may have removed the file between the open and the lock.
         if file.metadata()?.nlink() > 0 {
             file.set_len(0)?;
             file.write_all(data.as_os_str().as_bytes())?;
@@ -59,8 +60,9 @@ fn write_in(run: &Path, node: NodeId, data: &Path) -> io::Result<File> {
     }
 }
 
-/// For a node that has nothing left on this machine.
+/// Removes the record of a node that has nothing left on this machine.
 pub(crate) fn remove(node: NodeId) {
+    // The file may not exist, and a stale record at worst causes a repeated cleanup.
     let _ = fs::remove_file(path(directory(), node));
 }
 

@@ -1,4 +1,4 @@
-//! Directories of `covey dev` that are left because it was killed.
+//! Cleans up the directories that a killed `covey dev` has left behind.
 
 use std::{
     fs, io,
@@ -14,12 +14,13 @@ use crate::{
     identity::Identity,
 };
 
-/// The names of the temporary directories begin with this. The data directory is `data` below them.
+/// The name prefix of the temporary directories. Each contains the data directory as `data`.
 pub const DEV_PREFIX: &str = "covey-dev-";
 
-/// Deletes the left directories in `temp`. Those whose containers may still run stay: `covey node prune` ends them first.
+/// Deletes the leftover directories in `temp`. A directory whose containers may still be running is kept,
+/// because `covey node prune` must stop them first.
 ///
-/// Returns a note for each one that stays.
+/// Returns a note for each directory that is kept.
 pub fn clean_up(temp: &Path) -> Vec<String> {
     let mut notes = Vec::new();
     for entry in fs::read_dir(temp).into_iter().flatten().flatten() {
@@ -51,9 +52,9 @@ fn remove_rules(data: &Path) -> Result<(), String> {
     }
 }
 
-/// Whether it is the data directory of a `covey dev` that does not run any more.
+/// Whether `data` is the data directory of a `covey dev` that is no longer running.
 pub(super) fn is_left(data: &Path) -> bool {
-    // In a directory that others can write to, they could have put anything in its place.
+    // Distrust directories that other users can write to, because they could have replaced the contents.
     let ours = |dir: &Path| {
         fs::symlink_metadata(dir).is_ok_and(|found| {
             found.is_dir()

@@ -1,5 +1,5 @@
-//! The placer's part of a rotation: it makes the new authority, sends its key to the voters, asks the nodes how far they are, seals
-//! values again, and commits the stages.
+//! The placer's side of a rotation: it creates the new authority, sends its key to the voters, polls the
+//! nodes' progress, reseals values, and commits the stages.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -29,15 +29,15 @@ use crate::{
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// So many nodes are asked at once.
+/// The maximum number of nodes queried concurrently.
 const MAX_ASKED_NODES: usize = 64;
 
-/// Runs until the ledger is shut down.
+/// Drives rotations while this node is the placer. Runs until the ledger is shut down.
 pub(crate) async fn run(cell: Cell, who: IdentityHandle, journal: Journal) {
     let mut role = cell.ledger.role();
     let mut applied = cell.ledger.applied_index();
     let mut members = cell.peers.watch();
-    // The stage with its authority, and the monotonic time since which this placer sees it.
+    // The current stage and its authority, and the monotonic time at which this placer first saw them.
     let mut last = None;
     loop {
         applied.mark_unchanged();
@@ -63,14 +63,14 @@ pub(crate) async fn run(cell: Cell, who: IdentityHandle, journal: Journal) {
         let now = clock::now().mono_ms;
         last.take_if(|(known, _)| *known != stage);
         let seen = look(&cell, &who, &ledger, now - last.get_or_insert((stage, now)).1).await;
-        // Before it acts, a new leader may lack entries.
+        // A new leader may lack entries until it is activated.
         let acts = cell.acting().borrow().is_some_and(|acting| acting.node == cell.me());
         match next_step(&ledger, &seen).filter(|_| acts) {
             Some(step) => match take(&cell, &who, &rotation, step).await {
                 Ok(true) => record(&journal, &rotation, &cell.state()),
                 Ok(false) => sleep(POLL_INTERVAL).await,
                 Err(why) => {
-                    tracing::warn!("a step of the rotation of the cell's authority is repeated: {why}");
+                    tracing::warn!("retrying a step of the rotation of the cell's authority: {why}");
                     sleep(RETRY_INTERVAL).await;
                 }
             },
@@ -92,7 +92,7 @@ pub(crate) fn holders(cell: &Cell, ledger: &Ledger, alive: &BTreeSet<NodeId>) ->
         .collect()
 }
 
-/// Asks the nodes that the rotation waits for, and sends the keys to those that need them.
+/// Queries the nodes that the rotation is waiting for, and sends the keys to those that need them.
 async fn look(cell: &Cell, who: &IdentityHandle, ledger: &Ledger, stage_age_ms: u64) -> Seen {
     let me = cell.me();
     let alive = cell.peers.alive();
@@ -119,7 +119,7 @@ async fn look(cell: &Cell, who: &IdentityHandle, ledger: &Ledger, stage_age_ms: 
     Seen { me, alive, voters, holders, answers, stage_age_ms, now_ms }
 }
 
-/// Returns whether the ledger has changed.
+/// Performs a rotation step. Returns whether the ledger has changed.
 async fn take(
     cell: &Cell,
     who: &IdentityHandle,
@@ -155,7 +155,7 @@ async fn reseal(
     spawn_blocking(work).await.map_err(failed)?
 }
 
-/// Records the end of a rotation that was `before`.
+/// Records an event if the rotation has finished since the state `before`.
 fn record(journal: &Journal, before: &Rotation, ledger: &Ledger) {
     let Some(done) = ledger.rotation.as_deref().filter(|now| before.is_running() && !now.is_running()) else {
         return;

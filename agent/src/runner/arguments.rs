@@ -9,7 +9,7 @@ use placement::job::{container::ProcessKind, document::MAX_ARGUMENT_BYTES, expan
 
 use super::prepare::{Failure, impossible, lasting};
 
-/// Characters of a long argument that an error shows.
+/// The number of characters of an oversized argument that an error shows.
 const MAX_SHOWN: usize = 20;
 
 /// Merges the environment variables. Covey's and the job's variables override those of the image. The job's
@@ -84,7 +84,8 @@ pub(super) fn supervised(
     Ok(vec![supervisor::PATH.to_string(), given])
 }
 
-/// Checks what `execve` would refuse with "Argument list too long", which names nothing.
+/// Checks the size limits up front, because `execve` only fails with "Argument list too long" and does not
+/// name the culprit.
 pub(super) fn check_size(args: &[String], env: &[String]) -> Result<(), Failure> {
     let all = || env.iter().map(|text| ("variable", text)).chain(args.iter().map(|text| ("argument", text)));
     if let Some((what, text)) = all().find(|(_, text)| text.len() > MAX_ARGUMENT_BYTES) {
@@ -94,7 +95,7 @@ pub(super) fn check_size(args: &[String], env: &[String]) -> Result<(), Failure>
             text.len()
         )));
     }
-    // The kernel counts the final NUL and a pointer of each.
+    // For each string, the kernel also counts the terminating NUL and a pointer.
     let size: usize = all().map(|(_, text)| text.len() + 1 + size_of::<usize>()).sum();
     if size > max_size() { Err(too_large()) } else { Ok(()) }
 }

@@ -38,12 +38,13 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 pub struct Containers {
     /// The covey binary, which runs commands in containers.
     pub exe: PathBuf,
-    /// Knows the rights of owners.
+    /// The cell, used to look up the rights of job owners.
     pub(crate) cell: Cell,
     /// Starts the shims.
     pub server: ForkServer,
     pub bundles: PathBuf,
-    /// `None`: the file system has no project quotas, so writable layers have no limit of their own.
+    /// The project quotas, or `None` if the file system has none. Writable layers then have no limit of their
+    /// own.
     pub quotas: Option<Quotas>,
     pub tree: Tree,
     pub host: oci::spec::HostFeatures,
@@ -58,7 +59,8 @@ pub struct Containers {
     pub pauses: super::Pauses,
     pub files: super::TaskFiles,
     pub(crate) identities: super::Identities,
-    /// An error says why containers cannot have a user namespace: their image layers need ID-mapped mounts.
+    /// Whether ID-mapped mounts work, or why they do not. Containers with a user namespace need them for
+    /// their image layers.
     pub idmaps: Result<(), String>,
     /// Assigns a number to each job owner, from which the owner's user namespace range is derived.
     pub store: Store,
@@ -127,7 +129,7 @@ impl Containers {
                 && let Some(quotas) = &self.quotas
                 && let Err(error) = quotas.set_limit(project, None)
             {
-                tracing::warn!("{run}: its quota cannot be taken away: {error}");
+                tracing::warn!("{run}: cannot remove its quota: {error}");
             }
             Ok(())
         } else {
@@ -141,12 +143,14 @@ impl Containers {
         let live: Vec<LiveRun> =
             runs.iter().filter_map(|bundle| LiveRun::find(bundle).ok().flatten()).collect();
         for init in live.iter().filter_map(|l| l.state.as_ref()).map(|state| state.init) {
+            // The process may already have exited, and anything left is killed below.
             let _ = container::signal(&init, libc::SIGTERM);
         }
         let until = Instant::now() + grace;
         for shim in &live {
             let left = until.saturating_duration_since(Instant::now());
             let mut fds = [PollFd::new(shim.shim_pidfd.as_fd(), PollFlags::POLLIN)];
+            // A failed poll only shortens the grace period.
             let _ = poll(&mut fds, PollTimeout::try_from(left).unwrap_or(PollTimeout::ZERO));
         }
         for bundle in &runs {

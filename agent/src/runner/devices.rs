@@ -34,7 +34,8 @@ pub(super) struct Surroundings {
     pub(super) binds: Vec<Bind>,
 }
 
-/// Collects the mounts, devices and capabilities of a container. `data`: the volumes that the image declares.
+/// Collects the mounts, devices and capabilities of a container. `data` lists the volumes that the image
+/// declares.
 pub(super) fn of(
     containers: &Containers,
     start: &StartRun,
@@ -79,7 +80,7 @@ pub(super) fn of(
         };
         binds.push(Bind { source, target, kind });
     }
-    // Not on a node that lacks the path: the task may find it on another.
+    // Do not tie the task to a node that lacks a host path, because another node may have it.
     let has_paths = binds.iter().all(|bind| bind.kind != BindKind::Host || bind.source.exists());
     let stays = start.spec.container.volumes.iter().any(|volume| volume.stay) && has_paths;
     if start.spec.container.kept_volumes().next().is_some() {
@@ -90,9 +91,7 @@ pub(super) fn of(
         if stays && volumes.has_room_for(&job, index, STAY_VOLUME) {
             marked = marked.and_then(|()| fs::create_dir_all(volumes.path(&job, index, STAY_VOLUME)));
         }
-        marked.map_err(|e| {
-            transient(format!("cannot write down who uses the volumes of {job}/{index}: {e}"))
-        })?;
+        marked.map_err(|e| transient(format!("cannot record who uses the volumes of {job}/{index}: {e}")))?;
     }
     for target in anonymous::mount_points(data, &start.spec.container.volumes) {
         let source = containers.storage.anonymous.path(start.run, &target);
@@ -117,7 +116,8 @@ pub(super) fn of(
     Ok(Surroundings { capabilities, tmpfs, binds })
 }
 
-/// Where the last layer of an image has `path`. A link in the image could lead to a file of the node.
+/// Locates `path` in the last layer of an image. Symbolic links are rejected, because they could point to a
+/// file on the node.
 fn in_image(containers: &Containers, image: &str, path: &str) -> Result<PathBuf, Failure> {
     let digest = image.rsplit('@').next().unwrap_or(image).parse().map_err(impossible)?;
     let layers = containers.storage.images.store().ensure_unpacked(&digest).map_err(lasting)?;
@@ -131,8 +131,8 @@ fn without_links(dir: &Path, path: &str) -> Option<PathBuf> {
     named.canonicalize().ok().filter(|real| *real == named)
 }
 
-/// A path of the node with `no_links`. A link may appear after the check: the empty ledger gives no right to follow it, and the
-/// shim follows none.
+/// Resolves a host path that has `no_links` set. A link that appears after the check is harmless: the empty
+/// ledger grants no right to follow it, and the shim follows no links.
 fn exact_path(path: &str, write: bool) -> Result<(PathBuf, BindKind), Failure> {
     if Path::new(path).ancestors().any(Path::is_symlink) {
         return Err(lasting(format!(
@@ -145,15 +145,17 @@ fn exact_path(path: &str, write: bool) -> Result<(PathBuf, BindKind), Failure> {
     }
 }
 
-/// A path of the node without symbolic links. The right for `path` itself was checked when the job was submitted. But whoever
-/// can write below it can make a link to anywhere, so the owner needs a right for where it leads.
+/// Resolves the symbolic links in a host path.
+///
+/// The right to `path` itself was checked at submission. But anyone who can write below it can create a link
+/// to anywhere, so the owner also needs a right to the target.
 fn host_path(ledger: &Ledger, owner: &str, path: &str) -> Result<PathBuf, Failure> {
     // The shim reports a path that does not exist.
     let Ok(real) = Path::new(path).canonicalize() else { return Ok(path.into()) };
     permitted(ledger, owner, HOST_PATH, path, real)
 }
 
-/// The same for writing. A directory that is missing is created.
+/// Like `host_path`, but for a writable mount. Creates the directory if it is missing.
 fn writable_path(ledger: &Ledger, owner: &str, path: &str) -> Result<PathBuf, Failure> {
     let resolve = |above: &Path| {
         let rest = Path::new(path).strip_prefix(above).ok()?;
@@ -167,7 +169,7 @@ fn writable_path(ledger: &Ledger, owner: &str, path: &str) -> Result<PathBuf, Fa
     Ok(real)
 }
 
-/// `real`: where `path` leads.
+/// Checks that the owner may mount `real`, which is what `path` resolves to.
 fn permitted(
     ledger: &Ledger,
     owner: &str,

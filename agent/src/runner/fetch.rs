@@ -65,6 +65,7 @@ impl Watched {
         let begun = Instant::now();
         let fetched = tokio::select! {
             fetched = self.fetched(name, &mut phase) => fetched?,
+            // A dropped sender cancels the start just as a message does.
             _ = called_off => return Err(transient("its start was called off")),
         };
         if fetched.bytes > 0 {
@@ -104,6 +105,7 @@ impl Watched {
                 let ended =
                     phase.wait_for(|phase| matches!(phase, FetchPhase::Done(_) | FetchPhase::Failed(_)));
                 tokio::select! {
+                    // The next iteration reads the final phase, or notices that the channel is closed.
                     _ = ended => continue,
                     () = sleep(PROGRESS_INTERVAL) => {}
                 }

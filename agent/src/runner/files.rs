@@ -1,5 +1,6 @@
-//! The files and secrets of runs: they are written before the start, and again when their job, a secret or a label of the node
-//! changes (PROTOCOL 162). `render` makes their content, `directory` keeps them in memory, `follow` changes them.
+//! The files and secrets of runs. They are written before the start, and again when their job, a secret or a
+//! node label changes (PROTOCOL 162). `render` produces their content, `directory` keeps them in memory, and
+//! `follow` updates them.
 
 mod directory;
 mod follow;
@@ -42,7 +43,8 @@ use crate::{
     sync::locked,
 };
 
-/// The first and the longest pause before files are tried again. It doubles. A change in the ledger ends it.
+/// The initial and the maximum retry delay for a run's files. The delay doubles each time, and a change in
+/// the ledger cuts it short.
 const RETRY_INTERVALS: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(30)];
 /// Interval at which the node forgets the secrets of tasks that have left it.
 const FORGET_INTERVAL: Duration = Duration::from_secs(4);
@@ -53,9 +55,9 @@ pub struct TaskFiles {
     cell: Cell,
     pub(super) journal: Journal,
     secrets: SecretCache,
-    /// The labels that the node has without the ledger.
+    /// The node's own labels, excluding those set in the ledger.
     labels: BTreeMap<String, String>,
-    /// Changes with the secrets and the node's labels in the ledger.
+    /// Signals each change to the secrets or to this node's labels in the ledger.
     changed: watch::Sender<()>,
     followed: Mutex<BTreeMap<RunId, Arc<Followed>>>,
 }
@@ -123,12 +125,12 @@ impl TaskFiles {
         self.root.of(run).map(|directory| directory.path().into())
     }
 
-    /// The same, if it exists.
+    /// Returns the directory of a run if it exists.
     pub(super) fn find_directory(&self, run: RunId) -> Option<PathBuf> {
         self.directory(run).ok().filter(|path| self.root.is_ours() && path.is_dir())
     }
 
-    /// Creates it, unless [`TaskFiles::create`] has. Blocking.
+    /// Creates the directory of a run, unless `create` has already done so. Blocking.
     pub(super) fn ensure_directory(&self, start: &StartRun) -> io::Result<PathBuf> {
         if start.spec.container.files.is_empty() {
             self.root.create(start.run)?;
@@ -144,7 +146,7 @@ impl TaskFiles {
         self.root.remove(run).map_err(|error| format!("cannot delete its files and secrets: {error}"))
     }
 
-    /// Deletes the files of all runs but these.
+    /// Deletes the files of every run for which `stays` returns false.
     pub(super) fn remove_others(&self, stays: impl Fn(&RunId) -> bool) {
         for run in self.root.runs().into_iter().filter(|run| !stays(run)) {
             if let Err(error) = self.remove(run) {
@@ -192,7 +194,8 @@ impl Containers {
                     let ledger = self.cell.state();
                     Some((ledger.cell_generation(), ledger.secrets.clone(), files.labels_in_ledger()))
                 };
-                // Also equal secrets are replaced: only shared ones are compared at once.
+                // Replace `known` even if it is equal, because only maps that share storage can be compared
+                // cheaply.
                 if std::mem::replace(&mut known, now) != known {
                     files.changed.send_replace(());
                 }
@@ -219,7 +222,7 @@ impl Containers {
 }
 
 impl Watched {
-    /// Waits until the node has all that the run's files need. Users see what is missing.
+    /// Waits until the node has everything that the run's files need, and shows users what is missing.
     pub(super) async fn have_files(
         &self,
         start: &StartRun,
@@ -237,6 +240,7 @@ impl Watched {
                     Err(why) => self.tell(RunEvent::Phase(why)),
                 }
                 tokio::select! {
+                    // This cannot fail, because `TaskFiles` keeps the sender alive.
                     _ = changed.changed() => {}
                     () = sleep(pause) => pause = (pause * 2).min(RETRY_INTERVALS[1]),
                 }
@@ -245,6 +249,7 @@ impl Watched {
         tokio::select! {
             biased;
             rendered = wait => Ok(rendered),
+            // A dropped sender cancels the start just as a message does.
             _ = called_off => Err(transient("its start was called off")),
         }
     }

@@ -1,12 +1,10 @@
-//! The sockets and credentials of runs with an identity (docs/identity.md). They are in the run's directory in memory:
+//! The sockets and credentials of runs with an identity (`docs/identity.md`). They live in the run's
+//! in-memory directory:
 //!
-//! ```text
-//! RUN/principal              as whom the run acts, for the next agent
-//!     identity/socket        the task has this directory, read-only, so it cannot put anything there
-//!     identity/credential
-//! ```
+//! - `RUN/principal` tells the next agent whom the run acts as.
+//! - `RUN/identity` contains `socket` and `credential`. The task mounts it read-only.
 //!
-//! The server takes the sockets from here, and answers on them.
+//! The server takes the sockets from this module, and serves requests on them.
 
 pub(super) mod credential;
 
@@ -36,19 +34,19 @@ use super::{
 };
 use crate::sync::locked;
 
-/// Where the task has its socket and credential.
+/// The directory in the container that holds the socket and the credential.
 const MOUNT_POINT: &str = "/.covey/identity";
-/// Where it has the command `covey`.
+/// The directory in the container that holds the `covey` command.
 const BINARIES: &str = "/.covey/bin";
 const CREDENTIAL_LIFETIME_MS: u64 = 600_000;
-/// Tests shorten the lifetime with it.
+/// The environment variable with which tests shorten the credential lifetime.
 const TEST_LIFETIME: &str = "COVEY_TEST_CREDENTIAL_MS";
 
 /// The socket of one run.
 pub(crate) struct TaskSocket {
     pub(crate) run: RunId,
     pub(crate) principal: Principal,
-    /// It does not block.
+    /// The listener, in non-blocking mode.
     pub(crate) listener: UnixListener,
     pub(crate) credential: Credential,
     /// Closed when the run has ended.
@@ -65,7 +63,7 @@ pub(crate) struct Identities {
 }
 
 impl Identities {
-    /// Waits for a socket on which nobody answers yet. Cancel-safe.
+    /// Waits for a socket that is not being served yet. Cancel-safe.
     pub(crate) async fn next(&self) -> TaskSocket {
         loop {
             let socket = locked(&self.new).pop();
@@ -81,14 +79,16 @@ impl Identities {
         locked(&self.live).remove(&run);
     }
 
-    /// Listens in `directory`, in place of an earlier agent.
+    /// Creates the run's socket in `directory`, replacing that of an earlier agent.
     fn open(&self, run: RunId, principal: Principal, directory: &Path) -> io::Result<()> {
         let lifetime_ms = env::var(TEST_LIFETIME).ok().and_then(|ms| ms.parse().ok());
         let file = directory.join("identity/credential");
         let credential = Credential::open(file, lifetime_ms.unwrap_or(CREDENTIAL_LIFETIME_MS));
         credential.renew(clock::now().mono_ms)?;
-        // The task never sees it without its mode. The path of a socket has at most 107 bytes, so the name is short.
+        // Bind under a temporary name, so that the task never sees the socket with the wrong mode. The name
+        // is short because a socket path is limited to 107 bytes.
         let new = directory.join("s");
+        // There is usually no leftover socket. If one cannot be removed, `bind` fails.
         let _ = fs::remove_file(&new);
         let listener = UnixListener::bind(&new)?;
         listener.set_nonblocking(true)?;
@@ -114,7 +114,7 @@ impl Containers {
         }
         env.insert(SOCKET_VARIABLE.into(), format!("{MOUNT_POINT}/socket"));
         env.insert(CREDENTIAL_VARIABLE.into(), format!("{MOUNT_POINT}/credential"));
-        // At the end, so that a `covey` of the image wins.
+        // Append to `PATH`, so that a `covey` in the image takes precedence.
         let path = format!("{}:{BINARIES}", env.get("PATH").map_or(oci::spec::DEFAULT_PATH, String::as_str));
         env.insert("PATH".into(), path);
         let source = self.files.directory(start.run).map_err(cannot_create)?.join("identity");
@@ -142,7 +142,7 @@ impl Containers {
         create().map_err(cannot_create)
     }
 
-    /// Answers again on the socket of a run that an earlier agent has started, if it has one.
+    /// Reopens the socket of a run that an earlier agent started, if the run has one.
     pub(super) fn resume_identity(&self, run: RunId) {
         let Some(directory) = self.files.find_directory(run) else { return };
         let Ok(principal) = fs::read_to_string(directory.join("principal")).map(Principal) else { return };

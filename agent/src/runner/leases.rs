@@ -12,8 +12,8 @@ use tokio::task::spawn_blocking;
 use super::Containers;
 use crate::sync::locked;
 
-/// The newest deadline of each run, in monotonic milliseconds: leases are renewed while an image is fetched, before there is a
-/// bundle.
+/// The latest deadline of each run, in monotonic milliseconds. It is kept in memory because leases are also
+/// renewed while the image is being fetched, before there is a bundle.
 #[derive(Default)]
 pub struct Deadlines(Mutex<BTreeMap<RunId, u64>>);
 
@@ -22,7 +22,7 @@ impl Deadlines {
         locked(&self.0).insert(run, kill_at_ms);
     }
 
-    /// 0 if the run has none any more.
+    /// Returns a run's deadline, or 0 if it no longer has one.
     pub(super) fn get(&self, run: RunId) -> u64 {
         locked(&self.0).get(&run).copied().unwrap_or(0)
     }
@@ -32,14 +32,15 @@ impl Deadlines {
     }
 }
 
-/// Writes a deadline to the run's bundle, without making the node's loop wait for the disk. If that fails, the earlier one holds.
+/// Writes a deadline to the run's bundle without making the node's loop wait for the disk. If the write
+/// fails, the previous deadline stays in force.
 pub(super) fn renew(containers: Arc<Containers>, run: RunId, kill_at_ms: u64) {
     containers.deadlines.set(run, kill_at_ms);
     spawn_blocking(move || {
         let bundle = containers.bundle(run);
         match bundle.renew_lease(containers.deadlines.get(run)) {
             Ok(()) => {}
-            // It has not started yet, or has ended.
+            // The run has not started yet, or has already ended.
             Err(bundle::Error::Io { source, .. }) if source.kind() == std::io::ErrorKind::NotFound => {}
             Err(error) => tracing::warn!("cannot renew the lease of {run}: {error}"),
         }

@@ -24,7 +24,7 @@ pub(super) struct Wired {
 }
 
 impl Wired {
-    /// What a value of `task.hosts` stands for.
+    /// Resolves a value of `task.hosts`, which is `self`, `node` or an address.
     pub(super) fn host_address(&self, value: &str) -> String {
         let own = self.attachment.as_ref();
         match value {
@@ -77,14 +77,17 @@ impl Containers {
         Ok(Wired { namespace: Some(namespace), attachment })
     }
 
-    /// The address at which the node's own programs connect to a run. A run with its own address has all its
-    /// ports there. Otherwise its allocated ports are at 127.0.0.1; published ports are available there too.
-    /// Only for a run that the node's core has now.
+    /// Returns the address at which the node's own programs connect to a run. The run must currently be known
+    /// to the node's core.
+    ///
+    /// A run with its own address has all its ports there. Otherwise, its allocated and published ports are
+    /// at 127.0.0.1.
     pub(super) fn reach(&self, run: RunId) -> Ipv4Addr {
         self.networks.address(&run.to_string()).unwrap_or(Ipv4Addr::LOCALHOST)
     }
 
-    /// The same for those who wait for a turn, so that the run may have been removed since.
+    /// Returns a function that looks up the address of a run, and fails if the run has been removed. It is
+    /// for callers that may be working from a stale list of runs.
     pub(crate) fn addresses(self: &Arc<Self>) -> AddressOf {
         let containers = self.clone();
         Box::new(move |run| {
@@ -98,13 +101,13 @@ impl Containers {
     /// Creates network namespaces in advance, so that the next start is faster.
     pub(super) fn wire_ahead(&self) {
         if let Err(error) = self.spares.refill() {
-            tracing::debug!("no network namespace was made ahead: {error}");
+            tracing::debug!("cannot create a spare network namespace: {error}");
         }
     }
 }
 
-/// 127.0.0.1, only for a run that is known to be without a private network. The job of any other chooses the numbers of its ports,
-/// and there they would be those of the node's own services.
+/// Returns 127.0.0.1, but only if the run is known to have no private network. A job with a private network
+/// chooses its own port numbers, which on the loopback could belong to the node's own services.
 fn on_loopback(bundle: &Bundle) -> Option<Ipv4Addr> {
     bundle.config().ok()?.network.is_none().then_some(Ipv4Addr::LOCALHOST)
 }

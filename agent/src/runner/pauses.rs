@@ -1,4 +1,5 @@
-//! The runs that backups freeze. Their health checks cannot succeed meanwhile, and nobody else may thaw them.
+//! Tracks the runs that backups have frozen. Their health checks cannot succeed during the pause, and nothing
+//! else may thaw them.
 
 use std::{
     collections::BTreeMap,
@@ -13,7 +14,7 @@ use crate::sync::locked;
 /// For how long the end of a pause is remembered.
 const MAX_AGE: Duration = Duration::from_secs(3600);
 
-/// For each run the end of its last pause. None: it is frozen.
+/// When each run's last pause ended, or `None` while the run is frozen.
 #[derive(Default)]
 pub struct Pauses(Mutex<BTreeMap<RunId, Option<Instant>>>);
 
@@ -32,7 +33,7 @@ impl Pauses {
         locked(&self.0).values().any(Option::is_none)
     }
 
-    /// Whether the run was frozen at some moment of the time that has just passed.
+    /// Whether the run was frozen at any point during the last `time`.
     pub(crate) fn was_frozen_within(&self, run: RunId, time: Duration) -> bool {
         locked(&self.0).get(&run).is_some_and(|ended| ended.is_none_or(|ended| ended.elapsed() < time))
     }

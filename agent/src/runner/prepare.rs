@@ -98,14 +98,17 @@ pub(super) async fn spawn(
         let mut etc = EtcFiles::new(Bundle::at(&dir).etc(), &start.hostname, wired.whose(), resolv_conf);
         start.spec.container.hosts.iter().for_each(|(name, to)| etc.add_host(&wired.host_address(to), name));
         let (config, spec) = bundle(&containers, &start, idmap, &wired, etc.mounts.clone())?;
-        // Left by an earlier, interrupted start of the same run.
+        // An interrupted start of the same run may have left a bundle. Usually there is nothing to remove.
         let _ = std::fs::remove_dir_all(&dir);
         let bundle = Bundle::create(dir, &config, &spec).map_err(transient)?;
         if let (Some(quotas), Some(project)) = (&containers.quotas, config.project)
             && let Some(bytes) = layer(&start.spec)
             && let Err(error) = quotas.limit_bundle(&bundle, project, bytes)
         {
-            tracing::warn!("{}: its disk is measured, and not held to a quota: {error}", config.run);
+            tracing::warn!(
+                "{}: cannot set its disk quota, so its usage is measured instead: {error}",
+                config.run
+            );
         }
         etc.write().map_err(transient)?;
         containers.files.create(&start, &bundle, &config, &files)?;
@@ -129,14 +132,15 @@ pub(super) async fn spawn(
     made.await.unwrap_or_else(|_| Err(transient("the start was interrupted")))
 }
 
-/// A run whose ports cannot be closed must not start (PROTOCOL 221).
+/// The failure for a run whose ports cannot be closed. Such a run must not start (PROTOCOL 221).
 fn not_closed(why: impl std::fmt::Display) -> Failure {
     transient(format!("its ports cannot be closed: {why}"))
 }
 
 async fn idmap(containers: &Containers, owner: &str) -> Result<IdMap, Failure> {
     let number = containers.store.owner_id_range(owner.to_string()).await.map_err(transient)?;
-    // Agents that share a machine begin at different ranges, most likely: the kernel counts some resources by user id.
+    // Offset by the node ID, so that agents on the same machine probably use different ranges. The kernel
+    // accounts some resources per user ID.
     let first = (containers.cell.me().0 % u64::from(MAX_OWNERS)) as u32;
     Ok(IdMap { host: FIRST_UID + (first + number) % MAX_OWNERS * UIDS_PER_OWNER, size: UIDS_PER_OWNER })
 }
@@ -216,7 +220,7 @@ fn bundle(
     Ok((config, spec))
 }
 
-/// The layers of a run's root file system. `declared`: the volumes of its image.
+/// Returns the layers of a run's root file system. `declared` lists the volumes that its image declares.
 fn layers(
     containers: &Containers,
     image: &Digest,
@@ -225,7 +229,8 @@ fn layers(
 ) -> Result<Vec<PathBuf>, Failure> {
     let store = containers.storage.images.store();
     let layers = store.ensure_unpacked(image).map_err(lasting)?;
-    // A new volume is filled with the image's files, and not with mount points.
+    // Omit the mount point layer if `/etc` is a volume, because a new volume must be filled with the image's
+    // files rather than with mount points.
     let mut targets = container.volumes.iter().map(|volume| &volume.path).chain(declared);
     Ok(if targets.any(|target| target.trim_matches('/') == "etc") {
         layers
@@ -297,7 +302,7 @@ pub(super) fn lasting(error: impl ToString) -> Failure {
     Failure { why: error.to_string(), fault: Fault::Task }
 }
 
-/// The job has to be changed first.
+/// A failure that persists until the job is changed.
 pub(super) fn impossible(error: impl ToString) -> Failure {
     Failure { why: error.to_string(), fault: Fault::Job }
 }

@@ -8,6 +8,8 @@ use super::{Runner, prepare};
 use crate::machine::cgroup_band;
 
 impl Runner {
+    /// Applies new limits and files to a running container in the background, and reports the result as
+    /// `RunEvent::Updated`.
     pub fn update(&self, update: UpdateRun) {
         let containers = self.containers.clone();
         let node = self.node.clone();
@@ -48,7 +50,7 @@ impl Runner {
                     tracing::warn!("{run}: its quota cannot be changed: {error}");
                 }
                 if let Err(error) = bundle.change_limits(&cgroup, &to_limits) {
-                    tracing::warn!("{run} has other limits, but that cannot be written down: {error}");
+                    tracing::warn!("cannot record the new limits of {run}: {error}");
                 }
                 Ok(())
             });

@@ -30,7 +30,7 @@ use super::{
 };
 use crate::{machine::is_disk_full, node_handle::NodeHandle, sync::locked};
 
-/// Bytes of a supervisor message that are shown at most.
+/// The maximum number of bytes shown from a supervisor message.
 const MAX_MESSAGE_BYTES: usize = 512;
 
 /// A run that is started or monitored.
@@ -99,7 +99,7 @@ impl Watched {
             Ok(Some(shim)) => gone(shim).await,
             Ok(None) => {}
             Err(error) => {
-                tracing::warn!("the shim of {} is looked at now and then: {error}", self.run);
+                tracing::warn!("falling back to polling the shim of {}: {error}", self.run);
                 while state.shim.exists() {
                     tokio::time::sleep(Duration::from_secs(1)).await;
                 }
@@ -148,16 +148,17 @@ impl Watched {
     /// Reports a failed start. The run is removed first, so that nothing is left of it when the core receives
     /// the event.
     async fn failed(&self, mut failure: Failure) {
-        // It may have created volumes, to which the task is bound from now on.
+        // The failed start may have created volumes, to which the task is now bound.
         self.containers.storage.volumes.request_report();
         let containers = self.containers.clone();
         let run = self.run;
-        // A full disk causes all kinds of errors: overlayfs, for one, mounts read-only. They must not count against the version.
+        // A full disk causes all kinds of errors; overlayfs, for example, mounts read-only. These must not
+        // count against the job's version.
         if failure.fault != Fault::Job && is_disk_full(&containers.bundles) {
             failure = transient(format!("the node's disk is full: {}", failure.why));
         }
         if let Ok(Err(error)) = spawn_blocking(move || containers.remove(run, RunOutcome::Failed)).await {
-            tracing::warn!("after a start that failed: {error}");
+            tracing::warn!("cannot clean up after a failed start: {error}");
         }
         self.tell(RunEvent::StartFailed { reason: failure.why, fault: failure.fault });
     }
@@ -253,7 +254,7 @@ pub(super) fn ended(bundle: &Bundle) -> ContainerExit {
     }
 }
 
-/// A restart of the machine leaves the bundles of containers, but not their cgroups.
+/// Whether the run's cgroup is gone. This indicates a reboot, which keeps bundles but not cgroups.
 fn has_no_cgroup(bundle: &Bundle) -> bool {
     bundle.config().is_ok_and(|config| !config.cgroup.exists())
 }

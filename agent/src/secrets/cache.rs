@@ -1,4 +1,5 @@
-//! The values of the secrets that the tasks of this node need. They are only in memory, and only as long as such a task is here.
+//! Caches the secret values that this node's tasks need. A value is kept only in memory, and only while a
+//! task on this node needs it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,38 +19,40 @@ use wire::peer_request::{PeerRequest, PeerResponse};
 use super::{decrypt, failed, find, is_value_lost, open};
 use crate::{cell::Cell, identity::IdentityHandle, peers::AskError, sync::locked};
 
-/// How long a node asks the placer before it uses what it has.
+/// How long a node keeps querying the placer before it falls back to what it has.
 const ASK_TIMEOUT: Duration = Duration::from_secs(3);
-/// The first pause before the placer is asked again: it may not have read the node's report of the task yet. It doubles.
+/// The initial retry delay, which doubles each time. The placer may not have read the node's report of the
+/// task yet.
 const FIRST_RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The value of a secret.
 pub(crate) type Value = Arc<[u8]>;
 
 struct Cached {
-    /// The ledger entry that has set it.
+    /// The index of the ledger entry that set the value.
     index: u64,
-    /// Of this node's ledger at that time. After a recovery the same index may be another entry.
+    /// The cell generation of this node's ledger when the value was cached. After a recovery, the same index
+    /// may refer to a different entry.
     generation: CellGeneration,
     value: Value,
     tasks: BTreeSet<TaskKey>,
 }
 
-/// What a node does while the placer does not know the task for which it asks.
+/// What to do if the placer does not know the task that a secret is requested for.
 #[derive(PartialEq)]
 enum Refused {
     AskAgain,
-    /// The task may be ending, and the others wait for their turn.
+    /// Give up, because the task may be ending and other tasks are waiting for their turn.
     GiveUp,
 }
 
 pub(crate) struct SecretCache {
     cell: Cell,
     who: IdentityHandle,
-    /// The placer seals values for this key. Each start of the agent has another one.
+    /// The key to which the placer seals values. The agent generates a new one at each start.
     key: Identity,
     values: Mutex<BTreeMap<SecretKey, Cached>>,
-    /// Lets one task fetch a new value for all.
+    /// Serializes fetches, so that one task fetches a new value for all the others.
     turn: tokio::sync::Mutex<()>,
 }
 
@@ -64,7 +67,8 @@ impl SecretCache {
         }
     }
 
-    /// The value for a task that starts. The placer is asked first, since this node's ledger may be behind (PROTOCOL 162).
+    /// Returns the newest value for a starting task. The placer is queried first, because this node's ledger
+    /// may be behind (PROTOCOL 162).
     pub(crate) async fn newest(&self, task: TaskKey, key: &SecretKey) -> Result<Value, Refusal> {
         match self.ask(task, key, Refused::AskAgain).await {
             Some(answer) => answer,
@@ -102,10 +106,10 @@ impl SecretCache {
         let cached = values.get_mut(key)?;
         let record = ledger.secrets.get(key).filter(|record| record.index == cached.index);
         let is_current = match cached.generation == ledger.cell_generation() {
-            // A worker's part may not have the task yet.
+            // A worker's part of the ledger may not include the task yet.
             true if self.cell.peers.is_worker_here() && ledger.secrets.get(key).is_none() => true,
             true => record.is_some() || cached.index > ledger.applied,
-            // No node can give it again.
+            // Keep using a lost value, because no node can supply it again.
             false => record.is_some_and(|record| is_value_lost(&self.who, &record.sealed)),
         };
         is_current.then(|| {
@@ -114,7 +118,7 @@ impl SecretCache {
         })
     }
 
-    /// What this node knows by itself. None: it needs the placer.
+    /// Looks up a value without contacting other nodes. Returns `None` if the placer is needed.
     fn own(&self, task: TaskKey, key: &SecretKey) -> Option<Result<Value, Refusal>> {
         if let Some(value) = self.cached(task, key) {
             return Some(Ok(value));
@@ -122,7 +126,8 @@ impl SecretCache {
         let generation = self.cell.state().cell_generation();
         match find(&self.cell, &self.who, key) {
             _ if self.cell.peers.is_worker_here() => None,
-            // Also if it seems lost: this node's ledger may be from before a rotation.
+            // Query the placer even if the value seems lost, because this node's ledger may predate a
+            // rotation.
             _ if self.who.authority().is_none() && self.cell.state().secrets.get(key).is_some() => None,
             Ok(record) => {
                 let value = open(&self.who, &record.sealed);
@@ -132,7 +137,7 @@ impl SecretCache {
         }
     }
 
-    /// None: no other node has answered as the placer.
+    /// Requests a value from the placer. Returns `None` if no other node responded as the placer.
     async fn ask(&self, task: TaskKey, key: &SecretKey, refused: Refused) -> Option<Result<Value, Refusal>> {
         let generation = self.cell.state().cell_generation();
         let usable = |cached: &&Cached| cached.generation == generation;
@@ -149,7 +154,7 @@ impl SecretCache {
                     self.cell.placer().filter(|node| *node != peers.me() && peers.is_alive(*node))?;
                 match peers.ask(placer, &question).await {
                     Ok(PeerResponse::Secret { index, sealed }) => return Some(Ok((index, sealed))),
-                    Ok(_) => return Some(Err(failed("the placer has answered another question"))),
+                    Ok(_) => return Some(Err(failed("unexpected response from the placer"))),
                     Err(AskError::Refused { refusal, .. }) if refusal.code != ErrorCode::UnknownTask => {
                         return Some(Err(refusal));
                     }
@@ -165,7 +170,8 @@ impl SecretCache {
         }))
     }
 
-    /// Returns the newer of this value and the one that the node has: answers may arrive in any order.
+    /// Caches the value unless a newer one is already cached, and returns the newer of the two. Responses may
+    /// arrive in any order.
     fn keep(
         &self,
         task: TaskKey,

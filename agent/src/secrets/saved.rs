@@ -1,5 +1,5 @@
-//! The secrets in a snapshot. They are sealed to a key of the user, or to a new key that the snapshot has under a passphrase. So no
-//! node sees the passphrase.
+//! The secrets in a snapshot. They are sealed either to the user's key, or to a new key that the snapshot
+//! stores encrypted with a passphrase. This way, no node ever sees the passphrase.
 
 use age::{
     DecryptError, scrypt,
@@ -24,28 +24,29 @@ use crate::identity::IdentityHandle;
 /// The logarithm of scrypt's N: 64 MiB and a fifth of a second for each guess. A file may ask for 16 times as much.
 const WORK_FACTOR: u8 = 16;
 const MAX_WORK_FACTOR: u8 = 20;
-/// A part ends after so many bytes. With one more secret, and twice in base64, it fits into a frame.
+/// A part ends once it exceeds this many bytes. Even with the last secret and two rounds of base64, it still
+/// fits into a frame.
 const PART_BYTES: usize = 2 << 20;
 
-/// What opens the secrets of a snapshot.
+/// The passphrase or key that opens the secrets of a snapshot.
 pub enum Opener {
     Passphrase(String),
-    /// The text of a file of `age-keygen`.
+    /// The contents of a key file from `age-keygen`.
     Key(String),
 }
 
-/// What was sealed in a snapshot. Not `Debug`: URLs contain passwords.
+/// The decrypted contents of a snapshot. It does not implement `Debug`, because the URLs contain passwords.
 #[derive(Default)]
 pub struct Opened {
     pub secrets: Vec<SavedSecret>,
-    /// A document of `covey alert set`.
+    /// The alert receivers, as a document for `covey alert set`.
     pub receivers: Option<Value>,
 }
 
-/// Makes a key. Returns its public part, and its private part under the passphrase. Blocks.
+/// Generates a key pair. Returns the public key, and the private key encrypted with the passphrase. Blocks.
 ///
 /// # Errors
-/// age has failed.
+/// Fails if age cannot encrypt the key.
 pub fn new_key(passphrase: &str) -> Result<(String, String), Refusal> {
     let key = Identity::generate();
     let mut lock = scrypt::Recipient::new(SecretString::from(passphrase));
@@ -54,7 +55,7 @@ pub fn new_key(passphrase: &str) -> Result<(String, String), Refusal> {
     Ok((key.to_public().to_string(), STANDARD.encode(locked)))
 }
 
-/// Seals the first of these secrets, as many as fit into a part, and all these receivers of alerts. Blocks.
+/// Seals as many of `secrets` as fit into one part, and all the alert `receivers`. Blocks.
 pub(crate) fn seal_part<'a>(
     who: &IdentityHandle,
     recipient: &str,
@@ -76,7 +77,7 @@ pub(crate) fn seal_part<'a>(
     }
     let sealed = encrypt(&recipient, &serde_json::to_vec(&part).map_err(failed)?)?;
     let mut tables = Vec::new();
-    // The URLs of the others were lost with an earlier authority.
+    // Skip receivers whose URLs were lost with an earlier authority.
     for (name, it) in receivers.filter(|(_, it)| !super::is_value_lost(who, &it.url)) {
         let url = String::from_utf8(super::open(who, &it.url)?).map_err(failed)?;
         let kind = json!(it.kind);
@@ -87,18 +88,20 @@ pub(crate) fn seal_part<'a>(
     Ok(BackupResponse::Secrets { sealed, count: part.len(), last, receivers })
 }
 
+/// Parses an age public key.
+///
 /// # Errors
-/// It is not a public key.
+/// Returns `invalid` if the text is not such a key.
 pub(crate) fn parse_recipient(text: &str) -> Result<Recipient, Refusal> {
     let hint = "`age-keygen -o key.txt` makes a key, and prints its public part: age1…";
     text.parse()
         .map_err(|_| Refusal::new(ErrorCode::Invalid, "the key is not a public key of age", Some(hint)))
 }
 
-/// The values. Blocks.
+/// Decrypts the secrets of a snapshot. Blocks.
 ///
 /// # Errors
-/// The passphrase or the key is wrong, or they are damaged.
+/// Fails if the passphrase or key is wrong, or if the secrets are damaged.
 pub fn open(saved: &SavedSecrets, opener: &Opener) -> Result<Opened, Refusal> {
     let key = match (&saved.key, opener) {
         (Some(locked), Opener::Passphrase(passphrase)) => {

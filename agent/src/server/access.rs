@@ -20,20 +20,22 @@ use wire::{
 
 use super::{Caller, Services, encoded::Encoded, no_quorum};
 
-/// How far a node's ledger may be behind.
+/// How long to wait for a lagging ledger to learn of a login.
 const MAX_LEDGER_DELAY: Duration = Duration::from_secs(1);
-/// The same for a task: it can start before the copy of its node has its job, and has no other node to ask.
+/// How long to wait for a lagging ledger to learn of a task's job. A task can start before its node's ledger
+/// copy has the job, and it cannot turn to another node.
 const MAX_JOB_DELAY: Duration = Duration::from_secs(3);
 const LOGIN_HINT: &str = "log in again with a new token: `covey token --role user --name NAME` on a member";
 
-/// A request at the node that the client has asked.
+/// The access checks for a request, on the node that received it from the client.
 pub(super) struct Access<'a> {
     services: &'a Services,
     client: &'a Caller,
     action: &'a Action,
-    /// The placer checks the rights, with the ledger that the entry is applied to.
+    /// Whether the request is a change. The placer then checks the rights, against the ledger that the entry
+    /// is applied to.
     is_change: bool,
-    /// The job that the request enters, or whose volumes it changes.
+    /// The job whose container the request enters, or whose volumes it changes.
     entered: Option<JobKey>,
 }
 
@@ -43,11 +45,11 @@ impl<'a> Access<'a> {
         Access { services, client, action, is_change: call.metadata().route == Kind::Change, entered }
     }
 
-    /// Checks whether the client may make the request. Waits a moment for this node's ledger if it does not know the login: that
-    /// may have happened on another node just now.
+    /// Checks whether the client may make the request. If this node's ledger does not know the login, waits
+    /// briefly, because the user may have just logged in on another node.
     ///
     /// # Errors
-    /// `denied`, with who may.
+    /// Returns `denied`, and says who is allowed.
     pub(super) async fn check(&self) -> Result<(), Refusal> {
         let cell = &self.services.cell;
         let Caller { user: principal, login: key } = self.client;
@@ -61,6 +63,7 @@ impl<'a> Access<'a> {
             })
         };
         let delay = if principal.is_task() { MAX_JOB_DELAY } else { MAX_LEDGER_DELAY };
+        // After a timeout, the checks below reject the unknown client.
         let _ = timeout(delay, cell.wait_until(is_known)).await;
         self.check_now().and_then(|()| self.check_entry())
     }
@@ -76,7 +79,8 @@ impl<'a> Access<'a> {
         if self.is_change { Ok(()) } else { check_rights(&ledger, &self.client.user, self.action) }
     }
 
-    /// Returns when the client has lost the login or the right. Never for a change: it is short, and may itself end the login.
+    /// Completes when the client loses its login or its right to the request. Never completes for a change,
+    /// which is short and may itself end the login.
     pub(super) async fn ended(&self) -> Refusal {
         let cell = &self.services.cell;
         let Caller { user: principal, login: key } = self.client;
@@ -84,12 +88,12 @@ impl<'a> Access<'a> {
             return pending().await;
         }
         let mut applied = cell.ledger.applied_index();
-        // Events are filtered by the rights that the reader had at first.
+        // Events are filtered by the reader's initial rights, so the request must end if those change.
         let has_events =
             [calls::ListEvents::VERB, calls::Sql::VERB, calls::Export::VERB].contains(&self.action.verb);
         let readable = || has_events.then(|| cell.state().readable_owners(principal));
         let at_first = readable();
-        // `check_entry` reads all versions of a job, so it is repeated only for other rights.
+        // `check_entry` reads all versions of a job, so repeat it only when the rights have changed.
         let granted = || self.entered.as_ref().map(|_| cell.state().granted_rights(principal));
         let mut checked = None;
         loop {
@@ -116,8 +120,9 @@ impl<'a> Access<'a> {
     }
 }
 
-/// Checks what only the node that was asked knows: the client's key, and where the client is. A certificate is valid for 90 days, but
-/// its login may have been ended, or the name may be another person's by now.
+/// Checks what only the receiving node knows: the client's key, and whether the client is local. A
+/// certificate is valid for 90 days, but its login may have been revoked, or the name may now belong to
+/// someone else.
 fn check_client(ledger: &Ledger, client: &Caller, action: &Action) -> Result<(), Refusal> {
     let Caller { user: principal, login: Some(key) } = client else { return Ok(()) };
     if ledger.cell.is_none() {
@@ -152,10 +157,10 @@ fn check_task(ledger: &Ledger, principal: &Principal, action: &Action) -> Result
     }
     let message =
         format!("`{}` is a task, and no task may use `covey {}`", principal.name(), action.verb.name());
-    Err(Refusal::denied(message, "give the command as a user"))
+    Err(Refusal::denied(message, "run the command as a user"))
 }
 
-/// Checks that a principal has what the verb needs.
+/// Checks that a principal has the rights that the verb requires.
 pub(super) fn check_rights(ledger: &Ledger, principal: &Principal, action: &Action) -> Result<(), Refusal> {
     let who = &principal.0;
     let owner = &action.owner;

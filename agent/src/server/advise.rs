@@ -29,7 +29,7 @@ use wire::{
 use super::{PeerAnswer, Services, invalid};
 use crate::{api, server::gather::SNAPSHOT_TIMEOUT};
 
-/// Answers another node: the usage history of this node's jobs, or of one job.
+/// Handles another node's query for the usage history of this node's jobs, or of one job.
 pub(super) async fn answer_history(services: &Services, only: Option<JobKey>) -> PeerAnswer {
     let one = |(job, history): (JobKey, JobProfile)| (job.to_string(), json!(history));
     Ok(PeerResponse::History { jobs: own(services, only).await?.into_iter().map(one).collect() })
@@ -37,10 +37,10 @@ pub(super) async fn answer_history(services: &Services, only: Option<JobKey>) ->
 
 async fn own(services: &Services, only: Option<JobKey>) -> Result<BTreeMap<JobKey, JobProfile>, Refusal> {
     let of = move |core: &NodeCore| core.job_profiles(only.as_ref());
-    services.node.read(of).await.ok_or_else(|| invalid("the agent is ending"))
+    services.node.read(of).await.ok_or_else(|| invalid("the agent is shutting down"))
 }
 
-/// Answers a client.
+/// Collects the usage history from all nodes, and computes the advice for a client.
 pub(super) async fn advise(
     services: &Services,
     only: Option<JobKey>,
@@ -82,7 +82,8 @@ fn merge(jobs: &mut BTreeMap<JobKey, JobProfile>, more: BTreeMap<String, Value>)
     }
 }
 
-/// Returns `None` if the job's document cannot be read. A newer version may have admitted it.
+/// Computes the advice for one job. Returns `None` if its document cannot be parsed, which can happen if a
+/// newer version of covey admitted it.
 fn item(
     key: &JobKey,
     record: &JobRecord,

@@ -1,4 +1,5 @@
-//! `covey alert`. `evaluate` fires and resolves alerts, and `deliver` sends them. No answer, event or error has a receiver's URL.
+//! `covey alert`. `evaluate` fires and resolves alerts, and `deliver` sends them. No response, event or error
+//! contains a receiver's URL.
 
 mod deliver;
 mod evaluate;
@@ -39,7 +40,7 @@ pub(super) async fn set(
 pub(super) fn check_rules(rules: &[placement::job::monitoring::Rule]) -> Result<(), Refusal> {
     for (name, gate) in rules.iter().filter_map(|rule| Some((&rule.name, rule.gate()?))) {
         if let Err(why) = agent_core::gate::Meter::small(&gate) {
-            let hint = "make it simpler; in a rule, classes know only ASCII";
+            let hint = "simplify it; character classes in rules match only ASCII";
             return Err(Refusal::new(
                 ErrorCode::Invalid,
                 format_args!("the rule `{name}` cannot be used: {why}"),
@@ -50,7 +51,7 @@ pub(super) fn check_rules(rules: &[placement::job::monitoring::Rule]) -> Result<
     Ok(())
 }
 
-/// The same URL keeps its ciphertext, so that the ledger sees no change.
+/// Seals a receiver's URL. An unchanged URL keeps its ciphertext, so that the ledger sees no change.
 fn seal(
     services: &Services,
     NewReceiver { name, kind, url, owners }: NewReceiver,
@@ -91,7 +92,7 @@ async fn change(
     Ok(AlertsChanged { rules, receivers, changed, has_receiver })
 }
 
-/// Answers another node.
+/// Handles a monitoring request from another node.
 pub(super) async fn answer(
     services: &Services,
     request: MonitoringRequest,

@@ -123,7 +123,7 @@ pub(super) async fn passed_on(
     begin(&find(cx, call.target().run, admitted(cx, call.target())?).await?, call, read, out).await
 }
 
-/// The task on this node. To copy files out, also the retained files of its last run.
+/// Finds the task on this node. For copying files out, falls back to the retained files of its last run.
 async fn find<'a>(cx: &'a Context<'a>, wanted: Run, about: About) -> Result<Here<'a>, Refusal> {
     let task = task_key(cx, &about.job, about.index)?;
     let of_files = wanted != Run::Current;
@@ -139,11 +139,11 @@ async fn find<'a>(cx: &'a Context<'a>, wanted: Run, about: About) -> Result<Here
     }
 }
 
-/// The task of a request. The node that the client has asked has checked the rights; the task's node does it again, since the other's
-/// ledger may be behind.
+/// Checks the rights for a request, and returns its task. The task's node repeats the receiving node's check,
+/// because that node's ledger may be behind.
 fn admitted(cx: &Context<'_>, target: Target<'_>) -> Result<About, Refusal> {
     let action = cx.forwarded.request.call.action(cx.stamp.principal.owner());
-    // A worker knows no users, and takes such a request only from a full node.
+    // A worker knows no users, and accepts such a request only from a full node.
     if !cx.cell.peers.is_worker_here() {
         access::check_rights(&cx.ledger(), &cx.stamp.principal, &action)?;
     }
@@ -153,9 +153,9 @@ fn admitted(cx: &Context<'_>, target: Target<'_>) -> Result<About, Refusal> {
 async fn begin(here: &Here<'_>, call: impl AttachHandler, read: Incoming<'_>, out: &mut Out) -> Answered {
     let Context { services, stamp, .. } = here.cx;
     let job = &here.about.job;
-    // A worker knows no rights. The full node that has asked it has checked the versions in its ledger.
+    // A worker knows no rights, and relies on the check by the full node that forwarded the request.
     if !here.over && !services.cell.peers.is_worker_here() {
-        // The ledgers that were asked so far may not know the version that runs.
+        // Check the running container itself, because the ledgers consulted so far may not know its version.
         let copy = here.run.copy();
         let container = services.node.read(move |core| core.container_settings(copy)).await.flatten();
         let gone = || Refusal::new(ErrorCode::NotFound, format_args!("{job} does not run any more"), None);
@@ -272,7 +272,7 @@ fn not_running(about: &About, task: &Task) -> Refusal {
         message.push_str(&format!(" ({reason})"));
     }
     let hint =
-        format!("covey logs {job}/{index} shows what it said, covey why {job}/{index} whether it will run");
+        format!("covey logs {job}/{index} shows its output, covey why {job}/{index} whether it will run");
     Refusal { code: ErrorCode::NotFound, message, hint: Some(hint) }
 }
 

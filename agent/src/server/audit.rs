@@ -1,4 +1,4 @@
-//! Writes requests to the audit log, and answers `covey audit`.
+//! Writes requests to the audit log, and implements `covey audit`.
 
 use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 
@@ -20,10 +20,11 @@ use crate::{
     audit::{Audit, Report, keepers, newest},
 };
 
-/// How often `covey audit -f` asks the keepers.
+/// How often `covey audit -f` polls the keepers.
 const FOLLOW_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The entry of a request that has not ended. It is written when this is dropped, so also if the client goes away.
+/// The audit entry of a request in progress. It is written on drop, so it is recorded even if the client
+/// disconnects.
 pub(super) struct PendingEntry<'a> {
     audit: &'a Audit,
     audited: Audited,
@@ -46,7 +47,7 @@ impl<'a> PendingEntry<'a> {
         PendingEntry { audit, audited: action.verb.audited(), report }
     }
 
-    /// The client may make the request. Refuses it if it cannot be recorded.
+    /// Called once the request is authorized. Refuses the request if it cannot be recorded.
     pub(super) fn begin(&mut self) -> Result<(), Refusal> {
         if self.audited != Audited::IfDenied {
             self.audit.admits(&self.report.user)?;
@@ -115,7 +116,8 @@ pub(crate) fn record_join(
     audit.record(Report { user: user.into(), login, verb, arguments, outcome, detail: detail.into() });
 }
 
-/// `covey audit`. All nodes are asked first, since the newest entries may not have been copied yet.
+/// Implements `covey audit`. The first query goes to all full nodes, because the newest entries may not have
+/// been replicated yet.
 pub(super) async fn show(
     services: &Services,
     filter: AuditFilter,
@@ -139,7 +141,8 @@ pub(super) async fn show(
     }
 }
 
-/// The entries of these nodes and of this one, and the names of those that did not answer. Advances `after`.
+/// Collects the entries of `nodes` and of this node, and advances `after`. Also returns the names of the
+/// nodes that did not respond.
 async fn gather(
     services: &Services,
     mut nodes: BTreeSet<NodeId>,

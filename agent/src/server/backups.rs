@@ -1,8 +1,11 @@
-//! Backups of volumes, and snapshots in the store (docs/backups.md).
+//! Volume backups, and snapshots in the store (`docs/backups.md`).
 //!
-//! `volumes` answers a client with steps on the nodes that have the volumes. `step` does one on this node, in a process that `process`
-//! runs. `store` gets what opens the store, `snapshots` keeps the cell's snapshots there, and `schedule` starts what is due. `moving`
-//! copies volumes to another node, without the store.
+//! - `volumes` turns a client's request into steps on the nodes that have the volumes.
+//! - `step` performs one step on this node, in a process that `process` runs.
+//! - `store` obtains the store's credentials.
+//! - `snapshots` keeps the cell's snapshots in the store.
+//! - `schedule` starts the backups that are due.
+//! - `moving` copies volumes to another node without using the store.
 
 mod contents;
 mod handlers;
@@ -39,31 +42,35 @@ use wire::{
 use super::{Out, Services, Stopped, blocking, failed};
 use crate::{api, peers::AskError, sync::locked};
 
-/// Work that takes long says so often that it goes on, and counts as lost after so long without a word.
+/// How often long-running work sends a heartbeat. It counts as lost after `SILENCE_TIMEOUT` without one.
 const WORKING_INTERVAL: Duration = Duration::from_secs(2);
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A job and one of its indexes.
 type Index = (JobKey, u32);
 
-/// What this node's backups share.
+/// The state that all backups on this node share.
 #[derive(Default)]
 pub(crate) struct State {
-    /// For work that outlives its request. Set when what an earlier agent has left is removed.
+    /// The services for work that outlives its request. This is set once the previous agent's leftovers have
+    /// been removed.
     services: watch::Sender<Weak<Services>>,
-    /// What is being worked on: the volumes of an index, or the cell, by the path of their repository.
+    /// The repository paths that are being worked on. Each stands for the volumes of one index, or for the
+    /// cell.
     busy: Arc<Mutex<BTreeSet<String>>>,
-    /// Neither lists nor scheduled backups wait for the copies that users ask for.
+    /// Listings, user commands and scheduled backups have separate queues, so that copies requested by users
+    /// delay neither of the others.
     lists: process::Turns,
     commands: process::Turns,
     scheduled: process::Turns,
-    /// Moves from and to this node. They are separate, so that two nodes never wait for each other.
+    /// The queue for outgoing moves. Incoming moves use `arrivals`, so that two nodes never wait for each
+    /// other.
     moves: process::Turns,
     arrivals: process::Turns,
     pub(super) statuses: schedule::Statuses,
 }
 
-/// While it exists, nothing else works on that thing.
+/// An exclusive claim on a repository path, released on drop.
 struct Claim(Arc<Mutex<BTreeSet<String>>>, String);
 
 impl State {
@@ -86,7 +93,7 @@ impl Drop for Claim {
 struct Cancel(watch::Receiver<()>);
 
 impl Cancel {
-    /// Drops `work` when that happens.
+    /// Runs `work`, but drops it and fails if the request is cancelled first.
     async fn or<T>(&self, work: impl Future<Output = T>) -> Result<T, Refusal> {
         let mut waiter = self.0.clone();
         tokio::select! {
@@ -97,7 +104,8 @@ impl Cancel {
     }
 }
 
-/// Runs `work` to its end, also if this future is dropped: it has to thaw tasks and to delete copies.
+/// Runs `work` to completion even if this future is dropped, because it has to thaw tasks and delete
+/// temporary copies.
 async fn detached<T, F>(
     services: &Services,
     work: impl FnOnce(Arc<Services>, Cancel) -> F,
@@ -110,13 +118,13 @@ where
     let shared =
         shared.wait_for(|shared| shared.strong_count() > 0).await.ok().and_then(|shared| shared.upgrade());
     let (_waits, cancel) = watch::channel(());
-    tokio::spawn(work(shared.ok_or_else(|| failed("the agent is ending"))?, Cancel(cancel)))
+    tokio::spawn(work(shared.ok_or_else(|| failed("the agent is shutting down"))?, Cancel(cancel)))
         .await
         .map_err(failed)?
 }
 
 fn unexpected() -> Refusal {
-    failed("a node has answered something else")
+    failed("unexpected response from a node")
 }
 
 fn document(backup: backup::Backup) -> Backup {
@@ -148,7 +156,7 @@ async fn list(services: &Services, repository: String) -> Result<List<Backup>, R
     Ok(api::list(clock::now().wall_ms, Coverage::default(), items))
 }
 
-/// Waits for `work`, and shows the client that it goes on.
+/// Waits for `work` while sending progress messages to the client.
 async fn with_progress<T>(
     out: &mut Out,
     work: impl Future<Output = Result<T, Refusal>>,
@@ -185,7 +193,8 @@ async fn ask(services: &Services, node: NodeId, request: BackupRequest) -> Resul
     }
 }
 
-/// In a box, since a step sends requests itself.
+/// Handles a backup request on this node. The future is boxed because it is recursive: a step can send
+/// requests itself.
 fn handle(
     services: &Services,
     from: NodeId,
@@ -205,7 +214,7 @@ fn handle(
     }
 }
 
-/// Answers another node.
+/// Serves a backup request from another node, with heartbeats until the response is ready.
 pub(crate) async fn serve(services: &Services, from: NodeId, request: BackupRequest, mut stream: Stream) {
     if let BackupRequest::Receive { job, index } = request {
         return Box::pin(moving::receive(services, from, (job, index), stream)).await;
@@ -224,7 +233,7 @@ pub(crate) async fn serve(services: &Services, from: NodeId, request: BackupRequ
     }
 }
 
-/// Asks the nodes that have the cell's authority, until one answers.
+/// Sends a request to the nodes that hold the cell's authority, one after another until it succeeds.
 async fn ask_authority(services: &Services, request: BackupRequest) -> Result<BackupResponse, Refusal> {
     let cell = &services.cell;
     let me = services.identity.authority_key().is_ok_and(|key| key.is_some()).then(|| cell.me());

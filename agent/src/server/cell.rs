@@ -89,7 +89,7 @@ pub(super) async fn set(cx: &Context<'_>, command: Command) -> Decided<Cell> {
     Ok(Cell { changed: Some(changed), ..cell })
 }
 
-/// When a token ends that was made just now. This node's copy of the ledger may not contain it yet.
+/// Returns the expiry time of a newly created token. This node's ledger copy may not contain the token yet.
 pub(super) fn token_expiry(ledger: &Ledger, hash: &str, ttl_ms: u64) -> String {
     let expires_ms = ledger.tokens.get(hash).map(|token| token.expires_ms);
     clock::rfc3339(expires_ms.unwrap_or(clock::now().wall_ms.saturating_add(ttl_ms)))
@@ -119,7 +119,7 @@ pub(super) async fn token(
         cx.record(of_cell("token_made", text));
     }
     let cell = ledger.cell.as_ref();
-    // This node may switch a moment after its ledger.
+    // Prefer the ledger's new authority, because this node may switch to it a moment later.
     let switched = ledger.running_rotation().filter(|rotation| rotation.stage == RotationStage::Switch);
     let switched = switched.and_then(|rotation| rotation.new_fingerprint().cloned());
     Ok(Token {

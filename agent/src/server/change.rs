@@ -123,7 +123,7 @@ async fn leads(services: &Services) -> Result<(), ForwardError> {
     }
     let mut acting = services.cell.acting();
     let acts = acting.wait_for(|acting| acting.is_some_and(|acting| acting.node == me));
-    // After the timeout, the proposal to the ledger returns the reason.
+    // After a timeout, the ledger proposal reports the reason.
     let _ = timeout(PLACER_START_TIMEOUT, async { drop(acts.await) }).await;
     Ok(())
 }
@@ -141,7 +141,7 @@ pub(super) async fn run(cx: &Context<'_>, call: &calls::Run) -> Decided<Submitte
     };
     let was = there.map(|r| (r.uid, r.version));
     let by = cx.stamp.principal.name();
-    // Only `SubmitAll` stores an origin, but it would not run a finished job again.
+    // Only `SubmitAll` stores an origin, but it does not rerun a finished job.
     let kept = ledger.jobs.get(&key).filter(|record| call.keep_origin && !record.is_finished());
     let job = key.clone();
     let document = call.document.json().clone();
@@ -160,7 +160,7 @@ pub(super) async fn run(cx: &Context<'_>, call: &calls::Run) -> Decided<Submitte
     let (done, changed) = cx.propose(command).await?;
     let done = done.or_else(|| cx.ledger().jobs.get(&key).map(|now| (now.uid, now.version)));
     let Some((uid, version)) = done else {
-        return Err(invalid(format!("the ledger did not say which version of {key} counts now")).into());
+        return Err(invalid(format!("the ledger did not return the current version of {key}")).into());
     };
     let was = was.filter(|(old, _)| *old == uid).map(|(_, version)| version.number);
     if changed {
@@ -196,7 +196,7 @@ fn record_submission(cx: &Context<'_>, key: &JobKey, document: &JobDocument, tex
     cx.record(event);
 }
 
-/// The owner of a new job: the one that the request names, or who asks.
+/// Returns the owner of a new job: the one named in the request, or else the caller.
 pub(super) fn owner_of(stamp: &RequestStamp, named: Option<&String>) -> Result<String, Refusal> {
     match named {
         Some(owner) if !is_label(owner) => {
@@ -284,9 +284,9 @@ pub(super) async fn update(cx: &Context<'_>, job: JobKey, verb: UpdateVerb) -> D
         UpdateVerb::Resume => ("update_resumed", "resumed its update".to_string()),
         UpdateVerb::Promote => ("update_promoted", "passed the stage of its update".to_string()),
         UpdateVerb::Abort | UpdateVerb::Rollback { to: None } => {
-            ("taken_back", "took back its version".to_string())
+            ("taken_back", "rolled back its version".to_string())
         }
-        UpdateVerb::Rollback { to: Some(to) } => ("taken_back", format!("went back to version {to}")),
+        UpdateVerb::Rollback { to: Some(to) } => ("taken_back", format!("rolled back to version {to}")),
     };
     change(cx, Command::ControlUpdate { job: job.clone(), verb }, job, kind, &text).await
 }
@@ -334,7 +334,7 @@ pub(super) async fn scale(
     change(cx, command, job, "scaled", &format!("scaled it to {count}")).await
 }
 
-/// The job must still be as the client has read it.
+/// Expects the job to be unchanged since the client read it.
 fn as_read(ReadVersion { uid, version, revision }: ReadVersion) -> Expect {
     Expect::Version { uid, version, revision }
 }

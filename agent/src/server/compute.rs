@@ -1,5 +1,5 @@
-//! Reads that need the planner: `why`, `whatif` and `diff`. The placer's loop only copies its state. The answer is computed from
-//! that copy in another thread, within a time limit.
+//! Reads that need the planner: `why`, `whatif` and `diff`. The placer's loop only copies its state. The
+//! response is computed from that copy on another thread, within a time limit.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -39,14 +39,17 @@ use super::{
 };
 use crate::api;
 
-/// Each computation takes a core, and the memory of a few copies of the state.
+/// The maximum number of concurrent computations. Each uses a CPU core, and memory for a few copies of the
+/// state.
 const MAX_COMPUTATIONS: usize = 2;
-/// How long a question waits for its turn, and how long it may take then. Together less than a client waits.
+/// The time limit for waiting for a turn, and again for the computation. The two together are shorter than
+/// the client's timeout.
 pub(super) const COMPUTE_TIMEOUT: Duration = Duration::from_secs(5);
-/// About the size of a task in the answer of `diff`, without its text.
+/// The approximate size of a task in a `diff` response, excluding its text.
 const TASK_DIFF_BYTES: usize = 100;
 
-/// Limits the computations of a node. A user has one at a time, so others do not wait behind all his questions.
+/// Limits the computations on a node. Each user gets one at a time, so that their queries cannot starve other
+/// users.
 #[derive(Default)]
 pub(crate) struct Turns(FairTurns<MAX_COMPUTATIONS, 1>);
 
@@ -111,7 +114,7 @@ impl Question {
         let has_time = time_limit();
         let jobs = documents.iter().map(|document| self.submission(&cell, document, owner.as_ref()));
         let jobs = jobs.collect::<Result<Vec<_>, _>>()?;
-        // Who may only read the jobs can still compare them with a file.
+        // A user with read-only access may still compare the jobs with a file.
         if jobs.iter().any(|new| cell.ledger.may_change(&self.stamp.principal, &new.job.owner)) {
             self.submit(&cell, jobs.clone())?;
         }
@@ -170,7 +173,8 @@ impl Question {
             MoreOf::Existing { job } => key(&self.stamp, job),
             MoreOf::New { document, owner } => {
                 let mut new = self.submission(&cell, document, owner.as_ref())?;
-                // A job of this name goes on beside it.
+                // Pick an unused name, so that an existing job of this name keeps running alongside the new
+                // one.
                 for number in 1.. {
                     if !cell.ledger.jobs.contains_key(&new.job) {
                         break;
@@ -187,7 +191,7 @@ impl Question {
         whatif::more(cell, &job, MAX_JOB_TASKS, has_time)
     }
 
-    /// Without digests in the question, the job keeps those that it has.
+    /// Builds the submission for a document. If the query has no digests, the job keeps its current ones.
     fn submission(
         &self,
         cell: &Forecast,
@@ -203,7 +207,7 @@ impl Question {
         Ok(Submission { job, document: document.json().clone(), images, expect: Expect::Any, origin: None })
     }
 
-    /// The command of `covey run`, if the asker may give it.
+    /// Builds the command for `covey run`, and checks that the caller is authorized to issue it.
     fn submit(&self, cell: &Forecast, jobs: Vec<Submission>) -> Result<Command, Refusal> {
         let command = Command::SubmitAll { jobs, again: false, force: false };
         cell.ledger.authorize(&self.stamp.principal, &command)?;
@@ -221,7 +225,7 @@ fn job_command(job: JobKey, verb: JobVerb, ms: u64) -> Command {
 }
 
 fn too_many_tasks() -> Refusal {
-    let message = "cannot compare these jobs: they have too many tasks for one answer";
+    let message = "cannot compare these jobs: they have too many tasks for one response";
     Refusal::new(
         ErrorCode::Invalid,
         message,

@@ -1,4 +1,4 @@
-//! A request, with all that this node needs to answer it.
+//! A request, together with everything that this node needs to handle it.
 
 use std::sync::Arc;
 
@@ -16,27 +16,27 @@ use wire::{
 use super::{Services, change, forward::ForwardError, invalid};
 use crate::cell::Cell;
 
-/// The job that an entry is about, and whether it has changed something.
+/// The job that an entry refers to, and whether the entry changed anything.
 type Done = (Option<(Uid, Version)>, bool);
 
 #[derive(Clone)]
 pub(super) struct Context<'a> {
     pub(super) services: &'a Services,
     pub(super) cell: &'a Cell,
-    /// The request as other nodes get it.
+    /// The request in the form in which it is forwarded to other nodes.
     pub(super) forwarded: ForwardedRequest,
     pub(super) stamp: RequestStamp,
 }
 
 impl<'a> Context<'a> {
-    /// A request that begins on this node.
+    /// Creates the context for a request that originates on this node.
     pub(super) fn new(services: &'a Services, request: Request, stamp: RequestStamp) -> Self {
         let forwarded =
             ForwardedRequest { request, to: ForwardTarget::Placer, images: None, task: None, run: None };
         Context { services, cell: &services.cell, forwarded, stamp }
     }
 
-    /// Another call of the same client, with the same id.
+    /// Returns a context for another call by the same client, with the same request ID.
     pub(super) fn with_call(&self, call: Call) -> Self {
         let mut other = self.clone();
         other.forwarded.request.call = call;
@@ -47,7 +47,7 @@ impl<'a> Context<'a> {
         self.cell.state()
     }
 
-    /// Who asks, for the texts of events.
+    /// The caller's name, for use in event texts.
     pub(super) fn by(&self) -> &str {
         &self.stamp.principal.0
     }
@@ -61,8 +61,11 @@ impl<'a> Context<'a> {
         self.services.journal.by(&self.stamp.principal, event);
     }
 
-    /// What the event of a change says about its request. To be called before the change is proposed. A repeated request has an event
-    /// too, since the placer may have failed before it wrote the first.
+    /// Returns the remark about this request to append to the change's event. Call it before proposing the
+    /// change.
+    ///
+    /// A retried request also gets an event, because the placer may have failed before it wrote the first
+    /// one.
     pub(super) fn remark(&self) -> String {
         if self.ledger().previous_answer(&self.stamp).is_some() {
             return " (a repeated request, without new effect)".into();
@@ -71,7 +74,7 @@ impl<'a> Context<'a> {
         node.map(|node| format!(" (from the page, through {})", self.cell.name(node))).unwrap_or_default()
     }
 
-    /// Like [`Self::propose`], and records the event if the command has changed something. Returns whether it has.
+    /// Like `propose`, but also records the event if the command changed anything. Returns whether it did.
     pub(super) async fn commit(&self, command: Command, event: EventRecord) -> Result<bool, ForwardError> {
         let (_, changed) = self.propose(command).await?;
         if changed {

@@ -32,7 +32,8 @@ use crate::{
 
 /// Timeout for a ping to a live node.
 const PING_TIMEOUT: Duration = Duration::from_secs(2);
-/// Timeout for a node that is dead in the membership protocol. It is shorter, because an answer is unlikely.
+/// The ping timeout for a node that the membership considers dead. It is shorter because a response is
+/// unlikely.
 const DEAD_NODE_PING_TIMEOUT: Duration = Duration::from_millis(700);
 /// Timeout for a node's findings. It includes that node's own pings.
 const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(4);
@@ -49,7 +50,7 @@ pub(super) async fn doctor(services: &Services) -> Doctor {
     let cell = &services.cell;
     let ledger = cell.state();
     let mut asked = JoinSet::new();
-    // Other nodes do not answer a removed node, nor a worker.
+    // Other nodes do not respond to a removed node or to a worker.
     let removed = services.identity.identity().removed.is_some();
     let is_alone = removed || cell.peers.is_worker_here();
     for node in ledger.roster.keys().copied().filter(|node| *node != cell.me() && !is_alone) {
@@ -95,7 +96,7 @@ pub(super) async fn doctor(services: &Services) -> Doctor {
         match answer {
             Ok((node, Ok(PeerResponse::Diagnosis(examined)))) => drop(facts.examined.insert(node, *examined)),
             Ok((node, Ok(_))) => {
-                drop(facts.unresponsive.insert(node, "it answered something else".to_owned()))
+                drop(facts.unresponsive.insert(node, "it sent an unexpected response".to_owned()))
             }
             Ok((node, Err(error))) => drop(facts.unresponsive.insert(node, error.of_it())),
             Err(error) => tracing::warn!("a part of the examination was interrupted: {error}"),
@@ -120,7 +121,7 @@ pub(crate) async fn examine(services: &Services) -> NodeDiagnosis {
     diagnosis
 }
 
-/// The nodes after this one, then the nodes before it.
+/// Returns the other members in ring order, starting after this node.
 pub(super) fn next_nodes(services: &Services) -> Vec<NodeId> {
     let me = services.cell.me();
     let ledger = services.cell.state();
@@ -128,7 +129,8 @@ pub(super) fn next_nodes(services: &Services) -> Vec<NodeId> {
     next.map(|(id, _)| *id).filter(|id| *id != me).collect()
 }
 
-/// Examines this node and its connections to `peers`. `firewalls`: an earlier result that is not checked again.
+/// Examines this node and its connections to `peers`. If `firewalls` holds an earlier result, the firewalls
+/// are not checked again.
 pub(super) async fn examine_with(
     services: &Services,
     peers: BTreeSet<NodeId>,
@@ -215,7 +217,7 @@ async fn reach(peers: Peers, node: NodeId) -> Reachability {
                 error: None,
             }
         }
-        Ok(_) => unreached("it answered something else".to_owned()),
+        Ok(_) => unreached("it sent an unexpected response".to_owned()),
         Err(error) => unreached(error.of_it()),
     }
 }

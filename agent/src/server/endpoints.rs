@@ -1,4 +1,5 @@
-//! `covey endpoints`: where the ready tasks of jobs listen. This node answers from its own list, also without a placer.
+//! `covey endpoints` shows where the ready tasks of jobs listen. This node responds from its own list, even
+//! without a placer.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -13,7 +14,8 @@ use wire::{
 use super::{Answered, Services, sink::Sink};
 use crate::api;
 
-/// Sends the endpoints of one job or of all; with `follow` the whole list of a job after each change, without end.
+/// Sends the endpoints of one job or of all jobs. With `follow`, keeps sending a job's whole list after each
+/// change.
 pub(super) async fn endpoints(
     services: &Services,
     job: Option<JobKey>,

@@ -38,10 +38,10 @@ use super::{
 };
 use crate::{api, journal::Journal};
 
-/// In a large cell, a short list of events is used again for this long for each node: open pages ask again and again.
+/// In a large cell, a short event list is cached for this long per node, because open web pages poll for it.
 const REUSE_PER_NODE: Duration = Duration::from_millis(5);
 const MAX_REUSED_EVENTS: u32 = 500;
-/// The most moves in a task's history whose cause is looked up.
+/// The maximum number of moves in a task's history whose cause is looked up.
 const MAX_EXPLAINED_MOVES: usize = 3;
 /// Interval at which a follower reconnects to live nodes whose streams have broken.
 const RECONNECT_INTERVAL: Duration = Duration::from_millis(250);
@@ -53,7 +53,8 @@ const MAX_BUFFERED_EVENTS: usize = 256;
 pub(super) struct EventFilter {
     call: EventsCall,
     reader: Principal,
-    /// The owners whose jobs the reader may see; none: all. Events contain commands, paths and reasons.
+    /// The owners whose jobs the reader may see, or `None` for all. Events need this restriction because they
+    /// contain commands, paths and reasons.
     owners: Option<BTreeSet<String>>,
 }
 
@@ -62,7 +63,7 @@ impl EventFilter {
         past::complete_job(cx, &mut call.job, call.index)?;
         past::complete_node(cx, &mut call.node);
         past::complete_node(cx, &mut call.about);
-        // A worker knows no users. The node that has asked it selects the events.
+        // A worker knows no users, so the requesting node filters its events.
         let owners =
             cx.ledger().readable_owners(&cx.stamp.principal).filter(|_| !cx.cell.peers.is_worker_here());
         Ok(EventFilter { call, reader: cx.stamp.principal.clone(), owners })
@@ -101,7 +102,7 @@ async fn next(
             Ok(_) => {}
             Err(RecvError::Lagged(missed)) => {
                 let message = format!("this reader is too slow: it has missed {missed} events");
-                let hint = "covey events -f --since TIME goes on from there";
+                let hint = "covey events -f --since TIME resumes from that point";
                 return Err(Refusal::new(ErrorCode::Invalid, message, Some(hint)));
             }
             Err(RecvError::Closed) => return Ok(None),
@@ -109,7 +110,8 @@ async fn next(
     }
 }
 
-/// Answers another node: sends one list and, with `follow`, one item for each new event.
+/// Handles another node's request: sends the past events as one list and, with `follow`, one item for each
+/// new event.
 pub(super) async fn here(cx: &Context<'_>, call: EventsCall, out: &mut Out) -> Answered {
     let filter = EventFilter::of(cx, call)?;
     let (past, mut live) = filter.read(&cx.services.journal).await;
@@ -141,7 +143,8 @@ pub(super) async fn all(
         }
         return out.respond(api::list(as_of_ms, coverage, events)).await;
     }
-    // Each node sends its past events again, so that none is missed in between; but not those that the limit has left out.
+    // Each node resends its past events, so that none is missed in between. Exclude those that the limit has
+    // cut off.
     if events.len() == filter.call.limit() as usize {
         filter.call.since_ms =
             events.first().and_then(|first| clock::parse_rfc3339(&first.time)).or(Some(as_of_ms));
@@ -155,8 +158,11 @@ pub(super) async fn all(
     follow(cx, &filter, passed_on, out).await
 }
 
-/// A new placer does not know where a task was whose node has failed, so there is no event `moved`. The task's history and the
-/// events about that node tell it: they are added to the event `accepted`.
+/// Adds to `accepted` events where the task moved from and why, based on the task's history and the events
+/// about its previous node.
+///
+/// This is needed when there is no `moved` event, because a new placer does not know which tasks a failed
+/// node had.
 async fn explain_moves(
     services: &Services,
     filter: &EventFilter,
@@ -179,7 +185,8 @@ async fn explain_moves(
     Ok(())
 }
 
-/// The positions of an `accepted` on one node, and of the next one on another, if no event in between says why.
+/// Returns the positions of consecutive `accepted` events on different nodes, where no event in between
+/// explains the move.
 fn unexplained_moves(events: &[EventRecord]) -> Vec<(usize, usize)> {
     let mut moves = Vec::new();
     let mut before = None::<usize>;
@@ -199,7 +206,7 @@ fn unexplained_moves(events: &[EventRecord]) -> Vec<(usize, usize)> {
 
 /// A message from the task that follows one node.
 enum Heard {
-    /// First the past events, also after each reconnection. Then each new one.
+    /// Events from the node: its past events after each connection, and then each new one.
     Events(Vec<EventRecord>),
     /// The stream has broken, or the node is unreachable.
     Over,
@@ -259,7 +266,7 @@ async fn follow(
                 Ok(()) = members.changed() => break,
                 () = sleep_until(again) => break,
             };
-            // A worker speaks only in its own name, and cannot end the command.
+            // A worker may only report events under its own name, and cannot end the command.
             let is_worker = cell.peers.is_worker(node);
             let mut events = match heard {
                 Heard::Events(events) => events,
@@ -316,6 +323,7 @@ async fn follow_other(cell: crate::cell::Cell, node: NodeId, forwarded: Forwarde
         Err(ForwardError::Refused(refusal)) => Heard::Refused(refusal),
         _ => Heard::Over,
     };
+    // This fails only if the reader has disconnected.
     let _ = tell.send((node, last)).await;
 }
 

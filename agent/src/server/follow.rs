@@ -89,7 +89,8 @@ pub(super) async fn logs(cx: &Context<'_>, about: Index<'_>, mut wanted: Wanted,
                 (_, Some(why)) => Err(broken(&about, &why).into()),
                 (Some(_), None) => Ok(()),
                 (None, None) => {
-                    Err(nothing(&about, &format!("has not run, or too long ago{}", found.but())).into())
+                    Err(nothing(&about, &format!("has not run, or its log has expired{}", found.but()))
+                        .into())
                 }
             };
         }
@@ -97,7 +98,7 @@ pub(super) async fn logs(cx: &Context<'_>, about: Index<'_>, mut wanted: Wanted,
     }
 }
 
-/// Returns why the stream broke. None: the log was sent to its end.
+/// Streams a log from one node. Returns why the stream broke, or `None` if the whole log was sent.
 async fn from_node(
     cx: &Context<'_>,
     node: NodeId,
@@ -153,7 +154,7 @@ fn nothing(about: &Index<'_>, why: &str) -> Refusal {
     Refusal { code: ErrorCode::NotFound, message, hint: Some(hint) }
 }
 
-/// The refusal if the newest run has no log. `count`: of the job's tasks.
+/// The refusal for a task whose newest run has no log. `count` is the job's number of tasks.
 fn no_run(about: &Index<'_>, found: &found::Found, count: u32) -> Refusal {
     if found.newest_missing {
         let hint = Some("a log stays on its node; `covey why` says what is wrong there".into());
@@ -164,16 +165,14 @@ fn no_run(about: &Index<'_>, found: &found::Found, count: u32) -> Refusal {
     } else if about.index >= count {
         nothing(about, &format!("does not exist: the job has {}{}", task_count(count), found.but()))
     } else {
-        nothing(about, &format!("has not run, or too long ago{}", found.but()))
+        nothing(about, &format!("has not run, or its log has expired{}", found.but()))
     }
 }
 
 /// The refusal if no run before the newest one has a log.
 fn nothing_before(about: &Index<'_>, but: &str) -> Refusal {
-    let why = format!(
-        "has been neither restarted nor moved, nor had an earlier job of this name one, or too long ago{but}"
-    );
-    let hint = format!("covey logs {}/{} shows what it says now", about.job.name, about.index);
+    let why = format!("has no earlier run, or its log has expired{but}");
+    let hint = format!("covey logs {}/{} shows its current output", about.job.name, about.index);
     Refusal { hint: Some(hint), ..nothing(about, &why) }
 }
 
@@ -182,7 +181,7 @@ fn broken(about: &Index<'_>, why: &str) -> Refusal {
     Refusal { code: ErrorCode::NotFound, message, hint: Some("repeat the command".into()) }
 }
 
-/// Answers another node's query for the runs of a task.
+/// Handles another node's query for the runs of a task.
 pub(super) async fn runs(services: &Services, task: TaskKey, earlier: Option<JobKey>) -> PeerAnswer {
     let runs = log::names(services, task, earlier.clone()).await?;
     let newest = runs.newest.map(|run| run.to_string());

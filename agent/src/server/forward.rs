@@ -1,4 +1,4 @@
-//! Forwards a client's request to the node that decides about it. A request is forwarded once at most.
+//! Forwards a client's request to the node that handles it. A request is forwarded at most once.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,7 +25,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 pub(super) enum ForwardError {
     #[error(transparent)]
     Refused(#[from] Refusal),
-    #[error("does not place")]
+    #[error("is not the placer")]
     NotPlacer(Option<NodeId>),
     /// The request failed; it is unknown whether the node has executed it.
     #[error("{0}")]
@@ -100,9 +100,10 @@ async fn forward_with_retry_for<F: Future<Output = Result<Encoded, ForwardError>
 ) -> Result<Encoded, Refusal> {
     let deadline = Instant::now() + patience;
     let mut tried = Tried::default();
-    // The placer that was named by the last node, if that node is not the placer.
+    // The placer to which the last node redirected us, if any.
     let mut named = None;
-    // A placer may have the change in its log. It is committed when a majority is back, or by a recovery.
+    // Whether a placer may have the change in its log. If so, it could still be committed when the quorum
+    // returns, or by a recovery.
     let mut may_be_logged = false;
     loop {
         let known = cell.placer();
@@ -122,7 +123,7 @@ async fn forward_with_retry_for<F: Future<Output = Result<Encoded, ForwardError>
             },
             // The previous placer can be dead; without this, the request would wait until its connection
             // fails.
-            () = another(cell, known, node) => ForwardError::Broken("another placer showed itself meanwhile".into()),
+            () = another(cell, known, node) => ForwardError::Broken("another placer has taken over".into()),
             () = sleep_until(deadline) => ForwardError::Broken("does not answer".into()),
         };
         if let Some(node) = node {
@@ -145,8 +146,8 @@ async fn forward_with_retry_for<F: Future<Output = Result<Encoded, ForwardError>
     }
 }
 
-/// The placer that the node `asked` has named. If it names none, it is unreachable or does not act as placer yet: then this waits a
-/// moment for another placer.
+/// Returns the placer to which the node `asked` has redirected us. If it named none, because it is
+/// unreachable or not active yet, waits briefly for another placer to appear.
 pub(super) async fn redirect(
     cell: &Cell,
     known: Option<NodeId>,
@@ -157,7 +158,7 @@ pub(super) async fn redirect(
         ForwardError::NotPlacer(named) if named != asked => named,
         _ => None,
     };
-    // Only the first hop is taken at once: two nodes may name each other.
+    // Follow only the first redirect immediately, because two nodes may point at each other.
     if named.is_some() && asked == known {
         return named;
     }
@@ -215,7 +216,7 @@ impl Tried {
     }
 }
 
-/// The refusal on a side of the cell from which no majority of the voters can be reached.
+/// Returns a refusal if this side of the cell cannot reach a majority of the voters.
 fn minority(
     voters: &BTreeSet<NodeId>,
     alive: &BTreeSet<NodeId>,

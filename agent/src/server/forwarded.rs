@@ -58,7 +58,7 @@ fn member(services: &Services, from: NodeId) -> Result<(), Refusal> {
     Err(Refusal::denied(format!("node {from} was removed from this cell"), hint))
 }
 
-/// Answers another node's query about this node. Returns `None` if the query is of another kind.
+/// Handles another node's query about this node. Returns `None` if the query is of another kind.
 pub(crate) async fn answer_peer_request(request: &PeerRequest, services: &Services) -> Option<PeerAnswer> {
     Some(match request {
         PeerRequest::Snapshot => {

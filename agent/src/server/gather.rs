@@ -1,5 +1,5 @@
-//! Selects the source of a read: this node if it is the placer; otherwise the placer, if it answers soon;
-//! otherwise the snapshots of all nodes.
+//! Selects the source of a read. The placer, which may be this node, is preferred. If it does not respond
+//! quickly, the response is built from the snapshots of all nodes.
 
 use std::{pin::pin, sync::Arc, time::Duration};
 
@@ -35,9 +35,10 @@ use super::{
     survey,
 };
 
-/// If the placer has not answered within this time, the other nodes are queried too.
+/// If the placer has not responded within this time, the other nodes are queried too.
 const PLACER_TIMEOUT: Duration = Duration::from_millis(200);
-/// The same beside a computation, for which the placer of a large cell first copies its state.
+/// The timeout for probing the placer during a computation. It is longer than `PLACER_TIMEOUT`, because the
+/// placer of a large cell first copies its state.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long the placer waits at most until its view contains all applied ledger entries and a report from
 /// each live node.
@@ -45,7 +46,7 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(100);
 /// Timeout for the nodes' snapshots.
 pub(super) const SNAPSHOT_TIMEOUT: Duration = Duration::from_millis(400);
 
-/// Answers a read by a client of this node. A client that has made a change sees that change in its next
+/// Handles a read from a client of this node. A client that has made a change sees that change in its next
 /// read.
 pub(super) async fn read<C: ReadHandler>(cx: &Context<'_>, call: C) -> Result<Encoded<C::Response>, Refusal> {
     let cx = cx.with_call(call.clone().into());
@@ -61,7 +62,7 @@ async fn gather(cx: &Context<'_>, read: &Read) -> Result<Encoded, Refusal> {
         answer = &mut fresh => return answer,
         () = patience(cx, read) => {}
     }
-    // Keep waiting for the placer too: if it is only slow, it can still answer before all nodes have.
+    // Keep waiting for the placer too: if it is merely slow, it may still respond before all nodes have.
     tokio::select! {
         biased;
         answer = &mut fresh => answer,
@@ -69,11 +70,12 @@ async fn gather(cx: &Context<'_>, read: &Read) -> Result<Encoded, Refusal> {
     }
 }
 
-/// Returns when the placer should have answered. A computation gets its time if the placer answers a simple read at once.
+/// Completes when the placer's response is overdue. A computation gets its full time if the placer responds
+/// promptly to a simple read.
 async fn patience(cx: &Context<'_>, read: &Read) {
     match read.query {
         Query::Computed(_) => {}
-        // Most surveys are faster, and need no probe.
+        // Most surveys finish within this time, and need no probe.
         Query::Survey(_) => sleep(PLACER_TIMEOUT).await,
         _ => return sleep(PLACER_TIMEOUT).await,
     }
@@ -83,7 +85,8 @@ async fn patience(cx: &Context<'_>, read: &Read) {
     }
 }
 
-/// For a computation: waits for its turn. That comes before the copy of the state, which takes memory.
+/// Waits for a turn if the read is a computation. This happens before the state is copied, because the copy
+/// uses memory.
 async fn turn(services: &Services, read: &Read) -> Result<Option<Turn>, Refusal> {
     match read.query {
         Query::Computed(_) => services.computations.take(&read.reader).await.map(Some),
@@ -91,7 +94,8 @@ async fn turn(services: &Services, read: &Read) -> Result<Option<Turn>, Refusal>
     }
 }
 
-/// Makes the answer; that of a computation in another thread, which keeps the turn also if the client has gone.
+/// Builds the response. A computation runs on another thread, which holds the turn even if the client
+/// disconnects.
 async fn show(rows: Rows, seen: Seen, turn: Option<Turn>) -> Result<Encoded, Refusal> {
     let Some(turn) = turn else { return rows.show(&seen) };
     let answer = spawn_blocking(move || {
@@ -101,7 +105,7 @@ async fn show(rows: Rows, seen: Seen, turn: Option<Turn>) -> Result<Encoded, Ref
     answer.await.map_err(|error| invalid(format!("the computation has failed: {error}")))?
 }
 
-/// The placer's answer. Waits until there is a placer.
+/// Gets the response from the placer, waiting until there is one.
 async fn of_placer(cx: &Context<'_>, read: &Read) -> Result<Encoded, Refusal> {
     let cell = cx.cell;
     let mut named = None;
@@ -113,7 +117,7 @@ async fn of_placer(cx: &Context<'_>, read: &Read) -> Result<Encoded, Refusal> {
                 Some(node) if node == cell.me() => as_placer(cx.services, read).await,
                 Some(node) => match pass(cell, node, &cx.forwarded).await?.next().await? {
                     Some(Reply::Item(document)) => Ok(Encoded::received(document)),
-                    _ => Err(ForwardError::Broken("it ended its answer before it was whole".into())),
+                    _ => Err(ForwardError::Broken("it sent an incomplete response".into())),
                 },
                 None => std::future::pending().await,
             }
@@ -151,6 +155,7 @@ pub(super) async fn catch_up(services: &Services) {
             }
         }
     };
+    // After a timeout, the caller uses the placer's view as it is.
     let _ = timeout(CATCH_UP_TIMEOUT, caught_up).await;
 }
 
@@ -162,7 +167,7 @@ async fn awaits_own_report(services: &Services) -> bool {
     status.await.flatten() == Some(NodeStatus::NotReported)
 }
 
-/// This node's answer, if it is the placer. It contains all changes that were acknowledged before (PROTOCOL 140).
+/// Handles a read as the placer. The response reflects all previously acknowledged changes (PROTOCOL 140).
 pub(super) async fn as_placer(services: &Services, read: &Read) -> Result<Encoded, ForwardError> {
     let cell = &services.cell;
     let not_placer = || ForwardError::NotPlacer(cell.placer().filter(|node| *node != cell.me()));
@@ -183,13 +188,13 @@ pub(super) async fn as_placer(services: &Services, read: &Read) -> Result<Encode
         }
     };
     let turn = turn(services, read).await?;
-    // The turn goes with the read: a client that disconnects must not be able to queue further copies.
+    // Move the turn into the closure, so that a client cannot queue more copies by disconnecting.
     let seen = services.placer.read(move |core| {
-        // The answer is made of one ledger: this node's may have further entries by now.
+        // Build the whole response from the core's ledger, because this node's may have more entries by now.
         let ledger = core.ledger().filter(|ledger| ledger.applied >= applied)?;
         Some((Rows::copy(&look, core), ledger, turn))
     });
-    let seen = seen.await.ok_or_else(|| invalid("the agent is ending"))?;
+    let seen = seen.await.ok_or_else(|| invalid("the agent is shutting down"))?;
     let Some((rows, ledger, turn)) = seen else { return Err(not_placer()) };
     Ok(show(rows, view_of(services, ledger, false), turn).await?)
 }
@@ -213,32 +218,32 @@ pub(super) async fn own(services: &Services) -> Result<NodeSnapshot, Refusal> {
     let applied = services.cell.state().applied;
     let voter = services.cell.ledger.voters().contains(&services.cell.me());
     let part = services.node.read(move |core| place::self_report(core, applied, voter)).await;
-    part.ok_or_else(|| invalid("the agent is ending"))
+    part.ok_or_else(|| invalid("the agent is shutting down"))
 }
 
-/// The snapshots of all nodes that answer before the timeout. This node's own snapshot is the first.
+/// Collects the snapshots of all nodes that respond in time. This node's own snapshot comes first.
 pub(super) async fn parts(services: &Services, within: Duration) -> Result<Vec<NodeSnapshot>, Refusal> {
     let (mut asked, _) = services.cell.ask_members(&PeerRequest::Snapshot, within);
     let mut parts = vec![own(services).await?];
     while let Some((_, answer)) = asked.next().await {
         match answer {
             Ok(PeerResponse::Snapshot(part)) => parts.push(*part),
-            // A node that does not answer is listed as missing.
+            // A node without a snapshot is listed as missing.
             Ok(_) => {}
-            Err(error) => tracing::debug!("a part of an answer: {error}"),
+            Err(error) => tracing::debug!("cannot get a node's snapshot: {error}"),
         }
     }
     Ok(parts)
 }
 
-/// What `covey usage` and `covey top` are calculated from.
+/// Collects the input for `covey usage` and `covey top`.
 pub(super) async fn usage(services: &Services) -> Result<usage_summary::Seen, Refusal> {
     let cell = &services.cell;
     let parts = parts(services, SNAPSHOT_TIMEOUT).await?;
     Ok(usage_summary::Seen::new(parts, &cell.state(), cell.placer(), clock::now().wall_ms))
 }
 
-/// An answer that is merged from the snapshots of all nodes.
+/// Builds a response by merging the snapshots of all nodes.
 async fn of_all(services: &Services, read: &Read) -> Result<Encoded, Refusal> {
     let ledger = services.cell.state();
     let parts = parts(services, SNAPSHOT_TIMEOUT).await?;

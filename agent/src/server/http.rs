@@ -1,4 +1,4 @@
-//! The agent as the backend of the HTTP API. Each request takes the same path as one of the command line.
+//! The agent as the backend of the HTTP API. HTTP requests take the same path as those from the command line.
 
 use std::{io::Cursor, os::fd::AsRawFd, sync::Arc};
 
@@ -25,7 +25,7 @@ use wire::{
 use super::{MAX_REFUSED_BYTES, Out, Services, client_with, invalid};
 use crate::https::Port;
 
-/// Between the agent and the HTTP server, for each request.
+/// The size of the per-request buffer between the agent and the HTTP server.
 const BUFFER_BYTES: usize = 64 << 10;
 
 pub(super) struct Agent(pub(super) Arc<Services>);
@@ -64,29 +64,30 @@ pub(crate) async fn serve_https(Port { listener, tls }: Port, services: Arc<Serv
     Server::listen(listener, Some(tls), Arc::new(Agent(services)), keys).await;
 }
 
-/// Waits for the first byte on the local socket. That of a frame is 0, and that of HTTP a capital letter.
+/// Peeks at the first byte on the local socket to detect HTTP. A frame starts with 0, and an HTTP request
+/// with a capital letter.
 pub(super) async fn is_http(stream: &UnixStream) -> bool {
     let mut first = [0];
     let peek = || Ok(recv(stream.as_raw_fd(), &mut first, MsgFlags::MSG_PEEK)?);
     stream.async_io(Interest::READABLE, peek).await.is_ok() && first[0].is_ascii_uppercase()
 }
 
-/// Answers a user other than root, without parsing the request.
+/// Sends an HTTP error without parsing the request: 403 for `denied`, and 503 otherwise.
 pub(super) async fn refuse(stream: UnixStream, error: Refusal) -> std::io::Result<()> {
     let status = if error.code == ErrorCode::Denied { "403 Forbidden" } else { "503 Service Unavailable" };
     refuse_with(stream, status, error).await
 }
 
-/// The same with another status.
+/// Sends an HTTP error with the given status, without parsing the request.
 pub(super) async fn refuse_with(mut stream: UnixStream, status: &str, error: Refusal) -> std::io::Result<()> {
-    // Closing with unread data would reset the connection.
+    // Discard any pending input, because closing with unread data would reset the connection.
     let _ = stream.try_read(&mut vec![0; MAX_REFUSED_BYTES as usize]);
     let body = json!({"error": error}).to_string();
     let head = format!("HTTP/1.1 {status}\r\ncontent-type: application/json\r\nconnection: close");
     stream.write_all(format!("{head}\r\ncontent-length: {}\r\n\r\n{body}", body.len()).as_bytes()).await
 }
 
-/// Makes a key with the rights of the client's login.
+/// Creates an API key with the rights of the client's login.
 pub(super) fn new_key(services: &Services, client: &Caller, options: NewKey) -> Result<Link, Refusal> {
     let Some(site) = &services.https else {
         let message = format!("the node {} does not serve HTTPS", services.name());
@@ -99,7 +100,7 @@ pub(super) fn new_key(services: &Services, client: &Caller, options: NewKey) -> 
     Ok(Link::new(&format!("https://{}", site.address), options, secret))
 }
 
-/// A user must not extend his login by a key.
+/// Checks that a key expires before the client's login, so that users cannot extend their access with a key.
 fn check_lifetime(services: &Services, client: &Caller, ttl_ms: u64) -> Result<(), Refusal> {
     let ledger = services.cell.state();
     let mut logins = ledger.principals.get(&client.user).into_iter().flat_map(|user| &user.logins);

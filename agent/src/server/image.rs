@@ -32,10 +32,10 @@ use wire::{
 use super::{Context, Incoming, Out, Services, Stopped, invalid};
 use crate::{api, images::own_manifest};
 
-/// Interval at which progress is sent at least: a client that receives nothing for a longer time treats this
-/// node as dead.
+/// The maximum interval between progress messages. A client that hears nothing for too long treats this node
+/// as dead.
 const MAX_PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
-/// A client that sends an archive must send so much in this time.
+/// A client that uploads an archive must send this many bytes within each `UPLOAD_CHUNK_TIMEOUT`.
 const UPLOAD_CHUNK_BYTES: u64 = 256 << 10;
 const UPLOAD_CHUNK_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -84,7 +84,8 @@ pub(super) async fn upload(
     load_file(cx.services, archive.path().into(), Some(reference), turn, what, out).await
 }
 
-/// `turn`: held by the work, which goes on if the client disconnects. `what`: for the progress.
+/// Loads an archive and replicates its images. `turn` is held until loading finishes, even if the client
+/// disconnects. `what` is the progress text.
 async fn load_file(
     services: &Services,
     path: PathBuf,
@@ -100,13 +101,14 @@ async fn load_file(
         // A progress report is dropped if the previous one was not sent yet, so that loading never waits for
         // the client.
         oci::layout::load(&store, &path, name.as_ref(), &mut |done, total| {
+            // A later report supersedes a dropped one.
             let _ = tell.try_send((done, total));
         })
     });
     while let Some((done, total)) = told.recv().await {
         out.progress(&what, done, total).await?;
     }
-    let loaded = work.await.map_err(|_| invalid("the loader ended without an answer"))?;
+    let loaded = work.await.map_err(|_| invalid("loading the image was interrupted"))?;
     let mut items = Vec::new();
     for image in loaded.map_err(invalid)? {
         services.journal.node("image_loaded", format!("loaded {} ({})", image.reference, image.digest));
@@ -118,13 +120,14 @@ async fn load_file(
     Ok(api::list(clock::now().wall_ms, Coverage::default(), items))
 }
 
-/// The user for whom alone the names count that this client pulls. None: an admin's count for all.
+/// Returns the user to whom this client's image names are private, or `None` for an admin, whose names apply
+/// to everyone.
 fn namespace<'a>(cx: &'a Context<'_>) -> Option<&'a str> {
     (cx.ledger().role(&cx.stamp.principal) != Some(Role::Admin)).then_some(cx.stamp.principal.owner())
 }
 
-/// `covey image pull`: fetches the image from the registry, or from other nodes the parts that they have.
-/// Then replicates it.
+/// `covey image pull`: fetches the image from the registry, taking from other nodes any blobs that they have,
+/// and then replicates it.
 pub(super) async fn pull(cx: &Context<'_>, reference: String, out: &mut Out) -> Result<List<Image>, Stopped> {
     let (tell, mut told) = mpsc::channel(1);
     let mut pulling = std::pin::pin!(cx.services.storage.images.pull_image(&reference, namespace(cx), tell));
@@ -181,11 +184,11 @@ pub(super) async fn list(services: &Services) -> Result<List<Image>, Refusal> {
         let nodes: BTreeSet<String> = row.nodes.iter().map(|node| images.node_name(*node)).collect();
         row.name.document(nodes.into_iter().collect())
     });
-    // No placer is involved, so the coverage lists only the nodes that did not answer.
+    // No placer is involved, so the coverage lists only the nodes that did not respond.
     Ok(api::list(clock::now().wall_ms, Coverage::without(all.unanswered), items.collect()))
 }
 
-/// What a job keeps of its images, by name. While a voter does not know variants, that is one manifest (PROTOCOL 200).
+/// Resolves each of a job's image names to the manifests that the job is pinned to (PROTOCOL 200).
 pub(super) async fn pin(cx: &Context<'_>, job: &Job) -> Result<BTreeMap<String, String>, Refusal> {
     let mut images = BTreeMap::new();
     for name in job.images() {
@@ -213,7 +216,8 @@ pub(super) async fn config(
 
 /// The ports that an image exposes.
 pub(super) async fn ports(cx: &Context<'_>, name: &str) -> Result<ImagePorts, Refusal> {
-    // Resolving a file would make an image of it, which needs a right. Such an image exposes nothing.
+    // Reject `file://` references: resolving one would build an image, which needs a right. Such an image
+    // exposes no ports anyway.
     Reference::from_str(name).map_err(invalid)?;
     let images = &cx.services.storage.images;
     let pinned = images.resolve_for(name, namespace(cx)).await?;
@@ -227,7 +231,7 @@ pub(super) async fn ports(cx: &Context<'_>, name: &str) -> Result<ImagePorts, Re
 /// `covey image rm`: removes the name on all nodes. The content is removed too, unless another name, a task
 /// or a job uses it.
 pub(super) async fn remove(services: &Services, reference: String) -> Result<ImageRemoved, Refusal> {
-    // Its job may have been stopped through another node just now.
+    // A job that uses the image may have just been stopped through another node.
     services.cell.catch_up().await;
     services.storage.images.remove(&reference).await
 }

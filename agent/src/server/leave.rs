@@ -89,7 +89,7 @@ async fn insist(cx: &Context<'_>, part: &str, change: impl change::ChangeHandler
     change::submit(Context::new(cx.services, request, stamp), change).await.map(drop)
 }
 
-/// An id that would be too long is replaced by its hash.
+/// Derives the request ID for one part of a request. An ID that would be too long is replaced by its hash.
 pub(super) fn part_id(request: &RequestId, part: &str) -> RequestId {
     let id = format!("{}-{part}", request.0);
     let fits = id.len() <= RequestId::MAX_BYTES;

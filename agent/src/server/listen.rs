@@ -13,11 +13,12 @@ use tokio::net::{UnixListener, UnixStream};
 use super::{Services, answer};
 use crate::config::SOCKET;
 
+/// Why the agent cannot listen on its local socket.
 #[derive(Debug, thiserror::Error)]
 pub enum ServerError {
     #[error("another agent answers on {0}: name another socket (--socket), or end that agent")]
     Taken(PathBuf),
-    #[error("{0} is there and is no socket: name another path (--socket)")]
+    #[error("{0} exists and is not a socket: choose another path (--socket)")]
     NoSocket(PathBuf),
     #[error("cannot {what} {path}: {source}")]
     Io { what: &'static str, path: PathBuf, source: io::Error },
@@ -28,7 +29,8 @@ pub(crate) async fn listen(path: &Path) -> Result<UnixListener, ServerError> {
     let failed = |what| move |source| ServerError::Io { what, path: path.to_path_buf(), source };
     if let Some(dir) = path.parent() {
         fs::create_dir_all(dir).map_err(failed("create the directory of"))?;
-        // Only for the agent's own directory: a user with write access to it could replace the socket.
+        // Restrict only the default directory, which belongs to the agent. A user with write access to it
+        // could replace the socket.
         if path == Path::new(SOCKET) {
             let mode = fs::Permissions::from_mode(0o755);
             fs::set_permissions(dir, mode).map_err(failed("restrict the directory of"))?;
@@ -61,7 +63,7 @@ pub(crate) async fn serve(listener: UnixListener, services: Arc<Services>) {
                     if let Err(error) = answer(stream, &services, &web).await {
                         // The client has disconnected, or did not use the protocol: no error can be sent to
                         // it.
-                        tracing::debug!("a request on the local socket: {error}");
+                        tracing::debug!("a request on the local socket failed: {error}");
                     }
                 });
             }

@@ -11,13 +11,14 @@ use super::{Context, gather, invalid, member::find};
 /// The known state of one index of a job.
 pub(super) struct Located {
     pub(super) task: TaskKey,
-    /// The task as `covey task` shows it. `None`: the job has no such index.
+    /// The task as `covey task` shows it, or `None` if the job has no such index.
     pub(super) row: Option<Task>,
     /// The current or last node of the task, if it is known.
     pub(super) node: Option<NodeId>,
 }
 
-/// Checks that the job exists. This node's copy of the ledger may lack a new job: then the placer is asked.
+/// Checks that the job exists. If this node's ledger copy lacks it, queries the placer, because the job may
+/// be new.
 pub(super) async fn exists(cx: &Context<'_>, job: &JobKey) -> Result<(), Refusal> {
     match cx.ledger().jobs.contains_key(job) {
         true => Ok(()),

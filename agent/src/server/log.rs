@@ -41,7 +41,7 @@ type Runs = Vec<(RunId, PathBuf)>;
 
 /// Maximum bytes of one stream in one reply.
 const MAX_CHUNK_BYTES: usize = 64 << 10;
-/// The last line is searched in so many bytes at the end of a stream, and is cut to this length.
+/// How many bytes at the end of a stream are searched for the last line.
 const MAX_TAIL_BYTES: usize = 4096;
 const MAX_LINE_BYTES: usize = 200;
 /// Polling interval for new output. Polling is used because inotify needs one instance per follower, and
@@ -100,7 +100,7 @@ pub(super) async fn here(
 /// The runs of a task that have logs on a node.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct TaskRuns {
-    /// The oldest first. Without those of a successor that may still take over.
+    /// All runs, oldest first, except those of a successor that may still take over.
     pub(super) all: Vec<RunId>,
     /// The newest run of the copy that users see. A successor that has failed can be newer (PROTOCOL 51).
     pub(super) newest: Option<RunId>,
@@ -127,8 +127,8 @@ fn task_runs(mut all: Vec<RunId>, report: Option<&Report>) -> TaskRuns {
     TaskRuns { all, newest }
 }
 
-/// The task's runs that have logs on this node, the oldest first. If no run is named, without those that are newer than the
-/// copy that users see.
+/// Returns the task's runs that have logs on this node, oldest first. Unless a specific run is requested,
+/// omits runs that are newer than the copy that users see.
 async fn runs(services: &Services, task: TaskKey, wanted: &Wanted) -> Result<Runs, Refusal> {
     let seen = services.node.read(move |core| core.report(task)).await.flatten();
     let seen = seen.filter(|_| wanted.run.is_none()).map(|report| report.generation);
@@ -199,9 +199,9 @@ struct Reader {
     from: StreamEnds,
     /// The marks that were not reached yet.
     marks: VecDeque<StreamEnds>,
-    /// The index as it was when the reader began.
+    /// The time index as of the reader's creation.
     times: time_index::Entries,
-    /// Where to stop. None: at the end of the log, however fast it grows.
+    /// Where to stop. With `None`, reading continues to the end of the log, however fast it grows.
     until: Option<StreamEnds>,
 }
 
@@ -262,8 +262,8 @@ impl Reader {
         LogPosition { run: self.run.to_string(), stdout: self.from[0], stderr: self.from[1] }
     }
 
-    /// An empty part for each stream whose beginning is skipped. Without it, a follower who reconnects would get all of a
-    /// stream that has been silent.
+    /// Returns an empty reply for each stream whose beginning is skipped, which tells the client its offset.
+    /// Otherwise, a follower that reconnects would receive the whole of a stream that had been silent.
     fn starts(&self) -> Vec<Reply> {
         let empty = |(stream, offset)| {
             let (text, bytes, lost, time_ms) = Default::default();
@@ -300,7 +300,7 @@ impl Reader {
             Ok((chunks, is_new.then(|| time_index::last_write_ms(&dir)).flatten()))
         });
         let (chunks, written_ms) = read.await?;
-        // At a mark a line may be unfinished: the rest of it comes with what follows.
+        // A line may be incomplete at a mark. It is then sent with the output that follows.
         let at_mark = !self.marks.is_empty() && lengths.iter().all(|length| *length < MAX_CHUNK_BYTES);
         if at_mark {
             self.marks.pop_front();
@@ -330,7 +330,7 @@ impl Reader {
                 let (piece, later) = rest.split_at(length);
                 let text = String::from_utf8_lossy(piece).into_owned();
                 let bytes = if text.as_bytes() == piece { Vec::new() } else { piece.to_vec() };
-                // The last write can be earlier than the entry that saw it.
+                // The last write may predate the index entry that recorded it.
                 let time_ms = time_ms.into_iter().chain(written_ms).min();
                 let run = self.run.to_string();
                 out.send(&Reply::Log {

@@ -74,7 +74,7 @@ pub(super) async fn drain(
         _ => Command::Drain { node: id, on, leaves },
     };
     let remark = cx.remark();
-    // Read first: some tasks have moved when the answer comes.
+    // Read the tasks first, because some will have moved by the time the proposal returns.
     let tasks = if on { tasks_on(cx.services, id).await } else { Vec::new() };
     let (_, changed) = cx.propose(command).await?;
     let name = cx.cell.name(id);
@@ -122,11 +122,11 @@ pub(super) async fn remove(cx: &Context<'_>, node: &str, leaves: bool, force: bo
     };
     let rows = cx.services.placer.read(|core| core.nodes()).await.unwrap_or_default();
     let draining = cx.ledger().roster.get(&id).is_some_and(|member| member.draining);
-    // `None`: this node is not the placer; `propose` returns that error.
+    // There is no row if this node is not the placer. The proposal then returns that error.
     let row = rows.iter().find(|row| row.id == id);
     if row.is_none() && cx.cell.ledger.role().borrow().is_leader() {
         return Err(ForwardError::Broken(
-            "it has just begun to place, and does not know yet who is here".into(),
+            "it has just become the placer, and does not know yet which nodes are alive".into(),
         ));
     }
     if let Some(row) = row.filter(|_| !force) {
@@ -164,8 +164,8 @@ fn has_key(services: &Services, node: NodeId) -> bool {
 /// to prevent its removal.
 const DEMOTION_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Takes the vote from a live node before it is removed by force. A removed voter could still be elected by voters that have not
-/// heard of its removal, and then make itself necessary for a majority.
+/// Demotes a live voter before it is removed by force. Otherwise, voters that have not learned of the removal
+/// could still elect it, and it could then make itself necessary for a quorum.
 async fn take_vote(cx: &Context<'_>, node: NodeId) -> Result<(), ForwardError> {
     let cell = cx.cell;
     let voters = cell.ledger.voters();
@@ -184,7 +184,7 @@ async fn take_vote(cx: &Context<'_>, node: NodeId) -> Result<(), ForwardError> {
     }
 }
 
-/// Commits the command by which `node` gives up its vote, as a request of its own, and waits until it has handed over.
+/// Commits the command that demotes `node` as a separate request, and waits for the handover.
 pub(super) async fn give_up_vote(
     cx: &Context<'_>,
     node: NodeId,
@@ -195,7 +195,7 @@ pub(super) async fn give_up_vote(
     let mut role = cx.cell.ledger.role();
     tokio::select! {
         done = hand_over(cx.services, node) => Ok(done?),
-        // The request is repeated at the next placer.
+        // The request is retried with the next placer.
         () = async { drop(role.wait_for(|role| !role.is_leader()).await) } => Err(ForwardError::NotPlacer(None)),
     }
 }

@@ -43,7 +43,7 @@ pub(super) async fn of_task(
     if let Some(text) = &select {
         Selector::parse(text).map_err(|why| invalid(format!("the selector {why}")))?;
     }
-    // The page asks for each task that it shows.
+    // Return early for jobs without metrics, because the web page queries every task that it shows.
     if cx.ledger().jobs.get(&job).is_some_and(|record| !has_metrics(&record.document)) {
         return Ok(TaskMetrics::default());
     }
@@ -55,7 +55,7 @@ pub(super) async fn of_task(
     let request = PeerRequest::Monitoring(MonitoringRequest::Metrics { task, select });
     let why = match cx.cell.peers.ask(node, &request).await {
         Ok(PeerResponse::Monitoring(MonitoringResponse::Metrics(metrics))) => return Ok(*metrics),
-        Ok(_) => "it answered something else".into(),
+        Ok(_) => "it sent an unexpected response".into(),
         Err(error) => error.of_it(),
     };
     let message = format!("the task is on {}, and {why}", cx.cell.name(node));
@@ -80,7 +80,7 @@ pub(super) async fn token(cx: &Context<'_>, hash: &str, ttl_ms: u64) -> Decided<
     })
 }
 
-/// A page for Prometheus. `token`: none for root on the socket.
+/// Renders a page for Prometheus. `token` is `None` for root on the local socket.
 pub(super) async fn page(
     services: Arc<Services>,
     page: MetricsPage,
@@ -104,7 +104,7 @@ pub(super) async fn page(
         MetricsPage::Nodes => nodes(&services).await,
         MetricsPage::Tasks => {
             let list = services.local_services.borrow().list.clone();
-            // It parses jobs.
+            // Use a blocking thread, because this parses job documents.
             let all = spawn_blocking(move || {
                 let ledger = services.cell.state();
                 list.iter().flat_map(|service| targets(&services, &ledger, service)).collect::<Value>()
@@ -139,7 +139,7 @@ async fn own(services: &Services) -> Result<String, Refusal> {
     ))
 }
 
-/// The nodes that serve HTTPS.
+/// Lists the nodes that serve HTTPS as Prometheus targets.
 async fn nodes(services: &Services) -> Result<String, Refusal> {
     let principal = Some(Principal(ROOT.into()));
     let id = RequestId("metrics".into());
@@ -153,7 +153,7 @@ async fn nodes(services: &Services) -> Result<String, Refusal> {
     Ok(list.items.iter().filter_map(target).collect::<Value>().to_string())
 }
 
-/// The ready tasks of a job that have the key `metrics` in their version.
+/// Returns a Prometheus target for each ready task of a job whose version sets `metrics`.
 fn targets(services: &Services, ledger: &Ledger, service: &Service) -> Vec<Value> {
     let key = &service.job;
     let mut all = Vec::new();
@@ -180,7 +180,8 @@ fn targets(services: &Services, ledger: &Ledger, service: &Service) -> Vec<Value
                 "__metrics_path__": path, "instance": format!("{key}/{index}"), "node": services.cell.name(endpoint.node),
                 "owner": key.owner, "job_name": key.name, "index": index.to_string(), "band": job.band,
             });
-            // For one name that is not valid, Prometheus would refuse the tasks of all owners.
+            // Skip invalid label names, because a single one would make Prometheus reject the targets of all
+            // owners.
             let is_name = |name: &str| name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
             for (name, value) in
                 query.split('&').filter_map(|pair| pair.split_once('=')).filter(|it| is_name(it.0))

@@ -1,5 +1,5 @@
-//! The hint for a job that does not exist, in all verbs. The ledger cannot give it: all voters must store the same refusal,
-//! whatever their version.
+//! Adds a hint to the "no such job" error of any command. The ledger cannot do this, because all voters must
+//! store the same refusal regardless of their version.
 
 use placement::{
     ids::JobKey,
@@ -7,7 +7,7 @@ use placement::{
     text::nearest,
 };
 
-/// If `refusal` is [`Refusal::no_job`] of `job`, its hint becomes what `user` may have meant.
+/// If `refusal` says that `job` does not exist, sets its hint to what `user` may have meant.
 pub(super) fn add_hint(refusal: &mut Refusal, ledger: &Ledger, job: &JobKey, user: &str) {
     if *refusal != Refusal::no_job(job) {
         return;

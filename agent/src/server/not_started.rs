@@ -1,4 +1,4 @@
-//! The answers of an agent that cannot start (see `daemon::wait`).
+//! Serves the local socket of an agent that cannot start (see `daemon::wait`).
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ use wire::{
 use super::{MAX_REFUSED_BYTES, Out, REFUSED_REQUEST_TIMEOUT, finish, http, not_root};
 use crate::api;
 
-const EFFECT: &str = "its containers keep running, but it starts none, and other nodes take it for gone";
+const EFFECT: &str = "its containers keep running, but it starts none, and other nodes consider it gone";
 const HINT: &str = "correct that, and start the agent again (systemctl restart covey); see docs/recovery.md";
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 

@@ -15,7 +15,7 @@ use crate::{orphans, peers::AskError};
 /// Timeout to end all orphaned containers. Those of different nodes are ended one after the other.
 const PRUNE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// `node`: `None` selects the node that received the request.
+/// Ends the orphaned containers on the host of `node`, which defaults to the node that received the request.
 pub(super) async fn prune(services: &Services, node: Option<&str>) -> Result<Pruned, Refusal> {
     let cell = &services.cell;
     let ledger = services.cell.state();
@@ -25,7 +25,7 @@ pub(super) async fn prune(services: &Services, node: Option<&str>) -> Result<Pru
     } else {
         match cell.peers.ask_within(id, &PeerRequest::EndOrphans, PRUNE_TIMEOUT).await {
             Ok(PeerResponse::Orphans(ended)) => ended,
-            Ok(_) => return Err(unreachable(&cell.name(id), "it answered something else")),
+            Ok(_) => return Err(unreachable(&cell.name(id), "it sent an unexpected response")),
             Err(AskError::Refused { refusal, .. }) => return Err(refusal),
             Err(error) => return Err(unreachable(&cell.name(id), &error.of_it())),
         }

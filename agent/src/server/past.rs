@@ -1,5 +1,7 @@
-//! Queries over the history of the whole cell. Each node answers from its own files; for a file that nobody has read, one copy is
-//! read afterwards. Nodes pass a query on in a tree, so that none has much to do in a large cell.
+//! Queries over the history of the whole cell.
+//!
+//! Each node responds from its own files. Any file that was not read in that round is then read from one of
+//! its copies. Nodes forward a query along a tree, so that no single node has much work in a large cell.
 
 use std::{
     collections::BTreeMap,
@@ -36,33 +38,34 @@ use crate::{
     sync::locked,
 };
 
-/// The time for a node to read its files.
+/// How long a node may take to read its files.
 const READ_TIMEOUT: Duration = Duration::from_secs(8);
-/// A node that has not answered after the first time gets a ping, and is given up if it does not answer that within the second.
+/// A node that has not responded within this time is pinged. The query gives up on the node if the ping
+/// exceeds `PING_TIMEOUT`.
 const PING_AFTER: Duration = Duration::from_millis(100);
 const PING_TIMEOUT: Duration = Duration::from_millis(500);
-/// By then all nodes have ended a slot, in seconds.
+/// The number of seconds after the end of a slot by which every node has recorded it.
 const SLOT_LAG_S: u64 = 3;
-/// For how long a series is used again, for each node of the cell.
+/// How long a series is cached, per node in the cell.
 const REUSE_PER_NODE: Duration = Duration::from_millis(30);
-/// The most queries of this node's clients that run at a time, and the most answers that are kept.
+/// The maximum number of concurrent queries from this node's clients.
 const MAX_RUNNING: usize = 8;
 const MAX_KEPT: usize = 32;
-/// Others do not wait behind all queries of one user.
+/// The per-user limit on concurrent queries, so that one user cannot starve the others.
 const MAX_RUNNING_PER_USER: usize = 3;
 
-/// The answer of the cell to a query.
+/// The cell's combined response to a query.
 #[derive(Clone)]
 pub(super) struct Found {
     pub(super) answer: Answer,
     pub(super) coverage: Coverage,
-    /// In milliseconds since 1970.
+    /// The time of the query, in milliseconds since the Unix epoch.
     pub(super) as_of_ms: u64,
 }
 
 type Kept = BTreeMap<String, Arc<OnceCell<Arc<Found>>>>;
 
-/// The queries of this node's clients.
+/// The concurrency limits and the result cache for queries from this node's clients.
 #[derive(Default)]
 pub(crate) struct Queries {
     turns: FairTurns<MAX_RUNNING, MAX_RUNNING_PER_USER>,
@@ -70,12 +73,13 @@ pub(crate) struct Queries {
 }
 
 impl Queries {
-    /// Waits until a user may begin a query. Not for the work of `shared`: other users would wait with him.
+    /// Waits until `user` may start a query. Do not call this inside the work passed to `shared`, or other
+    /// users would have to wait too.
     pub(super) async fn turn(&self, user: &Principal) -> Option<OwnedSemaphorePermit> {
         self.turns.take_own(user).await
     }
 
-    /// The result of `work`, which all who ask with the same key share for some time.
+    /// Runs `work` and caches its result for `time`. All callers with the same key share that result.
     pub(super) async fn shared(
         &self,
         key: String,
@@ -98,7 +102,7 @@ impl Queries {
     }
 }
 
-/// Completes the name of the job in a call with its owner.
+/// Fills in the owner of the job named in a call.
 pub(super) fn complete_job(
     cx: &Context<'_>,
     job: &mut Option<JobName>,
@@ -112,17 +116,17 @@ pub(super) fn complete_job(
     Ok(())
 }
 
-/// Spells the name of a node as the roster does.
+/// Normalizes a node's name to its spelling in the roster.
 pub(super) fn complete_node(cx: &Context<'_>, node: &mut Option<String>) {
     if let Some(Ok(id)) = node.as_ref().map(|node| find(&cx.ledger(), node)) {
         *node = Some(cx.cell.name(id));
     }
 }
 
-/// Asks the cell. `node`: the name of the only node that the query is about.
+/// Runs a query across the cell. If `node` is given, the query covers only the node with that name.
 ///
 /// # Errors
-/// `not_found` if there is neither such a node nor history of it.
+/// Returns `not_found` if the node is unknown and has no history.
 pub(super) async fn gather(
     services: &Services,
     query: &Query,
@@ -152,7 +156,7 @@ pub(super) async fn gather(
     }
 }
 
-/// Adds the files that were not read, each from the most complete copy that can be read.
+/// Adds the files that have not been read yet, using the most complete readable copy of each.
 async fn read_copies(services: &Services, query: &Query, all: &mut Answer) {
     let copies = std::mem::take(&mut all.copies);
     let mut files = copies.chunk_by(|a, b| a.file == b.file).map(<[KeptCopy]>::to_vec).collect::<Vec<_>>();
@@ -182,20 +186,21 @@ async fn read_copies(services: &Services, query: &Query, all: &mut Answer) {
     }
 }
 
-/// The answer of this node and of `others`; with `copy`, of that copy.
+/// Returns the merged responses of this node and `others`. If `copy` is given, this node reads that copy
+/// instead of its own files.
 pub(super) async fn answer_query(
     services: &Services,
     query: &Query,
     others: &[NodeId],
     copy: Option<FileId>,
 ) -> Answer {
-    // A node that is named many times must not multiply the work.
+    // Deduplicate, so that listing a node many times does not multiply the work.
     let mut others = others.to_vec();
     let ledger = services.cell.state();
     others.sort();
     others.dedup();
     others.retain(|node| ledger.roster.contains_key(node) && *node != services.cell.me());
-    // A worker passes nothing on.
+    // Workers do not forward queries.
     let workers: Vec<NodeId> = others.extract_if(.., |node| ledger.is_worker(*node)).collect();
     let peers = services.cell.peers.clone();
     let passed_on = query.clone();
@@ -210,7 +215,7 @@ pub(super) async fn answer_query(
     all
 }
 
-/// The answers of these nodes, which are asked directly.
+/// Queries each node directly and merges the responses.
 async fn ask_each(peers: &Peers, mut nodes: Vec<NodeId>, query: &Query) -> Answer {
     let mut all = Answer::default();
     let mut asked = JoinSet::new();
@@ -244,8 +249,8 @@ async fn ask(
     }
 }
 
-/// The beginning and the end of a series that is asked for at a time, in seconds since 1970. It ends with the last slot or
-/// minute that all nodes have recorded.
+/// Returns the start and end of a series requested at `now_ms`, in seconds since the Unix epoch. The series
+/// ends with the last slot or minute that all nodes have recorded.
 fn period(span: Span, now_ms: u64) -> (u64, u64) {
     let (step_s, steps) = span.steps();
     let row_s = if span == Span::Hour { SLOT_S } else { 60 };
@@ -253,7 +258,7 @@ fn period(span: Span, now_ms: u64) -> (u64, u64) {
     (end_s.next_multiple_of(step_s.into()).saturating_sub((step_s * steps).into()), end_s)
 }
 
-/// A `Series`.
+/// Returns usage over time as a `Series` document.
 pub(super) async fn series(cx: &Context<'_>, mut call: SeriesCall) -> Result<Series, Refusal> {
     complete_job(cx, &mut call.job, call.index)?;
     complete_node(cx, &mut call.node);
@@ -283,7 +288,7 @@ pub(super) async fn series(cx: &Context<'_>, mut call: SeriesCall) -> Result<Ser
     })
 }
 
-/// A `PastUsage`.
+/// Returns the usage totals since a given time as a `PastUsage` document.
 pub(super) async fn usage_since(cx: &Context<'_>, call: UsageSinceCall) -> Result<PastUsage, Refusal> {
     let _turn = cx.services.queries.turn(&cx.stamp.principal).await;
     let found = gather(cx.services, &Query::Totals(call), None, clock::now().wall_ms).await?;

@@ -15,7 +15,7 @@ use wire::documents::cell::{Bounds, KnownToken, Quota, QuotaChange, Removed};
 use super::{Context, Decided, Services, forward::ForwardError, invalid};
 use crate::journal::of_cell;
 
-/// All quotas, with what is used of them.
+/// Lists all quotas with their current usage.
 pub(super) fn list(ledger: &Ledger) -> Vec<Quota> {
     let of_owner = |(owner, bands): (&String, &BTreeMap<Band, placement::ledger::Quota>)| {
         let used = ledger.demand(owner);
@@ -32,7 +32,7 @@ pub(super) fn list(ledger: &Ledger) -> Vec<Quota> {
     ledger.quotas.iter().flat_map(of_owner).collect()
 }
 
-/// The bounds of all owners who have jobs, or bounds of their own.
+/// Lists the bounds of every owner who has jobs or custom bounds.
 pub(super) fn all_bounds(ledger: &Ledger) -> Vec<Bounds> {
     let owners: BTreeSet<&String> =
         ledger.jobs.keys().map(|job| &job.owner).chain(ledger.bounds.keys()).collect();
@@ -49,7 +49,7 @@ pub(super) async fn set_bounds(cx: &Context<'_>, owner: &str, new: NewBounds) ->
     Ok(bounds(&cx.ledger(), owner))
 }
 
-/// Whether the name is no user's, and has jobs or users who may submit some.
+/// Returns whether `name` is a team: it is not a user, but it owns jobs or some user may submit jobs for it.
 pub(super) fn is_team(ledger: &Ledger, name: &str) -> bool {
     let right = format!("{}{name}", grants::JOBS);
     ledger.role(&Principal(name.into())).is_none()
@@ -57,7 +57,8 @@ pub(super) fn is_team(ledger: &Ledger, name: &str) -> bool {
             || ledger.principals.values().any(|user| user.grants.contains(&right)))
 }
 
-/// Refuses a name that the cell has never heard: after a typing error the owner who was meant would stay unbounded.
+/// Rejects an owner name that the cell does not know. Otherwise a typo would silently leave the intended
+/// owner without limits.
 fn check_owner(ledger: &Ledger, owner: &str) -> Result<(), Refusal> {
     let team = format!("{}{owner}", grants::JOBS);
     let is_known = ledger.role(&Principal(owner.into())).is_some()
@@ -69,12 +70,13 @@ fn check_owner(ledger: &Ledger, owner: &str) -> Result<(), Refusal> {
         return Ok(());
     }
     let hint = format!(
-        "a user begins with `covey token --role user --name {owner}`, a team with `covey grant USER {team}`"
+        "create a user with `covey token --role user --name {owner}`, or a team with `covey grant USER {team}`"
     );
     Err(Refusal::not_found(format_args!("this cell knows no user or team `{owner}`"), &hint))
 }
 
-/// Refuses the name of a removed user while nodes have his volumes: they outlive their jobs. The ledger checks the rest.
+/// Rejects the name of a removed user whose volumes still exist, since volumes outlive their jobs. The ledger
+/// does the other checks.
 pub(super) async fn check_volumes(services: &Services, name: &str) -> Result<(), Refusal> {
     if !services.cell.state().removed_users.contains(&Principal(name.into())) {
         return Ok(());
@@ -87,12 +89,12 @@ pub(super) async fn check_volumes(services: &Services, name: &str) -> Result<(),
     Err(Refusal::conflict(message, &hint))
 }
 
-/// The hashes of the stored tokens, and of those with which members have joined.
+/// Returns the hashes of the stored tokens and of the tokens that members joined with.
 fn token_hashes(ledger: &Ledger) -> BTreeSet<&String> {
     ledger.tokens.keys().chain(ledger.roster.values().filter_map(|member| member.token.as_ref())).collect()
 }
 
-/// All tokens that can still be used, that have been until they expire, or whose nodes are members.
+/// Lists usable tokens, used tokens that have not expired yet, and tokens that current members joined with.
 pub(super) fn tokens(ledger: &Ledger) -> Vec<KnownToken> {
     let known = |hash: &String| {
         let members = ledger.nodes_of_token(hash).into_iter().filter_map(|node| ledger.roster.get(&node));
@@ -121,7 +123,7 @@ pub(super) fn tokens(ledger: &Ledger) -> Vec<KnownToken> {
     token_hashes(ledger).into_iter().map(known).collect()
 }
 
-/// The beginning of a hash: enough to name a token or a login.
+/// Shortens a hash to a prefix that is long enough to identify a token or login.
 pub(super) fn short(hash: &str) -> String {
     hash.chars().take(12).collect()
 }
@@ -137,7 +139,7 @@ pub(super) async fn set(
     check_owner(&cx.ledger(), owner)?;
     let seen = cx.services.placer.read(|core| core.view().map(|(_, view)| view.capacity())).await;
     let Some(capacity) = seen.flatten() else {
-        return Err(ForwardError::Broken("no placer acts that knows the cell's capacity".into()));
+        return Err(ForwardError::Broken("no active placer knows the cell's capacity".into()));
     };
     let text = format!("{} set the {band} quota of {owner} to {}", cx.by(), json!(limits));
     let quota = NewQuota { limits, until_ms, force, capacity };
@@ -152,14 +154,14 @@ pub(super) async fn remove(cx: &Context<'_>, owner: &str, band: Band) -> Decided
     Ok(QuotaChange { owner: owner.into(), band: band.into(), changed })
 }
 
-/// Ends the access of a user, or one of his logins.
+/// Revokes a user's access, or just one of their logins.
 pub(super) async fn remove_user(
     cx: &Context<'_>,
     whom: &Principal,
     login: Option<String>,
 ) -> Decided<Removed> {
     if *whom == cx.stamp.principal && login.is_none() {
-        let message = format!("`{}` cannot remove himself", whom.0);
+        let message = format!("`{}` cannot remove their own account", whom.0);
         let hint =
             "another admin can remove a user, and so can root on any node, which always stays an admin";
         return Err(Refusal::conflict(message, hint).into());
@@ -171,20 +173,21 @@ pub(super) async fn remove_user(
     Ok(Removed { name: whom.0.clone(), changed, nodes: Vec::new() })
 }
 
-/// Ends a token. `id`: the beginning of its hash.
+/// Revokes the token whose hash starts with `id`.
 pub(super) async fn remove_token(cx: &Context<'_>, id: &str) -> Decided<Removed> {
     let ledger = cx.ledger();
     let mut named = token_hashes(&ledger).into_iter().filter(|hash| !id.is_empty() && hash.starts_with(id));
     let hash = match (named.next(), named.next()) {
         (Some(_), Some(_)) => return Err(invalid(format!("several tokens begin with {id}")).into()),
         (Some(hash), None) => hash.clone(),
-        // The ledger says that there is none.
+        // Let the ledger report that no such token exists.
         (None, _) => id.to_string(),
     };
     let (_, changed) = cx.propose(Command::RemoveToken { hash: hash.clone() }).await?;
     let name = short(&hash);
     cx.record(of_cell("token_removed", format!("{} removed the token {name}", cx.by())));
-    // The ledger from before knows nodes that joined before members had their tokens.
+    // Also consult the ledger from before the removal. It knows the nodes that joined before member records
+    // included their token.
     let nodes: BTreeSet<_> = [ledger.nodes_of_token(&hash), cx.ledger().nodes_of_token(&hash)]
         .into_iter()
         .flatten()

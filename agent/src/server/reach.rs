@@ -1,4 +1,4 @@
-//! Why others do not reach a job by its name, for `covey why`.
+//! Explains, for `covey why`, why a job cannot be reached by its name.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +18,8 @@ use wire::{
 use super::{Services, doctor::examine};
 use crate::peers::REQUEST_TIMEOUT;
 
-/// In a larger cell, only the job's own nodes are examined, at most as many.
+/// The maximum number of other nodes to examine. In a cell larger than this, only nodes that run the job are
+/// considered.
 const MAX_EXAMINED: usize = 32;
 
 /// Finds what keeps others from reaching the job by its name. Returns `None` for a stopped job.
@@ -34,7 +35,7 @@ pub(super) async fn problems(
     let service_job = Job::from_document(&record.document)
         .ok()
         .filter(|job| job.kind == Kind::Service || job.kind == Kind::System && !job.task.ports.is_empty());
-    // While tasks have obstacles, the question is about those.
+    // If any task has obstacles, those are what the user is asking about.
     let well_job = service_job.filter(|_| tasks.iter().all(|task| task.obstacles.is_empty()));
     let name = if job.owner == asker { job.name.clone() } else { job.to_string() };
     let mut problems = match &listed {
@@ -57,7 +58,7 @@ fn problem(text: String, hint: String) -> NameProblem {
 
 fn without_ports(name: &str) -> NameProblem {
     let text = format!("{name} has no ports, so nobody can connect to it by its name");
-    problem(text, "if they should: name its ports in the job file, such as ports = [\"http\"]".into())
+    problem(text, "to accept connections, list its ports in the job file, such as ports = [\"http\"]".into())
 }
 
 fn not_listening(name: &str, port: &str) -> NameProblem {
@@ -65,7 +66,7 @@ fn not_listening(name: &str, port: &str) -> NameProblem {
     problem(text, format!("for a program with a fixed port: covey set {name} task.network=private"))
 }
 
-/// What the list of services says.
+/// Returns the problems that are evident from the job's entry in the service list.
 fn of_service(service: &Service, name: &str) -> Vec<NameProblem> {
     let mut problems = Vec::new();
     if service.address.is_none() {
@@ -94,7 +95,7 @@ fn of_service(service: &Service, name: &str) -> Vec<NameProblem> {
     problems
 }
 
-/// What keeps nodes from using or serving names.
+/// Returns the problems that prevent nodes from resolving or serving names.
 fn of_nodes(nodes: &[NodeDiagnosis]) -> Vec<NameProblem> {
     let findings = nodes.iter().flat_map(doctor::name_findings);
     let problems = findings.filter(|finding| finding.severity == Severity::Problem);
@@ -106,7 +107,8 @@ fn of_nodes(nodes: &[NodeDiagnosis]) -> Vec<NameProblem> {
     problems.map(item).collect()
 }
 
-/// All nodes, since those who connect may be anywhere. In a large cell those with tasks of the job, and this one.
+/// Diagnoses all live nodes, since clients may connect from anywhere. In a large cell, diagnoses only this
+/// node and the nodes that run the job.
 async fn examine_nodes(services: &Services, service: &Service) -> Vec<NodeDiagnosis> {
     let cell = &services.cell;
     let me = services.cell.me();
@@ -119,7 +121,7 @@ async fn examine_nodes(services: &Services, service: &Service) -> Vec<NodeDiagno
     let mut asked = cell.peers.ask_each(others, &PeerRequest::Diagnose, REQUEST_TIMEOUT);
     let mut examined = vec![examine(services).await];
     while let Some((_, answer)) = asked.next().await {
-        // `covey doctor` says who does not answer.
+        // Unresponsive nodes are reported by `covey doctor`.
         if let Ok(PeerResponse::Diagnosis(node)) = answer {
             examined.push(*node);
         }

@@ -1,5 +1,5 @@
-//! Read requests that are answered with one document: the request and the form of its answer. `gather`
-//! selects the nodes that are queried.
+//! Read requests that return a single document, and the shape of their responses. `gather` selects the nodes
+//! to query.
 
 use std::sync::Arc;
 
@@ -156,7 +156,7 @@ impl Rows {
 
 /// Copies the whole state, for a computation.
 pub(super) fn forecast(core: &PlacerCore) -> Result<Forecast, Refusal> {
-    core.forecast().ok_or_else(|| super::invalid("the answer is not what was asked for"))
+    core.forecast().ok_or_else(|| super::invalid("unexpected response"))
 }
 
 pub(super) fn whole_job(core: &PlacerCore, job: JobKey) -> Show<JobDetails> {
@@ -167,8 +167,8 @@ pub(super) fn whole_job(core: &PlacerCore, job: JobKey) -> Show<JobDetails> {
     let update = core.update_status(&job);
     Box::new(move |seen, coverage| {
         let record = record(&seen.ledger, &job)?;
-        // Only a placer knows the rollout status: a merged answer can lack tasks that run on other
-        // nodes.
+        // Only the placer knows the rollout status, because a merged response may lack tasks that run on
+        // other nodes.
         let state = (settled.as_ref().filter(|_| !seen.stale), update.as_ref());
         let details = api::whole_job(&row.ok_or_else(|| behind(&job))?, record, &tasks, state, coverage);
         Ok(JobDetails { schedule, ..details })
@@ -197,18 +197,22 @@ pub(super) fn no_such_task(ledger: &Ledger, job: &JobKey, index: u32) -> Refusal
     Refusal::not_found(format!("{job} has no task {index}: {why}"), &hint)
 }
 
-/// The number of a job's tasks, and how their indexes are counted.
+/// Describes how many tasks a job has and how they are numbered.
 pub(super) fn task_count(count: u32) -> String {
     format!("{}, numbered from 0", counted(count, "task"))
 }
 
-/// The ledger contains the job, but the core does not yet.
+/// Returns the error for a job that is in the ledger but has not reached the core yet.
 pub(super) fn behind(job: &JobKey) -> Refusal {
-    let message = format!("the job {job} is known, but no placer acts that could say how it stands");
-    Refusal::new(ErrorCode::NoQuorum, message, Some("try again in a moment; covey nodes shows who places"))
+    let message = format!("the job {job} is known, but there is no active placer to report its status");
+    Refusal::new(
+        ErrorCode::NoQuorum,
+        message,
+        Some("try again in a moment; covey nodes shows which node is the placer"),
+    )
 }
 
-/// The task that the forwarding node has named, or else that of the job in the ledger.
+/// Returns the task key supplied by the forwarding node, or else derives it from the job in the ledger.
 pub(super) fn task_key(cx: &Context<'_>, job: &JobKey, index: u32) -> Result<TaskKey, Refusal> {
     cx.forwarded.task.map_or_else(|| Ok(TaskKey { uid: record(&cx.ledger(), job)?.uid, index }), Ok)
 }

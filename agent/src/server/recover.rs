@@ -1,7 +1,12 @@
-//! `covey recover`: this node continues the ledger under a new cell generation, as its only voter (docs/recovery.md).
+//! `covey recover`: this node continues the ledger as the only voter of a new cell generation
+//! (docs/recovery.md).
 //!
-//! `survey` asks the other nodes, `give_way` is their side, `strangers` finds a recovered cell of unknown nodes, `resolve` is the placer's side afterwards, `authority` replaces the cell's
-//! authority, and `automatic` recovers without an operator.
+//! - `survey` queries the other nodes.
+//! - `give_way` makes those nodes follow the recovered cell.
+//! - `strangers` detects a recovered cell that consists of unknown nodes.
+//! - `resolve` is the placer's work after a recovery.
+//! - `authority` replaces the cell's certificate authority.
+//! - `automatic` recovers without an operator.
 
 mod authority;
 pub(crate) mod automatic;
@@ -36,13 +41,14 @@ pub(super) use self::{
 use super::{Services, member};
 use crate::journal::of_cell;
 
-/// How long the command waits until this node is the placer, and the nodes that have answered follow it.
+/// How long the command waits for this node to become the placer and for the responding nodes to follow it.
 const FOLLOW_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Recovers the cell. `by`: who has decided it, for the event.
+/// Recovers the cell. The recorded event names `by` as the initiator.
 ///
 /// # Errors
-/// The cell needs no recovery, another node is making one, or this node cannot make it. The ledger is unchanged then.
+/// Fails if the cell needs no recovery, another node is already recovering it, or this node is unable to. The
+/// ledger is then left unchanged.
 pub(super) async fn recover(services: &Services, call: &RecoverCall, by: &str) -> Result<Recovered, Refusal> {
     let cell = &services.cell;
     let me = services.cell.me();
@@ -101,19 +107,20 @@ pub(super) async fn recover(services: &Services, call: &RecoverCall, by: &str) -
     let text = format!("{by} recovered the cell from the ledger of {copy_of} as of {last_change}");
     tracing::warn!("{text}");
     services.journal.add(of_cell("recovered", text));
-    // They reach this node only once they trust the new authority.
+    // With a new authority, the other nodes cannot connect until they trust it, so do not wait for them.
     let followers = survey.into_keys().filter(|_| !new_authority).collect();
     let ledger = await_followers(services, followers).await;
     Ok(Recovered { generation: Some(number), unheard: names(&ledger, ledger.unheard()), ..document })
 }
 
-/// The names of all secrets but those that covey sets itself.
+/// Returns the names of all secrets, except those that covey manages itself.
 fn secrets_of_users(ledger: &Ledger) -> Vec<String> {
     let of_users = ledger.secrets.iter().filter(|(key, _)| !crate::domains::is_own_secret(key));
     of_users.map(|(key, _)| key.to_string()).collect()
 }
 
-/// If `source` has a newer generation, this node gives way to it first: else the changes that only it has would be lost.
+/// Gives way to `source` first if it has a newer generation. Otherwise the changes that only this node has
+/// would be lost.
 async fn follow_first(services: &Services, source: NodeId, survey: &Survey) -> Result<(), Refusal> {
     let cell = &services.cell;
     let generation = survey.get(&source).map(|node| node.generation).unwrap_or_default();
@@ -125,7 +132,7 @@ async fn follow_first(services: &Services, source: NodeId, survey: &Survey) -> R
     })
 }
 
-/// The nodes that the operator has declared off. None of them may have answered.
+/// Resolves the nodes that the operator declared off. Fails if any of them responded to the survey.
 fn nodes_off(ledger: &Ledger, survey: &Survey, off: &[String]) -> Result<BTreeSet<NodeId>, Refusal> {
     let node = |name: &String| match member::find(ledger, name)? {
         node if survey.contains_key(&node) => Err(not_off(name)),
@@ -142,13 +149,15 @@ fn not_off(name: &str) -> Refusal {
     )
 }
 
-/// The ledger once this node is the placer and the nodes have returned, or after the timeout.
+/// Waits, up to a timeout, until this node is the placer and `nodes` have returned. Returns the ledger at
+/// that point.
 async fn await_followers(services: &Services, nodes: BTreeSet<NodeId>) -> Arc<Ledger> {
     let is_whole = |ledger: Arc<Ledger>| ledger.placer.is_some() && ledger.unheard().is_disjoint(&nodes);
+    // A timeout is not an error: the caller reports the nodes that are still unheard.
     let _ = timeout(FOLLOW_TIMEOUT, services.cell.wait_until(|| is_whole(services.cell.state()))).await;
     services.cell.state()
 }
 
 fn failed(error: impl std::fmt::Display) -> Refusal {
-    Refusal::new(ErrorCode::Failed, error, Some("repair that, and repeat the command"))
+    Refusal::new(ErrorCode::Failed, error, Some("fix the cause and run the command again"))
 }

@@ -1,4 +1,5 @@
-//! Which registries a request may name. The agent sends requests to them, from the node's own network.
+//! Restricts the registries that a request may name, because the agent contacts them from the node's own
+//! network.
 
 use placement::ledger::{Refusal, Role};
 use wire::JobDocument;

@@ -25,20 +25,23 @@ use wire::{MAX_JSON_BYTES, MAX_PARSED_BYTES, PROTOCOL, Request, parsed_bytes};
 use super::{Stopped, invalid};
 use crate::sync::locked;
 
-/// Minimum memory that is counted for a request: its stream, its task and its answer.
+/// The minimum memory charged to a request. It covers the stream, the task and the response.
 const MIN_REQUEST_BYTES: usize = 16 << 10;
 /// Maximum memory for the requests of one principal.
 const MAX_PRINCIPAL_BYTES: usize = 32 << 20;
 /// Maximum memory for the requests of all principals except root on the local socket, so that other clients
 /// cannot lock out the operator.
 const MAX_TOTAL_BYTES: usize = 128 << 20;
-/// Open requests of one user. Each may take one of the 256 streams to another node, which Raft needs too.
+/// The maximum number of open requests per user. Each may occupy one of the 256 streams to another node,
+/// which Raft also needs.
 const MAX_OPEN_REQUESTS: usize = 128;
-/// The same for all tasks of an owner. Together with his own they must leave some of those streams.
+/// The maximum number of open requests from all tasks of one owner. Together with the owner's own requests,
+/// they must leave some of the 256 streams to another node free.
 const MAX_OPEN_TASK_REQUESTS: usize = 96;
-/// Open requests of one user for lists of jobs and tasks. The answer of each may take 40 MiB until the client has read it.
+/// The maximum number of open job and task list requests per user. Each response may occupy 40 MiB until the
+/// client has read it.
 const MAX_OPEN_LISTS: usize = 4;
-/// Timeout to wait for free memory, and to receive a request that has started.
+/// The timeout for waiting for free memory, and for receiving the rest of a request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Limits the memory for requests, in bytes.
@@ -71,12 +74,12 @@ impl Default for Intake {
 }
 
 impl Intake {
-    /// Reads one request, and reserves memory until the request is served. Returns `None` if the stream ended
-    /// before the request started.
+    /// Reads one request and reserves memory for it until it has been served. Returns `None` if the stream
+    /// ended before the request started.
     ///
     /// # Errors
-    /// `invalid`: the request is too long or malformed. `over_quota`: not enough memory was free before the
-    /// timeout. A frame error: the stream broke.
+    /// Returns `invalid` if the request is too long or malformed, `over_quota` if not enough memory became
+    /// free before the timeout, and a frame error if the stream broke.
     pub(super) async fn read(
         &self,
         from: &mut (impl AsyncRead + Unpin),
@@ -84,8 +87,9 @@ impl Intake {
     ) -> Result<Option<(Request, Held)>, Stopped> {
         let Some(length) = frame::length(from).await.map_err(Stopped::Frame)? else { return Ok(None) };
         if length > MAX_JSON_BYTES {
-            // Read and discard the rest: a client that is still sending would not read the answer.
+            // Read and discard the rest, because a client that is still sending would not read the response.
             let mut rest = from.take(length.min(frame::MAX_FRAME_BYTES) as u64);
+            // The request is rejected whether or not draining succeeds.
             let _ = timeout(self.patience, copy(&mut rest, &mut sink())).await;
             return Err(too_long("bytes of JSON", length, MAX_JSON_BYTES).into());
         }
@@ -100,12 +104,12 @@ impl Intake {
                 let most = MAX_OPEN_TASK_REQUESTS;
                 let message =
                     format!("the tasks of `{owner}` have {most} open requests to this node, the maximum");
-                Refusal::over_quota(message, "end some, and try again")
+                Refusal::over_quota(message, "close some of them and try again")
             })?);
         } else if principal.0 != ROOT {
             held.push(self.open.of(principal).try_acquire_owned().map_err(|_| {
                 let message = format!("you have {MAX_OPEN_REQUESTS} open requests to this node, the maximum");
-                Refusal::over_quota(message, "end some, or ask another node: --node HOST:PORT")
+                Refusal::over_quota(message, "close some of them, or use another node: --node HOST:PORT")
             })?);
         }
         let values = parsed_bytes(&json);
@@ -124,7 +128,7 @@ impl Intake {
             let turn = timeout(self.patience, self.lists.of(principal).acquire_owned()).await;
             held.push(turn.ok().and_then(Result::ok).ok_or_else(|| {
                 let message = format!("this node is sending you {MAX_OPEN_LISTS} lists already, the maximum");
-                Refusal::over_quota(message, "give the command again when others have ended")
+                Refusal::over_quota(message, "try again when other requests have finished")
             })?);
         }
         Ok(Some((request, held)))
@@ -139,8 +143,8 @@ impl Intake {
         for (room, whose, most) in [Some(own), all].into_iter().flatten() {
             let Ok(Ok(permit)) = timeout(self.patience, room.acquire_many_owned(permits)).await else {
                 let message =
-                    format_args!("{whose} to this node take all of the {} MiB that they may", most >> 20);
-                let hint = "give the command again when others have ended, or through another node";
+                    format_args!("{whose} to this node have reached the memory limit of {} MiB", most >> 20);
+                let hint = "try again when other requests have finished, or through another node";
                 return Err(Refusal::over_quota(message, hint));
             };
             held.push(permit);
@@ -149,7 +153,7 @@ impl Intake {
     }
 }
 
-/// A semaphore for each principal, while he uses it. All tasks of an owner have one.
+/// One semaphore per principal, kept only while it is in use. All tasks of an owner share one semaphore.
 #[derive(Debug, Default)]
 pub(super) struct PerPrincipal<const PERMITS: usize>(Mutex<BTreeMap<Principal, Weak<Semaphore>>>);
 
@@ -167,7 +171,7 @@ impl<const PERMITS: usize> PerPrincipal<PERMITS> {
     }
 }
 
-/// Limits work of one kind to `ALL` at a time, and `EACH` of them for a principal.
+/// Limits one kind of work to `ALL` concurrent operations in total, and to `EACH` per principal.
 pub(super) struct FairTurns<const ALL: usize, const EACH: usize> {
     pub(super) all: Arc<Semaphore>,
     each: PerPrincipal<EACH>,
@@ -182,7 +186,7 @@ impl<const ALL: usize, const EACH: usize> Default for FairTurns<ALL, EACH> {
 }
 
 impl<const ALL: usize, const EACH: usize> FairTurns<ALL, EACH> {
-    /// Waits only for the principal's other work.
+    /// Acquires only the principal's own permit, ignoring the overall limit.
     pub(super) async fn take_own(&self, principal: &Principal) -> Option<OwnedSemaphorePermit> {
         self.each.of(principal).acquire_owned().await.ok()
     }
@@ -192,10 +196,12 @@ impl<const ALL: usize, const EACH: usize> FairTurns<ALL, EACH> {
     }
 }
 
-/// Validates a request that a client has sent to `node`. Returns its principal and its id, which together identify it.
+/// Validates a request that a client sent to `node`. Returns the principal and request id, which together
+/// identify the request.
 ///
 /// # Errors
-/// `invalid`: the request has another protocol version, or one of its texts or lists is too long.
+/// Returns `invalid` if the request uses a different protocol version, or if one of its strings or lists is
+/// too long.
 pub(super) fn admit(request: &Request, node: NodeId) -> Result<RequestStamp, Refusal> {
     if request.protocol != PROTOCOL {
         let hint = format!("use the command of covey {}, which this agent runs", crate::upgrade::version());
@@ -206,7 +212,7 @@ pub(super) fn admit(request: &Request, node: NodeId) -> Result<RequestStamp, Ref
         .check()
         .map_err(|long| Refusal::new(ErrorCode::Invalid, format_args!("the request's {long}"), None))?;
     let principal = request.principal.clone();
-    let principal = principal.ok_or_else(|| invalid("the request does not say who asks"))?;
+    let principal = principal.ok_or_else(|| invalid("the request has no principal"))?;
     Ok(RequestStamp { principal, id: request.id.clone(), node: Some(node) })
 }
 

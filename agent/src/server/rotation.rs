@@ -1,4 +1,4 @@
-//! `covey cell rotate`: starts a rotation, and shows how far it is. `crate::rotation` carries it out.
+//! `covey cell rotate`: starts a rotation and shows its progress. `crate::rotation` carries it out.
 
 use std::time::Duration;
 
@@ -11,12 +11,12 @@ use wire::{Reply, documents::rotation::Rotation, rotation::RotateCall};
 use super::{Context, Decided, Out, Services, Stopped, forward::ForwardError};
 use crate::journal::of_cell;
 
-/// The longest time between two reports of progress: a client gives up on a node that is silent.
+/// The maximum interval between progress reports. A client gives up on a node that stays silent.
 const MAX_SILENCE: Duration = Duration::from_secs(1);
-/// The shortest, however fast the ledger changes.
+/// The minimum interval between progress reports, however fast the ledger changes.
 const MIN_PAUSE: Duration = Duration::from_millis(50);
 
-/// On the placer.
+/// Starts or finishes a rotation. Runs on the placer.
 pub(super) async fn change(cx: &Context<'_>, call: RotateCall) -> Decided<Rotation> {
     let step = match call {
         RotateCall::Finish => RotationStep::Finish,
@@ -38,7 +38,8 @@ pub(super) async fn change(cx: &Context<'_>, call: RotateCall) -> Decided<Rotati
     Ok(status(&cx.ledger()))
 }
 
-/// Answers with the newest rotation. `wait_for`: not before this node is done with the rotation of that id.
+/// Responds with the latest rotation. If `wait_for` is given, first waits until this node has finished the
+/// rotation with that id.
 pub(super) async fn show(
     services: &Services,
     wait_for: Option<u64>,
@@ -69,6 +70,7 @@ pub(super) async fn show(
         out.send(&progress(&status)).await?;
         sleep(MIN_PAUSE).await;
         if is_running {
+            // Both a ledger change and a timeout lead to the next progress report.
             let _ = timeout(MAX_SILENCE, applied.changed()).await;
         }
     }

@@ -1,4 +1,4 @@
-//! `covey secret`. No answer, event or error has a value.
+//! `covey secret`. Responses, events and errors never contain a secret's value.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,15 +28,17 @@ pub(super) async fn set(
 ) -> Decided<SecretChanged> {
     let value = value.decode().ok_or_else(|| invalid("the value is not base64"))?;
     check_variables(&cx.ledger(), &key, &value)?;
-    // Also if the value is the same here: this node may not be the placer any more.
+    // Propose the change even if the value looks unchanged here, because this node may no longer be the
+    // placer.
     let command = secrets::change(cx.cell, &cx.services.identity, key.clone(), &value, by_run)?;
     let (_, changed) = cx.propose(command).await?;
     Ok(done(cx, key, changed))
 }
 
-/// Refuses a new value that a job cannot get as its variable: the tasks would be stopped for it, and could not start again.
+/// Rejects a new value that cannot be passed to a job as an environment variable. The job's tasks would be
+/// stopped for the change and then fail to start.
 fn check_variables(ledger: &Ledger, key: &SecretKey, value: &[u8]) -> Result<(), Refusal> {
-    // The first value restarts nothing.
+    // Setting a secret for the first time restarts no tasks.
     if ledger.secrets.get(key).is_none() {
         return Ok(());
     }
@@ -45,7 +47,7 @@ fn check_variables(ledger: &Ledger, key: &SecretKey, value: &[u8]) -> Result<(),
     for (name, record) in needing {
         let Ok(job) = record.job() else { continue };
         let variables = job.templates().flat_map(|task| &task.container.files.variables);
-        // Many indexes may have the same variable, and the value may be large.
+        // Deduplicate, because many indexes may use the same variable and the value may be large.
         let variables: BTreeSet<_> =
             variables.filter(|v| v.secret == key.name).map(|v| &v.variable).collect();
         for variable in variables {
@@ -65,7 +67,7 @@ pub(super) async fn remove(cx: &Context<'_>, key: SecretKey) -> Decided<SecretCh
     Ok(done(cx, key, changed))
 }
 
-/// Records the event, and makes the answer.
+/// Records the event and builds the response.
 fn done(cx: &Context<'_>, key: SecretKey, changed: bool) -> SecretChanged {
     let version = cx.ledger().secrets.get(&key).map(|record| record.version);
     if changed {
@@ -79,12 +81,12 @@ fn done(cx: &Context<'_>, key: SecretKey, changed: bool) -> SecretChanged {
     SecretChanged { owner: key.owner, name: key.name, version, changed }
 }
 
-/// The secrets of the owners whose jobs the reader may see, from this node's ledger.
+/// Lists, from this node's ledger, the secrets of every owner whose jobs `reader` may see.
 pub(super) async fn list(services: &Services, reader: Principal) -> Result<List<KnownSecret>, Refusal> {
     services.cell.catch_up().await;
     let ledger = services.cell.state();
     let who = services.identity.clone();
-    // It parses jobs.
+    // This parses job documents, so it runs on a blocking thread.
     let items = spawn_blocking(move || {
         let mut jobs: BTreeMap<SecretKey, BTreeSet<String>> = BTreeMap::new();
         for (job, record) in ledger.jobs.iter().filter(|(job, _)| ledger.may_read(&reader, &job.owner)) {

@@ -1,5 +1,5 @@
-//! Runs the checks of `covey doctor` on this node from time to time. The findings go to the placer with the node's reports, so that
-//! `covey why` has them without asking all nodes.
+//! Periodically runs the checks of `covey doctor` on this node. The findings are included in the node's
+//! reports to the placer, so that `covey why` does not have to query every node.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -10,10 +10,10 @@ use tokio::time::{Instant, timeout};
 
 use super::{Services, doctor};
 
-/// The check of other firewalls runs their commands.
+/// How often to check for other firewalls. The interval is long because the check runs external commands.
 const FIREWALL_INTERVAL: Duration = Duration::from_secs(900);
 
-/// Never returns.
+/// Runs the checks in a loop. Never returns.
 pub(crate) async fn run(services: Arc<Services>) {
     let cell = &services.cell;
     let mut check = SelfCheck::default();
@@ -41,7 +41,7 @@ pub(crate) async fn run(services: Arc<Services>) {
         };
         firewalls = diagnosis.services.as_ref().map(|found| found.firewalls.clone()).unwrap_or_default();
         let alive = diagnosis.peers.iter().map(|peer| peer.node).filter(is_alive).map(with_name).collect();
-        // Such a node cannot report, so the placer's node does that.
+        // A node with a clock conflict cannot send reports, so the placer's node reports the conflict for it.
         let conflicts =
             others.into_iter().filter(|node| diagnosis.is_placer && cell.peers.has_clock_conflict(*node));
         let conflicts: BTreeMap<_, _> = conflicts.map(with_name).collect();

@@ -35,13 +35,14 @@ pub(super) async fn shut_down(services: &Services, out: &mut Out) -> Result<Shut
     }
     wait_until(services, RECORD_TIMEOUT, |progress| progress.is_recorded).await?;
     wait_until(services, PLACER_TIMEOUT, |progress| !progress.awaits_placer).await?;
-    // Otherwise nobody could read why the tasks ended until this node is back.
+    // Copy the history now, or nobody could see why the tasks ended until this node is back.
     let copied = recording::copy_now(services.journal.history(), &services.cell);
+    // Copying is best effort and must not delay the shutdown. The events remain in the local history.
     let _ = tokio::time::timeout(HISTORY_TIMEOUT, copied).await;
     Ok(ShutDown { name: services.name(), stopped: total })
 }
 
-/// Returns when the condition holds, or after the timeout.
+/// Waits until the condition holds or the timeout expires.
 async fn wait_until(
     services: &Services,
     timeout: Duration,

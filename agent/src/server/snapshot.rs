@@ -1,4 +1,5 @@
-//! `covey snapshot save`, and `covey whatif` on its file. Any node takes a snapshot, also without a placer.
+//! `covey snapshot save`, and `covey whatif` on a saved snapshot. Any node can take a snapshot, even without
+//! a placer.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -26,15 +27,16 @@ use super::{
 };
 use crate::domains::is_own_secret;
 
-/// For the nodes' reports, and for the newest ledger. Longer than for lists: a file should be complete.
+/// The timeout for fetching the nodes' reports and the newest ledger. It is longer than for listings, because
+/// a snapshot should be complete.
 const NODE_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_PART_BYTES: usize = 1 << 20;
 
-/// What a file has beside the jobs, settings and rights.
+/// What a snapshot contains in addition to jobs, settings and rights.
 pub(super) enum Extra {
     Nothing,
     Secrets(SavedSecrets),
-    /// What `covey whatif` needs (PROTOCOL 267).
+    /// Descriptions of the nodes, which `covey whatif` needs (PROTOCOL 267).
     Machines,
 }
 
@@ -43,7 +45,7 @@ pub(super) async fn save(cx: &Context<'_>, extra: Extra, out: &mut Sink<'_, Snap
     send(&text, out).await
 }
 
-/// The file, and the turn that limits how many are in memory.
+/// Takes a snapshot. Returns its text and a permit that limits how many snapshots are in memory.
 pub(super) async fn take(
     services: &Services,
     by: &Principal,
@@ -87,12 +89,12 @@ pub(super) async fn take(
     written.await.map_err(invalid)?
 }
 
-/// The end of a file that begins with these bytes.
+/// Returns the closing checksum field for a snapshot that starts with `before`.
 fn last_field(before: &[u8]) -> String {
     format!(r#","sha256":"{}"}}"#, wire::hex(digest(&SHA256, before).as_ref()))
 }
 
-/// Whether a file has its checksum.
+/// Returns whether a snapshot file matches its checksum.
 pub fn is_unchanged_snapshot(file: &[u8]) -> bool {
     let file = file.trim_ascii_end();
     let (before, last) = file.split_at(file.len().saturating_sub(last_field(b"").len()));
@@ -110,11 +112,14 @@ pub(super) async fn send(text: &str, out: &mut Sink<'_, SnapshotPart>) -> Answer
     Ok(())
 }
 
-/// Answers `covey whatif` as the placer would have answered root, without an agent and without a time limit. Nodes without a report
-/// count as gone. Without a question: what the planner does with the state as it is.
+/// Evaluates `covey whatif` as the placer would for root, but without an agent or a time limit.
+///
+/// Nodes without a report count as gone. If `call` is `None`, the result shows what the planner would do with
+/// the unmodified state.
 ///
 /// # Errors
-/// The snapshot has no nodes, the question names what does not exist, or the ledger would refuse the change.
+/// Fails if the snapshot has no nodes, the call names something that does not exist, or the ledger would
+/// reject the change.
 pub fn whatif_on_snapshot(
     snapshot: CellSnapshot,
     call: Option<WhatIfCall>,
@@ -169,7 +174,8 @@ fn load(snapshot: CellSnapshot, documents: &[JobDocument]) -> Result<Offline, Re
     for node in cell.view.nodes.values_mut().filter(|node| node.status != NodeStatus::Live) {
         node.status = NodeStatus::Gone;
     }
-    // No registry is asked. An image keeps the digest that it has in a job of this name; any other counts as a new one.
+    // No registry is contacted. An image keeps its digest from an existing job of the same name, and any
+    // other image counts as new.
     let mut images = BTreeMap::new();
     for document in documents {
         let job = document.job()?;

@@ -1,5 +1,5 @@
-//! `covey sql` and `covey export`. A statement runs in a process of its own (`process`). That asks for the rows that it needs, and
-//! this node fetches them from the cell (`sources`), with the rights of the user.
+//! `covey sql` and `covey export`. Each statement runs in its own process (`process`). The process requests
+//! the rows that it needs, and this node fetches them from the cell with the user's rights (`sources`).
 
 mod process;
 mod sources;
@@ -23,24 +23,26 @@ use wire::{
 use self::{process::Statement, sources::Sources};
 use super::{Answered, Context, Out, Stopped, request_limits::FairTurns, sink::Sink};
 
-/// Statements of users that run on a node at a time. Root has a turn of his own.
+/// The maximum number of concurrent user statements on a node. Root does not count against this limit.
 const MAX_STATEMENTS: usize = 2;
 const TURN_TIMEOUT: Duration = Duration::from_secs(10);
-/// The default for `covey sql`, and the maximum, which is the default for `covey export`.
+/// The default timeout for `covey sql`. `covey export` defaults to `MAX_TIMEOUT`.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_TIMEOUT: Duration = Duration::from_secs(600);
-/// A client takes a node that is silent for long to have failed.
+/// How often to report progress. A client assumes that a node has failed if it stays silent for long.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
-/// A statement may have this part of the machine's memory, within these bounds.
+/// A statement may use the machine's memory divided by this number, clamped to between `MIN_MEMORY_BYTES` and
+/// `MAX_MEMORY_BYTES`.
 const MEMORY_DIVISOR: u64 = 8;
 const MIN_MEMORY_BYTES: u64 = 64 << 20;
 const MAX_MEMORY_BYTES: u64 = 512 << 20;
-/// Of the answer of `covey sql`. The bytes are those of its JSON, and more for each value, which takes more in memory.
+/// The row limit for a `covey sql` response. The size limit, `MAX_ANSWER_BYTES`, counts the JSON plus
+/// `VALUE_BYTES` of in-memory overhead per value.
 const MAX_ROWS: usize = 10_000;
 const MAX_ANSWER_BYTES: usize = 6 << 20;
 const VALUE_BYTES: usize = 24;
 
-/// Limits the statements of a node. A user has one at a time.
+/// Limits the concurrent statements on a node. Each user may run one at a time.
 #[derive(Default)]
 pub(crate) struct Turns(FairTurns<MAX_STATEMENTS, 1>);
 
@@ -58,7 +60,7 @@ impl Turns {
             Refusal::new(
                 ErrorCode::Busy,
                 message,
-                Some("try again when they have ended, or ask another node: --node"),
+                Some("try again when they have finished, or use another node: --node"),
             )
         })
     }
@@ -87,7 +89,7 @@ async fn start<'a>(cx: &Context<'a>, sql: String, limit: Duration) -> Result<Sta
     Statement::start(start, Sources::new(services, services.cell.state().readable_owners(user))).await
 }
 
-/// Answers with a `SqlAnswer`.
+/// Runs a statement and responds with a `SqlAnswer`.
 pub(super) async fn sql(cx: &Context<'_>, call: SqlCall, out: &mut Out) -> Result<SqlAnswer, Stopped> {
     let limit = limit(&call, DEFAULT_TIMEOUT)?;
     let answer = pin!(async {
@@ -119,7 +121,8 @@ async fn collect(mut statement: Statement<'_>) -> Result<SqlAnswer, Refusal> {
     Ok(SqlAnswer { as_of, coverage: Coverage::without(statement.missing()), columns, items, truncated })
 }
 
-/// Answers with `ExportPart`s. The statement waits for a client that reads slowly, within its time.
+/// Runs a statement and streams the result as `ExportPart`s. Time spent waiting for a slow client counts
+/// towards the statement's timeout.
 pub(super) async fn export(cx: &Context<'_>, call: SqlCall, out: &mut Sink<'_, ExportPart>) -> Answered {
     let limit = limit(&call, MAX_TIMEOUT)?;
     let _turn = cx.services.statements.take(&cx.stamp.principal).await?;

@@ -1,4 +1,5 @@
-//! `covey stop --here`: the node stops its copies for its operator, also when it is cut off (PROTOCOL 126).
+//! `covey stop --here`: an operator can stop a node's copies of a job even while the node is cut off from the
+//! cell (PROTOCOL 126).
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -9,11 +10,12 @@ use wire::documents::change::StoppedHere;
 
 use super::{Context, Out, Services, Stopped};
 
-/// Interval of the checks whether the copies have ended.
+/// How often to check whether the copies have ended.
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Answers when the processes have ended and that is on disk. The stop goes on if the client leaves.
+/// Stops the copies, and responds once their exits are recorded on disk. The stop continues if the client
+/// disconnects.
 pub(super) async fn stop(
     cx: &Context<'_>,
     job: JobKey,

@@ -1,5 +1,6 @@
-//! Reads that are answered from a survey of the cell (`agent_core::summary`). The placer keeps the last survey for all readers, and
-//! makes a new one only when a reader finds it too old: without readers, nothing runs.
+//! Reads that are served from a survey of the cell (`agent_core::summary`). The placer caches the latest
+//! survey for all readers and refreshes it only when a reader finds it stale, so no work is done without
+//! readers.
 
 use std::{
     sync::Arc,
@@ -20,14 +21,16 @@ use super::{
     read::{Seen, SurveyPart, SurveyView},
 };
 
-/// Timeout for the last line of a task on another node. A problem is shown without a line that comes later.
+/// The timeout for fetching a task's last log line from another node. If it expires, the problem is shown
+/// without the line.
 const LAST_LINE_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// The last survey of this node as the placer. Locked while the next one is made, so that readers wait for it.
+/// The latest survey that this node made as the placer. The lock is held during a refresh, so that readers
+/// wait for the new survey.
 #[derive(Default)]
 pub(crate) struct LastSurvey(Mutex<Option<Arc<Survey>>>);
 
-/// The placer's answer. None: this node is not the placer.
+/// Serves a read as the placer. Returns `None` if this node is not the placer.
 pub(super) async fn as_placer(
     services: &Services,
     part: SurveyPart<Encoded>,
@@ -40,7 +43,8 @@ pub(super) async fn as_placer(
     services.placer.read(read).await?
 }
 
-/// The last survey, or a new one if that is too old. None: this node is not the placer.
+/// Returns the cached survey, refreshing it first if it is stale. Returns `None` if this node is not the
+/// placer.
 pub(super) async fn fresh(services: &Services) -> Option<Arc<Survey>> {
     let mut last = services.survey.0.lock().await;
     let is_fresh = match last.clone() {
@@ -62,7 +66,7 @@ pub(super) async fn fresh(services: &Services) -> Option<Arc<Survey>> {
     last.clone()
 }
 
-/// The answer from a core that was made of the nodes' snapshots.
+/// Serves a read from a core that was built from the nodes' snapshots.
 pub(super) async fn without_placer(
     services: &Services,
     part: &SurveyPart<Encoded>,
@@ -88,7 +92,7 @@ fn answer(
     part(&SurveyView { survey, core, seen, may_read })
 }
 
-/// Asks the nodes for the last lines of the failed runs that the survey `before` does not have.
+/// Fetches the last log line of each failed run, unless the previous survey, `before`, already has it.
 async fn add_last_lines(services: &Services, survey: &mut Survey, before: Option<&Survey>) {
     let mut asked = JoinSet::new();
     for failed in survey.failed_runs() {

@@ -1,5 +1,5 @@
-//! Answers on the sockets of tasks with an identity: the frames of `covey`, and HTTP. Each request takes the same path as one of a
-//! user, with the task as its principal.
+//! Serves the sockets of tasks that have an identity, using either covey's framed protocol or HTTP. Requests
+//! are handled like a user's, with the task as the principal.
 
 use std::{
     collections::BTreeMap,
@@ -29,46 +29,49 @@ use wire::Request;
 use super::{Out, REFUSED_REQUEST_TIMEOUT, Services, client, finish, http};
 use crate::runner::{Credential, TaskSocket};
 
-/// Open connections of one task, of all tasks of an owner on this node, and of all tasks on this node.
+/// The connection limit for one task. `MAX_OWNER_CONNECTIONS` covers all of an owner's tasks on this node,
+/// and `MAX_CONNECTIONS` all tasks on this node.
 const MAX_TASK_CONNECTIONS: usize = 32;
 const MAX_OWNER_CONNECTIONS: usize = 128;
 const MAX_CONNECTIONS: usize = 2048;
-/// For the first byte of a connection, and for the credential.
+/// The timeout for a connection's first byte, and for its credential.
 const GREETING_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_CREDENTIAL_BYTES: usize = 256;
-/// Between two connections of a task that are accepted. It bounds the agent's work for a task that connects without end.
+/// The minimum interval between accepting two connections from a task. This bounds the work caused by a task
+/// that connects in a loop.
 const ACCEPT_INTERVAL: Duration = Duration::from_millis(2);
-/// The longest time between two looks at a credential: timers do not count while the machine is suspended.
+/// The maximum interval between credential checks. It is capped because timers stop while the machine is
+/// suspended.
 const RENEW_INTERVAL: Duration = Duration::from_secs(30);
-/// After `accept` or a renewal has failed.
+/// The delay after a failed `accept` or renewal.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What all tasks of the node share.
+/// State shared by all tasks on the node.
 struct Shared {
     services: Arc<Services>,
     connections: Arc<Semaphore>,
-    /// Made at the first HTTP request.
+    /// Created on the first HTTP request.
     web: OnceLock<web::Server>,
 }
 
-/// What all tasks of one owner share.
+/// State shared by all tasks of one owner.
 struct Owner {
     connections: Arc<Semaphore>,
     memory: TaskMemory,
 }
 
-/// One run, as the sender of requests.
+/// A run of a task that acts as a client.
 struct Task {
     shared: Arc<Shared>,
     owner: Arc<Owner>,
     caller: Caller,
     credential: Arc<Credential>,
     connections: Arc<Semaphore>,
-    /// Made at its first HTTP request.
+    /// Created on the task's first HTTP request.
     web: OnceLock<TaskClient>,
 }
 
-/// Serves each socket until its run ends; does not return.
+/// Serves each task socket until its run ends. Never returns.
 pub(crate) async fn serve_tasks(services: Arc<Services>) {
     let connections = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     let shared = Arc::new(Shared { services, connections, web: OnceLock::new() });
@@ -94,6 +97,7 @@ pub(crate) async fn serve_tasks(services: Arc<Services>) {
             // Dropping `accept` closes the socket, and ends all open requests.
             tokio::select! {
                 biased;
+                // Whatever its result, `ended` completes only when the run is over.
                 _ = ended => {}
                 () = task.renew() => {}
                 Err(error) = task.accept(listener) => task.warn("listen on the socket", &error),
@@ -102,7 +106,8 @@ pub(crate) async fn serve_tasks(services: Arc<Services>) {
     }
 }
 
-/// The request with its sender. All tasks of an owner share the ledger's memory of ids, so those of a task are made its own.
+/// Sets the request's principal. The ledger remembers request ids jointly for all tasks of an owner, so a
+/// task's ids are hashed with its name to keep them unique.
 pub(super) fn sent_by(request: Request, principal: &Principal) -> Request {
     let id = match principal.is_task() {
         true => {
@@ -120,7 +125,7 @@ impl Task {
         self.shared.services.journal.warn(format!("cannot {what} of the task {task}: {error}"));
     }
 
-    /// Keeps the credential valid; does not return.
+    /// Renews the credential before it expires. Never returns.
     async fn renew(&self) {
         let mut has_failed = false;
         loop {
@@ -133,7 +138,7 @@ impl Task {
         }
     }
 
-    /// Returns only if it cannot begin.
+    /// Accepts connections forever. Returns only if the listener cannot be set up.
     async fn accept(self: &Arc<Self>, listener: std::os::unix::net::UnixListener) -> io::Result<()> {
         let listener = UnixListener::from_std(listener)?;
         let mut open = JoinSet::new();
@@ -151,7 +156,7 @@ impl Task {
                         drop(permits);
                     });
                 }
-                // One at a time: the others wait in the kernel.
+                // Reject one connection at a time. The rest wait in the kernel's backlog.
                 Err(refusal) => refuse(stream, refusal).await,
             }
             sleep(ACCEPT_INTERVAL).await;
@@ -201,7 +206,7 @@ impl Task {
     }
 }
 
-/// Tells a client of either kind that it has too many connections.
+/// Tells an HTTP or framed-protocol client that it has too many connections.
 async fn refuse(stream: UnixStream, refusal: Refusal) {
     match timeout(REFUSED_REQUEST_TIMEOUT, http::is_http(&stream)).await {
         Ok(true) => drop(http::refuse_with(stream, "429 Too Many Requests", refusal).await),
@@ -210,13 +215,17 @@ async fn refuse(stream: UnixStream, refusal: Refusal) {
     }
 }
 
-/// The request is read too: a client that is still sending would not read the answer.
+/// Sends a refusal and drains the request, because a client that is still sending would not read the
+/// response.
 async fn refuse_frames(stream: UnixStream, refusal: Refusal) {
     let (read, write) = stream.into_split();
     let mut out = Out::new(write);
     let refused = async {
+        // A client that has disconnected does not need the refusal.
         let _ = finish(&mut out, Err(refusal.into())).await;
+        // The data is discarded, so a read error does not matter.
         let _ = copy(&mut read.take(frame::MAX_FRAME_BYTES as u64), &mut sink()).await;
     };
+    // The connection is closed either way.
     let _ = timeout(REFUSED_REQUEST_TIMEOUT, refused).await;
 }

@@ -21,7 +21,8 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(500);
 /// A node that takes longer to respond does not count as ready.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(1_500);
 
-/// How many nodes the cell can lose right now. `None` on a worker or a removed node, since the voters do not tell them.
+/// Returns how many nodes the cell can lose right now. Returns `None` on a worker or a removed node, since
+/// voters do not report to those.
 pub(super) async fn of_cell(services: &Services) -> Option<Tolerance> {
     let cell = &services.cell;
     if cell.peers.is_worker_here() || services.identity.identity().removed.is_some() {
@@ -42,7 +43,7 @@ pub(super) async fn of_cell(services: &Services) -> Option<Tolerance> {
     Some(observed.tolerance())
 }
 
-/// The report of this node.
+/// Returns this node's readiness report.
 pub(super) async fn readiness(services: &Services, request: &ReadinessRequest) -> Readiness {
     catch_up(services, request.applied).await;
     let cell = &services.cell;

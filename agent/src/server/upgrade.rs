@@ -1,4 +1,4 @@
-//! The requests of `covey upgrade`.
+//! Handles the requests of `covey upgrade`.
 
 use agent_core::upgrade::{Node, finished_level, plan, short_leases};
 use host::clock;
@@ -11,7 +11,7 @@ use wire::{
 use super::{Context, Decided, Incoming, Out, Services, Stopped, forward::ForwardError, invalid};
 use crate::{journal::of_cell, upgrade::roll::members};
 
-/// Stores a binary. It runs nowhere until the ledger names its digest.
+/// Stores an uploaded binary. No node runs it until its digest is recorded in the ledger.
 pub(super) async fn upload(
     services: &Services,
     digest: &str,
@@ -24,7 +24,7 @@ pub(super) async fn upload(
     Ok(Uploaded { node: services.cell.me() })
 }
 
-/// On the placer.
+/// Plans, starts, aborts or finishes an upgrade. Runs on the placer.
 pub(super) async fn decide(cx: &Context<'_>, call: &UpgradeCall) -> Decided<Upgrade> {
     super::gather::catch_up(cx.services).await;
     let nodes = members(cx.cell, &cx.services.placer).await;
@@ -34,7 +34,7 @@ pub(super) async fn decide(cx: &Context<'_>, call: &UpgradeCall) -> Decided<Upgr
         nodes.ok_or_else(|| ForwardError::Broken("it does not know yet which nodes are alive".into()))?;
     let ledger = cx.ledger();
     let (command, kind, text) = match call {
-        // The same command again follows the upgrade.
+        // Repeating the command attaches to the running upgrade.
         UpgradeCall::Plan(release) if ledger.running_upgrade().is_some() => {
             ledger.check_release(release).map_err(Refusal::from)?;
             return Ok(status(&ledger));
@@ -43,7 +43,7 @@ pub(super) async fn decide(cx: &Context<'_>, call: &UpgradeCall) -> Decided<Upgr
             return Ok(planned(&ledger, &nodes, release, &plan(&ledger, &nodes, release)?));
         }
         UpgradeCall::Start { release, source } => {
-            // A repeated request may come while a node restarts.
+            // Skip planning for a retried request, which may arrive while a node is restarting.
             if ledger.running_upgrade().is_none() {
                 plan(&ledger, &nodes, release)?;
             }
@@ -70,7 +70,7 @@ pub(super) async fn decide(cx: &Context<'_>, call: &UpgradeCall) -> Decided<Upgr
     Ok(Upgrade { changed, ..status(&cx.ledger()) })
 }
 
-/// The newest upgrade.
+/// Returns the status of the latest upgrade.
 pub(super) fn status(ledger: &Ledger) -> Upgrade {
     let Some(upgrade) = &ledger.upgrade else {
         return Upgrade {

@@ -41,21 +41,21 @@ const DELETE_TIMEOUT: Duration = Duration::from_secs(60);
 const STOP_TIMEOUT: Duration = Duration::from_secs(12);
 const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The answers of the nodes, and the nodes that did not answer with the reason.
+/// The nodes' responses, plus the name of each node that did not respond and the reason.
 #[derive(Default)]
 struct Answers {
     found: Vec<(NodeId, VolumeList)>,
     missing: Vec<(String, String)>,
 }
 
-/// Volumes that can be deleted: their nodes answer, and no task uses them.
+/// Volumes that can be deleted, because their nodes are reachable and no task uses them.
 pub(super) struct Removal<'a> {
     cx: &'a Context<'a>,
     of: VolumeSelector,
     answers: Answers,
     /// The node and the volumes that the ledger has to forget. The node may not have them any more.
     recorded: Option<(NodeId, BTreeSet<String>)>,
-    /// The name of that node, if it is not a member of the cell.
+    /// The name of the node in `recorded`, if it is not a member of the cell.
     name_outside_cell: Option<String>,
 }
 
@@ -63,7 +63,7 @@ impl<'a> Removal<'a> {
     /// Finds the volumes on all nodes, or only on the node `on`. Changes nothing.
     ///
     /// # Errors
-    /// There are none, a task uses them, or their node does not answer.
+    /// Fails if there are no such volumes, a task uses them, or their node does not respond.
     pub(super) async fn find(
         cx: &'a Context<'a>,
         of: VolumeSelector,
@@ -77,7 +77,7 @@ impl<'a> Removal<'a> {
         let key = VolumeKey { job: of.job.clone(), index: of.index };
         let only = on.map(|name| find(&ledger, name)).transpose()?;
         let is_selected = |node: &NodeId| only.is_none_or(|only| only == *node);
-        // What such a node has under this name is the data that was set aside.
+        // On a node with a pending rename, this name still refers to the data that was set aside.
         let is_renaming = |node: &NodeId| ledger.volumes.new_name(&key, *node).is_some();
         let nodes: Vec<NodeId> =
             ledger.roster.keys().copied().filter(|node| is_selected(node) && !is_renaming(node)).collect();
@@ -111,7 +111,8 @@ impl<'a> Removal<'a> {
             }
             let mut names = record.copy.names.clone();
             names.retain(|name| of.name.as_ref().is_none_or(|selected| selected == name));
-            // No node has objected, so the task waits for these volumes. Without their record it would start empty.
+            // No node reported the volumes as in use, so the task is waiting for them. Without their record,
+            // it would start with empty volumes.
             if let Some(user) = user.filter(|_| !names.is_disjoint(&ledger.mounted_volumes(&key))) {
                 let message = format_args!("{user} still needs {}", shown(&of));
                 let hint = format!(
@@ -157,7 +158,7 @@ impl<'a> Removal<'a> {
         Ok(self.document(true))
     }
 
-    /// What the nodes have, and what only the ledger has.
+    /// Groups the volumes by node, including those that exist only in the ledger.
     fn by_node(&self) -> Vec<(NodeId, VolumeList)> {
         let mut all = self.answers.found.clone();
         let Some((node, recorded)) = &self.recorded else { return all };
@@ -212,10 +213,10 @@ impl<'a> Removal<'a> {
     }
 }
 
-/// Queries the given nodes, including this node.
+/// Queries the given nodes, which may include this one.
 ///
 /// # Errors
-/// One of the nodes refuses.
+/// Fails if any node rejects the request.
 async fn ask(
     services: &Services,
     nodes: Vec<NodeId>,
@@ -236,7 +237,7 @@ async fn ask(
     while let Some((node, answer)) = asked.next().await {
         match answer {
             Ok(PeerResponse::Volumes(found)) => answers.found.push((node, found)),
-            Ok(_) => answers.missing.push((cell.name(node), "it answered something else".into())),
+            Ok(_) => answers.missing.push((cell.name(node), "unexpected response".into())),
             Err(crate::peers::AskError::Refused { refusal, .. }) => return Err(refusal),
             Err(error) => answers.missing.push((cell.name(node), error.of_it())),
         }
@@ -261,7 +262,7 @@ pub(super) async fn here(
     let volumes = services.storage.volumes.clone();
     let bundles = services.containers.bundles.clone();
     let done = spawn_blocking(move || {
-        // Held by this thread, which goes on when the request is cancelled.
+        // This thread holds the guard, because it keeps running if the request is cancelled.
         let _quiet = quiet;
         let name = name.as_deref();
         let found = volumes.find(&job, index, name);
@@ -312,7 +313,7 @@ fn nothing(of: &VolumeSelector, on: Option<&str>, missing: &[(String, String)]) 
     let VolumeSelector { job, index, .. } = of;
     let what = of.name.as_ref().map_or_else(|| "no volumes".to_string(), |name| format!("no volume {name}"));
     let place = on.map_or_else(|| "any node".to_string(), str::to_owned);
-    let hint = Some("covey volume ls shows which there are");
+    let hint = Some("covey volume ls lists all volumes");
     if missing.is_empty() {
         return Refusal::new(ErrorCode::NotFound, format!("{job}/{index} has {what} on {place}"), hint);
     }

@@ -24,9 +24,11 @@ use super::{
     sink::Sink,
 };
 
-/// The pause after a document, for each task in it. A document for each change would cost the square of a job's size.
+/// The pause after sending a document, per task in it. Sending a document for every change would be quadratic
+/// in the job's size.
 const PAUSE_PER_TASK: Duration = Duration::from_millis(10);
-/// Also before the first document. Nobody reads progress faster, and a job that settles in this time costs only one.
+/// The minimum pause, which also applies before the first document. Nobody reads progress faster, and a job
+/// that settles within this time needs only one document.
 const MIN_PAUSE: Duration = Duration::from_millis(100);
 const MAX_PAUSE: Duration = Duration::from_secs(1);
 
@@ -60,6 +62,7 @@ impl Watching {
             let ending = |_| ForwardError::Refused(invalid("the agent is ending"));
             self.changed.changed().await.map_err(ending)?;
             if Instant::now() < self.pause_end {
+                // A timeout only means that the pause is over.
                 let _ = timeout_at(self.pause_end, self.while_in_progress(services)).await;
             }
             let document = as_placer(services, &self.read).await?.cast();
@@ -73,8 +76,8 @@ impl Watching {
         }
     }
 
-    /// Waits until the rollout is decided and no task starts, or this node is no longer the placer. The last document must not wait
-    /// for a pause.
+    /// Waits until the rollout is decided and no task is starting, or until this node is no longer the
+    /// placer. This lets the final document skip the pause.
     async fn while_in_progress(&mut self, services: &Services) {
         loop {
             let job = self.job.clone();
@@ -99,7 +102,7 @@ pub(super) async fn watch(cx: &Context<'_>, job: &JobKey, out: &mut Sink<'_, Job
     let mut tried = Tried::default();
     let mut last = None;
     let mut named = None;
-    // The time since which no placer has answered. The wait without a placer is limited.
+    // The time since which no placer has responded. It limits how long the watch waits without a placer.
     let mut without: Option<Instant> = None;
     loop {
         let known = cell.placer();
@@ -129,11 +132,11 @@ pub(super) async fn watch(cx: &Context<'_>, job: &JobKey, out: &mut Sink<'_, Job
                 document = step => match document {
                     Ok(Some(document)) => document,
                     Ok(None) if last.as_ref().is_some_and(settled) => return Ok(()),
-                    Ok(None) => break ForwardError::Broken("it ended its answer too soon".into()),
+                    Ok(None) => break ForwardError::Broken("its response ended prematurely".into()),
                     Err(ForwardError::Refused(refusal)) => return Err(refusal.into()),
                     Err(failed) => break failed,
                 },
-                () = another(cell, known, node) => break ForwardError::Broken("another one places now".into()),
+                () = another(cell, known, node) => break ForwardError::Broken("another node is now the placer".into()),
                 () = sleep_until(give_up), if node.is_none() => return Err(tried.no_quorum(cx.cell).into()),
             };
             without = None;

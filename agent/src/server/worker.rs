@@ -1,5 +1,5 @@
-//! Workers (docs/workers.md): the check of all that comes from or to one, the answers to their own requests, and the commands that
-//! change roles. `local` is what a worker does for its clients.
+//! Support for workers (docs/workers.md): access checks on all traffic to and from a worker, handlers for
+//! workers' own requests, and the commands that change a node's role. `local` serves a worker's clients.
 
 mod local;
 
@@ -34,17 +34,19 @@ use crate::journal::of_node;
 pub(crate) use self::local::send_on;
 pub(super) use self::local::{admits, ask_placer, read, way_back};
 
-/// The least time between two events about refused workers.
+/// The minimum interval between two events about rejected worker requests.
 const EVENT_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Monotonic time in milliseconds before which no further refusal becomes an event.
+/// The monotonic time, in milliseconds, until which rejections are not recorded as events.
 #[derive(Default)]
 pub(crate) struct QuietUntil(AtomicU64);
 
-/// Checks whether a stream or a request of the node `from` may be answered. `what`: for the event.
+/// Checks whether a stream or request from the node `from` may be served. `what` describes the request in the
+/// event that records a rejection.
 ///
 /// # Errors
-/// `worker`.
+/// Returns `worker` if the sender is a worker that may not make the request, and `denied` if this node is a
+/// worker that does not serve it.
 pub(crate) fn check(
     services: &Services,
     from: NodeId,
@@ -57,7 +59,7 @@ pub(crate) fn check(
         return Ok(());
     }
     if !from_worker {
-        return Err(Refusal::new(ErrorCode::Denied, "it is a worker, and takes no such request", None));
+        return Err(Refusal::new(ErrorCode::Denied, "it is a worker and does not accept this request", None));
     }
     let name = services.cell.name(from);
     let now_ms = clock::now().mono_ms;
@@ -73,13 +75,13 @@ pub(crate) fn check(
     Err(Refusal::new(ErrorCode::Worker, format_args!("{name} is a worker, and may not ask that"), None))
 }
 
-/// The kind of a request, without its content.
+/// Describes the kind of a request, without its content.
 pub(crate) fn name_of(request: &PeerRequest) -> String {
     let kind: &str = request.into();
     format!("a request of the kind `{kind}`")
 }
 
-/// Answers a request of the worker `from`, other than that for its part of the ledger.
+/// Handles any request from the worker `from`, except a request for its part of the ledger.
 pub(crate) async fn answer(services: &Services, from: NodeId, request: WorkerRequest) -> PeerAnswer {
     let ledger = services.cell.state();
     let name = services.cell.name(from);
@@ -114,10 +116,14 @@ pub(crate) async fn answer(services: &Services, from: NodeId, request: WorkerReq
 pub(super) async fn change(cx: &Context<'_>, node: &str, change: &WorkerChange) -> Decided<RoleChanged> {
     let id = find(&cx.ledger(), node)?;
     let name = cx.cell.name(id);
-    // The node may have its next certificate already, with the earlier role.
+    // The node's next certificate may already have been issued with its current role.
     if !matches!(change, WorkerChange::Capacity(_)) && cx.ledger().running_rotation().is_some() {
         let message = format_args!("the role of {name} cannot change while the cell's authority is rotated");
-        return Err(Refusal::conflict(message, "wait for its end: covey cell rotate --status").into());
+        return Err(Refusal::conflict(
+            message,
+            "wait for the rotation to finish: covey cell rotate --status",
+        )
+        .into());
     }
     let (step, kind, text) = match change {
         WorkerChange::Promote => (WorkerStep::Promote, "node_promoted", format!("made {name} a full node")),
@@ -140,20 +146,20 @@ pub(super) async fn change(cx: &Context<'_>, node: &str, change: &WorkerChange) 
     })
 }
 
-/// Takes a node's vote, and returns the entry that makes it a worker.
+/// Removes a node's vote and returns the entry that makes the node a worker.
 async fn demotion(cx: &Context<'_>, node: NodeId) -> Result<WorkerStep, ForwardError> {
     let cell = cx.cell;
     if cell.state().is_worker(node) {
-        // It changes nothing, and a repeated request gets its first answer.
+        // This step is a no-op here, and lets a retried request get its original response.
         return Ok(WorkerStep::GiveUpVote);
     }
-    // What stands in the way is found before the node loses its vote.
+    // Check for obstacles before the node loses its vote.
     with_tasks(cx.services, node).await?;
     if cell.full_nodes_alive().iter().all(|other| *other == node) {
         let message = format_args!("{} is the only full node that is alive", cell.name(node));
         return Err(Refusal::conflict(message, "first add a node, or run `covey node promote NODE`").into());
     }
-    // From now on it is not chosen as a voter either.
+    // This also prevents the node from being chosen as a voter again.
     give_up_vote(cx, node, Command::Worker(node, WorkerStep::GiveUpVote)).await?;
     with_tasks(cx.services, node).await
 }

@@ -1,4 +1,4 @@
-//! Opens the store and reads all of it.
+//! Opens the store and loads its entire contents.
 
 use std::path::Path;
 
@@ -14,7 +14,7 @@ pub(super) fn open(path: &Path) -> Result<Database, redb::Error> {
     Ok(private_files::open_database(Database::builder().set_cache_size(CACHE_BYTES), path)?)
 }
 
-/// Reads the state and counts this start. `known`: the last `epoch` that the machine has recorded.
+/// Reads the state and increments the epoch. `known` is the last epoch that the machine has recorded.
 pub(super) fn load(db: &Database, known: u64) -> Result<StoredState, redb::Error> {
     let write = db.begin_write()?;
     let mut state = StoredState { after_boot: known == 0, ..StoredState::default() };

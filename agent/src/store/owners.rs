@@ -14,7 +14,7 @@ use crate::sync::locked;
 /// The number of ranges.
 pub const MAX_OWNERS: u32 = 0x0fff;
 
-/// Ranges that are on disk, so that most starts of tasks need not wait for it.
+/// A cache of the ranges that are stored on disk, so that most task starts need not wait for the disk.
 #[derive(Debug, Clone, Default)]
 pub(super) struct KnownOwners(Arc<Mutex<BTreeMap<String, u32>>>);
 
@@ -23,7 +23,7 @@ impl KnownOwners {
         locked(&self.0).get(owner).copied()
     }
 
-    /// Forgets who had the number before.
+    /// Assigns `number` to `owner`, replacing its previous holder.
     pub(super) fn set(&self, owner: &str, number: u32) {
         let mut known = locked(&self.0);
         known.retain(|_, other| *other != number);
@@ -31,8 +31,10 @@ impl KnownOwners {
     }
 }
 
-/// The number of the owner's range, below `ranges`. A new owner gets the next one, and when all are given, that of an owner without
-/// a task on this node. None: all have one.
+/// Returns the number of the owner's range, which is less than `ranges`.
+///
+/// A new owner gets the next unused range. Once all are allocated, the range of an owner without tasks on
+/// this node is reused. Returns `None` if every range is in use.
 pub(super) fn assign(write: &WriteTransaction, owner: &str, ranges: u32) -> Result<Option<u32>, redb::Error> {
     let mut owners = write.open_table(OWNERS)?;
     if let Some(number) = owners.get(owner)?.map(|number| number.value()).filter(|number| *number < ranges) {

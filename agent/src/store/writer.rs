@@ -54,6 +54,7 @@ impl Writer {
         match job {
             Job::Changes(ticket, _) => (self.stored)(ticket, done()),
             Job::History(_, _, reply) | Job::Learned(_, reply) | Job::Flush(reply) => {
+                // Sending fails only if the caller has stopped waiting.
                 let _ = reply.send(done());
             }
             Job::Owner(owner, reply) => {
@@ -62,6 +63,7 @@ impl Writer {
                         format!("no user ids are left for {owner}: {MAX_OWNERS} owners have tasks here")
                     })
                 };
+                // Sending fails only if the caller has stopped waiting.
                 let _ = reply.send(result.as_ref().map_err(Clone::clone).and_then(number));
             }
         }

@@ -1,4 +1,5 @@
-//! What a binary of covey says about itself. It is read, not run: it may be for another processor.
+//! Reads the metadata embedded in a covey binary. The binary is not executed, because it may be built for
+//! another architecture.
 
 use std::{
     fs::File,
@@ -18,7 +19,8 @@ const STAMP_PREFIX: &str = "covey build stamp: ";
 const STAMP_BYTES: usize = 64;
 const CHUNK_BYTES: u64 = 1 << 20;
 
-/// The prefix, the version, a space, the ledger level in four digits, and zeros. Other versions read it, so its form must stay.
+/// The build stamp: the prefix, the version, a space, the ledger level as four digits, and zero padding.
+/// Other versions read it, so the format must not change.
 static STAMP: [u8; STAMP_BYTES] = {
     let prefix = STAMP_PREFIX.as_bytes();
     let version = env!("CARGO_PKG_VERSION").as_bytes();
@@ -48,7 +50,7 @@ pub fn level() -> u32 {
     parse_stamp(black_box(&STAMP)).map_or(LEVEL, |(_, level)| level)
 }
 
-/// A file to which a cell cannot be upgraded.
+/// The reason why a file cannot be used to upgrade a cell.
 #[derive(Debug, thiserror::Error)]
 pub enum BinaryError {
     #[error("cannot be read: {0}")]
@@ -67,19 +69,20 @@ pub enum BinaryError {
     TooLarge,
 }
 
-/// A binary of covey.
+/// The metadata of a covey binary.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Inspected {
     pub version: String,
-    /// The newest ledger level that it knows.
+    /// The newest ledger level that the binary supports.
     pub level: u32,
     pub binary: Binary,
 }
 
-/// Reads the whole file. Blocks.
+/// Reads a whole binary to find its metadata and digest. This call blocks.
 ///
 /// # Errors
-/// The text continues a sentence that begins with the file's name.
+/// Fails if the file is not a usable covey binary. The error's text is meant to follow the file's name in a
+/// sentence.
 pub fn inspect(path: &Path) -> Result<Inspected, BinaryError> {
     let mut file = File::open(path)?;
     let mut window = Vec::new();
@@ -96,7 +99,7 @@ pub fn inspect(path: &Path) -> Result<Inspected, BinaryError> {
     let mut stamp: Option<(String, u32)> = None;
     hash.update(&window);
     while bytes <= MAX_BINARY_BYTES {
-        // A stamp may lie in two chunks.
+        // A stamp may straddle two chunks.
         window.drain(..window.len().saturating_sub(STAMP_BYTES));
         let read = (&mut file).take(CHUNK_BYTES).read_to_end(&mut window)?;
         if read == 0 {
@@ -114,11 +117,11 @@ pub fn inspect(path: &Path) -> Result<Inspected, BinaryError> {
     Err(BinaryError::TooLarge)
 }
 
-/// The prefix alone is in each binary, too.
+/// Finds the first valid stamp. Every binary also contains the bare prefix, which must be skipped.
 fn find_stamp(mut bytes: &[u8]) -> Option<(&str, u32)> {
     loop {
         let prefix = STAMP_PREFIX.as_bytes();
-        // SAFETY: it only reads the two slices.
+        // SAFETY: `memmem` only reads the two slices, within the given lengths.
         let found =
             unsafe { libc::memmem(bytes.as_ptr().cast(), bytes.len(), prefix.as_ptr().cast(), prefix.len()) };
         bytes = bytes.get(found.addr().checked_sub(bytes.as_ptr().addr())?..)?;

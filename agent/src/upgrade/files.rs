@@ -1,4 +1,4 @@
-//! `DIR/binaries`: `DIGEST/covey` for each binary that was checked, and the choice among them.
+//! `DIR/binaries` holds `DIGEST/covey` for each verified binary, and a record of which one to run.
 
 use std::{
     collections::BTreeSet,
@@ -22,13 +22,14 @@ use wire::upgrade::MAX_BINARY_BYTES;
 use super::binary::{Inspected, inspect};
 use crate::dir::{self, BINARIES, DirError};
 
-/// A sender must send so much in this time.
+/// A sender must deliver this many bytes within each `CHUNK_TIMEOUT`.
 const CHUNK_BYTES: usize = 256 << 10;
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
-/// Users in containers run it as their supervisor. Only root can enter its directory.
+/// The binary is world-executable because users in containers run it as their supervisor. Only root can enter
+/// its directory.
 const BINARY_MODE: u32 = 0o555;
 
-/// The binaries in a data directory. All but `receive` block.
+/// The binaries in a data directory. All methods except `receive` block.
 #[derive(Debug, Clone)]
 pub(crate) struct Binaries(PathBuf);
 
@@ -37,18 +38,18 @@ impl Binaries {
         Binaries(data.join(BINARIES))
     }
 
-    /// Whether the program at this path is one of them.
+    /// Returns whether `exe` is one of the stored binaries.
     pub(super) fn holds(&self, exe: &Path) -> bool {
         exe.starts_with(&self.0)
     }
 
-    /// Where the binary with this digest is, if it is here.
+    /// Returns the path for the binary with this digest. The file may not exist.
     pub(super) fn path(&self, digest: &str) -> Result<PathBuf, String> {
         let digest: Digest = digest.parse().map_err(|why: oci::digest::ParseError| why.to_string())?;
         Ok(self.0.join(digest.hex()).join("covey"))
     }
 
-    /// The path of a binary that is here, and still has its digest.
+    /// Checks that a stored binary still matches its digest, and returns its path and metadata.
     pub(super) fn verified(&self, digest: &str) -> Result<(PathBuf, Inspected), String> {
         let path = self.path(digest)?;
         check(&path, digest).map(|found| (path, found))
@@ -89,12 +90,13 @@ impl Binaries {
             entries.filter(|path| path.is_dir() && !kept.contains(&path.join("covey"))).collect();
         others.sort_by_cached_key(|path| fs::metadata(path).and_then(|meta| meta.modified()).ok());
         for path in others.iter().rev().skip(spare) {
-            // Tried again at the next upgrade.
+            // A failed deletion is retried at the next upgrade.
             let _ = fs::remove_dir_all(path);
         }
     }
 
-    /// Stores the next `bytes` of `from`, if they are a binary of covey with this digest. One call at a time.
+    /// Reads `bytes` bytes from `from` and stores them if they form a covey binary with the given digest.
+    /// Must not be called concurrently.
     pub(super) async fn receive(
         &self,
         from: &mut (impl AsyncRead + Unpin),
@@ -115,6 +117,7 @@ impl Binaries {
                 .and_then(|_| {
                     adopt(&incoming, &path).map_err(|why| format!("cannot store the binary: {why}"))
                 });
+            // The file is usually gone already, and the next upload removes any leftover.
             let _ = fs::remove_file(&incoming);
             stored
         });
@@ -123,7 +126,8 @@ impl Binaries {
 
     async fn write(&self, from: &mut (impl AsyncRead + Unpin), to: &Path, bytes: u64) -> io::Result<()> {
         private_files::create_directory(&self.0)?;
-        // A write that was cancelled may still be going to the file of that name.
+        // Unlink the old file, because a cancelled write may still be in flight. If it remains, `create_new`
+        // fails below.
         let _ = tokio::fs::remove_file(to).await;
         let mut file = tokio::fs::File::create_new(to).await?;
         let mut chunk = vec![0; CHUNK_BYTES];
@@ -148,7 +152,7 @@ fn check(path: &Path, digest: &str) -> Result<Inspected, String> {
 }
 
 fn adopt(incoming: &Path, path: &Path) -> io::Result<()> {
-    // An agent may run from that file, and must keep it.
+    // Do not replace an identical file, because an agent may be running from it.
     let digest = |path| inspect(path).ok().map(|found| found.binary.digest);
     if path.exists() && digest(path) == digest(incoming) {
         return Ok(());

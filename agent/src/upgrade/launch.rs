@@ -1,4 +1,5 @@
-//! The start of the installed binary: it counts the starts of a new binary, and hands over to the chosen one (PROTOCOL 262).
+//! Startup of the installed binary, which counts the start attempts of a new binary and hands over to the
+//! chosen one (PROTOCOL 262).
 
 use std::{
     env, fs, io,
@@ -12,22 +13,23 @@ use nix::unistd::{alarm, geteuid};
 use super::{binary::version, files::Binaries};
 use crate::dir::{self, DirError};
 
-/// A binary on trial that has not got well after so many seconds is ended, also if it hangs.
+/// A binary on trial is killed if it has not become healthy within this many seconds, even if it hangs.
 const TRIAL_TIMEOUT_S: u32 = 60;
 
-/// Replaces this process by the binary that an upgrade has put into the data directory. Returns if this binary is to run.
+/// Replaces this process with the binary that an upgrade stored in the data directory. Returns if the current
+/// binary should run instead.
 ///
 /// # Errors
-/// Another agent uses the directory, or another user may have written to it.
+/// Fails if another agent is using the directory, or if another user could have written to it.
 pub fn hand_over(data: &Path) -> Result<(), DirError> {
-    // The agent says what is wrong with a directory that cannot be used.
+    // The agent reports an unusable directory later.
     let Ok(data) = data.canonicalize() else { return Ok(()) };
     let binaries = Binaries::of(&data);
     let is_installed = env::current_exe().is_ok_and(|exe| !binaries.holds(&exe));
     if !is_installed || !geteuid().is_root() || !binaries.has_choice() {
         return Ok(());
     }
-    // The kernel releases it at the `exec`.
+    // The kernel releases the lock on `exec`.
     let _lock = dir::lock_private(&data)?;
     let before = binaries.choice()?;
     let mut choice = before.clone();
@@ -41,7 +43,7 @@ pub fn hand_over(data: &Path) -> Result<(), DirError> {
             match binaries.choose(&choice) {
                 Ok(()) => stored = choice.clone(),
                 Err(error) => {
-                    // Starts that are not counted would never end.
+                    // Abandon the trial. If its starts cannot be counted, it could be retried forever.
                     tracing::warn!("{error}");
                     choice.trial = None;
                 }
@@ -55,12 +57,13 @@ pub fn hand_over(data: &Path) -> Result<(), DirError> {
             }
             Err(why) => why,
         };
-        tracing::warn!("covey {} is given up: {why}", binary.version);
+        tracing::warn!("giving up on covey {}: {why}", binary.version);
         choice.give_up(why);
     }
 }
 
-/// Of the running binary: it changes when the file is replaced. Copies of a machine and restored backups keep it.
+/// Returns an identifier of the running binary that changes when the file is replaced. Cloning a machine or
+/// restoring a backup preserves it.
 pub(super) fn identity() -> String {
     let file = fs::metadata("/proc/self/exe").map(|meta| (meta.len(), meta.mtime())).unwrap_or_default();
     format!("{} {} {}", version(), file.0, file.1)
@@ -71,7 +74,7 @@ pub(crate) fn execute(path: &Path, on_trial: bool) -> io::Error {
     let mut args = env::args_os();
     let mut command = Command::new(path);
     command.arg0(args.next().unwrap_or_default()).args(args);
-    // The timer outlasts the `exec`. The new agent cancels it when it is well.
+    // The alarm survives the `exec`. The new agent cancels it once it is healthy.
     if on_trial {
         alarm::set(TRIAL_TIMEOUT_S);
     }

@@ -1,5 +1,5 @@
-//! The ledger's level and this node: since when its version knows a higher one, and the mark that refuses a downgrade after the
-//! level has risen (PROTOCOL 263).
+//! Tracks how long this node has supported a higher ledger level, and marks the data directory so that a
+//! downgrade is rejected once the level has risen (PROTOCOL 263).
 
 use std::{
     path::{Path, PathBuf},
@@ -22,21 +22,25 @@ use crate::{
     dir::{self, KNOWN_LEVEL},
 };
 
-/// How often the placer asks the nodes, once it has known the new level for a day itself. Each node lengthens it.
+/// The placer's polling interval, per node in the cell. Polling starts once the placer itself has supported
+/// the new level for a day.
 const SURVEY_INTERVAL_PER_NODE: Duration = Duration::from_secs(1);
 
-/// `DIR/level.json`. It is only written while the ledger's level is lower.
+/// The contents of `DIR/level.json`. The file is written only while the ledger's level is below the one that
+/// this binary supports.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct KnownSince {
     level: u32,
-    /// Milliseconds since 1970.
+    /// When the node began to support `level`, in milliseconds since the Unix epoch.
     since_ms: u64,
-    /// The start of the agent that wrote it. If a later one did not, that was of another version.
+    /// The epoch of the agent that wrote the file. A later start that did not update it must have run another
+    /// version.
     epoch: u64,
 }
 
 impl KnownSince {
-    /// `epoch`: the number of this start.
+    /// Loads the record, or starts a new one if it is missing or outdated. `epoch` is the number of this
+    /// start.
     pub(super) fn read(data: &Path, epoch: u64) -> KnownSince {
         let stored: Option<KnownSince> = dir::read_json(&data.join(KNOWN_LEVEL), "a level").ok().flatten();
         let same = stored.filter(|it| it.level == known_level() && it.epoch.saturating_add(1) == epoch);
@@ -49,7 +53,8 @@ impl KnownSince {
     }
 }
 
-/// Writes the ledger's level into the format of the data directory. Returns when that is the newest level of this version.
+/// Records the ledger's level in the data directory's format marker. Returns once it reaches the newest level
+/// that this version supports.
 pub(crate) async fn follow(cell: Cell, data: PathBuf, known: KnownSince) {
     let mut applied = cell.ledger.applied_index();
     let mut marked = 0;
@@ -68,7 +73,9 @@ pub(crate) async fn follow(cell: Cell, data: PathBuf, known: KnownSince) {
             });
             match written.await {
                 Ok(Err(error)) => {
-                    tracing::debug!("the ledger's level is noted after its next entry: {error}")
+                    tracing::debug!(
+                        "cannot record the ledger's level, will retry after the next entry: {error}"
+                    )
                 }
                 _ => marked = level,
             }
@@ -79,7 +86,7 @@ pub(crate) async fn follow(cell: Cell, data: PathBuf, known: KnownSince) {
     }
 }
 
-/// Finds out whether all nodes have known a level for a day.
+/// Determines whether all nodes have supported a level for a day.
 pub(crate) struct Survey {
     own: KnownSince,
     next: Instant,
@@ -90,7 +97,8 @@ impl Survey {
         Survey { own, next: Instant::now() }
     }
 
-    /// May be called often. A node that is away may still run the older version, so it keeps the level down.
+    /// Returns whether every node has supported `level` long enough. Safe to call frequently. An unreachable
+    /// node may still run the older version, so it prevents the level from rising.
     pub(crate) async fn all_settled(&mut self, cell: &Cell, level: u32) -> bool {
         if !is_settled(self.own.now(), level) || Instant::now() < self.next {
             return false;

@@ -1,4 +1,5 @@
-//! Gives the nodes their turns in an upgrade, while this node is the placer. `agent_core::upgrade` decides.
+//! Assigns the nodes their turns in an upgrade while this node is the placer. `agent_core::upgrade` makes the
+//! decisions.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -23,7 +24,7 @@ use crate::{
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// A node that restarts does not answer, and is asked again.
+/// A restarting node does not respond, so the request times out and is retried.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Runs until the ledger is shut down.
@@ -31,7 +32,7 @@ pub(crate) async fn run(upgrades: Arc<Upgrades>, placer: PlacerHandle) {
     let Upgrades { cell, journal, .. } = &*upgrades;
     let mut role = cell.ledger.role();
     let mut applied = cell.ledger.applied_index();
-    // The upgrade at its last step, and the monotonic time of that.
+    // The upgrade's state after its last step, and the monotonic time of that step.
     let mut last: Option<(Arc<Upgrade>, u64)> = None;
     loop {
         applied.mark_unchanged();
@@ -45,7 +46,8 @@ pub(crate) async fn run(upgrades: Arc<Upgrades>, placer: PlacerHandle) {
             }
             continue;
         };
-        // One that was started during the freeze is a command like any other.
+        // A freeze pauses only an upgrade that began before it. One started during the freeze is an explicit
+        // command, and proceeds.
         if cell.state().freeze.as_ref().is_some_and(|freeze| freeze.since_ms > upgrade.started_ms) {
             last = None;
             sleep(POLL_INTERVAL).await;
@@ -64,7 +66,7 @@ pub(crate) async fn run(upgrades: Arc<Upgrades>, placer: PlacerHandle) {
     }
 }
 
-/// All members. None: this node does not act as the placer.
+/// Returns all members, or `None` if this node is not the active placer.
 pub(crate) async fn members(cell: &Cell, placer: &PlacerHandle) -> Option<Vec<Node>> {
     let voters = &cell.ledger.voters() | &cell.ledger.learners();
     placer.read(move |core| Some(nodes(&*core.ledger()?, core.view()?.1, &voters))).await.flatten()
@@ -84,7 +86,7 @@ async fn ask(upgrades: &Arc<Upgrades>, cell: &Cell, upgrade: &Upgrade) -> BTreeM
     join_all(upgrade.turn.nodes.iter().copied().map(ask)).await.into_iter().flatten().collect()
 }
 
-/// A step that is not committed is chosen again.
+/// Proposes a step. If the step is not committed, the next round chooses it again.
 async fn propose(cell: &Cell, journal: &Journal, upgrade: &Upgrade, step: UpgradeStep) {
     let version = &upgrade.release.version;
     let event = match &step {

@@ -1,4 +1,5 @@
-//! This node's turn in an upgrade: it gets the binary, tries it, and ends its agent for it. The new agent watches itself.
+//! This node's turn in an upgrade: it fetches the binary, tests it, and restarts the agent with it. The new
+//! agent then monitors its own health.
 
 use std::{
     io::ErrorKind,
@@ -23,7 +24,7 @@ use wire::upgrade::Switch;
 use super::{binary::inspect, files::Binaries, launch, level::KnownSince, transfer};
 use crate::{cell::Cell, journal::Journal, sync::locked};
 
-/// For `covey --version` of a new binary.
+/// The timeout for running `covey --version` with a new binary.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a node tries to get a binary: the node that has it may be restarting.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(15);
@@ -34,7 +35,7 @@ pub(crate) struct Upgrades {
     pub(crate) binaries: Binaries,
     pub(super) cell: Cell,
     pub(super) journal: Journal,
-    /// The running binary. None: that of a throw-away cell, which cannot restart.
+    /// The path of the running binary, or `None` in a throwaway cell, whose agent cannot restart.
     exe: Option<PathBuf>,
     /// The trial in which this agent has started.
     trial: Option<Trial>,
@@ -42,13 +43,13 @@ pub(crate) struct Upgrades {
     progress: Mutex<Option<(u64, Switch)>>,
     /// Held while binaries are added or deleted.
     changing_files: tokio::sync::Mutex<()>,
-    /// The binary for which the agent is to end.
+    /// The binary that the agent should restart into.
     pub(crate) next: watch::Sender<Option<PathBuf>>,
     pub(crate) known_since: KnownSince,
 }
 
 impl Upgrades {
-    /// `exe`: the running binary, if the agent can restart. Blocks.
+    /// Loads the upgrade state from disk, blocking. `exe` is the running binary, if the agent can restart.
     pub(crate) fn new(
         data: &Path,
         exe: Option<PathBuf>,
@@ -81,7 +82,7 @@ impl Upgrades {
         bytes: u64,
     ) -> Result<(), String> {
         let _alone = self.changing_files.lock().await;
-        // That for the other architecture may have come just before.
+        // Keep one spare, because the binary for the other architecture may have just been uploaded.
         self.prune(1).await;
         self.binaries.receive(from, digest, bytes).await
     }
@@ -91,6 +92,7 @@ impl Upgrades {
         let ledger = self.cell.state();
         let wanted = ledger.running_upgrade().into_iter().flat_map(|upgrade| &upgrade.release.binaries);
         let wanted: Vec<String> = wanted.map(|binary| binary.digest.clone()).collect();
+        // Pruning is best effort, and is repeated at the next upgrade.
         let _ = spawn_blocking(move || binaries.prune(&wanted, spare)).await;
     }
 
@@ -114,12 +116,14 @@ impl Upgrades {
         Switch::Working
     }
 
-    /// Does all that can fail while the present agent runs, and then ends it.
+    /// Performs every step that can fail while the current agent is still running, and then triggers the
+    /// restart.
     async fn prepare(&self, upgrade: &Upgrade) -> Result<Switch, String> {
         let Upgrades { binaries, cell, journal, exe, .. } = self;
         let exe = exe.as_ref().ok_or("the agent of `covey dev` cannot restart")?;
         let release = &upgrade.release;
-        let binary = release.binary_for(std::env::consts::ARCH).ok_or("no binary is for its processor")?;
+        let binary =
+            release.binary_for(std::env::consts::ARCH).ok_or("there is no binary for its architecture")?;
         let own = spawn_blocking(|| inspect(Path::new("/proc/self/exe"))).await;
         if matches!(own, Ok(Ok(own)) if own.binary == *binary) {
             return Ok(Switch::Well);
@@ -168,19 +172,21 @@ impl Upgrades {
         Ok(Switch::Working)
     }
 
-    /// If this agent is on trial: keeps its binary once it has run for the time of the watch, and a placer has reached it.
+    /// If this agent is on trial, makes its binary permanent once the watch period has passed and a placer
+    /// has reached it.
     pub(crate) async fn end_trial(self: Arc<Self>) {
         let Upgrades { binaries, cell, journal, exe: Some(_), trial: Some(trial), .. } = &*self else {
             return;
         };
         sleep(Duration::from_millis(trial.watch_ms)).await;
+        // This cannot fail, because `cell` owns the sender.
         let _ = cell.acting().wait_for(Option::is_some).await;
         while let Err(why) = on_disk(binaries, |it| it.change_choice(Choice::keep)).await {
             journal.warn(format!("the new binary cannot be kept: {why}"));
             sleep(RETRY_INTERVAL).await;
         }
         alarm::cancel();
-        journal.node("upgraded", format!("covey {} is well on this node", trial.binary.version));
+        journal.node("upgraded", format!("covey {} is healthy on this node", trial.binary.version));
         let _alone = self.changing_files.lock().await;
         self.prune(0).await;
         *locked(&self.progress) = Some((trial.upgrade, Switch::Well));
@@ -195,7 +201,8 @@ async fn on_disk<T: Send + 'static>(
     spawn_blocking(move || work(&binaries)).await.map_err(|why| why.to_string())?
 }
 
-/// Finds out without a restart if the file is cut short, needs a newer processor, or lies on a mount with `noexec`.
+/// Runs the binary to detect, before restarting, that it is truncated, needs a newer processor, or is on a
+/// `noexec` mount.
 async fn probe(path: &Path) -> Result<(), String> {
     let mut command = Command::new(path);
     command.arg("--version").stdin(Stdio::null()).stdout(Stdio::null()).kill_on_drop(true);

@@ -1,4 +1,4 @@
-//! Binaries on their way between nodes. The receiver checks each by its digest, so any node may send it.
+//! Transfers binaries between nodes. The receiver verifies the digest, so any node may be the sender.
 
 use std::time::Duration;
 
@@ -23,17 +23,17 @@ use crate::cell::Cell;
 
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 const BUFFER_BYTES: usize = 256 << 10;
-/// So many upgraded nodes are asked before the node that has got the binary from the client.
+/// How many upgraded nodes to try before falling back to the node that received the binary from the client.
 const MAX_UPGRADED_SOURCES: usize = 4;
 
-/// Gets the binary from another node. One call at a time.
+/// Fetches the binary from another node. Must not be called concurrently.
 pub(super) async fn fetch(
     cell: &Cell,
     binaries: &Binaries,
     upgrade: &Upgrade,
     binary: &Binary,
 ) -> Result<(), String> {
-    // Each node begins with another one, which spreads the load.
+    // Each node starts with a different source, which spreads the load.
     let upgraded = upgrade.done.range(cell.me()..).chain(upgrade.done.range(..cell.me())).copied();
     let upgraded = upgraded.filter(|node| cell.peers.is_alive(*node)).take(MAX_UPGRADED_SOURCES);
     let sources: Vec<NodeId> = upgraded.chain(upgrade.source).filter(|node| *node != cell.me()).collect();
@@ -55,22 +55,24 @@ async fn fetch_from(cell: &Cell, binaries: &Binaries, node: NodeId, binary: &Bin
         match stream.read().await.map_err(|why| why.to_string())? {
             Some(PeerResponse::Done) => Ok(stream),
             Some(PeerResponse::Refused(refusal)) => Err(refusal.message),
-            _ => Err("it answered something else".to_owned()),
+            _ => Err("unexpected response".to_owned()),
         }
     };
     let mut stream = timeout(ANSWER_TIMEOUT, asked).await.map_err(|_| "it does not answer")??;
     binaries.receive(&mut stream.incoming, &binary.digest, binary.bytes).await
 }
 
-/// Answers `UpgradeRequest::Binary`. The receiver notices each failure.
+/// Handles `UpgradeRequest::Binary`. Any failure is detected by the receiver.
 pub(crate) async fn send(binaries: &Binaries, digest: &str, mut stream: Stream) {
     let file = match binaries.path(digest) {
         Ok(path) => File::open(path).await.ok(),
         Err(_) => None,
     };
-    let lacks = || PeerResponse::Refused(Refusal::new(ErrorCode::NotFound, "it does not have it", None));
+    let lacks =
+        || PeerResponse::Refused(Refusal::new(ErrorCode::NotFound, "it does not have the binary", None));
     let answer = if file.is_some() { PeerResponse::Done } else { lacks() };
     if let (Ok(()), Some(file)) = (stream.write(&answer).await, file) {
+        // The receiver detects an incomplete transfer by its length and digest.
         let _ = copy_buf(&mut BufReader::with_capacity(BUFFER_BYTES, file), &mut stream.outgoing).await;
     }
     stream.finish().await;

@@ -1,6 +1,8 @@
-//! Anonymous volumes: an image's VOLUME entries for which the job has no volume. Each is a directory outside of
-//! the writable layer, with the image's files at first. It stays when the task restarts in place, also after an
-//! eviction. It is deleted with the copy. Services get named volumes instead, except for paths such as `/tmp`.
+//! Anonymous volumes, which back an image's `VOLUME` entries that the job has no volume for.
+//!
+//! Each is a directory outside the writable layer, initialized with the image's files. It survives a restart
+//! in place, even after an eviction, and is deleted with the copy. Services get named volumes instead, except
+//! for paths such as `/tmp`.
 //!
 //! ```text
 //! DIR/anonymous/KEY-GENERATION/PATH     PATH is encoded: %2fvar%2flib%2fdata
@@ -25,7 +27,8 @@ use tokio::{
 use super::{encode_component, mounted_sources, subdirectories};
 use crate::node_handle::NodeHandle;
 
-/// Time between two checks: at most, and at least. After the end of a run its record still exists for a moment.
+/// The maximum interval between cleanups. `MIN_CHECK_INTERVAL` delays each one, because a run's record
+/// briefly outlives the run.
 const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 const MIN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -37,7 +40,7 @@ pub struct AnonymousVolumes {
 }
 
 impl AnonymousVolumes {
-    /// The volumes below `root`. It is created when needed.
+    /// Manages the volumes under `root`, which is created on demand.
     pub fn new(root: PathBuf) -> AnonymousVolumes {
         AnonymousVolumes { root, ended: Arc::default() }
     }
@@ -57,7 +60,7 @@ impl AnonymousVolumes {
         self.path(RunId { key: alloc.key, generation: alloc.generation, run: 0 }, Path::new(name))
     }
 
-    /// Requests a check, since a run has ended and its copy may be over.
+    /// Requests a cleanup, because a run has ended and its copy may have ended too.
     pub fn run_ended(&self) {
         self.ended.notify_one();
     }
@@ -68,18 +71,20 @@ impl AnonymousVolumes {
     }
 }
 
-/// Deletes the volumes of copies that are over. Runs as long as the agent.
+/// Deletes the volumes of copies that have ended. Runs for the lifetime of the agent.
 pub(crate) async fn remove_unused(anonymous: AnonymousVolumes, bundles: PathBuf, node: NodeHandle) {
     loop {
         sleep(MIN_CHECK_INTERVAL).await;
-        // Listed before the live copies are: a copy's volumes are created after its record, so a live copy is
-        // never taken for one that is over.
+        // List the volumes before the live copies. A copy's volumes are created after its record, so a live
+        // copy is never mistaken for one that has ended.
         let there = anonymous.copies();
         if !there.is_empty() {
             let Some(live) = node.read(|core| core.live_copies()).await else { return };
             let bundles = bundles.clone();
+            // `remove_ended` logs its own errors, and the next round tries again.
             drop(spawn_blocking(move || remove_ended(there, &live, &mounted_sources(&bundles))).await);
         }
+        // Both a notification and a timeout lead to the next round.
         let _ = timeout(MAX_CHECK_INTERVAL, anonymous.ended.notified()).await;
     }
 }
@@ -98,9 +103,9 @@ fn remove_ended(there: Vec<(CopyId, PathBuf)>, live: &BTreeSet<CopyId>, mounted:
     }
 }
 
-/// The container paths of anonymous volumes: the image's entries without those that the job's own volumes
-/// replace. Invalid entries (the root, or a path with `..`) stay in the writable layer, and so do parents of a
-/// tmpfs.
+/// Returns the container paths that need anonymous volumes: the image's entries, except those covered by the
+/// job's own volumes. Invalid entries (the root, or a path with `..`) and parents of a tmpfs stay in the
+/// writable layer.
 pub(crate) fn mount_points(entries: &[String], own: &[Volume]) -> BTreeSet<PathBuf> {
     let tmpfs = |volume: &&Volume| matches!(volume.source, Source::Tmpfs(_));
     let is_free = |target: &PathBuf| {

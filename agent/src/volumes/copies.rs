@@ -1,8 +1,8 @@
-//! What backups need of the volumes' directory. All of it blocks on the disk.
+//! Operations on the volume directory that backups need. They perform blocking I/O.
 //!
 //! ```text
-//! DIR/volumes/.work/NAME    copies for a backup, or a restore that is not complete; on the same file system as the volumes
-//!            /.backups      the state of scheduled backups
+//! DIR/volumes/.work/NAME   backup copies or an incomplete restore (on the volumes' file system)
+//! DIR/volumes/.backups     the state of scheduled backups
 //! ```
 
 use std::{
@@ -38,17 +38,18 @@ impl Volumes {
         self.job_dir(job).join(index.to_string())
     }
 
-    /// A directory for the work on a repository. It may not exist.
+    /// Returns the scratch directory for a repository. It may not exist.
     pub(crate) fn work_dir(&self, repository: &str) -> PathBuf {
         self.root.join(WORK_DIR).join(repository.replace('/', "."))
     }
 
-    /// Deletes what an earlier agent has left.
+    /// Deletes the scratch directories that an earlier agent left behind.
     pub(crate) fn delete_work(&self) -> io::Result<()> {
         container::delete_tree(&self.root.join(WORK_DIR))
     }
 
-    /// A word that changes when the volumes of an index are created anew. None: it has none.
+    /// Returns an identifier that changes whenever the volumes of an index are recreated, or `None` if the
+    /// index has no volumes.
     pub(crate) fn origin(&self, job: &JobKey, index: u32, node: NodeId) -> Option<String> {
         let identity =
             |(_, dir): (String, PathBuf)| fs::metadata(dir).ok().map(|it| (it.ino(), it.created().ok()));
@@ -58,8 +59,8 @@ impl Volumes {
             .then(|| wire::hex(&digest(&SHA256, format!("{node} {all:?}").as_bytes()).as_ref()[..4]))
     }
 
-    /// Makes the subdirectories of `new` the volumes of an index, all at once. Afterwards `new` has the old ones. The caller must make
-    /// sure that those are not in use, see `block_starts`.
+    /// Atomically swaps the volumes of an index with the subdirectories of `new`, so that `new` ends up
+    /// holding the old volumes. The caller must ensure that they are not in use (see `block_starts`).
     pub(crate) fn replace(
         &self,
         job: &JobKey,

@@ -1,6 +1,8 @@
-//! Lists and deletes files in a volume, for `covey volume files` and `covey volume rm-files`. All of it blocks on the disk.
+//! Lists and deletes files in a volume, for `covey volume files` and `covey volume rm-files`. These
+//! operations perform blocking I/O.
 //!
-//! A task may change the volume meanwhile. So the kernel resolves each directory below the volume, and refuses symbolic links.
+//! A task may modify the volume concurrently, so each directory is resolved by the kernel beneath the
+//! volume's root, with symbolic links rejected.
 
 use std::{
     cmp::Reverse,
@@ -24,7 +26,7 @@ use wire::documents::volume::{VolumeFile, VolumeFiles};
 
 use super::{Volumes, subdirectories};
 
-/// A listing has only the largest entries.
+/// The maximum number of entries in a listing. The largest are kept.
 const MAX_LISTED: usize = 200;
 /// A directory is moved here, where no task can reach it, before it is deleted.
 const TRASH: &str = ".files.gone";
@@ -58,7 +60,7 @@ impl Volumes {
         Ok(listed)
     }
 
-    /// Deletes files and whole directories in a volume. If one of the paths is wrong, it deletes nothing.
+    /// Deletes files and whole directories in a volume. Nothing is deleted if any path is invalid.
     pub(crate) fn delete_files(
         &self,
         job: &JobKey,
@@ -85,7 +87,7 @@ impl Volumes {
         let mut deleted = VolumeFiles::default();
         for Found { parent, name, file } in found.collect::<io::Result<Vec<_>>>()? {
             match delete(&path_of(&parent).join(name), &trash) {
-                // An earlier path has contained this one.
+                // This path was inside one that has already been deleted.
                 Err(why) if why.kind() == ErrorKind::NotFound => {}
                 Err(why) => return Err(named(&file.path, why)),
                 Ok(()) => deleted.items.push(file),
@@ -115,7 +117,7 @@ struct Found {
     file: VolumeFile,
 }
 
-/// A path below the volume. A leading slash stands for the volume itself.
+/// Converts `path` to a path relative to the volume. A leading slash refers to the volume's root.
 fn relative(path: &str) -> io::Result<PathBuf> {
     let name = |part| match part {
         Component::Normal(name) => Some(Ok(name)),
@@ -129,7 +131,7 @@ fn open_directory(volume: &File, path: &Path) -> io::Result<File> {
     let rules = ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_SYMLINKS;
     let how = OpenHow::new().flags(OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC).resolve(rules);
     match openat2(volume.as_raw_fd(), &Path::new(".").join(path), how) {
-        // SAFETY: the descriptor is new.
+        // SAFETY: the descriptor was just opened, so nothing else owns it.
         Ok(fd) => Ok(unsafe { File::from_raw_fd(fd) }),
         Err(Errno::ELOOP) => {
             Err(io::Error::new(ErrorKind::InvalidInput, "the path contains a symbolic link"))
@@ -138,12 +140,12 @@ fn open_directory(volume: &File, path: &Path) -> io::Result<File> {
     }
 }
 
-/// A path that no symbolic link can redirect.
+/// Returns a path to the open directory that no symbolic link can redirect.
 fn path_of(dir: &File) -> PathBuf {
     format!("/proc/self/fd/{}", dir.as_raw_fd()).into()
 }
 
-/// `at`: where the entry is. `shown`: its path in the volume.
+/// Describes the entry at `at`. `shown` is its path within the volume.
 fn describe(at: &Path, shown: &Path) -> io::Result<VolumeFile> {
     let meta = at.symlink_metadata()?;
     let content = if meta.is_dir() { oci::disk::used(&[at]) } else { 0 };

@@ -1,8 +1,8 @@
-//! What `covey volume move` keeps in the volumes' directory. All of it blocks on the disk.
+//! The state that `covey volume move` keeps in the volume directory. These operations perform blocking I/O.
 //!
 //! ```text
 //! DIR/volumes/.moves/OWNER.JOB.INDEX     on the source: a move whose tasks may be stopped
-//!            /OWNER/JOB/INDEX/.arrived   on the target: no task has used these volumes since they were moved here
+//! DIR/volumes/OWNER/JOB/INDEX/.arrived   on the target: no task has used the moved volumes yet
 //! ```
 
 use std::{
@@ -31,7 +31,7 @@ impl Volumes {
         self.move_path(job, index).exists()
     }
 
-    /// Stores the state of a move, so that it survives a power cut.
+    /// Durably stores the state of a move.
     pub(crate) fn write_move(&self, job: &JobKey, index: u32, state: &impl Serialize) -> io::Result<()> {
         let dir = self.root.join(MOVES_DIR);
         if !dir.exists() {
@@ -67,7 +67,8 @@ impl Volumes {
         self.index_dir(job, index).join(LAST_USE_FILE).metadata().and_then(|it| it.modified()).ok()
     }
 
-    /// Makes the subdirectories of `copy` the volumes of an index that has none here. The caller must hold `block_starts`.
+    /// Installs the subdirectories of `copy` as the volumes of an index, which must have none on this node.
+    /// The caller must hold `block_starts`.
     pub(crate) fn install_moved(
         &self,
         job: &JobKey,

@@ -16,7 +16,7 @@ use super::{LAST_USE_FILE, Volumes, subdirectories};
 pub(super) const DELETED_SUFFIX: &str = ".gone";
 
 impl Volumes {
-    /// While this is held, no run can start to use a volume.
+    /// Returns a guard that prevents runs from starting to use any volume.
     pub async fn block_starts(&self) -> OwnedMutexGuard<()> {
         self.starts.clone().lock_owned().await
     }
@@ -28,7 +28,7 @@ impl Volumes {
         VolumeList { names: dirs.into_iter().map(|(name, _)| name).collect(), bytes }
     }
 
-    /// Whether a container has mounted one of them.
+    /// Returns whether a container has mounted any of the selected volumes.
     pub fn are_mounted(&self, job: &JobKey, index: u32, name: Option<&str>, bundles: &Path) -> bool {
         let mounted = super::mounted_sources(bundles);
         self.dirs(job, index, name).iter().any(|(_, dir)| mounted.contains(dir))
@@ -47,9 +47,11 @@ impl Volumes {
         }
         delete_removed(&home)?;
         if subdirectories(&home).is_empty() {
+            // The marker may not exist, and an index without volumes is not reported anyway.
             let _ = fs::remove_file(home.join(LAST_USE_FILE));
+            // The marker exists only if the volumes were moved here and never used.
             let _ = fs::remove_file(home.join(super::moves::ARRIVED_FILE));
-            // Fails if the directory contains anything else. Then it is kept.
+            // This fails if the directory contains anything else, in which case it should be kept.
             let _ = fs::remove_dir(&home);
         }
         Ok(removed)
@@ -62,7 +64,7 @@ impl Volumes {
     }
 }
 
-/// Deletes removed volumes, also those of an interrupted removal.
+/// Deletes the contents of removed volumes, including leftovers from an interrupted removal.
 pub(super) fn delete_removed(home: &Path) -> io::Result<()> {
     for entry in fs::read_dir(home).into_iter().flatten().flatten() {
         let name = entry.file_name();

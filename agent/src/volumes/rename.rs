@@ -45,7 +45,7 @@ enum Outcome {
 }
 
 impl Renamer {
-    /// Runs as long as the agent.
+    /// Applies renames as the ledger changes, for the lifetime of the agent.
     pub(crate) async fn run(self) {
         let mut applied = self.cell.ledger.applied_index();
         loop {
@@ -58,7 +58,7 @@ impl Renamer {
         }
     }
 
-    /// Returns whether all renames are done.
+    /// Attempts all pending renames, and returns whether they are all done.
     async fn rename_all(&self) -> bool {
         let renames = self.cell.state().volumes.clone();
         let renames: Vec<_> = renames.renames_on(self.cell.me()).collect();
@@ -114,7 +114,7 @@ impl Renamer {
 }
 
 impl Volumes {
-    /// Whether the index has volumes here. Blocks on the disk.
+    /// Returns whether the index has volumes on this node. Performs blocking I/O.
     pub(crate) fn has_any(&self, key: &VolumeKey) -> bool {
         !subdirectories(&self.index_dir(&key.job, key.index)).is_empty()
     }
@@ -124,18 +124,18 @@ impl Volumes {
         if self.has_any(to) {
             return Err(io::Error::other(format!("{} has volumes already", target.display())));
         }
-        // It can only have covey's own files, from a start that failed.
+        // The target can contain only covey's own files, left by a failed start.
         delete_tree(&target)?;
         private_files::create_directory(&self.job_dir(&to.job))?;
         fs::rename(self.index_dir(&from.job, from.index), target)?;
         [&to.job, &from.job].into_iter().try_for_each(|job| File::open(self.job_dir(job))?.sync_all())
     }
 
-    /// Checks that a task would mount the data that the ledger expects here. The placer checks that too, but a node restarts its
-    /// tasks without the placer. Blocks on the disk.
+    /// Checks that a task would mount the data that the ledger expects on this node. The placer checks this
+    /// too, but a node restarts its tasks without the placer. Performs blocking I/O.
     ///
     /// # Errors
-    /// Why the task must not start.
+    /// Returns the reason why the task must not start.
     pub(crate) fn check_start(
         &self,
         ledger: &Ledger,

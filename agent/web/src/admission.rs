@@ -1,5 +1,5 @@
-//! Which connections are accepted. Those that have not shown a key have a small share of their own, and give way to new ones. So
-//! clients without a key cannot fill the port.
+//! Admission control for connections. Unauthenticated connections have a small pool of their own and are
+//! evicted by newer ones, so clients without a key cannot exhaust the server's connections.
 
 use std::{
     collections::BTreeMap,
@@ -10,11 +10,12 @@ use std::{
     },
 };
 
-/// Of connections that have shown a key. More are closed at once.
+/// The maximum number of authenticated connections. Beyond it, new connections are closed immediately.
 const MAX_CONNECTIONS: usize = 2048;
-/// All of `covey ui`'s come from one address, and so do those behind a proxy.
+/// The limit per client address. It is high because all connections to `covey ui`, or through a proxy, come
+/// from one address.
 const MAX_PER_ADDRESS: usize = 768;
-/// Of the others.
+/// The maximum number of unauthenticated connections.
 const MAX_WITHOUT_KEY: usize = 512;
 
 /// Held by a connection while it is open.
@@ -22,13 +23,14 @@ const MAX_WITHOUT_KEY: usize = 512;
 pub(crate) struct Seat(Arc<AtomicBool>);
 
 impl Seat {
-    /// A request of the connection had a valid key.
+    /// Marks the connection as authenticated, after one of its requests had a valid key.
     pub(crate) fn confirm(&self) {
         self.0.store(true, Relaxed);
     }
 }
 
-/// The open connections, oldest first: the address, whether it has shown a key, and what closes it.
+/// The open connections, oldest first. Each entry holds the client's address, whether it has authenticated,
+/// and a handle to close it.
 pub(crate) struct Connections<T>(Vec<(IpAddr, Weak<AtomicBool>, T)>);
 
 impl<T> Default for Connections<T> {
@@ -38,8 +40,8 @@ impl<T> Default for Connections<T> {
 }
 
 impl<T> Connections<T> {
-    /// Calls `open` if the connection is accepted. Returns one that is to be closed for it: the oldest without a key, of the address
-    /// that has most of those.
+    /// Calls `open` if the connection is accepted. Returns the connection to evict, if any: the oldest
+    /// unauthenticated one from the address that has the most of them.
     pub(crate) fn admit(&mut self, from: IpAddr, open: impl FnOnce(Seat) -> T) -> Option<T> {
         let from = source(from);
         let mut with_key = 0;
@@ -66,7 +68,8 @@ impl<T> Connections<T> {
     }
 }
 
-/// Addresses among which a client can choose freely count as one: those of loopback, and those of an IPv6 /64.
+/// Maps addresses that a client can choose freely to a single one. This applies to all loopback addresses,
+/// and to each IPv6 /64.
 fn source(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         address if address.is_loopback() => Ipv4Addr::LOCALHOST.into(),

@@ -1,4 +1,4 @@
-//! Carries out the plan of a route: as one document, or as items that follow each other.
+//! Executes a route's plan, producing either one document or a stream of items.
 
 use placement::{error::ErrorCode, job::document::hide_env, ledger::Refusal};
 use schemars::JsonSchema;
@@ -13,7 +13,7 @@ use crate::{
     route::{Context, Plan},
 };
 
-/// Of a log that is not followed.
+/// The size limit for a log that is requested without `follow`.
 const MAX_LOG_BYTES: usize = 4 << 20;
 
 /// The output of a task.
@@ -22,17 +22,17 @@ pub(crate) struct Log {
     items: Vec<LogPart>,
 }
 
-/// A part of a task's output. It need not end with a line.
+/// A part of a task's output. It may end in the middle of a line.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct LogPart {
     run: String,
     stream: LogStream,
-    /// Of the first byte, within the run and the stream.
+    /// The offset of the first byte within this run and stream.
     offset: u64,
     text: String,
-    /// Bytes before `offset` that the node has deleted.
+    /// The number of bytes before `offset` that the node has deleted.
     lost: u64,
-    /// When it was written, or a few seconds later, in milliseconds since 1970.
+    /// When the text was written, or a few seconds later, in milliseconds since the Unix epoch.
     #[serde(skip_serializing_if = "Option::is_none")]
     time_ms: Option<u64>,
 }
@@ -49,7 +49,7 @@ fn redacted(context: &Context, mut document: Value) -> Value {
     document
 }
 
-/// The answer to a request without `follow`.
+/// Returns the response to a request without `follow`.
 pub(crate) async fn document(context: &Context) -> Result<Value, Refusal> {
     match context.plan().await? {
         Plan::Document(document) => Ok(document),
@@ -85,13 +85,13 @@ async fn log(mut replies: Replies) -> Result<Value, Refusal> {
     Ok(json!(Log { items }))
 }
 
-/// The answer to a request with `follow`.
+/// The streamed response to a request with `follow`.
 pub(crate) struct Follower {
     replies: Replies,
     cursor: Cursor,
 }
 
-/// A document, and the id after which a stream can continue.
+/// A document, and the id from which the stream can be resumed.
 pub(crate) type Item = (Value, Option<String>);
 
 impl Follower {
@@ -103,7 +103,7 @@ impl Follower {
         Ok(Follower { replies: context.client.send(*call, None, true).await?, cursor })
     }
 
-    /// None after the last. Cancel-safe.
+    /// Returns the next item, or `None` at the end of the stream. Cancel-safe.
     pub(crate) async fn next(&mut self, context: &Context) -> Result<Option<Item>, Refusal> {
         while let Some(reply) = self.replies.next().await? {
             if self.cursor.advance(&reply, crate::now_ms()) {

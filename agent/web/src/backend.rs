@@ -1,4 +1,4 @@
-//! Calls to the agent, within what a key allows and what one login may use of this server.
+//! Sends calls to the agent, enforcing each key's permissions and each login's resource limits.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -18,23 +18,26 @@ use crate::{
     metrics::MetricsPage,
 };
 
-/// The ids of the page's requests begin with this, so that events can say where a change came from.
+/// The prefix of request ids from the web page, so that events can show where a change came from.
 pub const PAGE_ID_PREFIX: &str = "page:";
-/// Calls of one login at once; more wait. With `MAX_FOLLOWED` it is below the 64 connections that a node allows a user.
+/// The maximum number of concurrent calls per login. Further calls wait. Together with `MAX_FOLLOWED`, this
+/// stays below the 64 connections that a node allows per user.
 const MAX_CALLS: usize = 12;
-/// Followed logs and events of one login.
+/// The maximum number of log and event streams that one login may follow.
 const MAX_FOLLOWED: usize = 40;
-/// Memory for the large bodies and unsent answers of one login.
+/// The memory limit per login for large request bodies and unsent responses.
 pub(crate) const MAX_BUFFERED_BYTES: usize = 64 << 20;
-/// Smaller ones are limited by the number of connections.
+/// Smaller buffers are not counted, because the connection limit already bounds them.
 const MIN_COUNTED_BYTES: usize = 16 << 10;
 
-/// Answers requests: the agent, or a client of it.
+/// Handles requests. Implemented by the agent, and by clients that forward to an agent.
 pub trait Backend: Send + Sync {
-    /// The replies to a request; the last is `End` or `Error`. Dropping the stream cancels the request.
+    /// Returns the replies to a request, ending with `End` or `Error`. Dropping the stream cancels the
+    /// request.
     fn call(&self, caller: &Caller, request: Request) -> BoxStream<'static, Reply>;
 
-    /// A page for Prometheus, if the token is one for metrics. Without one, the request is root's on the socket.
+    /// Returns a page for Prometheus, provided that the token is a metrics token. The token is `None` for a
+    /// request by root on the socket.
     fn metrics(&self, _: MetricsPage, _token: Option<String>) -> BoxFuture<'static, Result<String, Refusal>> {
         let hint = "ask an agent that runs with --http, or its socket";
         Box::pin(std::future::ready(Err(Refusal::new(
@@ -45,14 +48,14 @@ pub trait Backend: Send + Sync {
     }
 }
 
-/// What all requests of one login share.
+/// State shared by all requests of one login.
 pub(crate) struct Account {
     pub(crate) caller: Caller,
     backend: Arc<dyn Backend>,
     calls: Arc<Semaphore>,
     followed: Arc<Semaphore>,
     memory: Arc<Semaphore>,
-    /// The last event of each path that is read repeatedly.
+    /// The latest event for each polled path.
     pub(crate) polled: Mutex<BTreeMap<String, watch::Sender<Bytes>>>,
 }
 
@@ -63,19 +66,19 @@ impl Account {
         Account { caller, backend, calls, followed, memory, polled: Mutex::default() }
     }
 
-    /// Counts its memory together with that of other accounts.
+    /// Makes the account share a memory budget with other accounts.
     pub(crate) fn with_memory(self, memory: Arc<Semaphore>) -> Account {
         Account { memory, ..self }
     }
 
-    /// Counts memory until the result is dropped.
+    /// Reserves memory until the returned permit is dropped.
     pub(crate) fn reserve(&self, bytes: usize) -> Result<OwnedSemaphorePermit, Refusal> {
         let counted = if bytes < MIN_COUNTED_BYTES { 0 } else { u32::try_from(bytes).unwrap_or(u32::MAX) };
-        let full = |_| busy(format!("{} MiB of your answers have not been read", MAX_BUFFERED_BYTES >> 20));
+        let full = |_| busy(format!("{} MiB of your responses have not been read", MAX_BUFFERED_BYTES >> 20));
         self.memory.clone().try_acquire_many_owned(counted).map_err(full)
     }
 
-    /// Counts a text until it is sent.
+    /// Charges `text` to the memory budget until it has been sent.
     pub(crate) fn buffer(&self, text: String) -> Result<Bytes, Refusal> {
         struct Counted {
             _memory: OwnedSemaphorePermit,
@@ -99,9 +102,9 @@ pub(crate) fn busy(message: String) -> Refusal {
 pub(crate) struct Client {
     pub(crate) account: Arc<Account>,
     pub(crate) keys: Arc<Keys>,
-    /// The key that was sent, and what it stands for. None: root on the socket, or a task.
+    /// The key's secret and its record, or `None` for root on the socket and for tasks.
     pub(crate) key: Option<(String, Key)>,
-    /// The request came from the network.
+    /// Whether the request came from the network.
     pub(crate) is_remote: bool,
 }
 
@@ -114,7 +117,7 @@ impl Client {
         self.key.as_ref().is_some_and(|(_, key)| key.options.for_page)
     }
 
-    /// Starts a call. `id`: none for a new one.
+    /// Starts a call. A random request id is generated if `id` is `None`.
     pub(crate) async fn send(
         &self,
         call: Call,
@@ -151,7 +154,7 @@ pub(crate) struct Replies {
 }
 
 impl Replies {
-    /// None after the last. Cancel-safe.
+    /// Returns the next reply, or `None` after the last one. Cancel-safe.
     pub(crate) async fn next(&mut self) -> Result<Option<Reply>, Refusal> {
         match self.stream.next().await {
             Some(Reply::End) => Ok(None),
@@ -159,13 +162,13 @@ impl Replies {
             Some(reply) => Ok(Some(reply)),
             None => Err(Refusal::new(
                 ErrorCode::Internal,
-                "the agent ended its answer early",
+                "the agent's response ended prematurely",
                 Some("see its log"),
             )),
         }
     }
 
-    /// The one document of an answer.
+    /// Reads a response that consists of a single document.
     pub(crate) async fn document(mut self) -> Result<Value, Refusal> {
         let mut document = Value::Null;
         while let Some(reply) = self.next().await? {

@@ -1,4 +1,4 @@
-//! Connections: TLS, and the limits on clients that do not send or do not read.
+//! Connection handling: TLS, and timeouts for clients that stop sending or reading.
 
 use std::{
     error::Error,
@@ -36,13 +36,13 @@ use tokio_rustls::TlsAcceptor;
 
 use crate::admission::Connections;
 
-/// For a handshake, the head of the next request, and a body.
+/// The timeout for a TLS handshake, for the next request's headers, and for a body.
 pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(10);
-/// A connection whose client takes no byte for this long is closed.
+/// A connection is closed if its client reads nothing for this long.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
-/// The head of a request, and what is buffered for writing.
+/// The size limit for a request's headers and for the write buffer.
 const MAX_BUFFER_BYTES: usize = 32 << 10;
-/// After `accept` has failed, usually for lack of file descriptors.
+/// The delay after a failed `accept`, which usually means that file descriptors have run out.
 const ACCEPT_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A server's certificate and key.
@@ -54,10 +54,11 @@ pub struct Tls {
 }
 
 impl Tls {
-    /// `chain` and `key` are PEM. Requests may name the server as the certificate does, or by `own_name`.
+    /// Loads a PEM-encoded certificate `chain` and `key`. Requests may address the server by any name in the
+    /// certificate, or by `own_name`.
     ///
     /// # Errors
-    /// They cannot be parsed, or do not belong together.
+    /// Fails if the chain or key cannot be parsed, or if they do not match.
     pub fn new(chain: &[u8], key: &[u8], own_name: String) -> Result<Tls, Box<dyn Error + Send + Sync>> {
         let chain = CertificateDer::pem_slice_iter(chain).collect::<Result<Vec<_>, _>>()?;
         let certificate = chain.first().ok_or("there is no certificate in PEM format")?.clone();
@@ -84,6 +85,7 @@ pub(crate) async fn accept(listener: TcpListener, tls: Option<Tls>, router: Rout
             continue;
         };
         let evicted = open.admit(from.ip(), |seat| {
+            // This is only a latency optimization.
             let _ = stream.set_nodelay(true);
             let stream = with_write_timeout(Box::new(stream));
             let tls = tls.clone();
@@ -98,7 +100,7 @@ pub(crate) async fn accept(listener: TcpListener, tls: Option<Tls>, router: Rout
         });
         if let Some(task) = evicted {
             task.abort();
-            // Lets it close its socket before the next one is opened.
+            // Let the evicted task close its socket before accepting the next connection.
             yield_now().await;
         }
     }
@@ -107,11 +109,12 @@ pub(crate) async fn accept(listener: TcpListener, tls: Option<Tls>, router: Rout
 pub(crate) trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 
-/// Serves the requests of one connection. Each has `seat` among its extensions.
+/// Serves the requests on one connection, adding `seat` to each request's extensions.
 pub(crate) async fn serve(stream: Box<dyn Io>, router: Router, seat: impl Clone + Send + Sync + 'static) {
     let mut http = http1::Builder::new();
     http.timer(TokioTimer::new()).header_read_timeout(READ_TIMEOUT).max_buf_size(MAX_BUFFER_BYTES);
-    // Without this, hyper would copy each answer, and the copy would not count for its login.
+    // Without this, hyper would copy each response, and the copy would not be charged to the login's memory
+    // budget.
     http.writev(true);
     let router = TowerToHyperService::new(router);
     let with_seat = service_fn(|mut request: Request<Incoming>| {

@@ -1,4 +1,4 @@
-//! The ids of server-sent events. An id contains the whole position, so any node can continue from it.
+//! Ids for server-sent events. An id encodes the full stream position, so any node can resume from it.
 
 use std::{collections::BTreeMap, time::UNIX_EPOCH};
 
@@ -12,9 +12,10 @@ use wire::{
 
 use crate::error::invalid;
 
-/// A stream continues this long before its newest record: clocks differ, and records of other nodes arrive late.
+/// A stream resumes this long before its newest record, because clocks differ and records from other nodes
+/// arrive late.
 const OVERLAP_MS: u64 = 60_000;
-/// Nodes in an id. If more have written records, the overlap is shorter.
+/// The maximum number of nodes in an id. If more nodes have written records, the overlap is shortened.
 const MAX_NODES: usize = 32;
 
 pub(crate) enum Cursor {
@@ -29,14 +30,14 @@ pub(crate) enum Cursor {
 #[derive(Clone, Default)]
 pub(crate) struct Seen {
     since_ms: Option<u64>,
-    /// For each node its last `seq` and its latest time.
+    /// The last `seq` and the latest time seen from each node.
     nodes: BTreeMap<String, (u64, u64)>,
 }
 
 impl Cursor {
-    /// Changes `call` so that it continues after the event with this id.
+    /// Adjusts `call` to resume after the event with the given id.
     pub(crate) fn resume(call: &mut Call, id: Option<&str>) -> Result<Cursor, Refusal> {
-        let wrong = || invalid("the id to continue after is not one of this stream");
+        let wrong = || invalid("the id to resume from does not belong to this stream");
         let since_ms = match call {
             Call::Tasks(TasksCall::Logs(calls::Logs { from, .. })) => {
                 *from = id.map(|id| log_position(id).ok_or_else(wrong)).transpose()?;
@@ -57,7 +58,7 @@ impl Cursor {
         Ok(Cursor::Records { at_start: seen.clone(), now: seen })
     }
 
-    /// Moves behind a reply. Returns whether the reader is to get it.
+    /// Advances past a reply. Returns whether the reply should be sent to the reader.
     pub(crate) fn advance(&mut self, reply: &Reply, now_ms: u64) -> bool {
         match (self, reply) {
             (Cursor::Log(position), Reply::Log { run, stream, offset, text, bytes, lost, .. }) => {
@@ -67,7 +68,7 @@ impl Cursor {
             }
             (Cursor::Records { at_start, now }, Reply::Item(item)) => {
                 let Some((node, seq, ms)) = record(item) else { return true };
-                // A new node with the name of an old one counts from the start, but its times are later.
+                // A new node that reuses an old name restarts its `seq`, but its times are later.
                 let is_new = at_start.nodes.get(node).is_none_or(|last| seq > last.0 || ms > last.1);
                 if is_new {
                     now.add(node, seq, ms, now_ms);
@@ -99,7 +100,7 @@ fn log_position(id: &str) -> Option<LogPosition> {
     Some(LogPosition { run: run.into(), stdout: stdout.parse().ok()?, stderr: stderr.parse().ok()? })
 }
 
-/// Its node, `seq` and time.
+/// Extracts a record's node, `seq` and time.
 fn record(item: &Value) -> Option<(&str, u64, u64)> {
     let time = humantime::parse_rfc3339(item["time"].as_str()?).ok()?.duration_since(UNIX_EPOCH).ok()?;
     Some((item["node"].as_str()?, item["seq"].as_u64()?, time.as_millis() as u64))

@@ -1,4 +1,4 @@
-//! Refusals as HTTP responses.
+//! Converts refusals to HTTP responses.
 
 use std::fmt::Display;
 
@@ -11,13 +11,13 @@ use placement::{error::ErrorCode, ledger::Refusal};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// The body of each error.
+/// The body of every error response.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Error {
     pub(crate) error: Refusal,
 }
 
-/// The status of each code. Other codes have 422.
+/// The HTTP status for each error code. Unlisted codes map to 422.
 pub(crate) const STATUSES: [(StatusCode, &[ErrorCode]); 11] = [
     (StatusCode::BAD_REQUEST, &[ErrorCode::Invalid]),
     (StatusCode::UNAUTHORIZED, &[ErrorCode::Unauthenticated]),
@@ -50,7 +50,7 @@ impl IntoResponse for Error {
     }
 }
 
-/// A request that does not follow the description of the API.
+/// Returns the error for a request that violates the API specification.
 pub(crate) fn misuse(code: ErrorCode, message: impl Display) -> Refusal {
     Refusal::new(code, message, Some("GET /v1/openapi.json describes all routes"))
 }

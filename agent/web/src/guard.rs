@@ -1,4 +1,4 @@
-//! Refuses requests that another web site has caused, and sets the headers that protect the page.
+//! Rejects cross-site requests and sets the security headers that protect the page.
 
 use axum::http::{HeaderMap, HeaderValue, uri::Authority};
 use placement::{error::ErrorCode, ledger::Refusal};
@@ -21,7 +21,7 @@ pub(crate) enum Place {
     Network(Tls),
 }
 
-/// A value that is not ASCII counts as empty.
+/// Returns a header's value. A non-ASCII value is treated as empty.
 pub(crate) fn header<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     headers.get(name).map(|value| value.to_str().unwrap_or_default())
 }
@@ -32,10 +32,10 @@ pub(crate) fn bearer(headers: &HeaderMap) -> Option<&str> {
     scheme.eq_ignore_ascii_case("bearer").then_some(secret)
 }
 
-/// Checks `Host` against DNS rebinding, and `Origin` and `Sec-Fetch-Site` against requests of other sites.
+/// Checks `Host` to prevent DNS rebinding, and `Origin` and `Sec-Fetch-Site` to prevent cross-site requests.
 pub(crate) fn check(place: &Place, path: &str, headers: &HeaderMap) -> Result<(), Refusal> {
     let host = header(headers, "host").unwrap_or_default();
-    // The port may be that of a tunnel.
+    // Ignore the port, because the client may connect through a tunnel.
     let authority = host.parse::<Authority>().ok().filter(|_| !host.contains('@'));
     let name = authority.as_ref().map_or("", Authority::host).trim_matches(['[', ']']);
     let (is_ours, scheme, hint) = match place {

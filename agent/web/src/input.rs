@@ -1,4 +1,4 @@
-//! The parameters of a request: from its path, its query and its body.
+//! Parses a request's parameters from its path, query string and body.
 
 use std::{borrow::Cow, collections::BTreeMap};
 
@@ -10,7 +10,8 @@ use wire::{JobDocument, JobName};
 
 use crate::error::invalid;
 
-/// Values by name. A text in a URL can mean several values: the first that has the wanted type counts.
+/// Parameter values by name. A string in a URL can be interpreted in several ways, and the first
+/// interpretation with the expected type is used.
 #[derive(Default, Serialize)]
 pub(crate) struct Input(BTreeMap<String, Vec<Value>>);
 
@@ -37,14 +38,15 @@ impl Input {
         Ok(Input(fields.into_iter().map(|(name, value)| (name, vec![value])).collect()))
     }
 
-    /// Refuses all other names. `what`: the word for one of them.
+    /// Rejects any name that is not in `known`. `what` is the noun that the error uses for such a name.
     pub(crate) fn only(&self, known: &[&str], what: &str) -> Result<(), Refusal> {
         let Some(name) = self.0.keys().find(|name| !known.contains(&name.as_str())) else { return Ok(()) };
         let others = if known.is_empty() { "none".into() } else { known.join(", ") };
         Err(invalid(format_args!("this route has no {what} `{name}`; it has: {others}")))
     }
 
-    /// The value. It may be absent if there is a default, or if `T` is an `Option`.
+    /// Returns a parameter's value. The parameter may be absent if there is a default, or if `T` is an
+    /// `Option`.
     pub(crate) fn get<T: DeserializeOwned>(&self, name: &str, default: Option<T>) -> Result<T, Refusal> {
         let Some((first, others)) = self.0.get(name).and_then(|values| values.split_first()) else {
             return default.or_else(absent).ok_or_else(|| invalid(format_args!("`{name}` is missing")));

@@ -17,20 +17,20 @@ use wire::{hex, http::NewKey};
 use crate::now_ms;
 
 const CODE_TTL_MS: u64 = 10 * 60_000;
-/// As long as a login lasts.
+/// The maximum lifetime of a key, which equals that of a login.
 const MAX_TTL_MS: u64 = 90 * 86_400_000;
 const MAX_KEYS_PER_USER: usize = 256;
 
-/// Whose rights a request has.
+/// The identity whose rights apply to a request.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Caller {
     pub user: Principal,
-    /// The hash of the key in the user's certificate. None: root on the node, or the backend has its own credentials.
-    /// Of a task: its run.
+    /// The hash of the key in the user's certificate or, for a task, its run. `None` for root on the node, or
+    /// if the backend has its own credentials.
     pub login: Option<String>,
 }
 
-/// What a key or a code stands for.
+/// The record behind a key or one-time code.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Key {
     pub(crate) caller: Caller,
@@ -40,7 +40,7 @@ pub(crate) struct Key {
 }
 
 impl Key {
-    /// RFC 3339.
+    /// Returns the expiry time in RFC 3339 format.
     pub(crate) fn expires(&self) -> String {
         humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(self.expires_ms)).to_string()
     }
@@ -58,7 +58,7 @@ pub struct Keys {
     save: Save,
 }
 
-/// Keys that end with the process.
+/// By default, keys are kept only in memory.
 impl Default for Keys {
     fn default() -> Keys {
         Keys::new(StoredKeys::default(), Box::new(|_| Ok(())))
@@ -66,15 +66,16 @@ impl Default for Keys {
 }
 
 impl Keys {
-    /// `save` is called at each change. If it fails, the change holds until the process ends, and the caller gets the error.
+    /// Creates a key store that calls `save` after each change. If `save` fails, the caller gets the error,
+    /// but the change stays in effect until the process exits.
     pub fn new(stored: StoredKeys, save: Save) -> Keys {
         Keys { stored: watch::Sender::new(stored), save }
     }
 
-    /// Returns a new key, or a code if it is for the page.
+    /// Returns a new key, or a one-time code if it is meant for the page.
     ///
     /// # Errors
-    /// `invalid`: it would last too long. `over_quota`: the user has too many.
+    /// Returns `invalid` if the lifetime is too long, and `over_quota` if the user has too many keys.
     pub fn create(&self, caller: Caller, options: NewKey) -> Result<String, Refusal> {
         if options.ttl_ms > MAX_TTL_MS {
             return Err(Refusal::new(
@@ -96,10 +97,10 @@ impl Keys {
         })
     }
 
-    /// Ends all keys and codes of a user, and returns their number.
+    /// Revokes all of a user's keys and codes, and returns how many there were.
     ///
     /// # Errors
-    /// That of `save`.
+    /// Fails if the change cannot be saved.
     pub fn end_all(&self, user: &Principal) -> Result<usize, Refusal> {
         self.change(|keys| Ok(keys.extract_if(.., |_, key| key.caller.user == *user).count()))
     }
@@ -108,7 +109,7 @@ impl Keys {
         self.change(|keys| Ok(keys.remove(&hash(secret)).is_some()))
     }
 
-    /// Replaces a code by a key.
+    /// Exchanges a one-time code for a key.
     pub(crate) fn exchange(&self, code: &str) -> Result<(String, Key), Refusal> {
         let secret = random()?;
         let code = hash(code);
@@ -128,7 +129,7 @@ impl Keys {
         found.ok_or_else(|| unauthenticated("the key is not known here, was ended, or has expired"))
     }
 
-    /// Returns when the key is not valid any more.
+    /// Waits until the key expires or is revoked.
     pub(crate) async fn ended(&self, secret: &str) -> Refusal {
         let mut changes = self.stored.subscribe();
         loop {
@@ -136,6 +137,7 @@ impl Keys {
                 Ok(key) => key.expires_ms.saturating_sub(now_ms()),
                 Err(refusal) => return refusal,
             };
+            // The key is checked again after either a change or a timeout.
             let _ = tokio::time::timeout(Duration::from_millis(left_ms), changes.changed()).await;
         }
     }
@@ -166,7 +168,7 @@ pub(crate) fn unauthenticated(message: &str) -> Refusal {
 /// 128 unpredictable bits, in hex.
 pub(crate) fn random() -> Result<String, Refusal> {
     let mut bits = [0; 16];
-    let failed = |_| Refusal::new(ErrorCode::Internal, "the kernel gives no random numbers", None);
+    let failed = |_| Refusal::new(ErrorCode::Internal, "cannot get random numbers from the kernel", None);
     SystemRandom::new().fill(&mut bits).map_err(failed)?;
     Ok(hex(&bits))
 }

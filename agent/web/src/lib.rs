@@ -1,5 +1,10 @@
-//! The HTTP API and the files of the page (docs/api.md). A route turns an HTTP request into a `wire::Request`, and a [`Backend`]
-//! answers it. So the rights of users, their limits and the audit log stay in the agent.
+//! The HTTP API and the web page, served by the agent and by `covey ui` (docs/api.md).
+//!
+//! `Server` accepts connections and authenticates requests against `Keys`. A route turns each HTTP request
+//! into a `wire::Request`, which a [`Backend`] handles on behalf of a `Caller`.
+//!
+//! This crate must not know what rights users have or how a call is carried out. Rights, users' limits and
+//! the audit log stay in the agent.
 
 mod admission;
 mod answer;

@@ -1,4 +1,5 @@
-//! The pages for Prometheus. They are outside of `/v1`: they have formats of Prometheus, and take only a token for metrics.
+//! The endpoints for Prometheus. They are outside `/v1` because they use Prometheus formats and accept only
+//! metrics tokens.
 
 use std::sync::Arc;
 
@@ -11,14 +12,15 @@ use axum::{
 
 use crate::{admission::Seat, backend::Backend, error::Error, guard::bearer};
 
-/// What Prometheus asks for.
+/// A page that Prometheus can request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MetricsPage {
     /// The metrics of this node, in the text format.
     Own,
-    /// The targets for HTTP service discovery: the agents.
+    /// The agents, as targets for HTTP service discovery.
     Nodes,
-    /// The same for tasks. They are apart, so that no task is sent the token.
+    /// The tasks, as targets for HTTP service discovery. They are listed separately so that the token is
+    /// never sent to a task.
     Tasks,
 }
 
@@ -28,7 +30,8 @@ const PAGES: [(&str, MetricsPage, &str); 3] = [
     ("/metrics/tasks", MetricsPage::Tasks, "application/json"),
 ];
 
-/// Adds the pages. They answer to any `Host`, since no browser has the token. `is_root`: only root reaches the server.
+/// Adds the metrics routes. They accept any `Host`, because no browser has the token. `is_root` means that
+/// only root can reach the server.
 pub(crate) fn add_routes(mut router: Router, backend: &Arc<dyn Backend>, is_root: bool) -> Router {
     for (path, page, kind) in PAGES {
         let backend = backend.clone();

@@ -18,7 +18,7 @@ pub(crate) static TEXT: LazyLock<String> = LazyLock::new(|| document().to_string
 fn document() -> Value {
     let settings =
         SchemaSettings::draft2020_12().with(|it| it.definitions_path = "/components/schemas".into());
-    // An answer has all its fields, while a request may leave out those with defaults.
+    // A response includes all its fields, whereas a request may omit those with defaults.
     let mut answers = settings.clone().for_serialize().into_generator();
     let mut inputs = settings.with(|it| it.inline_subschemas = true).into_generator();
     let mut paths = json!({});
@@ -61,7 +61,7 @@ fn request(route: &Route, inputs: &mut SchemaGenerator) -> Value {
     }
     for parameter in &route.query {
         let mut schema = schema(parameter, inputs);
-        // A query cannot say null.
+        // A query string cannot express null.
         for key in ["type", "enum", "anyOf"] {
             if let Some(Value::Array(choices)) = schema.get_mut(key) {
                 choices.retain(|choice| !(choice.is_null() || choice == "null" || choice["type"] == "null"));

@@ -14,7 +14,7 @@ use crate::{error::Error, guard::header};
 
 /// The version of covey, and a hash of the page's files.
 pub(crate) const BUILD: &str = env!("COVEY_BUILD");
-/// Names and contents.
+/// The name and contents of each file.
 const FILES: &[(&str, &str)] = include!(concat!(env!("OUT_DIR"), "/files.rs"));
 static COMPRESSED: [OnceLock<Option<Vec<u8>>>; FILES.len()] = [const { OnceLock::new() }; FILES.len()];
 
@@ -22,7 +22,8 @@ pub(crate) async fn index(headers: HeaderMap) -> Result<Response, Error> {
     respond("index.html", "no-cache", &headers).ok_or_else(not_found)
 }
 
-/// The build is in the path, so browsers can keep a file for ever, and never mix the files of two versions.
+/// Serves a static file. The path includes the build id, so browsers can cache files forever and never mix
+/// two versions.
 pub(crate) async fn file(
     Path((build, name)): Path<(String, String)>,
     headers: HeaderMap,
@@ -50,7 +51,7 @@ fn respond(name: &str, caching: &'static str, request: &HeaderMap) -> Option<Res
         "index.html" => text.replace("\"./", &format!("\"/static/{BUILD}/")),
         _ => text.to_owned(),
     };
-    // For work on the page without a build.
+    // This lets developers edit the page without rebuilding.
     if cfg!(debug_assertions)
         && !name.contains("..")
         && let Ok(dir) = env::var("COVEY_PAGE_DIR")

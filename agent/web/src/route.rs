@@ -1,4 +1,5 @@
-//! What a route is: its description and its handler. The router and the OpenAPI file are both made of these.
+//! Defines a route as a description plus a handler. Both the router and the OpenAPI file are generated from
+//! routes.
 
 use axum::http::Method;
 use futures_util::future::BoxFuture;
@@ -68,12 +69,12 @@ pub(crate) struct Route {
     pub(crate) summary: &'static str,
     pub(crate) query: Vec<Parameter>,
     pub(crate) body: Vec<Parameter>,
-    /// The documents that it can answer with. Empty: it always answers with events.
+    /// The schemas of the possible response documents. Empty if the route always responds with events.
     pub(crate) answers: Vec<SchemaOf>,
-    /// The data of its events.
+    /// The schema of the data in the route's events.
     pub(crate) events: Option<SchemaOf>,
     pub(crate) is_for_page: bool,
-    /// The request has a one-time code in place of a key.
+    /// Whether the request carries a one-time code instead of a key.
     pub(crate) takes_code: bool,
     handler: Handler,
 }
@@ -102,12 +103,13 @@ impl Route {
         }
     }
 
-    /// The page's keys may use it. That is the default for a GET.
+    /// Allows the page's keys to use this route. This is the default for a GET.
     pub(crate) fn for_page(self) -> Route {
         Route { is_for_page: true, ..self }
     }
 
-    /// Its answer contains the values of environment variables.
+    /// Denies this route to the page's keys, because its response contains the values of environment
+    /// variables.
     pub(crate) fn not_for_page(self) -> Route {
         Route { is_for_page: false, ..self }
     }
@@ -117,33 +119,37 @@ impl Route {
         Route { takes_code: true, ..self.for_page() }
     }
 
-    /// The handler looks at `Context::dry_run`, and then answers with a `T`.
+    /// Adds the `dry_run` flag. The handler must check `Context::dry_run` and respond with a `T` if it is
+    /// set.
     pub(crate) fn dry_run<T: JsonSchema>(mut self) -> Route {
         self.answers.push(SchemaGenerator::subschema_for::<T>);
-        self.flag("dry_run", "Changes nothing, and answers with what would happen.")
+        self.flag("dry_run", "Reports what would happen without changing anything.")
     }
 
-    /// A change that the page may make. With `dry_run` its call is replaced by that of `covey whatif`.
+    /// Marks a change that the page may make. With `dry_run`, the call is replaced by its `covey whatif`
+    /// equivalent.
     pub(crate) fn with_whatif(self) -> Route {
         self.dry_run::<Single<WhatIf>>().for_page()
     }
 
-    /// The handler looks at `Context::follow`, and the call then sends items of `T`.
+    /// Adds the `follow` flag. The handler must check `Context::follow`, and the call then streams items of
+    /// type `T`.
     pub(crate) fn follows<T: JsonSchema>(mut self) -> Route {
         self.events = Some(SchemaGenerator::subschema_for::<T>);
         let about =
             "With `follow`: continues after the event with this id, as the header Last-Event-ID does.";
         self.query.push(Parameter::new::<Option<String>>("after", about, None));
-        self.flag("follow", "Answers with server-sent events.")
+        self.flag("follow", "Responds with server-sent events.")
     }
 
-    /// It always answers with events.
+    /// Makes the route always respond with events.
     pub(crate) fn streams(mut self) -> Route {
         self.events = self.answers.pop();
         self
     }
 
-    /// Its answers contain the documents of jobs.
+    /// Marks a route that returns job documents. Their environment values are hidden unless `show_env` is
+    /// set.
     pub(crate) fn hides_env(self) -> Route {
         self.flag("show_env", "Includes the values of environment variables.")
     }
@@ -153,7 +159,7 @@ impl Route {
         self
     }
 
-    /// The parameters in `path`, if it is a path of this route.
+    /// Returns the parameters in `path` if it matches this route.
     pub(crate) fn matches(&self, path: &str) -> Option<Input> {
         let mut given = path.split('/');
         let mut found = Vec::new();
@@ -167,7 +173,7 @@ impl Route {
         given.next().is_none().then(|| Input::from_texts(found.into_iter()))
     }
 
-    /// Checks a request of this route. `target` is its path and query.
+    /// Validates a request for this route. `target` is the request's path and query string.
     pub(crate) fn context(&self, client: Client, target: &str, body: Input) -> Result<Context, Refusal> {
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
         let query = Input::from_texts(form_urlencoded::parse(query.as_bytes()));
@@ -203,10 +209,10 @@ pub(crate) fn placeholder(segment: &str) -> Option<&str> {
     segment.strip_prefix('{')?.strip_suffix('}')
 }
 
-/// One request.
+/// The state of one request, as passed to its handler.
 pub(crate) struct Context {
     pub(crate) client: Client,
-    /// The header `Idempotency-Key`.
+    /// The request id derived from the `Idempotency-Key` header.
     pub(crate) id: Option<String>,
     pub(crate) input: Input,
     pub(crate) dry_run: bool,
@@ -247,16 +253,16 @@ impl Context {
     ) -> Result<C::Response, Refusal> {
         let document = self.client.send(call.into(), self.id.clone(), false).await?.document().await?;
         serde_json::from_value(document).map_err(|why| {
-            Refusal::new(ErrorCode::Internal, format!("cannot read the agent's answer: {why}"), None)
+            Refusal::new(ErrorCode::Internal, format!("cannot parse the agent's response: {why}"), None)
         })
     }
 }
 
-/// How a request is answered.
+/// How to produce the response to a request.
 pub(crate) enum Plan {
     Call(Box<Call>),
     Document(Value),
-    /// One stream for these GET paths.
+    /// Multiplexes the given GET paths onto one stream.
     Multiplex(Vec<String>),
 }
 

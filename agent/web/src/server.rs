@@ -42,7 +42,7 @@ use crate::{
     task::TaskClient,
 };
 
-/// The body of a request without a key.
+/// The size limit for the body of a request that has no key.
 const MAX_CODE_BYTES: usize = 1024;
 
 /// Serves the API and the page.
@@ -52,7 +52,7 @@ struct Shared {
     place: Place,
     backend: Arc<dyn Backend>,
     keys: Arc<Keys>,
-    /// One for each login that has used a key.
+    /// One account for each login that has used a key.
     accounts: Mutex<BTreeMap<Caller, Arc<Account>>>,
 }
 
@@ -62,7 +62,7 @@ impl Server {
         Server(router(Place::Socket, backend, Arc::default()))
     }
 
-    /// Serves one connection without keys. The caller has checked that its peer is root.
+    /// Serves one connection without requiring a key. The caller must have checked that the peer is root.
     pub fn serve_root(&self, stream: UnixStream) -> BoxFuture<'static, ()> {
         let stream = connection::with_write_timeout(Box::new(stream));
         Box::pin(connection::serve(stream, self.0.clone(), Seat::default()))
@@ -79,7 +79,8 @@ impl Server {
         Box::pin(connection::serve(stream, self.0.clone(), task))
     }
 
-    /// Serves requests that have a key; does not return. Without `tls` the listener must be on loopback.
+    /// Serves requests that are authenticated by a key. Never returns. Without `tls`, the listener must be
+    /// bound to loopback.
     pub fn listen(
         listener: TcpListener,
         tls: Option<Tls>,
@@ -150,8 +151,8 @@ async fn handle(shared: Arc<Shared>, route: &'static Route, request: Request) ->
     Ok((JSON, context.client.account.buffer(format!("{document}\n"))?).into_response())
 }
 
-/// The ledger answers a known id without looking at the request. So the id covers the request: another change with the same key
-/// must not get the answer of the first.
+/// Derives a request id from the idempotency key and the request itself. The ledger replays its response to a
+/// known id without looking at the request, so a different change with the same key needs a different id.
 fn request_id(key: &str, method: &Method, target: &str, body: &Input) -> Result<String, Refusal> {
     let most = RequestId::MAX_BYTES;
     if !(1..=most).contains(&key.len()) {

@@ -1,5 +1,5 @@
-//! Server-sent events: of one route, or of several over one connection. Nothing runs without a reader, and a slow reader only
-//! delays its own stream.
+//! Server-sent events, either for one route or for several multiplexed over one connection. Nothing runs
+//! without a reader, and a slow reader delays only its own stream.
 
 use std::{convert::Infallible, future::pending, time::Duration};
 
@@ -27,18 +27,18 @@ use crate::{
 };
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
-/// Between reads of a document that names no `refresh_ms`, and between attempts after an error.
+/// The polling interval for a document without `refresh_ms`, and the retry interval after an error.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// A refusal within this time is the status of the response. A later one is an event.
+/// A refusal within this time becomes the response's HTTP status. A later one is sent as an event.
 const REFUSAL_TIMEOUT: Duration = Duration::from_millis(500);
-/// Paths in one stream.
+/// The maximum number of paths in one stream.
 const MAX_PATHS: usize = 32;
-/// Different paths that are read repeatedly for one login.
+/// The maximum number of distinct paths that are polled for one login.
 const MAX_POLLED: usize = 256;
 
 type Events = mpsc::Sender<Bytes>;
 
-/// Answers a request with `follow`.
+/// Responds to a request with `follow`.
 pub(crate) async fn respond(context: Context) -> Result<Response, Refusal> {
     let (events, received) = mpsc::channel(1);
     let mut tasks = JoinSet::new();
@@ -58,6 +58,7 @@ pub(crate) async fn respond(context: Context) -> Result<Response, Refusal> {
                 Ok(()) => "event: end\ndata: {}\n\n".into(),
                 Err(error) => format!("event: error\ndata: {}\n\n", json!({"error": error})),
             };
+            // Sending fails only if the client has disconnected.
             let _ = events.send(last.into()).await;
         });
     }
@@ -75,7 +76,7 @@ pub(crate) async fn respond(context: Context) -> Result<Response, Refusal> {
     Ok(([(CONTENT_TYPE, "text/event-stream")], Body::from_stream(body)).into_response())
 }
 
-/// `first`: the result of `next`, if it was called already.
+/// Sends the follower's items as events. `first` is the result of `next`, if that has already been called.
 async fn send_items(
     context: &Context,
     mut follower: Follower,
@@ -85,6 +86,7 @@ async fn send_items(
     let mut next = if let Some(first) = first { first } else { follower.next(context).await? };
     while let Some((data, id)) = next {
         let id = id.map(|id| format!("id: {id}\n")).unwrap_or_default();
+        // Sending fails only if the client has disconnected, which also aborts this task.
         let _ = events.send(context.client.account.buffer(format!("{id}data: {data}\n\n"))?).await;
         next = follower.next(context).await?;
     }
@@ -101,7 +103,7 @@ fn error_event(path: &str, error: &Refusal) -> Bytes {
 
 fn resolve(client: &Client, target: &str) -> Result<Context, Refusal> {
     let path = target.split('?').next().unwrap_or_default();
-    // The session differs between the keys of a login, so its readers cannot share it.
+    // Polled documents are shared within a login, but the session differs for each key, so it is excluded.
     let mut routes = ROUTES.iter().filter(|route| route.method == Method::GET && route.path != "/v1/session");
     let route = routes.find(|route| route.matches(path).is_some());
     let route =
@@ -122,11 +124,13 @@ async fn send_path(client: Client, path: String, events: Events) {
         let Err(error) = result else { break };
         let state = Some((error.clone(), after.clone()));
         if reported != state {
+            // Sending fails only if the client has disconnected, which also aborts this task.
             let _ = events.send(error_event(&path, &error)).await;
         }
         reported = state;
         sleep(POLL_INTERVAL).await;
     }
+    // Sending fails only if the client has disconnected.
     let _ = events.send(event(PathEvent { of: &path, end: true, ..Default::default() }).into()).await;
 }
 
@@ -140,6 +144,7 @@ async fn follow(
     let mut follower = Follower::start(&context).await?;
     while let Some((data, id)) = follower.next(&context).await? {
         let text = event(PathEvent { of: path, id: id.as_deref(), data: Some(data), ..Default::default() });
+        // Sending fails only if the client has disconnected, which also aborts this task.
         let _ = events.send(context.client.account.buffer(text)?).await;
         *after = id;
     }
@@ -183,7 +188,7 @@ async fn poll_while_read(context: Context, path: String, versions: watch::Sender
             () = poll(&context, &path, &versions) => {}
         }
         let mut polled = context.client.account.polled.lock();
-        // A new reader may have come meanwhile.
+        // A new reader may have subscribed in the meantime.
         if versions.is_closed() {
             polled.remove(&path);
             return;

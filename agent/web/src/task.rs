@@ -12,10 +12,11 @@ use crate::{
     keys::Caller,
 };
 
-/// Checks the text that a request has sent as the task's credential.
+/// Verifies the task credential that a request presents.
 pub type CheckCredential = Arc<dyn Fn(&str) -> Result<(), Refusal> + Send + Sync>;
 
-/// The memory for bodies and unsent answers that several tasks share: as much as one login has. Clones are the same.
+/// A memory budget for request bodies and unsent responses, shared by several tasks. It is as large as one
+/// login's. Clones share the budget.
 #[derive(Clone)]
 pub struct TaskMemory(Arc<Semaphore>);
 
@@ -25,7 +26,7 @@ impl Default for TaskMemory {
     }
 }
 
-/// A task as the sender of requests. Clones share its limits.
+/// A task that acts as an HTTP client. Clones share its limits.
 #[derive(Clone)]
 pub struct TaskClient {
     account: Arc<Account>,
@@ -33,7 +34,7 @@ pub struct TaskClient {
 }
 
 impl TaskClient {
-    /// `backend` gets its calls as those of `caller`.
+    /// Creates a client whose calls reach `backend` on behalf of `caller`.
     pub fn new(
         caller: Caller,
         backend: Arc<dyn Backend>,

@@ -1,8 +1,13 @@
-//! Converts Compose files into job documents (docs/compose.md). Pure: [`Disk`] reads the files, and what only a cell knows comes
-//! as [`Facts`]. Whether a document is a valid job is not checked here; [`Job::place_of`] finds the line of such an error.
+//! Converts Compose files into job documents (docs/compose.md).
 //!
-//! `yaml` and `variables` read a file into a tree, `load` merges the trees, `service` converts the keys of one service, and
-//! `stack` what concerns several. `paths` has the rules for paths of the node that several services mount.
+//! `convert` turns an `Input` into a `Stack` of jobs, and reports errors and notes as `Message`s. The crate
+//! is pure and must not depend on the other covey crates: files are read through [`Disk`], and information
+//! from the cell is passed in as [`Facts`]. It does not check that a document is a valid job, but
+//! [`Job::place_of`] maps such an error back to its source line.
+//!
+//! `yaml` and `variables` parse a file into a tree, and `load` merges the trees. `service` converts the keys
+//! of one service, and `stack` handles whatever involves several. `paths` has the rules for host paths that
+//! several services mount.
 
 mod load;
 mod merge;
@@ -29,36 +34,38 @@ pub use self::{
 
 /// The client's files. Paths are as the user wrote them: relative to the working directory, or absolute.
 pub trait Disk {
-    /// The content of a file. It must fail for one that is too large to be a configuration.
+    /// Reads a file. Must fail if the file is too large to be a configuration file.
     fn read(&self, path: &Path) -> io::Result<Vec<u8>>;
-    /// None: it does not exist.
+    /// Returns whether `path` is a directory, or `None` if it does not exist.
     fn is_directory(&self, path: &Path) -> Option<bool>;
-    /// The entries of `task.files` that show a file or a directory at `target`. The error is a sentence.
+    /// Returns the `task.files` entries that make a file or directory appear at `target`. The error is a
+    /// complete sentence.
     fn entries(&self, path: &Path, target: &str) -> Result<Vec<Value>, String>;
-    /// An image that has a file or a directory at `target`: `NAME@DIGEST`. If there is none yet, it gets this name.
+    /// Returns the `NAME@DIGEST` of an image that contains a file or directory at `target`. If no such image
+    /// exists yet, the new one is called `name`.
     fn image(&self, path: &Path, target: &str, name: &str) -> io::Result<String>;
 }
 
-/// What to convert.
+/// The files and options for a conversion.
 #[derive(Debug, Clone, Default)]
 pub struct Input {
-    /// Later ones override earlier ones.
+    /// The Compose files. Later files override earlier ones.
     pub files: Vec<PathBuf>,
-    /// The name of the directory of the first file: the stack's, unless another is given.
+    /// The name of the first file's directory, which is the default stack name.
     pub directory: String,
-    /// Overrides all other names of the stack.
+    /// An explicit stack name, which takes precedence over all others.
     pub stack: Option<String>,
     pub profiles: Vec<String>,
-    /// Read instead of `.env`.
+    /// Files to read instead of `.env`.
     pub env_files: Vec<PathBuf>,
     /// The client's environment.
     pub variables: BTreeMap<String, String>,
 }
 
-/// What the cell knows.
+/// Information from the cell that the conversion needs.
 #[derive(Debug, Clone, Default)]
 pub struct Facts {
-    /// By the name in the file.
+    /// Image metadata, keyed by the image's name in the Compose file.
     pub images: BTreeMap<String, ImageFacts>,
     /// The owner's volumes, without those that were set aside.
     pub volumes: Vec<HeldVolume>,
@@ -71,7 +78,8 @@ pub struct Facts {
 pub struct HeldVolume {
     pub job: String,
     pub name: String,
-    /// The stack to which it belongs. `None` also for a volume that was restored before its job has run.
+    /// The stack that the volume belongs to, if any. Also `None` for a restored volume whose job has not run
+    /// yet.
     pub stack: Option<String>,
 }
 
@@ -81,7 +89,8 @@ pub struct Predecessor {
     pub job: String,
     /// The job that gets the volumes.
     pub successor: String,
-    /// It has no volume of the stack, only the mark of the node with its paths. The placer does not hand that over by itself.
+    /// Whether the job has no stack volumes, only the marker that ties it to the node with its host paths.
+    /// The placer does not transfer that marker automatically.
     pub has_only_paths: bool,
 }
 
@@ -106,31 +115,31 @@ impl Facts {
     }
 }
 
-/// What an image says of itself.
+/// Metadata from an image's configuration.
 #[derive(Debug, Clone, Default)]
 pub struct ImageFacts {
-    /// Of `EXPOSE`.
+    /// The ports declared with `EXPOSE`.
     pub ports: BTreeSet<u16>,
-    /// Of `VOLUME`.
+    /// The paths declared with `VOLUME`.
     pub volumes: BTreeSet<String>,
 }
 
-/// What the files describe.
+/// The result of converting a set of Compose files.
 #[derive(Debug, Default)]
 pub struct Stack {
     pub name: String,
-    /// Each comes after those on which it depends.
+    /// The jobs, each listed after its dependencies.
     pub jobs: Vec<Job>,
-    /// To be set before the jobs run, by name.
+    /// The secrets to set before the jobs run, by name.
     pub secrets: BTreeMap<String, Vec<u8>>,
     /// These jobs must end before their successors can start.
     pub predecessors: Vec<Predecessor>,
-    /// What covey does otherwise than Compose, or not at all.
+    /// Notes on what covey does differently from Compose, or does not support.
     pub notes: Vec<Message>,
 }
 
 impl Stack {
-    /// Whether a service mounts a path of the node that another stack might mean too.
+    /// Returns whether a service mounts a host path that another stack might also use.
     pub fn has_node_paths(&self) -> bool {
         self.jobs.iter().any(|job| !paths::node_paths(&job.document).is_empty())
     }
@@ -143,13 +152,13 @@ pub struct Job {
     pub image: String,
     pub document: Value,
     pub build: Option<Build>,
-    /// `pull_policy: always`, unless the image is built or is a file.
+    /// Whether the service has `pull_policy: always`. False if the image is built or is a file.
     pub pulls: bool,
-    /// What is worth saying when the job is new.
+    /// Remarks to show when the job is first created.
     pub remarks: Vec<Message>,
     /// Where the service begins.
     pub place: Place,
-    /// Where the parts of the document come from, by paths such as `task.volumes.2`.
+    /// The source location of each part of the document, keyed by paths such as `task.volumes.2`.
     places: BTreeMap<String, Place>,
 }
 
@@ -159,14 +168,15 @@ pub struct Build {
     /// A directory, or a URL.
     pub context: PathBuf,
     pub is_url: bool,
-    /// None: `Dockerfile` in the context.
+    /// The Dockerfile to use. Defaults to `Dockerfile` in the context.
     pub dockerfile: Option<PathBuf>,
     pub target: Option<String>,
     pub arguments: BTreeMap<String, String>,
 }
 
 impl Job {
-    /// The place in a file from which this part of the document comes. `path`: keys and positions.
+    /// Returns the source location of the part of the document at `path`, a sequence of keys and list
+    /// positions.
     pub fn place_of(&self, path: &[String]) -> &Place {
         (1..=path.len()).rev().find_map(|n| self.places.get(&path[..n].join("."))).unwrap_or(&self.place)
     }

@@ -1,4 +1,5 @@
-//! Reads all files into one tree: variables, `extends`, `include`, and later files over earlier ones.
+//! Loads all files into one tree. This substitutes variables, resolves `extends` and `include`, and merges
+//! later files over earlier ones.
 
 use std::{
     collections::BTreeMap,
@@ -14,7 +15,7 @@ use crate::{
     yaml::{self, Data, Node},
 };
 
-/// Of all files that are read for `include`, and of a chain of `extends`.
+/// The limit on the number of included files, and on the length of an `extends` chain.
 const MAX_FILES: usize = 64;
 pub(crate) const MAX_SERVICES: usize = 500;
 /// The variable that has the name of the stack.
@@ -28,7 +29,7 @@ struct Loader<'a> {
     included: Vec<PathBuf>,
 }
 
-/// The tree of all files, and the variables.
+/// Returns the merged tree of all files, and the variables.
 pub(crate) fn load(input: &Input, disk: &dyn Disk) -> Result<(Node, Variables)> {
     let first = input.files.first().map_or(Path::new(""), |file| file);
     let base = directory(first);
@@ -36,7 +37,7 @@ pub(crate) fn load(input: &Input, disk: &dyn Disk) -> Result<(Node, Variables)> 
     let mut loader = Loader { disk, variables, extended: BTreeMap::new(), included: Vec::new() };
     let usual = Some(base.join(".env"))
         .filter(|path| input.env_files.is_empty() && disk.is_directory(path) == Some(false));
-    // The environment counts most, then the last file.
+    // The environment takes precedence, followed by the last file.
     let mut values = BTreeMap::new();
     for path in input.env_files.iter().chain(&usual) {
         loader.variables.read_file(&read(disk, path, base, None)?, false, &mut values)?;
@@ -64,7 +65,7 @@ pub(crate) fn load(input: &Input, disk: &dyn Disk) -> Result<(Node, Variables)> 
     Ok((all, loader.variables))
 }
 
-/// `compose.override.yaml` for `compose.yaml`.
+/// Returns the override file for `file`, such as `compose.override.yaml` for `compose.yaml`.
 fn override_of(file: &Path, ending: &str) -> Option<PathBuf> {
     let stem = file.file_stem()?.to_str().filter(|stem| ["compose", "docker-compose"].contains(stem))?;
     Some(file.with_file_name(format!("{stem}.override.{ending}")))
@@ -74,7 +75,8 @@ fn directory(file: &Path) -> &Path {
     file.parent().unwrap_or(Path::new(""))
 }
 
-/// Reads a text. `base`: for its relative paths. `named_at`: None for the command line.
+/// Reads a text file whose relative paths are resolved against `base`. `named_at` is where the file was
+/// referenced, or `None` for the command line.
 pub(crate) fn read(
     disk: &dyn Disk,
     path: &Path,
@@ -83,7 +85,7 @@ pub(crate) fn read(
 ) -> Result<Arc<Source>> {
     let source = |text| Arc::new(Source { path: path.into(), text, base: base.into() });
     let text = disk.read(path).map_err(|why| why.to_string());
-    match text.and_then(|bytes| String::from_utf8(bytes).map_err(|_| "it is not text in UTF-8".into())) {
+    match text.and_then(|bytes| String::from_utf8(bytes).map_err(|_| "it is not valid UTF-8".into())) {
         Ok(text) => Ok(source(text.strip_prefix('\u{feff}').unwrap_or(&text).to_owned())),
         Err(why) => Err(match named_at {
             Some(place) => place.says(format!("cannot read {}: {why}", path.display())),
@@ -102,7 +104,7 @@ fn services(file: &mut Node) -> &mut [(String, Node)] {
 }
 
 impl Loader<'_> {
-    /// One file as it is written, with its variables filled in.
+    /// Parses one file and substitutes its variables.
     fn parse(&mut self, path: &Path, base: &Path, named_at: Option<&Place>) -> Result<Node> {
         let mut file = yaml::parse(&read(self.disk, path, base, named_at)?)?;
         let place = file.at.clone();
@@ -118,7 +120,7 @@ impl Loader<'_> {
         Ok(file)
     }
 
-    /// One file with what it extends and includes.
+    /// Loads one file and resolves its `extends` and `include` keys.
     fn file(&mut self, path: &Path, base: &Path, named_at: Option<&Place>) -> Result<Node> {
         let written = self.parse(path, base, named_at)?;
         self.extended.insert(path.into(), written.clone());
@@ -165,7 +167,8 @@ impl Loader<'_> {
         Ok(file)
     }
 
-    /// The service with what it extends. `chain`: the files and names that have led to it, its own last.
+    /// Merges a service into the one that it extends. `chain` lists the files and service names visited so
+    /// far, ending with this service.
     fn extend(&mut self, service: Node, chain: &mut Vec<(PathBuf, String)>) -> Result<Node> {
         let Some(extends) = service.get("extends") else { return Ok(service) };
         let name = extends.as_text().map_or_else(|| extends.need("service")?.text(), Ok)?;

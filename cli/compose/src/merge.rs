@@ -5,12 +5,12 @@ use crate::yaml::{Data, Node};
 /// Keys of a service that may be a list of `NAME=value`, or a map.
 const PAIRS: [&str; 8] =
     ["environment", "labels", "annotations", "sysctls", "extra_hosts", "args", "depends_on", "networks"];
-/// Keys whose later value replaces the earlier one, although it is a list.
+/// Keys whose lists are replaced by a later value instead of being merged.
 const REPLACED: [&str; 3] = ["command", "entrypoint", "test"];
 /// Keys that may have one value instead of a list.
 const LISTS: [&str; 4] = ["env_file", "dns", "dns_search", "tmpfs"];
 
-/// Gives each key of a service one form, so that two can be merged.
+/// Converts each key of a service to a canonical form, so that services can be merged.
 pub(crate) fn normalize(service: &mut Node) {
     let Data::Map(entries) = &mut service.data else { return };
     for (key, node) in entries {
@@ -40,7 +40,7 @@ fn pair(key: &str, item: &Node) -> (String, Node) {
     }
 }
 
-/// `key`: under which both are.
+/// Merges `later` into `earlier`. Both are values of `key`.
 pub(crate) fn merge(key: &str, earlier: &mut Node, later: Node) {
     let overrides = later.tag.as_deref() == Some("!override");
     match (&mut earlier.data, later.data) {
@@ -48,7 +48,7 @@ pub(crate) fn merge(key: &str, earlier: &mut Node, later: Node) {
             for (name, node) in more {
                 match entries.iter().position(|(known, _)| *known == name) {
                     Some(at) if is_reset(&node) => drop(entries.remove(at)),
-                    // A variable without a value is the client's.
+                    // A variable without a value comes from the client's environment, so even null overrides.
                     Some(at) if key == "environment" => entries[at].1 = node,
                     Some(at) => merge(&name, &mut entries[at].1, node),
                     None => entries.push((name, node)),
@@ -70,7 +70,7 @@ pub(crate) fn merge(key: &str, earlier: &mut Node, later: Node) {
     }
 }
 
-/// What only one item of a list can have: of mounts their target.
+/// Returns the value that uniquely identifies an item in a list, such as a mount's target.
 fn identity<'a>(key: &str, item: &'a Node) -> Option<&'a str> {
     match (key, item.as_text()) {
         ("volumes" | "devices", Some(text)) => text.split(':').nth(1).or(Some(text)),
@@ -85,7 +85,7 @@ fn is_reset(node: &Node) -> bool {
     node.tag.as_deref() == Some("!reset")
 }
 
-/// Removes what has `!reset` although there was nothing to reset.
+/// Removes leftover `!reset` entries that had nothing to reset.
 pub(crate) fn remove_resets(node: &mut Node) {
     if let Data::Map(entries) = &mut node.data {
         entries.retain(|(_, node)| !is_reset(node));

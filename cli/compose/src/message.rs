@@ -11,17 +11,17 @@ use std::{
 #[derive(Debug, Default)]
 pub struct Source {
     pub path: PathBuf,
-    /// Empty if it could not be read.
+    /// The file's contents, or an empty string if it could not be read.
     pub text: String,
-    /// Where its relative paths begin.
+    /// The directory against which the file's relative paths are resolved.
     pub(crate) base: PathBuf,
 }
 
-/// A part of a file.
+/// A location in a source file.
 #[derive(Debug, Clone, Default)]
 pub struct Place {
     pub source: Arc<Source>,
-    /// In bytes.
+    /// The byte range within the file.
     pub span: Range<usize>,
 }
 
@@ -37,7 +37,7 @@ pub struct Message {
 pub(crate) type Result<T = (), E = Message> = std::result::Result<T, E>;
 
 impl Place {
-    /// From 1.
+    /// Returns the line number, starting at 1.
     pub fn line(&self) -> usize {
         self.source.text.bytes().take(self.span.start).filter(|byte| *byte == b'\n').count() + 1
     }
@@ -46,12 +46,12 @@ impl Place {
         Message { place: self.clone(), text: text.to_string(), hint: None }
     }
 
-    /// An error at this place, with what the user can do.
+    /// Returns an error at this location, with a hint.
     pub(crate) fn refuse<T>(&self, text: impl fmt::Display, hint: impl fmt::Display) -> Result<T> {
         Err(self.says(text).hint(hint))
     }
 
-    /// A path that is written here, without `.` and, where possible, `..`.
+    /// Resolves a path written at this location, removing `.` and, where possible, `..`.
     pub(crate) fn resolve(&self, path: &str) -> PathBuf {
         let mut clean = PathBuf::new();
         for part in self.source.base.join(path).components() {
@@ -71,7 +71,7 @@ impl Message {
     }
 }
 
-/// `FILE:LINE: text; hint`.
+/// Formats the message as `FILE:LINE: text; hint`.
 impl fmt::Display for Message {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}:{}: {}", self.place.source.path.display(), self.place.line(), self.text)?;

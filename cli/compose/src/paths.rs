@@ -1,5 +1,5 @@
-//! Paths of the node that several services mount. A Compose file is written for one machine, where such services see the same files.
-//! In a cell they do so only on the same node.
+//! Host paths that several services mount. A Compose file is written for one machine, where such services see
+//! the same files. In a cell, they do so only if they run on the same node.
 
 use std::{collections::BTreeMap, path::Path};
 
@@ -10,16 +10,16 @@ use crate::{
     message::{Message, Place},
 };
 
-/// The key of `x-covey` with which a service says that its paths are separate directories on each node. It becomes a label of the
-/// job, so that later stacks know it too.
+/// The `x-covey` key with which a service declares that its paths are separate directories on each node. It
+/// becomes a job label, so that stacks deployed later can see it too.
 pub(crate) const PATHS_KEY: &str = "paths";
 pub(crate) const PER_NODE: &str = "per-node";
-/// The volume that keeps a task with a path of the node on that node.
+/// The volume that pins a task with a host path to its node.
 pub(crate) const STAY_VOLUME: &str = "host-paths";
 
 const OPT_OUT: &str = "if each node is meant to have its own directory, add `x-covey: { paths: per-node }`";
 
-/// A path of the node with which a task stays.
+/// A host path that pins a task to its node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct NodePath {
     path: String,
@@ -38,7 +38,8 @@ pub(crate) fn node_paths(document: &Value) -> Vec<NodePath> {
     document["task"]["volumes"].as_array().into_iter().flatten().filter_map(read).collect()
 }
 
-/// A path through which one side can see what the other side writes. Of two nested paths it is the inner one.
+/// Finds a path through which one side can see the other's writes. If two paths are nested, returns the inner
+/// one.
 pub(crate) fn shared_path<'a>(ours: &'a [NodePath], theirs: &'a [NodePath]) -> Option<&'a str> {
     let inner = |a: &'a NodePath, b: &'a NodePath| {
         let is_inside = |inner: &NodePath, outer: &NodePath| Path::new(&inner.path).starts_with(&outer.path);
@@ -62,7 +63,8 @@ struct Constraint<'a> {
 }
 
 impl<'a> Constraint<'a> {
-    /// `None` for comparisons such as `kernel>=5.19`. The placer reports it if they leave no node.
+    /// Parses a constraint. Returns `None` for comparisons such as `kernel>=5.19`; if those match no node,
+    /// the placer reports it.
     fn parse(text: &'a str) -> Option<Constraint<'a>> {
         if let Some((label, value)) = text.split_once('=') {
             let allows = !label.ends_with('!');
@@ -79,7 +81,7 @@ impl<'a> Constraint<'a> {
         self.values.contains(&value) == self.allows
     }
 
-    /// Whether this one allows only values that the other one does not.
+    /// Returns whether every value that this constraint allows is rejected by `other`.
     fn excludes(&self, other: &Constraint<'_>) -> bool {
         // An architecture has several names, such as amd64 and x86_64.
         let is_comparable = self.label == other.label && self.label != "arch";
@@ -156,8 +158,8 @@ fn conflict_in_stack(job: &Job, other: &Job) -> Option<Message> {
     })
 }
 
-/// Holds the paths of the stack against those of the owner's other stacks. covey does not place stacks together, so it refuses what
-/// cannot meet, and adds a remark to what may not.
+/// Checks the stack's host paths against those of the owner's other stacks. covey does not co-locate stacks,
+/// so it returns an error for jobs that can never share a node, and adds a remark for jobs that might not.
 pub(crate) fn check_other_stacks(jobs: &mut [Job], others: &[OtherJob]) -> Vec<Message> {
     let of_leaders: BTreeMap<String, Vec<String>> =
         jobs.iter().map(|job| (job.name.clone(), requirements(&job.document))).collect();

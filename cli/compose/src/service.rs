@@ -20,7 +20,7 @@ use crate::{
     yaml::{Data, Node},
 };
 
-/// What all services have in common.
+/// State shared by the conversion of all services.
 pub(crate) struct Project<'a> {
     pub(crate) name: String,
     /// The merged files.
@@ -30,27 +30,28 @@ pub(crate) struct Project<'a> {
     pub(crate) variables: Variables,
     pub(crate) notes: Vec<Message>,
     pub(crate) secrets: BTreeMap<String, Vec<u8>>,
-    /// Of the files in all jobs.
+    /// The total size of the files embedded in all jobs.
     pub(crate) sent_bytes: usize,
     pub(crate) predecessors: Vec<crate::Predecessor>,
 }
 
-/// A service, and what has become of it so far.
+/// A service and its partially converted job.
 pub(crate) struct Service<'a> {
     pub(crate) name: &'a str,
     pub(crate) node: &'a Node,
     pub(crate) job: Job,
-    /// In lower case.
+    /// The service's DNS aliases, in lower case.
     pub(crate) aliases: BTreeMap<String, Place>,
     pub(crate) needs: Vec<Need<'a>>,
     pub(crate) published: Vec<ports::Published>,
-    /// Those of `ports` and `expose`, inside the container.
+    /// The container ports from `ports` and `expose`.
     ports: BTreeSet<u16>,
-    /// Of these, the ports that are published at all addresses, without a number outside.
+    /// The container ports that are published on all addresses without a host port number.
     unnumbered: BTreeSet<u16>,
-    /// The names in covey of the volumes that it can share.
+    /// The covey names of the volumes that the service can share.
     pub(crate) volumes: BTreeSet<String>,
-    /// Another service depends on it; and waits until it has ended.
+    /// Whether another service depends on this one. `must_succeed` means that the other service also waits
+    /// for it to finish.
     pub(crate) is_needed: bool,
     pub(crate) must_succeed: bool,
 }
@@ -58,7 +59,7 @@ pub(crate) struct Service<'a> {
 /// An entry of `depends_on` or `links`.
 pub(crate) struct Need<'a> {
     pub(crate) service: &'a str,
-    /// As in a job's `depends_on`.
+    /// The condition, spelled as in a job's `depends_on`.
     pub(crate) condition: &'static str,
     pub(crate) is_required: bool,
     pub(crate) alias: Option<&'a str>,
@@ -70,7 +71,7 @@ impl<'a> Project<'a> {
         self.notes.push(at.says(text));
     }
 
-    /// Names the keys of a map that are not among the known ones.
+    /// Adds a note for each key of a map that is not in `known`.
     fn name_others(&mut self, what: &str, node: &Node, known: &[&str]) -> Result {
         for (key, node) in node.keys()?.filter(|(key, _)| !known.contains(key)) {
             self.note(&node.at, format!("`{what}.{key}` has no effect here"));
@@ -78,7 +79,7 @@ impl<'a> Project<'a> {
         Ok(())
     }
 
-    /// The entry of `volumes`, `secrets` or `configs` at the top level.
+    /// Looks up an entry in the top-level `volumes`, `secrets` or `configs`.
     fn definition(&self, kind: &str, name: &str, at: &Place) -> Result<&'a Node> {
         let found = self.top.get(kind).and_then(|all| all.declared(name));
         let hint = format!("add it below `{kind}:` at the top level");
@@ -87,7 +88,7 @@ impl<'a> Project<'a> {
 }
 
 impl<'a> Service<'a> {
-    /// Converts the keys that need no other service.
+    /// Converts the keys that do not depend on other services.
     pub(crate) fn read(
         name: &'a str,
         node: &'a Node,
@@ -95,7 +96,8 @@ impl<'a> Service<'a> {
         errors: &mut Vec<Message>,
     ) -> Self {
         let job = label(&format!("{}-{name}", project.name));
-        // Compose does not wait for a container either; one that ends at once is still noticed.
+        // Settle quickly, since Compose does not wait for containers either. One second still catches a
+        // container that exits immediately.
         let task = json!({"network": "private", "settle": "1s"});
         let mut service = Service {
             name,
@@ -128,7 +130,7 @@ impl<'a> Service<'a> {
         match key {
             // `load`, `stack` and `finish` read these.
             "extends" | "profiles" | "restart" | "command" | "entrypoint" | "environment" | "env_file" => {}
-            // What is left of variables that are not set.
+            // Ignore empty values, which result from unset variables.
             "container_name" | "hostname" | "user" | "stop_signal" | "working_dir"
                 if node.text()?.trim_matches(':').is_empty() => {}
             "image" => self.job.image = node.text()?.to_owned(),
@@ -211,20 +213,20 @@ impl<'a> Service<'a> {
         [self.node, project.top].into_iter().find_map(|node| node.get("x-covey")?.get(key)?.as_text())
     }
 
-    /// The number of its tasks.
+    /// Returns the service's task count.
     pub(crate) fn count(&self, project: &Project<'_>) -> u64 {
         let overridden = self.overridden("count", project).and_then(|count| count.parse().ok());
         overridden.or(self.job.document["count"].as_u64()).unwrap_or(1)
     }
 
-    /// The paths of the node that tie it to other services.
+    /// Returns the host paths that tie this service to others.
     pub(crate) fn node_paths(&self, project: &Project<'_>) -> Vec<NodePath> {
         let is_exempt = self.overridden("kind", project) == Some("system")
             || self.overridden(PATHS_KEY, project) == Some(PER_NODE);
         if is_exempt { Vec::new() } else { paths::node_paths(&self.job.document) }
     }
 
-    /// `x-covey` holds keys of a job file.
+    /// Applies `x-covey`, which contains job file keys.
     fn override_keys<'n>(&mut self, path: &mut Vec<&'n str>, keys: &'n Node) -> Result {
         for (key, node) in keys.entries()? {
             path.push(key);
@@ -251,7 +253,7 @@ impl<'a> Service<'a> {
         Ok(())
     }
 
-    /// Sets a value in the document.
+    /// Sets a value in the job document and records its source location.
     pub(crate) fn set(&mut self, path: &[&str], value: impl Into<Value>, at: &Place) {
         *self.slot(path) = value.into();
         for n in 2..path.len() {
@@ -260,7 +262,7 @@ impl<'a> Service<'a> {
         self.job.places.insert(path.join("."), at.clone());
     }
 
-    /// Adds a value to a list in the document, unless it is there.
+    /// Appends a value to a list in the job document, unless it is already present.
     pub(crate) fn push(&mut self, path: &[&str], value: impl Into<Value>, at: &Place) {
         let slot = self.slot(path);
         let value = value.into();
@@ -283,12 +285,12 @@ impl<'a> Service<'a> {
         })
     }
 
-    /// Says something when the job is new.
+    /// Adds a remark that is shown when the job is first created.
     pub(crate) fn remark(&mut self, at: &Place, text: String) {
         self.job.remarks.push(at.says(text));
     }
 
-    /// A remark that begins with the name of the service.
+    /// Adds a remark that starts with the service's name.
     pub(crate) fn remark_that_it(&mut self, at: &Place, text: &str) {
         self.remark(at, format!("`{}` {text}", self.name));
     }
@@ -312,7 +314,8 @@ impl<'a> Service<'a> {
         let arguments =
             arguments.into_iter().flatten().map(|(name, value, _)| (name.to_owned(), value)).collect();
         let target = node.text_of("target")?.map(str::to_owned);
-        // Projects publish one file for those who have their sources and those who have not.
+        // Fall back to `image` if there is no Dockerfile. Projects often publish one Compose file for users
+        // with and without the sources.
         let usual = ["Dockerfile", "Containerfile"].map(|name| context.join(name));
         let files = dockerfile.as_ref().map_or(&usual[..], std::slice::from_ref);
         let is_missing = !is_url && files.iter().all(|file| project.disk.is_directory(file).is_none());
@@ -344,7 +347,8 @@ impl<'a> Service<'a> {
     }
 }
 
-/// A value of `x-covey`. Numbers and `true` are what they look like, unless texts are wanted. So are the items of a list.
+/// Converts an `x-covey` value to JSON. Scalars and list items that look like numbers or booleans get those
+/// types, unless `as_text` is set.
 fn plain(node: &Node, as_text: bool) -> Value {
     match &node.data {
         Data::Null => Value::Null,

@@ -1,4 +1,5 @@
-//! What concerns several services: their names, their order, and the volumes that they share.
+//! The conversion steps that involve several services: their names, their start order and their shared
+//! volumes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,13 +15,13 @@ use crate::{
     yaml::Node,
 };
 
-/// Of a job's name.
+/// The maximum length of a job's name.
 const MAX_NAME: usize = 63;
 
-/// Converts the files.
+/// Converts Compose files into a stack of jobs.
 ///
 /// # Errors
-/// What is wrong in them, and what covey cannot do; in the order of their lines.
+/// Returns every mistake and unsupported feature that was found, sorted by file and line.
 pub fn convert(input: &Input, disk: &dyn Disk, facts: &Facts) -> Result<Stack, Vec<Message>> {
     let (top, variables) = load(input, disk).map_err(|error| vec![error])?;
     let name = variables.values.get(PROJECT_NAME).map(|name| label(name)).unwrap_or_default();
@@ -70,7 +71,8 @@ pub fn convert(input: &Input, disk: &dyn Disk, facts: &Facts) -> Result<Stack, V
     })
 }
 
-/// By line, and each once: several services may have a key from the same anchor.
+/// Sorts messages by location and removes duplicates, which arise when several services get a key from the
+/// same YAML anchor.
 fn sorted(mut messages: Vec<Message>) -> Vec<Message> {
     let key = |message: &Message| {
         (message.place.source.path.clone(), message.place.span.start, message.text.clone())
@@ -80,7 +82,7 @@ fn sorted(mut messages: Vec<Message>) -> Vec<Message> {
     messages
 }
 
-/// Checks the top level. Returns the services without a profile, and those with one that is selected.
+/// Validates the top-level keys, and returns the services that have either no profile or a selected one.
 fn active_services<'a>(input: &Input, project: &mut Project<'a>) -> Result<Vec<(&'a str, &'a Node)>> {
     let top = project.top;
     for (key, node) in top.keys()? {
@@ -120,7 +122,7 @@ fn active_services<'a>(input: &Input, project: &mut Project<'a>) -> Result<Vec<(
     }
 }
 
-/// Jobs, published ports and names belong to one service each.
+/// Checks that each job name, published port and alias belongs to only one service.
 fn check_names(services: &mut [Service<'_>], project: &mut Project<'_>) -> Result {
     let mut jobs = BTreeMap::new();
     let mut ports = BTreeMap::new();
@@ -165,7 +167,7 @@ fn check_names(services: &mut [Service<'_>], project: &mut Project<'_>) -> Resul
     Ok(())
 }
 
-/// Tells each service what those that depend on it need.
+/// Resolves the dependencies between services, and records on each service what its dependents need from it.
 fn link(services: &mut [Service<'_>], project: &mut Project<'_>) -> Result {
     for from in 0..services.len() {
         for need in std::mem::take(&mut services[from].needs) {
@@ -192,10 +194,11 @@ fn link(services: &mut [Service<'_>], project: &mut Project<'_>) -> Result {
             let job = to.job.name.clone();
             let service = &mut services[from];
             if need.condition == "succeeded" {
-                // Not `depends_on`: after a failed migration, the tasks of the old version must still be able to restart.
+                // Use `after` rather than `depends_on`, so that tasks of the old version can still restart
+                // after a failed migration.
                 service.push(&["after"], job, need.at);
             } else if need.condition != "started" || service.job.document["depends_on"][&job].is_null() {
-                // A link does not weaken a condition.
+                // A `links` entry must not weaken an existing condition.
                 service.set(&["depends_on", &job], need.condition, need.at);
             }
             service.needs.push(need);
@@ -204,7 +207,7 @@ fn link(services: &mut [Service<'_>], project: &mut Project<'_>) -> Result {
     Ok(())
 }
 
-/// Puts each service after those on which it depends.
+/// Sorts the services so that each comes after its dependencies.
 fn order(services: &mut [Service<'_>], _: &mut Project<'_>) -> Result {
     let mut done = BTreeSet::new();
     for first in 0..services.len() {
@@ -218,7 +221,7 @@ fn order(services: &mut [Service<'_>], _: &mut Project<'_>) -> Result {
     Ok(())
 }
 
-/// Each of these services depends on one of them.
+/// Builds the error for a dependency cycle. Each of `services` must depend on a service in the slice.
 fn circle(services: &[Service<'_>]) -> Message {
     let mut path = Vec::new();
     let mut service = &services[0];
@@ -237,15 +240,15 @@ fn circle(services: &[Service<'_>]) -> Message {
         .hint("remove one of these dependencies")
 }
 
-/// Services that must run on one node, with the volumes and the paths of the node that they mount.
+/// Services that must run on the same node, with the volumes and host paths that they mount.
 struct Group {
-    /// Positions in the order of starts.
+    /// The members' positions in the start order.
     members: BTreeSet<usize>,
     names: BTreeSet<String>,
     paths: Vec<NodePath>,
 }
 
-/// Groups the services that share a volume or a path of the node, directly or through another service.
+/// Groups the services that share a volume or host path, directly or through another service.
 fn groups(services: &[Service<'_>], project: &Project<'_>) -> Vec<Group> {
     let mut groups: Vec<Group> = Vec::new();
     for (n, service) in services.iter().enumerate() {
@@ -343,8 +346,10 @@ fn mounts(job: &Job, volume: &str) -> bool {
     job.document["task"]["volumes"].as_array().into_iter().flatten().any(|mount| mount["name"] == volume)
 }
 
-/// Services that share a volume or a path of the node use the volumes of one of them, and so its node: of the one that has data, else
-/// of the first to start. That one takes over the volumes of a service that is no longer in the files.
+/// Co-locates services that share a volume or host path, by making them all use the volumes of one member.
+///
+/// That member is the one that already has data, or else the first to start. It also takes over the volumes
+/// of a service that is no longer in the files.
 fn share_volumes(services: &mut [Service<'_>], project: &mut Project<'_>) -> Result {
     for group in groups(services, project) {
         let Holders { present, dropped } = holders(&group, services, project)?;

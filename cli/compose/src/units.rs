@@ -1,4 +1,4 @@
-//! Times, sizes and names of Compose, as job files write them.
+//! Converts Compose durations, sizes and names to job file syntax.
 
 use serde_json::Value;
 
@@ -11,7 +11,7 @@ fn quantity(text: &str) -> Option<(f64, &str, &str)> {
     Some((number.trim().parse().ok().filter(|number| *number >= 0.0)?, unit, rest))
 }
 
-/// `1m30s` becomes `90s`.
+/// Converts a duration, for example from `1m30s` to `90s`.
 pub(crate) fn time(node: &Node) -> Result<Value> {
     let text = node.text()?;
     let wrong = || node.at.says(format!("this must be a time such as 1m30s, not `{text}`"));
@@ -27,7 +27,7 @@ pub(crate) fn time(node: &Node) -> Result<Value> {
     Ok(if ms.is_multiple_of(1000) { format!("{}s", ms / 1000) } else { format!("{ms}ms") }.into())
 }
 
-/// In bytes. `1.5g`, `512MB` and `64MiB` all have the base 1024.
+/// Parses a size into bytes. `1.5g`, `512MB` and `64MiB` all use powers of 1024.
 pub(crate) fn bytes(text: &str) -> Option<u64> {
     let (number, unit, "") = quantity(text)? else { return None };
     let unit = unit.to_ascii_lowercase();
@@ -45,19 +45,19 @@ pub(crate) fn show_size(bytes: u64) -> Value {
     if bytes.is_multiple_of(1 << 20) { format!("{}MiB", bytes >> 20).into() } else { bytes.into() }
 }
 
-/// The letters and digits of a name, in lower case, with `-` for all that is between them.
+/// Lowercases a name and joins its runs of letters and digits with `-`.
 pub(crate) fn label(name: &str) -> String {
     let words: Vec<&str> =
         name.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty()).collect();
     words.join("-").to_ascii_lowercase()
 }
 
-/// A text in which covey fills in no variable.
+/// Escapes `$`, so that covey substitutes no variables in the text.
 pub(crate) fn literal(text: &str) -> String {
     text.replace('$', "$$")
 }
 
-/// The text before a separator, and that after it if there is one.
+/// Splits `text` at the first `separator`. The second part is `None` if there is no separator.
 pub(crate) fn split(text: &str, separator: char) -> (&str, Option<&str>) {
     text.split_once(separator).map_or((text, None), |(before, after)| (before, Some(after)))
 }

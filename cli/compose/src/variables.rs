@@ -1,4 +1,4 @@
-//! `${VAR}` in its forms, and files such as `.env`.
+//! Variable substitution (`${VAR}` and its variants), and parsing of files such as `.env`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,9 +10,10 @@ use crate::{
     yaml::{Data, Node},
 };
 
-/// Of all values that are filled in: a short file can name a long variable many times.
+/// The limit on the total size of substituted values, since a short file can reference a long variable many
+/// times.
 const MAX_FILLED_BYTES: usize = 8 << 20;
-/// Of `${A:-${B:-…}}`.
+/// The maximum nesting depth of `${A:-${B:-…}}`.
 const MAX_DEPTH: usize = 32;
 
 #[derive(Debug, Default)]
@@ -20,13 +21,13 @@ pub(crate) struct Variables {
     pub(crate) values: BTreeMap<String, String>,
     /// The names whose values come from `.env` or `--env-file`, once the Compose files are read.
     pub(crate) defaults: BTreeSet<String>,
-    /// One for each variable that is used and not set.
+    /// One warning for each variable that is used but not set.
     pub(crate) warnings: Vec<Message>,
     unset: BTreeSet<String>,
     filled_bytes: usize,
 }
 
-/// Variables that count if the others lack a name, or have only a default.
+/// Fallback variables. They apply to names that `Variables` lacks or has only a default for.
 type More = BTreeMap<String, String>;
 
 impl Variables {
@@ -34,7 +35,7 @@ impl Variables {
         Variables { values, ..Variables::default() }
     }
 
-    /// Fills in the variables in all values of a tree.
+    /// Substitutes variables in all values of a tree.
     pub(crate) fn fill(&mut self, node: &mut Node) -> Result {
         match &mut node.data {
             Data::Null => Ok(()),
@@ -74,7 +75,7 @@ impl Variables {
         Ok(out + rest)
     }
 
-    /// `inside`: `NAME`, `NAME:-DEFAULT` and so on.
+    /// Evaluates one reference. `inside` is the text between the braces, such as `NAME` or `NAME:-DEFAULT`.
     fn value(&mut self, inside: &str, at: &Place, more: &More, depth: usize) -> Result<String> {
         let (name, operation) = inside.split_at(name_length(inside));
         let outer = self.values.get(name);
@@ -106,8 +107,11 @@ impl Variables {
         }
     }
 
-    /// Reads lines such as `NAME=value`, `export NAME="two\nlines" # comment` and `NAME='$literal'`. `raw`: quotes and dollars
-    /// have no meaning. `all`: the values of earlier files, which a line may use. It gets those of this one. Returns their names.
+    /// Parses an environment file with lines such as `NAME=value`, `export NAME="two\nlines" # comment` and
+    /// `NAME='$literal'`. Returns the names that the file sets.
+    ///
+    /// With `raw`, quotes and dollar signs have no special meaning. `all` holds the values from earlier
+    /// files, which a line may reference, and receives this file's values.
     pub(crate) fn read_file(
         &mut self,
         source: &Arc<Source>,
@@ -156,7 +160,8 @@ impl Variables {
     }
 }
 
-/// The text in the quotes with which `text` begins, and the length with them.
+/// Parses the quoted string at the start of `text`. Returns its contents, and its length including the
+/// quotes.
 fn unquote(text: &str) -> Option<(String, usize)> {
     let mut out = String::new();
     let mut characters = text.char_indices();
@@ -178,7 +183,7 @@ fn unquote(text: &str) -> Option<(String, usize)> {
     }
 }
 
-/// Of the name with which the text begins.
+/// Returns the length of the variable name at the start of `text`.
 fn name_length(text: &str) -> usize {
     match text.starts_with(|c: char| c.is_ascii_digit()) {
         true => 0,

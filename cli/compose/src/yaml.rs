@@ -1,4 +1,5 @@
-//! YAML as a tree of texts with their places. `serde-saphyr` parses it, and resolves anchors and merge keys.
+//! Represents YAML as a tree of strings with source locations. `serde-saphyr` does the parsing, and resolves
+//! anchors and merge keys.
 
 use std::{fmt, ops::Range, sync::Arc};
 
@@ -7,7 +8,7 @@ use serde_saphyr::{Error, Location, Spanned, Tagged};
 
 use crate::message::{Message, Place, Result, Source};
 
-/// Each alias copies what it names.
+/// The number of aliases is limited because each one copies its anchor.
 const MAX_ALIASES: usize = 2_000;
 const MAX_NODES: usize = 100_000;
 const MAX_TEXT_BYTES: usize = 8 << 20;
@@ -15,9 +16,9 @@ const MAX_TEXT_BYTES: usize = 8 << 20;
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Node {
     pub(crate) data: Data,
-    /// Of a value in a map: its key.
+    /// The node's location. For a value in a map, this is the location of its key.
     pub(crate) at: Place,
-    /// Such as `!reset`.
+    /// The YAML tag, such as `!reset`.
     pub(crate) tag: Option<String>,
 }
 
@@ -25,7 +26,7 @@ pub(crate) struct Node {
 pub(crate) enum Data {
     #[default]
     Null,
-    /// Numbers and `true` too, as they are written: a variable can stand for any of them.
+    /// Any scalar. Numbers and booleans are kept as written, because a variable can stand in for any of them.
     Text(String),
     List(Vec<Node>),
     Map(Vec<(String, Node)>),
@@ -95,7 +96,7 @@ fn node(source: &Arc<Source>, raw: Located) -> Node {
     let data = match value {
         Raw::Null => Data::Null,
         Raw::Text(text) => Data::Text(text),
-        // `1.10` is no `1.1`, and `0440` no `440`.
+        // Use the source text, so that `1.10` does not become `1.1`, nor `0440` become `440`.
         Raw::Plain(text) => {
             let is_plain = |text: &&str| !text.is_empty() && !text.contains([' ', '*', '&', '"', '\'']);
             Data::Text(source.text.get(span(&raw.defined)).filter(is_plain).map_or(text, str::to_owned))
@@ -106,7 +107,7 @@ fn node(source: &Arc<Source>, raw: Located) -> Node {
                 (key.value, Node { at: place(&key.defined), ..node(source, value) })
             };
             let mut entries: Vec<_> = entries.into_iter().map(entry).collect();
-            // Merged keys come last otherwise.
+            // Restore the source order. Merged keys would otherwise come last.
             entries.sort_by_key(|(_, node)| node.at.span.start);
             Data::Map(entries)
         }
@@ -161,7 +162,7 @@ impl<'de> Visitor<'de> for RawVisitor {
 }
 
 impl Node {
-    /// Other data at the same place.
+    /// Returns a node with different data at the same location.
     pub(crate) fn with(&self, data: Data) -> Node {
         Node { data, at: self.at.clone(), tag: None }
     }
@@ -176,12 +177,12 @@ impl Node {
         entries.iter().find(|(name, node)| name == key && !node.is_null()).map(|(_, node)| node)
     }
 
-    /// The value of a key that must be there.
+    /// Returns the value of a required key.
     pub(crate) fn need(&self, key: &str) -> Result<&Node> {
         self.get(key).ok_or_else(|| self.at.says(format!("the key `{key}` is missing")))
     }
 
-    /// None for a list, a map or null.
+    /// Returns the scalar's text, or `None` for a list, a map or null.
     pub(crate) fn as_text(&self) -> Option<&str> {
         if let Data::Text(text) = &self.data { Some(text) } else { None }
     }
@@ -211,7 +212,7 @@ impl Node {
         text.parse().map_err(|_| self.at.says(format!("this must be a whole number, not `{text}`")))
     }
 
-    /// A single value counts as a list of one.
+    /// Returns the items of a list. A single value counts as a list of one.
     pub(crate) fn items(&self) -> Result<&[Node]> {
         match &self.data {
             Data::Null => Ok(&[]),
@@ -221,7 +222,7 @@ impl Node {
         }
     }
 
-    /// The items of the list under a key, if it is there.
+    /// Returns the items of the list under `key`, or an empty slice if the key is absent.
     pub(crate) fn items_of(&self, key: &str) -> Result<&[Node]> {
         self.get(key).map_or(Ok(&[]), Node::items)
     }
@@ -237,12 +238,12 @@ impl Node {
         Ok(entries.iter().map(|(key, node)| (key.as_str(), node)))
     }
 
-    /// The entries without extensions, whose keys begin with `x-`, and without those that are null.
+    /// Returns the map's entries, skipping null values and extensions (keys that start with `x-`).
     pub(crate) fn keys(&self) -> Result<impl Iterator<Item = (&str, &Node)>> {
         Ok(self.entries()?.filter(|(key, node)| !key.starts_with("x-") && !node.is_null()))
     }
 
-    /// Whether the map has this key, also with null.
+    /// Returns the value of `key`, even if it is null.
     pub(crate) fn declared(&self, key: &str) -> Option<&Node> {
         self.entries().ok()?.find(|(name, _)| *name == key).map(|(_, node)| node)
     }

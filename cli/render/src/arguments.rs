@@ -1,4 +1,4 @@
-//! `arg()`: the values of `--set` with their types.
+//! Implements `arg()`, which converts `--set` values to the expected types.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,10 +15,11 @@ pub(crate) struct Arguments {
 }
 
 impl Arguments {
-    /// The value of an argument: what was given, as the type of `default` or of the first of `among`; else the default.
+    /// Returns an argument's value, or its default if none was given. The value is parsed as the type of
+    /// `default`, or else of the first item in `among`.
     ///
     /// # Errors
-    /// It is missing, has another type, or is not among the values.
+    /// Fails if the argument is missing, has the wrong type, or is not in `among`.
     pub(crate) fn get(
         &mut self,
         name: &str,
@@ -48,7 +49,7 @@ impl Arguments {
         Ok(value)
     }
 
-    /// Arguments for which no file has asked: probably misspelt.
+    /// Reports the arguments that no file requested, which are probably misspelled.
     pub(crate) fn unknown(&self) -> impl Iterator<Item = Problem> {
         let known: Vec<&str> = self.asked.keys().map(String::as_str).collect();
         let known = match known.is_empty() {
@@ -82,7 +83,7 @@ fn kind(value: Option<&Value>) -> &'static str {
     }
 }
 
-/// As one would write it after `--set NAME=`.
+/// Formats a value as it would be written after `--set NAME=`.
 pub(crate) fn text_of(value: &Value) -> String {
     value.as_str().map_or_else(|| value.to_string(), str::to_owned)
 }

@@ -1,4 +1,5 @@
-//! The process that evaluates. It may do nothing but compute: no environment, no files, little memory and time.
+//! The sandboxed child process that evaluates a configuration. It has no environment and no access to files,
+//! and its memory and time are limited.
 
 use std::{io, num::NonZeroUsize, process::ExitCode};
 
@@ -15,18 +16,20 @@ use crate::{
     position::Position,
 };
 
-/// The hidden verb that starts it.
+/// The hidden subcommand that starts the child process.
 pub const SUBCOMMAND: &str = "evaluate-configuration";
 
-/// The beginning of the file that is the child's standard error: its [`Position`]. Behind it is what it writes in its last moments.
+/// The size of the region at the start of the child's stderr file that holds its [`Position`]. Any crash
+/// output follows this region.
 pub(crate) const PAGE_BYTES: u64 = 4096;
 pub(crate) const MAX_MEMORY_GIB: u64 = 1;
-/// The unoptimised interpreter of the quick build needs about 3 s for the steps that a file may take.
+/// The CPU time limit in seconds. It is higher in debug builds, where the unoptimized interpreter needs about
+/// 3 s to reach the step limit.
 pub(crate) const MAX_CPU_S: u64 = if cfg!(debug_assertions) { 8 } else { 2 };
-/// What the runtime says of a panic or a stack overflow fits in.
+/// Enough room for the runtime's message about a panic or stack overflow.
 const MAX_ERROR_BYTES: u64 = 64 << 10;
 
-/// Runs before any thread exists.
+/// The child's entry point. It must be called before any thread is spawned.
 pub fn main() -> ExitCode {
     let position = match confine() {
         Ok(position) => position,
@@ -41,16 +44,17 @@ pub fn main() -> ExitCode {
     send(&mut io::stdout(), &Question::Done(rendered)).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
 }
 
-/// Gives up all rights, and returns the memory that the parent can read.
+/// Sandboxes the process, and returns the position in the memory that it shares with the parent.
 fn confine() -> io::Result<&'static Position> {
     let length = NonZeroUsize::new(PAGE_BYTES as usize).ok_or(io::ErrorKind::InvalidInput)?;
     let access = ProtFlags::PROT_READ | ProtFlags::PROT_WRITE;
-    // SAFETY: a new mapping of a file of this length, which nobody shortens: only the parent has it, and it waits. It is never unmapped.
+    // SAFETY: this is a new mapping, and the file is at least this long. The file is never truncated, because
+    // only the waiting parent has it open. The mapping is never unmapped.
     let position = unsafe {
         let page = mmap(None, length, access, MapFlags::MAP_SHARED, io::stderr(), 0)?;
         page.cast::<Position>().as_ref()
     };
-    // SAFETY: nothing here has opened a descriptor, so nothing uses one that is closed.
+    // SAFETY: this process has not opened any descriptors, so nothing uses the ones being closed.
     if unsafe { libc::syscall(libc::SYS_close_range, 3, libc::c_uint::MAX, 0) } != 0 {
         return Err(io::Error::last_os_error());
     }
@@ -89,7 +93,7 @@ impl Host for Parent {
     }
 
     fn print(&self, text: &str) {
-        // If covey has ended, the next request fails.
+        // If the parent has exited, the next request reports it.
         let _ = send(&mut io::stdout(), &Question::Print(text.to_owned()));
     }
 }

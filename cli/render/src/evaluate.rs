@@ -26,27 +26,27 @@ use crate::{
     position::Position,
 };
 
-/// Function calls and turns of loops in a file.
+/// The maximum number of function calls and loop iterations per file.
 const MAX_STEPS: u64 = 2_000_000;
 const MAX_CALL_DEPTH: usize = 200;
-/// More are not evaluated, nor shown.
+/// Evaluation stops after this many problems.
 const MAX_PROBLEMS: usize = 20;
 const TEST_PREFIX: &str = "test_";
 
-/// What an evaluation needs from outside.
+/// An evaluation's interface to the outside world.
 pub(crate) trait Host {
-    /// The file that `from` loads as `path`. The error continues after "cannot read PATH".
+    /// Reads the file that `from` loads as `path`. The error text is meant to follow "cannot read PATH".
     fn read(&self, path: &str, from: &str) -> Result<Source, String>;
-    /// The error continues after "cannot ask the cell".
+    /// Queries the cell. The error text is meant to follow "cannot ask the cell".
     fn cell(&self) -> Result<CellFacts, String>;
     fn print(&self, text: &str);
 }
 
-/// What all evaluations of a process share: the files, and where they are.
+/// State shared by all evaluations in a process: the files and the current position.
 pub(crate) struct Context<'h> {
     pub(crate) host: &'h dyn Host,
     position: &'h Position,
-    /// Their names.
+    /// The names of the files read so far.
     files: RefCell<Vec<String>>,
     cell: OnceCell<CellFacts>,
     /// The file that `enter` has looked up last, and its number.
@@ -67,7 +67,7 @@ impl<'h> Context<'h> {
         }
     }
 
-    /// Notes that the statement runs now.
+    /// Records `statement` as the one that is currently executing.
     fn enter(&self, statement: FileSpanRef<'_>) {
         let id = statement.file.id();
         let file = match self.last.get() {
@@ -100,12 +100,13 @@ impl<'h> Context<'h> {
     }
 }
 
-/// The evaluation of one first file with its arguments. Functions reach it by `Evaluator::extra`.
+/// The evaluation of one top-level file with its arguments. Built-in functions access it through
+/// `Evaluator::extra`.
 #[derive(ProvidesStaticType)]
 pub(crate) struct Run<'h> {
     pub(crate) context: &'h Context<'h>,
     pub(crate) state: RefCell<State>,
-    /// The first file runs, not one that it loads.
+    /// Whether the top-level file is executing, rather than a file that it loads.
     pub(crate) is_first: Cell<bool>,
 }
 
@@ -116,7 +117,7 @@ pub(crate) struct State {
     problems: Vec<Problem>,
 }
 
-/// Evaluates `file`. `cell`: instead of the real one.
+/// Evaluates `file`. If `cell` is given, it is used instead of querying the real cell.
 pub(crate) fn evaluate(
     context: &Context<'_>,
     file: Source,
@@ -129,7 +130,7 @@ pub(crate) fn evaluate(
     let result = run.all(file, cell, test);
     let State { arguments, jobs, mut problems } = run.state.into_inner();
     let tests = result.map_err(|problem| problems.push(problem)).unwrap_or_default();
-    // After an error a file may not have come to its arguments.
+    // After an error, a file may not have reached all of its `arg()` calls.
     if problems.is_empty() && !test {
         problems.extend(arguments.unknown());
     }
@@ -137,7 +138,7 @@ pub(crate) fn evaluate(
     Rendered { jobs, problems, tests, selectors, arguments: arguments.asked }
 }
 
-/// A parsed file with the files that it loads: as written, and their names.
+/// A parsed file. `loads` holds the written path and the resolved name of each file that it loads.
 struct Parsed {
     name: String,
     module: AstModule,
@@ -148,7 +149,7 @@ impl Run<'_> {
     fn all(&self, first: Source, cell: Option<CellFacts>, test: bool) -> Result<Vec<TestResult>, Problem> {
         let mut parsed = Vec::new();
         self.parse(first, &mut Vec::new(), &mut parsed)?;
-        // Only then is the cell asked: most files work without one.
+        // Query the cell only if a file mentions `cell`, since most files work without one.
         let stop_at_cell = |ident: &AstIdentP<_>| if ident.ident == "cell" { Err(()) } else { Ok(()) };
         let names_cell = |file: &Parsed| file.module.statement().visit_ident(stop_at_cell).is_err();
         let facts = match cell {
@@ -170,7 +171,7 @@ impl Run<'_> {
         Ok(Vec::new())
     }
 
-    /// Parses the file after those that it loads.
+    /// Parses a file and everything that it loads, adding dependencies to `parsed` first.
     fn parse(&self, file: Source, open: &mut Vec<String>, parsed: &mut Vec<Parsed>) -> Result<(), Problem> {
         self.context.add(file.name.clone());
         let dialect = Dialect {
@@ -251,7 +252,8 @@ impl Run<'_> {
             .map_err(|error| problem(error.to_string(), None))
     }
 
-    /// Adds a job, or the error in it. `calls`: where `job()` was called, the innermost first.
+    /// Adds a job, and records a problem if it is invalid. `calls` is the call stack of `job()`, innermost
+    /// first.
     pub(crate) fn add_job(&self, document: Map<String, Json>, calls: &[FileSpan]) -> Result<(), String> {
         let mut state = self.state.borrow_mut();
         let name = document.get("name").and_then(Json::as_str).unwrap_or("?").to_owned();
@@ -301,7 +303,7 @@ impl PrintHandler for Run<'_> {
     }
 }
 
-/// Notes each statement before it runs.
+/// A hook that records each statement's position before it executes.
 struct Enter;
 
 impl<'e> BeforeStmtFuncDyn<'e> for Enter {

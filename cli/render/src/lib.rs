@@ -1,12 +1,14 @@
-//! Configurations in Starlark: evaluates `.star` files to job documents (`covey render`).
+//! Evaluates Starlark configurations (`.star` files) into job documents, for `covey render`.
 //!
-//! A process without rights evaluates them ([`child`]). It asks its parent ([`render`]) for files, facts of the cell, and output,
-//! one JSON document a line (`message`). Whatever a file does, the parent ends the process after some seconds and says where
-//! it was.
+//! The entry point is [`render`], whose `Rendered` result holds the jobs and any `Problem`s. Evaluation
+//! happens in a sandboxed process ([`child`]), which asks its parent to read files, query the cell and print
+//! output. The two exchange one JSON document per line (`message`). If a file runs for too long, the process
+//! is killed and the parent reports where it was.
 //!
-//! `evaluate` is the language: the built-in functions are in `evaluate::builtins`.
+//! `evaluate` implements the language, and `evaluate::builtins` its built-in functions. The crate must not
+//! know about tokio or how to reach a cell. The caller supplies `CellFacts` instead.
 
-// In the code that the macros of `starlark` make.
+// These lints fire in the code that the `starlark` macros generate.
 #![allow(unexpected_cfgs, unused_qualifications)]
 
 mod arguments;

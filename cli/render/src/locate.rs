@@ -1,4 +1,4 @@
-//! Finds the part of a file that an error in a job's document is about.
+//! Maps an error in a job document back to its location in the source.
 
 use placement::job::{DocumentError, PathSegment};
 use starlark::{
@@ -11,17 +11,19 @@ use starlark::{
 
 use crate::message::Place;
 
-/// A keyword argument, an entry of a dict or an item of a list, with the keys around it.
+/// A keyword argument, dict entry or list item, with the path of keys that leads to it.
 struct Entry {
     trail: Vec<PathSegment>,
     key: Span,
     value: Span,
 }
 
-/// The place of the error, and the calls that led there. `calls`: that of `job()`, and those around it.
+/// Returns the location of the error and the calls that led there. `calls` is the call stack, starting at
+/// `job()`.
 ///
-/// The entry whose trail ends like the path of the error: within the innermost call that has one, else in its file, else the call
-/// itself. Values that are computed can have another place; then it is that of the nearest key.
+/// This looks for an entry whose trail ends like the error's path, first within each call from the innermost
+/// outwards, and then in the whole file. It falls back to the call itself. A computed value may originate
+/// elsewhere, in which case the nearest key is reported.
 pub(crate) fn locate(calls: &[FileSpan], error: &DocumentError) -> (Option<Place>, Vec<Place>) {
     let Some(job) = calls.first() else { return (None, Vec::new()) };
     let places = || calls.iter().map(place);
@@ -35,7 +37,7 @@ pub(crate) fn locate(calls: &[FileSpan], error: &DocumentError) -> (Option<Place
 }
 
 fn find(call: &FileSpan, within: Option<Span>, error: &DocumentError) -> Option<Place> {
-    // Its text was parsed before.
+    // This text has already been parsed successfully once.
     let module = AstModule::parse(call.filename(), call.file.source().to_owned(), &Dialect::Extended).ok()?;
     let mut entries = Vec::new();
     module.statement().visit_expr(|expr| collect(expr, &[], &mut entries));

@@ -1,4 +1,4 @@
-//! What the two processes tell each other, and the result.
+//! The messages between the parent and child processes, and the result of an evaluation.
 
 use std::{
     collections::BTreeMap,
@@ -8,11 +8,11 @@ use std::{
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-/// What to evaluate. The first message of the parent.
+/// The parent's first message, which says what to evaluate.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Request {
     pub(crate) file: Source,
-    /// `--set NAME=VALUE`.
+    /// The values of `--set NAME=VALUE`.
     pub(crate) arguments: BTreeMap<String, String>,
     /// Run the functions whose names begin with `test_`.
     pub(crate) test: bool,
@@ -25,7 +25,7 @@ pub struct Source {
     pub text: String,
 }
 
-/// What a file can know of the cell: `cell` in Starlark.
+/// The information about the cell that Starlark files see as `cell`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CellFacts {
     pub name: String,
@@ -34,7 +34,7 @@ pub struct CellFacts {
     pub labels: BTreeMap<String, BTreeMap<String, u32>>,
 }
 
-/// A message of the child. The parent answers with the result of the same method of `Host`.
+/// A message from the child. The parent responds with the result of the corresponding `Host` method.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Question {
@@ -44,7 +44,7 @@ pub(crate) enum Question {
         from: String,
     },
     Cell,
-    /// Has no answer.
+    /// Print a line. The parent sends no response.
     Print(String),
     /// The last message.
     Done(Rendered),
@@ -57,13 +57,13 @@ pub struct Rendered {
     pub jobs: Vec<Map<String, Value>>,
     /// The values of all arguments that the files have asked for.
     pub arguments: BTreeMap<String, Value>,
-    /// Of these, the names of those that have a set of values (`among`).
+    /// The names of the arguments that are restricted to a set of values by `among`.
     pub selectors: Vec<String>,
     pub problems: Vec<Problem>,
     pub tests: Vec<TestResult>,
 }
 
-/// One test function.
+/// The result of one test function.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct TestResult {
     pub name: String,
@@ -75,7 +75,7 @@ pub struct TestResult {
 pub struct Problem {
     pub message: String,
     pub hint: Option<String>,
-    /// None: it is about an argument.
+    /// The location of the error, or `None` if it concerns an argument.
     pub place: Option<Place>,
     /// The calls that led there, the innermost first.
     pub calls: Vec<Place>,
@@ -85,7 +85,7 @@ pub(crate) fn problem(message: String, place: Option<Place>) -> Problem {
     Problem { message, hint: None, place, calls: Vec::new() }
 }
 
-/// A part of a file, in bytes.
+/// A byte range in a file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Place {
     pub file: String,

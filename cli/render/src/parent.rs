@@ -1,4 +1,4 @@
-//! Starts the process that evaluates, answers it, and ends it after some time.
+//! Starts the evaluation process, serves its requests, and kills it after a timeout.
 
 use std::{
     collections::BTreeMap,
@@ -27,23 +27,23 @@ use crate::{
     sources::Sources,
 };
 
-/// Ends a process that is stopped, and therefore never reaches its limit of CPU time. It is long enough for a process that
-/// gets only a small share of a busy machine.
+/// The wall-clock limit. It catches a stopped process, which would never reach its CPU time limit, but is
+/// long enough for one that gets only a small share of a busy machine.
 const MAX_TIME: Duration = Duration::from_secs(15 * MAX_CPU_S);
-/// Of all messages of the child.
+/// The limit on the total size of the child's messages.
 const MAX_OUTPUT_BYTES: u64 = 64 << 20;
 
-/// An evaluation with the files that it has read.
+/// The result of an evaluation, with the files that it read.
 #[derive(Debug)]
 pub struct Found {
     pub rendered: Rendered,
-    /// Their names are those of the [places](Place).
+    /// The files that were read. Each [`Place`] refers to one of them by name.
     pub files: Vec<Source>,
-    /// SHA-256 over names and texts of the files.
+    /// The SHA-256 of the files' names and contents.
     pub digest: String,
 }
 
-/// The evaluation has not begun.
+/// An error that prevented the evaluation from starting.
 #[derive(Debug, thiserror::Error)]
 pub enum Failed {
     #[error("cannot read {file}: {why}")]
@@ -52,9 +52,11 @@ pub enum Failed {
     Start(#[source] io::Error),
 }
 
-/// Evaluates `file` in a process of `program`, which must call [`child::main`](crate::child::main) for [`SUBCOMMAND`].
+/// Evaluates `file` in a new process of `program`, which must call [`child::main`](crate::child::main) for
+/// [`SUBCOMMAND`].
 ///
-/// `cell` is asked at most once, and only if a file needs it. Blocks, at most some seconds beside that.
+/// `cell` is called at most once, and only if a file needs it. Apart from that call, this function blocks no
+/// longer than the evaluation's time limit.
 pub fn render(
     program: &Path,
     file: &Path,
@@ -71,7 +73,8 @@ pub fn render(
     let timer = thread::spawn(move || {
         let late = is_done.recv_timeout(MAX_TIME) == Err(RecvTimeoutError::Timeout);
         if late {
-            // Nobody has waited for the process yet, so the pid is still its own.
+            // The process has not been reaped yet, so its pid cannot have been reused. It is fine if it has
+            // already exited.
             let _ = kill(pid, Signal::SIGKILL);
         }
         late
@@ -80,7 +83,7 @@ pub fn render(
     let result = serve(&mut child, &request, &mut sources, cell, print);
     drop(done);
     let is_late = timer.join().unwrap_or_default();
-    // It has nothing more to do.
+    // The child has nothing left to do, and may have exited already.
     let _ = child.kill();
     let status = child.wait().map_err(Failed::Start)?;
     let rendered = result.unwrap_or_else(|error| {
@@ -99,7 +102,7 @@ pub fn render(
 fn start(program: &Path) -> io::Result<(Child, File)> {
     let mut errors = File::from(memfd_create(c"covey-evaluation", MemFdCreateFlag::MFD_CLOEXEC)?);
     errors.set_len(PAGE_BYTES)?;
-    // What the child writes comes behind its position.
+    // The child's output goes after the page that holds its position.
     errors.seek(SeekFrom::Start(PAGE_BYTES))?;
     let child = Command::new(program)
         .arg(SUBCOMMAND)
@@ -112,8 +115,11 @@ fn start(program: &Path) -> io::Result<(Child, File)> {
     Ok((child, errors))
 }
 
-/// Answers the child until it has a result. `QuotaExceeded`: it has written too much. Other errors: it has ended, or says
-/// something else than expected.
+/// Serves the child's requests until it sends its result.
+///
+/// # Errors
+/// Returns `QuotaExceeded` if the child wrote too much. Any other error means that it exited or sent
+/// something unexpected.
 fn serve(
     child: &mut Child,
     request: &Request,
@@ -127,7 +133,7 @@ fn serve(
     let mut line = String::new();
     loop {
         line.clear();
-        // At the end of the output the line is empty, and so not valid.
+        // At end of file the line is empty, which fails to parse below.
         from.read_line(&mut line)?;
         let question = serde_json::from_str(&line).map_err(|_| match from.get_ref().limit() {
             0 => ErrorKind::QuotaExceeded,
@@ -142,24 +148,25 @@ fn serve(
     }
 }
 
-/// Where the child was, and what it wrote.
+/// Returns the child's last position (file number and offset) and its stderr output.
 fn last_words(errors: &mut File) -> (usize, usize, String) {
     let mut position = [0; Position::BYTES];
     let mut text = String::new();
-    // Without them the message has no place.
+    // If this fails, the error message merely lacks an exact location.
     let _ = errors.rewind().and_then(|()| errors.read_exact(&mut position));
+    // If this fails, the error message is based on the exit status alone.
     let _ = errors.seek(SeekFrom::Start(PAGE_BYTES)).and_then(|_| errors.read_to_string(&mut text));
     let (file, start) = Position::parse(position);
     (file, start, text)
 }
 
-/// Why the child has ended.
+/// Explains why the child exited.
 fn cause(status: ExitStatus, text: &str) -> String {
     let is_cpu = status.signal() == Some(Signal::SIGXCPU as i32);
     // A process whose soft limit equals the hard one may get SIGKILL instead.
     let is_killed = status.signal() == Some(Signal::SIGKILL as i32);
     let says = |words: &[&str]| words.iter().any(|word| text.contains(word));
-    // Constants are computed before their statement begins.
+    // Constants are evaluated before their statement starts, so the next statement may be the culprit.
     if is_cpu || is_killed {
         format!("this, or the statement after it, takes more than {MAX_CPU_S} s of CPU time")
     } else if says(&["overflowed its stack"]) {

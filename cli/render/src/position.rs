@@ -1,21 +1,22 @@
-//! The statement that runs, in memory that the parent can still read when the evaluation was killed.
+//! The position of the current statement, kept in shared memory so that the parent can read it even if the
+//! child is killed.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-/// The file's number in the upper half, the offset in bytes in the lower one.
+/// Packs the file number into the upper 32 bits and the byte offset into the lower 32 bits.
 #[derive(Debug, Default)]
 #[repr(transparent)]
 pub(crate) struct Position(AtomicU64);
 
 impl Position {
-    /// Of the stored bytes.
+    /// The size of the stored representation.
     pub(crate) const BYTES: usize = size_of::<Position>();
 
     pub(crate) fn set(&self, file: u32, offset: u32) {
         self.0.store(u64::from(file) << 32 | u64::from(offset), Relaxed);
     }
 
-    /// Files are numbered in the order in which they were read.
+    /// Returns the file number and offset. Files are numbered in the order in which they were read.
     pub(crate) fn get(&self) -> (usize, usize) {
         Position::parse(self.0.load(Relaxed).to_ne_bytes())
     }

@@ -1,4 +1,4 @@
-//! Reads the files of a configuration: only from the folder of the first one.
+//! Reads a configuration's files, which must all be within the first file's folder.
 
 use std::{
     fs::{self, File},
@@ -10,16 +10,16 @@ use sha2::{Digest, Sha256};
 
 use crate::message::Source;
 
-/// Of one file, in bytes.
+/// The maximum size of one file.
 const MAX_FILE_BYTES: u64 = 1 << 20;
 const MAX_FILES: usize = 10_000;
 
 pub(crate) struct Sources {
-    /// The folder of the first file, without links.
+    /// The first file's folder, with symbolic links resolved.
     root: PathBuf,
-    /// As the user wrote it.
+    /// The first file's folder as the user wrote it.
     shown: PathBuf,
-    /// In the order in which they were read first.
+    /// The files, in the order in which they were first read.
     pub(crate) files: Vec<Source>,
 }
 
@@ -27,11 +27,11 @@ impl Sources {
     /// Reads the first file.
     ///
     /// # Errors
-    /// Continues after "cannot read FILE".
+    /// The error text is meant to follow "cannot read FILE".
     pub(crate) fn open(first: &Path) -> Result<(Sources, Source), String> {
         let real = fs::canonicalize(first).map_err(|error| error.to_string())?;
         let root = real.parent().unwrap_or(Path::new("/")).to_owned();
-        // A link to a file elsewhere: its folder is that of the file.
+        // If `first` is a link to a file elsewhere, use the folder of the link's target.
         let is_here = fs::canonicalize(folder(first)).is_ok_and(|folder| folder == root);
         let shown = if is_here { first.parent().unwrap_or(Path::new("")).to_owned() } else { root.clone() };
         let mut sources = Sources { root, shown, files: Vec::new() };
@@ -39,10 +39,11 @@ impl Sources {
         Ok((sources, source))
     }
 
-    /// Reads the file that `from` loads: `//x.star` is relative to the folder of the first file, others to that of `from`.
+    /// Reads a file that `from` loads. A path like `//x.star` is relative to the first file's folder, and any
+    /// other path is relative to the folder of `from`.
     ///
     /// # Errors
-    /// Continues after "cannot read FILE".
+    /// The error text is meant to follow "cannot read FILE".
     pub(crate) fn read(&mut self, path: &str, from: &str) -> Result<Source, String> {
         let wanted = match path.strip_prefix("//") {
             Some(path) => self.root.join(path.trim_start_matches('/')),
@@ -66,7 +67,7 @@ impl Sources {
         if self.files.len() >= MAX_FILES {
             return Err(format!("there are more than {MAX_FILES} files"));
         }
-        // A pipe would never end.
+        // Reading from a pipe could block forever.
         if !fs::metadata(real).is_ok_and(|about| about.is_file()) {
             return Err("it is not a file".to_owned());
         }
@@ -76,13 +77,14 @@ impl Sources {
         if bytes.len() as u64 > MAX_FILE_BYTES {
             return Err(format!("it has more than {} KiB", MAX_FILE_BYTES >> 10));
         }
-        let text = String::from_utf8(bytes).map_err(|_| "it is not a text in UTF-8".to_owned())?;
+        let text = String::from_utf8(bytes).map_err(|_| "it is not valid UTF-8".to_owned())?;
         let source = Source { name, text };
         self.files.push(source.clone());
         Ok(source)
     }
 
-    /// SHA-256 over the names and texts of all files: equal for the same files in another folder.
+    /// Returns the SHA-256 of all files' names and contents. It does not depend on where the folder is
+    /// located.
     pub(crate) fn digest(&self) -> String {
         let mut files: Vec<(&str, &str)> =
             self.files.iter().map(|file| (self.inside(file), &*file.text)).collect();

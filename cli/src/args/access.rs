@@ -12,16 +12,16 @@ pub(crate) enum User {
     /// List the users and admins who have logged in, and their rights
     #[command(after_help = "Example: covey user ls")]
     Ls,
-    /// End the access of a user
+    /// Revoke a user's access
     ///
-    /// Requests of the user are refused from now on, whatever certificate he has, and open ones end. His jobs go on. Nobody else can
-    /// get the name as long as it has jobs, volumes or a quota.
+    /// The user's requests are rejected from now on, whichever certificate they use, and their open requests
+    /// are closed. Their jobs keep running. The name cannot be reused while it has jobs, volumes or a quota.
     #[command(after_help = "Examples:\n  covey user rm ann\n  covey user rm ann --login 3f9a2c")]
     Rm {
         /// Name of the user
         #[arg(value_name = "USER")]
         name: String,
-        /// End only this login, such as that of a lost laptop: its id, as `covey user ls` shows it
+        /// Revoke only the login with this id (see `covey user ls`), such as a lost laptop's
         #[arg(long, value_name = "ID")]
         login: Option<String>,
     },
@@ -33,10 +33,10 @@ pub(crate) enum TokenVerb {
     /// List the tokens that can still be used, or whose nodes are members
     #[command(after_help = "Example: covey token ls")]
     Ls,
-    /// End a token: nobody can use it any more
+    /// Revoke a token
     #[command(after_help = "Examples:\n  covey token rm 3f9a2c\n  covey token rm 3f9a2c --with-nodes")]
     Rm {
-        /// The token's id, as `covey token ls` shows it, or its beginning
+        /// The token's id from `covey token ls`, or a prefix of it
         id: String,
         /// Also remove the nodes that joined with it, even if it has expired
         #[arg(long)]
@@ -58,7 +58,7 @@ pub(crate) enum Quota {
                             --until 2027-06-30"
     )]
     Set(SetQuota),
-    /// List the quotas, and what is used of them
+    /// List quotas and their usage
     #[command(after_help = "Example: covey quota ls")]
     Ls,
     /// Remove the quota of an owner in a band
@@ -69,13 +69,14 @@ pub(crate) enum Quota {
         /// batch, production or monitoring
         band: Band,
     },
-    /// Show the cell's capacity, and what the quotas of production and monitoring promise of it
+    /// Show the cell's capacity, and how much of it production and monitoring quotas promise
     #[command(after_help = "Example: covey quota capacity")]
     Capacity,
     /// Show or change how many jobs, tasks and bytes of the ledger owners may have
     ///
-    /// Every node has the ledger in memory, so each owner has bounds: 1000 jobs that have not ended, 200000 tasks, and 64MiB for their
-    /// documents and versions. Ended jobs shrink to their result after 7 days, or earlier if their owner needs the room.
+    /// Every node keeps the ledger in memory, so each owner is limited by default to 1000 jobs that have not
+    /// ended, 200000 tasks, and 64MiB of job documents and versions. An ended job is reduced to its result
+    /// after 7 days, or earlier if its owner needs the space.
     #[command(
         after_help = "Examples:\n  covey quota bounds\n  covey quota bounds ci --jobs 5000 --ledger 256MiB"
     )]
@@ -91,7 +92,7 @@ pub(crate) struct SetQuota {
     /// cpu, memory, disk, or another resource of nodes
     #[arg(value_name = "RESOURCE=AMOUNT", required = true)]
     pub(crate) limits: Vec<String>,
-    /// Admit nothing more from this day or time on
+    /// Date or time at which the quota expires
     #[arg(long, value_name = "DATE", value_parser = parse_date)]
     pub(crate) until: Option<u64>,
     /// Promise more than the cell has
@@ -103,22 +104,23 @@ pub(crate) struct SetQuota {
 pub(crate) struct Bounds {
     /// A user or a team [default: list all owners]
     pub(crate) owner: Option<String>,
-    /// Most jobs that have not ended
+    /// Limit on unfinished jobs
     #[arg(long, value_name = "N", requires = "owner")]
     pub(crate) jobs: Option<u64>,
-    /// Most tasks of these jobs
+    /// Limit on their tasks
     #[arg(long, value_name = "N", requires = "owner")]
     pub(crate) tasks: Option<u64>,
-    /// Most bytes in the ledger, such as 256MiB
+    /// Limit on ledger space, such as 256MiB
     #[arg(long, value_name = "SIZE", requires = "owner", value_parser = parse_bytes)]
     pub(crate) ledger: Option<u64>,
 }
 
 /// Show who has changed what, and who was denied
 ///
-/// For admins. The audit log has every change, login, exec, cp and port-forward, and every denial, with the user and the node that he
-/// asked. Repeated denials are one entry with a count. Entries are kept for 90 days, on that node and on the three oldest nodes.
-/// `covey agent --audit` also sends them to stdout or syslog.
+/// Only admins can read the audit log. It records every change, login, exec, cp, port-forward and denial,
+/// with the user and the node that received the request. Repeated denials are combined into one entry with a
+/// count. Entries are kept for 90 days, on that node and on the three oldest nodes. `covey agent --audit`
+/// also sends them to stdout or syslog.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  covey audit\n  covey audit --user ann --since 24h\n  covey audit -f --json"

@@ -32,7 +32,7 @@ pub(crate) struct Agent {
     /// Data directory of the node; created if it does not exist
     #[arg(long, value_name = "DIR", required_unless_present = "config")]
     pub(crate) data: Option<PathBuf>,
-    /// Node name [default: its previous name, at first the host name]
+    /// Node name [default: its previous name, or else the host name]
     #[arg(long, value_name = "NAME")]
     pub(crate) name: Option<String>,
     /// Cell name; must match that of an existing data directory
@@ -56,7 +56,7 @@ pub(crate) struct Agent {
     /// Resources for tasks: cpu=2,memory=4GiB [default: the machine's]
     #[arg(long, value_name = "RESOURCES")]
     pub(crate) capacity: Option<Capacity>,
-    /// A device that one task gets for itself, such as fpga=/dev/fpga0; may be repeated
+    /// A device for exclusive use by one task, such as fpga=/dev/fpga0; may be repeated
     #[arg(long, value_name = "RESOURCE=PATH", value_parser = parse_device)]
     pub(crate) device: Vec<(String, String)>,
     /// Overcommit: conservative, normal, aggressive, off [default: normal]

@@ -32,8 +32,8 @@ A file:
 pub(crate) enum Alert {
     /// Create or replace the rules and receivers that a file describes
     ///
-    /// Others stay as they are. A rule is about the jobs of its owner, and about nodes; those of root are about the whole cell. Some
-    /// rules of root are there from the start. A job file can have rules, too.
+    /// Other rules and receivers are left unchanged. A rule covers its owner's jobs, and nodes. Rules owned
+    /// by root cover the whole cell, and some of them are built in. A job file can also contain rules.
     #[command(after_help = FILE)]
     Set {
         /// TOML or JSON; - for standard input
@@ -42,10 +42,10 @@ pub(crate) enum Alert {
         #[arg(long, value_name = "OWNER")]
         owner: Option<String>,
     },
-    /// List the alerts that fire, the rules and the receivers
+    /// List firing alerts, rules and receivers
     #[command(after_help = "Example: covey alert ls")]
     Ls,
-    /// Delete a rule or a receiver; turn off a rule that is there from the start
+    /// Delete a rule or a receiver, or disable a built-in rule
     #[command(after_help = "Examples:\n  covey alert rm errors\n  covey alert rm --receiver ops")]
     Rm {
         /// The rule
@@ -59,8 +59,9 @@ pub(crate) enum Alert {
 
 /// Show the metrics of a task
 ///
-/// The job needs `metrics = { http = "/metrics", port = "http" }` below [task]. Its node reads them every 10 s, and keeps the last 360
-/// values of some series; NOW, MIN and MAX of a counter are its increase in a second. With SERIES the task is asked now, also for others.
+/// The job needs `metrics = { http = "/metrics", port = "http" }` under [task]. The task's node scrapes the
+/// metrics every 10 s and keeps the last 360 values of some series. For a counter, NOW, MIN and MAX are rates
+/// per second. With SERIES, the task is scraped immediately, so you can also see series that are not kept.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  covey metrics web/0\n  covey metrics web/0 'http_requests_total{code=~\"5..\"}'"

@@ -34,7 +34,7 @@ pub(crate) struct Exec {
     /// Environment variable, in addition to the task's; may be repeated
     #[arg(short, long, value_name = "NAME=VALUE", value_parser = parse_variable)]
     pub(crate) env: Vec<(String, String)>,
-    /// The task; of a job, its first task that runs
+    /// The task, or a job's first running task
     #[arg(value_name = "JOB[/INDEX]")]
     pub(crate) target: Target,
     /// The command and its arguments
@@ -51,12 +51,14 @@ fn parse_variable(text: &str) -> Result<(String, String), String> {
 
 /// Copy files between this machine and a task
 ///
-/// One of SRC and DST is JOB/INDEX:PATH, a path in the task's container. The other is a local path, or - for a tar archive on
-/// standard input or output. As with cp, the copy is placed inside DST if DST is a directory. File modes are kept; copies in
-/// the container belong to the task's user, local copies to you. An interrupted copy leaves no partial files.
+/// One of SRC and DST is JOB/INDEX:PATH, a path in the task's container. The other is a local path, or - for
+/// a tar archive on standard input or output. As with cp, the copy is placed inside DST if DST is a
+/// directory. File modes are preserved. Copies in the container belong to the task's user, and local copies
+/// belong to you. An interrupted copy leaves no partial files.
 ///
-/// Files of a task that has ended, or whose job was stopped, can be copied for a day (`collect.ended`), without its volumes. --previous copies
-/// them even if the task runs again; if there are none, those of an earlier job of this name.
+/// After a task has ended or its job was stopped, you can still copy its files for a day (`collect.ended`),
+/// except those in volumes. --previous copies them even if the task is running again, and falls back to an
+/// earlier job with the same name.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  covey cp web/0:/var/log/app.log .\n  covey cp site/ web/0:/srv\n  covey cp db/0:/data - | tar t\n  covey \
@@ -90,7 +92,7 @@ impl FromStr for CopyPath {
             return Ok(CopyPath::Stream);
         }
         match text.split_once(':') {
-            // No job name begins with these.
+            // A job name cannot start with `.` or `/`.
             _ if text.starts_with(['.', '/']) => Ok(CopyPath::Local(text.into())),
             Some((task, path)) if task.parse::<TaskName>().is_ok() => {
                 let task = task.parse()?;
@@ -116,7 +118,7 @@ impl FromStr for CopyPath {
                         port-forward db/0 5432 9187:metrics"
 )]
 pub(crate) struct PortForward {
-    /// The task; of a job, its first task that runs
+    /// The task, or a job's first running task
     #[arg(value_name = "JOB[/INDEX]")]
     pub(crate) target: Target,
     /// Local port (0: any free one) and the task's port [default: the same]

@@ -9,11 +9,12 @@ use placement::ledger::{Role, grants::RIGHTS};
 
 /// Create a token for joining nodes, or for the login of a user
 ///
-/// Prints only the token on stdout. The cell stores a hash of it, so the token cannot be shown again. Anybody who has the
-/// token can use it until it expires or is used up.
+/// Prints only the token on stdout. The cell stores only a hash, so the token cannot be shown again. Anybody
+/// who has the token can use it until it expires or is used up.
 ///
-/// A node joins with `covey join HOST --token …`. A user logs in with `covey login`: a `user` may change its own jobs,
-/// an `admin` everything. A `worker` is a node that is trusted less: it gets only what its own tasks need, and never votes.
+/// A node joins with `covey join HOST --token …`, and a user logs in with `covey login`. A `user` may change
+/// their own jobs, and an `admin` may change everything. A `worker` is a less trusted node: it gets only what
+/// its own tasks need, and never votes.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  covey token > token                      then on the machine that joins:\n  \
@@ -124,7 +125,7 @@ pub(crate) struct Grant {
     pub(crate) revoke: Vec<String>,
 }
 
-/// Examples, and the rights.
+/// Builds the help text for `covey grant`, with examples and the list of rights.
 fn grant_help() -> String {
     let rights: String = RIGHTS.iter().map(|(right, text)| format!("  {right:<24}{text}\n")).collect();
     let examples = "covey grant\n  covey grant ann host.path:/etc/ssl kernel.cap.net_admin\n  covey grant robot jobs:shop\n  covey \
@@ -175,7 +176,7 @@ pub(crate) struct Drain {
     /// Name of the node
     #[arg(value_name = "NODE")]
     pub(crate) name: String,
-    /// Stop tasks that have not moved after this time [default: as before, at first none]
+    /// Stop tasks that have not moved after this time [default: earlier deadline, if any]
     #[arg(long, value_name = "DURATION")]
     pub(crate) deadline: Option<DurationArg>,
     /// First move the node's volumes with their tasks to other nodes, one at a time, as `covey volume move` does
@@ -194,9 +195,10 @@ pub(crate) struct Drain {
 pub(crate) enum Node {
     /// Remove a node that is gone, and revoke its certificate
     ///
-    /// For a node that will not come back. Its name becomes free, and its key is never accepted again. The command fails for a
-    /// node that is alive: run `covey leave` on that node. If it is in the wrong hands, --force removes it at once: the other
-    /// nodes refuse it from now on, and its tasks are placed elsewhere. If it has ever voted, run `covey cell rotate` then.
+    /// Use this for a node that will not come back. Its name becomes free, and its key is never accepted
+    /// again. The command fails for a node that is alive; run `covey leave` on that node instead. If a node
+    /// is compromised, --force removes it immediately: the other nodes reject it, and its tasks are placed
+    /// elsewhere. If it has ever been a voter, run `covey cell rotate` afterwards.
     ///
     /// Tasks with volumes on the node keep waiting until you restore their backups or let them start empty.
     #[command(after_help = "Examples:\n  covey node rm n3\n  covey node rm n3 --force")]
@@ -204,7 +206,7 @@ pub(crate) enum Node {
         /// Name of the node
         #[arg(value_name = "NODE")]
         name: String,
-        /// Also if the node is alive
+        /// Even if the node is alive
         #[arg(long)]
         force: bool,
     },
@@ -218,7 +220,8 @@ pub(crate) enum Node {
     Shutdown,
     /// Make a worker a full node
     ///
-    /// It gets the whole ledger, may vote, and its root becomes an admin of the cell. Its agent restarts; its tasks go on.
+    /// The node gets the whole ledger and may vote, and its root user becomes an admin of the cell. Its agent
+    /// restarts, but its tasks keep running.
     #[command(after_help = "Example: covey node promote w1")]
     Promote {
         /// Name of the worker
@@ -227,24 +230,25 @@ pub(crate) enum Node {
     },
     /// Make a full node a worker
     ///
-    /// It gives up its vote, and deletes the ledger, the cell's authority, the passwords of registries, the audit log and the
-    /// history. Its agent restarts; its tasks go on. A node that is in the wrong hands keeps all that: remove it with `covey
-    /// node rm --force`.
+    /// The node gives up its vote and deletes its copies of the ledger, the cell's authority, registry
+    /// passwords, the audit log and the history. Its agent restarts, but its tasks keep running. A
+    /// compromised node could keep all this data, so remove it with `covey node rm --force` instead.
     #[command(after_help = "Example: covey node demote n3")]
     Demote {
         /// Name of the node
         #[arg(value_name = "NODE")]
         name: String,
     },
-    /// Set the most that a worker counts with
+    /// Set the maximum capacity of a worker
     ///
-    /// The cell keeps the capacity of a worker's first report, and does not believe a higher one later.
+    /// The cell records the capacity from a worker's first report, and ignores higher values that the worker
+    /// reports later.
     #[command(after_help = "Example: covey node capacity w1 cpu=8,memory=32GiB")]
     Capacity {
         /// Name of the worker
         #[arg(value_name = "NODE")]
         name: String,
-        /// The resources that change
+        /// The resources to change
         #[arg(value_name = "cpu=…,memory=…")]
         capacity: super::node_values::Capacity,
     },
@@ -290,25 +294,29 @@ pub(crate) struct Cell {
 pub(crate) enum CellVerb {
     /// Change settings of the cell
     ///
-    /// lost-after: time between the failure of a node and the replacement of its tasks on other nodes; 100ms to 24h, default
-    /// 1s. A longer time avoids moves after short network failures, a shorter one restores tasks sooner.
+    /// lost-after: the time between a node's failure and the replacement of its tasks on other nodes; 100ms
+    /// to 24h, default 1s. A longer time avoids moves after brief network failures, and a shorter one
+    /// restores tasks sooner.
     ///
-    /// host-network: who may submit jobs that use the network of their nodes: all (default), or granted: only admins and
-    /// users with the right kernel.host_network. Jobs that exist go on.
+    /// host-network: who may submit jobs that use their nodes' network. The default is all. With granted,
+    /// only admins and users with the right kernel.host_network may. Existing jobs keep running.
     ///
-    /// brake-nodes, brake-rate: if so many nodes are lost within a minute (default 6), their tasks are replaced at this rate a
-    /// second (default 20).
+    /// brake-nodes, brake-rate: if brake-nodes nodes (default 6) are lost within a minute, only brake-rate of
+    /// their tasks (default 20) are replaced per second.
     ///
-    /// rebalance-after: how long a node that was gone or drained must be back before tasks move to restore the spread of their
-    /// jobs; default 30s.
+    /// rebalance-after: how long a node that was gone or drained must be back before tasks move to restore
+    /// the spread of their jobs; default 30s.
     ///
-    /// recover-after: after this time without a majority, a node runs `covey recover` by itself; at least 5s, default never. A
-    /// node that is only cut off does so too: the changes of the other side are held afterwards.
+    /// recover-after: after this time without a majority, a node runs `covey recover` automatically; at least
+    /// 5s, default never. A node that is merely cut off does so too, and the other side's changes are then
+    /// held.
     ///
-    /// acme, acme-ca: the URL of the ACME server that issues the certificates of domains (default: Let's Encrypt), and a PEM file
-    /// with the authority of that server's own certificate (default: those of the node). An empty value restores the default.
+    /// acme, acme-ca: the URL of the ACME server that issues certificates for domains (default: Let's
+    /// Encrypt), and a PEM file with the CA of that server's own certificate (default: the CAs that the node
+    /// trusts). An empty value restores the default.
     ///
-    /// proxy-image: an image with Caddy 2.7 or newer, for the proxy of domains; default: caddy:2.11.4-alpine, by its digest.
+    /// proxy-image: an image with Caddy 2.7 or newer, for the proxy that serves domains; default:
+    /// caddy:2.11.4-alpine, pinned by digest.
     #[command(after_help = "Example: covey cell set lost-after=5s")]
     Set {
         /// The setting and its new value
@@ -318,13 +326,15 @@ pub(crate) enum CellVerb {
     Rotate(Rotate),
 }
 
-/// Replace the cell's certificate authority, while everything runs
+/// Replace the cell's certificate authority without downtime
 ///
-/// Do it when somebody may have the authority's key: after `covey node rm --force` of a node that votes or has voted. Nodes get new
-/// certificates, and all secrets are sealed again. No task is touched. Afterwards the old key is of no use in this cell.
+/// Do this if the authority's key may have leaked, such as after `covey node rm --force` of a current or
+/// former voter. Nodes get new certificates, and all secrets are re-encrypted. Tasks are not affected.
+/// Afterwards, the old key is useless in this cell.
 ///
-/// Users who are connected during the grace period get a new certificate by themselves. All other users, and nodes that are off, need
-/// a new token. Earlier tokens end. If you interrupt the command, the rotation continues.
+/// Users who are connected during the grace period get a new certificate automatically. All other users, and
+/// nodes that are off, need a new token. Existing tokens are revoked. If you interrupt the command, the
+/// rotation continues.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  covey cell rotate\n  covey cell rotate --grace 24h --no-wait\n  covey cell rotate --finish"
@@ -336,7 +346,7 @@ pub(crate) struct Rotate {
     /// Return at once
     #[arg(long)]
     pub(crate) no_wait: bool,
-    /// End the grace period of the rotation that runs, and wait until it is done
+    /// End the grace period of the current rotation, and wait until it is done
     #[arg(long, conflicts_with = "grace")]
     pub(crate) finish: bool,
     /// Only show the newest rotation
@@ -352,7 +362,7 @@ pub(crate) enum Setting {
     BrakeNodes(u32),
     BrakeRate(u32),
     RebalanceAfter(DurationArg),
-    /// None: never.
+    /// `None` disables automatic recovery.
     RecoverAfter(Option<DurationArg>),
     Acme(String),
     /// The contents of the file.

@@ -4,13 +4,14 @@ use clap::Args;
 
 use crate::times::DurationArg;
 
-/// Stop all that the placer does by itself
+/// Suspend the placer's automatic actions
 ///
-/// Until `covey thaw`, updates and schedules wait, no task is preempted or rebalanced, and the tasks of a lost node are not replaced.
-/// Nodes still restart tasks in place, and evict when memory runs out.
+/// Until `covey thaw`, updates and schedules wait, no task is preempted or rebalanced, and the tasks of a
+/// lost node are not replaced. Nodes still restart tasks in place, and evict tasks when memory runs out.
 ///
-/// Commands that are given during the freeze take effect: run, set, scale, restart, trigger, drain, stop and the others. `covey restart
-/// JOB/INDEX` replaces one lost task, `covey resume JOB` lets one update go on. `covey why` shows what waits.
+/// Commands that you run during the freeze still take effect, including run, set, scale, restart, trigger,
+/// drain and stop. `covey restart JOB/INDEX` replaces one lost task, and `covey resume JOB` lets one update
+/// continue. `covey why` shows what is waiting.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  covey freeze\n  covey freeze --for 2h")]
 pub(crate) struct Freeze {

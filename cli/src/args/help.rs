@@ -1,6 +1,7 @@
-//! The order of a verb's help: its summary, its examples, and then all else.
+//! Arranges a verb's help so that the summary comes first, then the examples, then everything else.
 //!
-//! A verb has its examples in the first paragraph of its `after_help`. Further paragraphs, such as a sample file, stay at the end.
+//! A verb's examples are the first paragraph of its `after_help`. Further paragraphs, such as a sample file,
+//! stay at the end.
 
 use clap::{Command, CommandFactory as _, builder::StyledStr};
 
@@ -16,7 +17,7 @@ pub(crate) struct Texts {
 }
 
 impl Texts {
-    /// `verb`: as it is declared.
+    /// Extracts the texts from `verb` as it was declared, before `examples_first` rearranges them.
     pub(crate) fn of(verb: &Command) -> Texts {
         let first_and_rest = |text: Option<&StyledStr>| {
             let text = text.map(ToString::to_string).unwrap_or_default();
@@ -42,7 +43,8 @@ impl Cli {
 pub(crate) fn examples_first(command: Command) -> Command {
     command.mut_subcommands(|verb| {
         if verb.get_name() == "help" {
-            // Building has given it a copy of each verb, without the deferred texts.
+            // `Command::build` gave `help` a copy of each verb without the deferred texts, so hide those
+            // copies.
             return verb.mut_subcommands(|copy| copy.hide(true));
         }
         let Texts { examples, description, appendix } = Texts::of(&verb);

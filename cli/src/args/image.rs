@@ -33,9 +33,10 @@ pub(crate) enum Image {
     },
     /// Store the credentials of a registry on all nodes
     ///
-    /// Each node keeps them in registries.json in its data directory, unencrypted and readable by root only. Nodes that join
-    /// later get them too. Credentials for a single machine belong into /etc/covey/registries.json, in the format of docker's
-    /// config.json; those that are stored by this command are tried first.
+    /// Each node keeps them in registries.json in its data directory, unencrypted and readable only by root.
+    /// Nodes that join later get them too. Credentials for a single machine belong in
+    /// /etc/covey/registries.json, in the format of Docker's config.json. Credentials stored by this command
+    /// are tried first.
     #[command(
         after_help = "Example: covey image login registry.example.org --user ci --password-stdin < password"
     )]
@@ -60,13 +61,13 @@ pub(crate) enum Image {
     Ls,
     /// Remove unused images from all nodes
     ///
-    /// An image is in use while a job names it, a task runs from it, or it is being transferred. Nodes also remove unused images
-    /// automatically: after seven days, and the longest unused ones when the disk is more than 85 % full (table `collect` of the
-    /// agent's configuration). An image that was loaded from a file cannot be pulled again, so only --loaded or
-    /// `covey image rm` removes it.
+    /// An image is in use while a job names it, a task runs from it, or it is being transferred. Nodes also
+    /// remove unused images automatically after seven days, and remove the least recently used ones when the
+    /// disk is more than 85 % full (see `collect` in the agent's configuration). An image that was loaded
+    /// from a file cannot be pulled again, so only --loaded or `covey image rm` removes it.
     #[command(after_help = "Examples:\n  covey image prune\n  covey image prune --older-than 24h")]
     Prune {
-        /// Only images that were not used for this time
+        /// Only images unused for at least this long
         #[arg(long, value_name = "DURATION", default_value = "0s")]
         older_than: DurationArg,
         /// Also remove unused images that were loaded from files or built by `covey run`

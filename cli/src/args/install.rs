@@ -60,7 +60,7 @@ pub(crate) struct Machine {
     /// UDP address to listen on [default: 0.0.0.0:7411]
     #[arg(long, value_name = "IP:PORT", value_parser = parse_listen)]
     pub(crate) listen: Option<SocketAddr>,
-    /// Address for other nodes, such as that in a VPN [default: detected]
+    /// Address for other nodes, such as a VPN address [default: detected]
     #[arg(long, value_name = "IP:PORT", value_parser = parse_advertise)]
     pub(crate) advertise: Option<SocketAddr>,
     /// Node label, for `require`, `prefer` and `spread`; may be repeated

@@ -11,7 +11,7 @@ use placement::{
     resources::{CPU, DISK, MEMORY, Resources},
 };
 
-/// `KEY=VALUE`.
+/// A node label, written as `KEY=VALUE`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Label(pub(crate) String, pub(crate) String);
 
@@ -45,7 +45,7 @@ pub(crate) fn parse_device(text: &str) -> Result<(String, String), String> {
     }
 }
 
-/// `cpu=2,memory=4GiB`.
+/// A node's capacity, written as `cpu=2,memory=4GiB`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Capacity(pub(crate) Resources);
 
@@ -86,7 +86,7 @@ pub(crate) fn parse_resource(name: &str, amount: &str) -> Result<(String, u64), 
     amount.map(|amount| (name.to_owned(), amount)).map_err(|why| why.to_string())
 }
 
-/// How far the node overcommits limits that its tasks do not use. `None`: not at all.
+/// How aggressively the node overcommits the unused part of its tasks' limits. `None` disables overcommit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct OvercommitPreset(pub(crate) Option<Preset>);
 

@@ -4,16 +4,17 @@ use clap::{Args, Subcommand};
 
 use crate::address::HostPort;
 
-/// Make a cell work again that has lost the majority of its voters
+/// Recover a cell that has lost the majority of its voters
 ///
-/// Run it on a node that is left. That node continues the ledger from the newest copy that it can reach, under a new cell
-/// generation. Running tasks go on. The command says what may be missing, and asks first. It is refused while a majority answers.
+/// Run this on a surviving node. That node continues the ledger from the newest copy that it can reach, under
+/// a new cell generation. Tasks keep running. The command shows what may be missing and asks for
+/// confirmation. It is refused while a majority is reachable.
 ///
-/// Nodes that return follow by themselves. Changes that only they had are held: `covey doctor` lists them, and `covey recover adopt`
-/// or `drop` decides.
+/// Nodes that return follow the recovered cell automatically. Changes that only they had are held: `covey
+/// doctor` lists them, and you decide with `covey recover adopt` or `drop`.
 ///
-/// Nodes that do not answer may still run behind a network failure. So strict singletons start anew only when each of them has
-/// returned, or was named in --off. That can be done later, too.
+/// Unreachable nodes may still be running behind a network failure. Strict singletons therefore restart only
+/// when each such node has returned or was named in --off. You can also use --off later.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  covey recover\n  covey recover --yes --off n1,n2\n  covey recover adopt web",
@@ -28,13 +29,13 @@ pub(crate) struct Recover {
     /// Nodes that you know to be switched off
     #[arg(long, value_name = "NODE[,…]", value_delimiter = ',')]
     pub(crate) off: Vec<String>,
-    /// If no node with the cell's certificate authority is left: make a new one
+    /// Create a new certificate authority if no remaining node has the cell's
     #[arg(long)]
     pub(crate) new_authority: bool,
 }
 
 impl Recover {
-    /// What it does, to complete "cannot …" in errors.
+    /// Describes the action, to complete "cannot …" in error messages.
     pub(crate) fn action(&self) -> &'static str {
         match self.verb {
             None => "recover the cell",
@@ -79,7 +80,7 @@ pub(crate) struct Held {
     /// Names as `covey doctor` shows them
     #[arg(value_name = "NAME", required_unless_present = "all")]
     pub(crate) names: Vec<String>,
-    /// All that is held
+    /// All held changes
     #[arg(long, conflicts_with = "names")]
     pub(crate) all: bool,
 }

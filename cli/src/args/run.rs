@@ -7,26 +7,30 @@ use clap::Args;
 use super::number;
 use crate::{jobfile::DocumentOverride, times::DurationArg};
 
-/// Create a job from a file, or update it; or run a command once in an image
+/// Create or update a job from a file, or run a command once in an image
 ///
-/// The file is TOML or JSON. A changed file updates the job: one task gets the new version first, then the others follow, and if it
-/// fails, the job goes back to the old version by itself. `max_unavailable` and [update] in the file control this. A file without
-/// changes has no effect. If somebody else changes the job at the same time, the command fails and changes nothing.
+/// The file is TOML or JSON. A changed file updates the job: one task gets the new version first, and then
+/// the others follow. If the new version fails, the job rolls back automatically. `max_unavailable` and
+/// [update] in the file control this. An unchanged file has no effect. If somebody else changes the job at
+/// the same time, the command fails and changes nothing.
 ///
-/// With --wait the command returns when the job is settled. A service is settled when all its tasks run and are healthy; a
-/// task without health checks must have run for `task.settle` (default 3s). A batch job is settled when all its tasks have
-/// succeeded. The command fails if the job cannot settle, if a task of a service fails three times in a row, or after
-/// --timeout. The job itself continues in each case.
+/// With --wait, the command returns when the job is settled. A service is settled when all its tasks are
+/// running and healthy; a task without health checks must have run for `task.settle` (default 3s). A batch
+/// job is settled when all its tasks have succeeded. The command fails if the job cannot settle, if a task of
+/// a service fails three times in a row, or after --timeout. The job itself continues in each case.
 ///
-/// A configuration in Starlark (FILE.star) describes any number of jobs; `covey render` prints them. --set gives it arguments.
+/// A Starlark configuration (FILE.star) describes any number of jobs; `covey render` prints them. --set
+/// passes arguments to it.
 ///
-/// A Compose file (FILE.yaml) describes a stack of jobs; `covey compose convert` prints them. Several are merged.
+/// A Compose file (FILE.yaml) describes a stack of jobs; `covey compose convert` prints them. Multiple
+/// Compose files are merged.
 ///
-/// Several files are accepted together or not at all. A job with `after = ["db"]` starts, and is updated, once db is ready; if its update
-/// goes back, so does that of db.
+/// Several files are accepted together or not at all. A job with `after = ["db"]` is started or updated once
+/// db is ready. If its update is rolled back, so is the update of db.
 ///
-/// With an image instead of a file, one task runs on a node that has room for it. The command prints its output and exits with its
-/// exit code, or with 125 if it could not run. Ctrl-C stops the task. Standard input is not connected. Nothing is left afterwards.
+/// With an image instead of a file, one task runs on a node that has room for it. The command prints the
+/// task's output and exits with its exit code, or with 125 if it could not run. Ctrl-C stops the task.
+/// Standard input is not connected. Nothing is left behind.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  covey run web.toml --wait --timeout 1m\n  covey run web.toml --count 3 --set \
@@ -41,13 +45,13 @@ pub(crate) struct Run {
     /// Only create: fail if the job exists
     #[arg(long)]
     pub(crate) create: bool,
-    /// Also run a version that was taken back before
+    /// Allow a version that was rolled back before
     #[arg(long)]
     pub(crate) again: bool,
-    /// Also if another job needs what this one does not provide any more
+    /// Proceed even if another job needs what this one stops providing
     #[arg(long)]
     pub(crate) force: bool,
-    /// Stop jobs of an earlier run of the same configuration that it does not describe any more
+    /// Stop jobs that this configuration created earlier but no longer describes
     #[arg(long)]
     pub(crate) prune: bool,
     /// Only show what would change, as `covey diff` does
@@ -76,7 +80,8 @@ pub(crate) struct Run {
 }
 
 impl Run {
-    /// Whether `source` is an image: a command follows, or it neither is a file nor looks like the name of one.
+    /// Returns whether the source is an image. It is if a command follows, or if it is not a file and does
+    /// not look like a file name.
     pub(crate) fn is_image(&self) -> bool {
         let [source] = self.sources.as_slice() else { return !self.command.is_empty() };
         let path = Path::new(source);

@@ -7,10 +7,10 @@ use wire::JobName;
 #[derive(Debug, Subcommand)]
 #[command(defer = true)]
 pub(crate) enum Secret {
-    /// Create a secret, or give it a new value, from standard input
+    /// Create or update a secret from standard input
     ///
-    /// A job gets it with `secrets = ["NAME"]` below [task], as the file /run/secrets/NAME. A new value reaches the tasks that
-    /// run. A value has at most 1 MiB, and no command shows it again.
+    /// A job with `secrets = ["NAME"]` under [task] gets the secret as the file /run/secrets/NAME. A new
+    /// value also reaches running tasks. A value can be up to 1 MiB, and no command ever shows it again.
     #[command(after_help = "Example: covey secret set db-password < password.txt")]
     Set {
         #[arg(value_name = "[OWNER/]NAME", value_parser = parse_name)]

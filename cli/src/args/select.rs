@@ -22,7 +22,8 @@ pub(crate) struct Targets {
 pub(crate) struct Stop {
     #[command(flatten)]
     pub(crate) targets: Targets,
-    /// Stop only the copies on this node, also while it is cut off. The job is unchanged: a placer starts them again
+    /// Stop only the copies on this node, even while it is cut off. The job is unchanged, so a placer
+    /// restarts them
     #[arg(long, conflicts_with = "selector")]
     pub(crate) here: bool,
 }
@@ -39,7 +40,7 @@ pub(crate) struct Rm {
 // No doc comment: clap would show it in place of the command's description.
 #[derive(Debug, Args)]
 pub(crate) struct WithVolumes {
-    /// Also delete the volumes, with their data. Lists them, and asks
+    /// Also delete the volumes and their data, after confirmation
     #[arg(long)]
     pub(crate) volumes: bool,
     /// Do not ask for confirmation
@@ -47,7 +48,7 @@ pub(crate) struct WithVolumes {
     pub(crate) yes: bool,
 }
 
-/// For verbs that take no task.
+/// Restricts the target to a job, for verbs that do not accept a task.
 fn only_job(arg: clap::Arg) -> clap::Arg {
     let parse = |text: &str| crate::names::parse_job(text).map(|job| Target { job, index: None });
     arg.value_name("JOB").help("NAME or OWNER/NAME").value_parser(parse)

@@ -16,24 +16,26 @@ pub(crate) enum Simulate {
 
 /// Place a list of tasks on a list of nodes, with covey's planner or a baseline
 ///
-/// Submits the tasks one by one, in the order of the file. No task ends by itself, and each uses its whole limit. Only the policy
-/// covey preempts. "stranded" is the share of each resource that is free on nodes where another one is too short for any task.
+/// Submits the tasks one by one, in file order. No task ends by itself, and each uses its whole limit. Only
+/// the covey policy preempts. "stranded" is the share of each resource that is free but unusable, because its
+/// node has too little of another resource for any task.
 ///
-/// Both files are CSV with a header, and have the columns name, cpu_milli and memory_mib. A column res:NAME is a countable
-/// resource, such as res:gpu. Tasks also have band and priority. Other columns of nodes are labels.
+/// Both files are CSV with a header, and have the columns name, cpu_milli and memory_mib. A column res:NAME
+/// is a countable resource, such as res:gpu. Tasks also have band and priority. Any other columns in the
+/// nodes file are labels.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  covey simulate placement --nodes nodes.csv --tasks tasks.csv\n  covey simulate placement --nodes \
                         nodes.csv --tasks tasks.csv --policy best-fit --compact"
 )]
 pub(crate) struct Placement {
-    /// File of the nodes (CSV)
+    /// CSV file of nodes
     #[arg(long, value_name = "FILE", required_unless_present = "snapshot")]
     pub(crate) nodes: Option<PathBuf>,
-    /// File of the tasks (CSV)
+    /// CSV file of tasks
     #[arg(long, value_name = "FILE", required_unless_present = "snapshot")]
     pub(crate) tasks: Option<PathBuf>,
-    /// Take nodes and tasks that have no CSV file from this file of `covey snapshot save`; only limits and priorities count
+    /// Use this `covey snapshot save` file in place of --nodes or --tasks; only limits and priorities count
     #[arg(long, value_name = "FILE")]
     pub(crate) snapshot: Option<PathBuf>,
     /// covey, first-fit, best-fit or worst-fit
@@ -82,7 +84,8 @@ pub(crate) struct Overcommit {
     pub(crate) predictions: Option<PathBuf>,
 }
 
-/// The estimator stores its history in parts of the horizon, so the horizon has bounds.
+/// Parses `--horizon`. The range is limited because the estimator stores its history in fractions of the
+/// horizon.
 fn parse_horizon(text: &str) -> Result<DurationArg, String> {
     let horizon: DurationArg = text.parse()?;
     let s = horizon.0.as_secs();

@@ -10,21 +10,23 @@ use placement::job::backup::DEFAULT_KEPT_BACKUPS;
 pub(crate) enum Snapshot {
     /// Write the jobs, settings, quotas, rights and secrets of the cell to a file
     ///
-    /// Secrets and the receivers of alerts are left out unless they can be sealed to a password or a key. No member, token,
-    /// login or key of the cell is saved. A FILE without secrets also describes the machines, for `covey whatif --snapshot`.
-    /// It contains the environment variables of all jobs, so only admins may save one, and only its owner can read the file.
+    /// Secrets and alert receivers are left out unless you give a password or key to encrypt them with. The
+    /// cell's members, tokens, logins and keys are never saved. A FILE without secrets also describes the
+    /// machines, for `covey whatif --snapshot`. A snapshot contains the environment variables of all jobs, so
+    /// only admins may save one, and only its owner can read the file.
     #[command(
         after_help = "Examples:\n  covey snapshot save cell.json\n  covey snapshot save cell.json --password-file password\n  \
                       covey snapshot save --stored"
     )]
     Save(Save),
-    /// Describe a snapshot, and check that it is unchanged
+    /// Describe a snapshot and verify its checksum
     #[command(after_help = "Examples:\n  covey snapshot show cell.json\n  covey snapshot show --stored")]
     Show(Source),
-    /// Give the cell the jobs, settings, quotas, rights and secrets of a snapshot
+    /// Restore the jobs, settings, quotas, rights and secrets from a snapshot
     ///
-    /// It says what it will start, change and stop, and asks. Jobs that are as they were saved go on. The cell may be another
-    /// one: its nodes stay, and users have to log in again. Volumes are not in a snapshot: see `covey volume restore`.
+    /// The command shows what it will start, change and stop, and asks for confirmation. Jobs that match the
+    /// snapshot keep running. You can also restore into a different cell, which keeps its nodes; users then
+    /// have to log in again. Snapshots do not include volumes: see `covey volume restore`.
     #[command(after_help = "Examples:\n  covey snapshot restore cell.json --password-file password\n  \
                       covey snapshot restore --stored 4bba301e --password-file password --dry-run")]
     Restore(Restore),
@@ -33,14 +35,14 @@ pub(crate) enum Snapshot {
     Ls,
     /// Save snapshots to the cell's store regularly
     ///
-    /// Their secrets are sealed to the store's password. `covey volume store` sets the store.
+    /// Their secrets are encrypted with the store's password. Use `covey volume store` to set the store.
     #[command(
         after_help = "Examples:\n  covey snapshot schedule @hourly --keep 48\n  covey snapshot schedule never"
     )]
     Schedule {
         /// In UTC: @hourly, "30 2 * * *", "@every 10m"; or never
         schedule: String,
-        /// How many stay
+        /// Number kept
         #[arg(long, value_name = "N", default_value_t = DEFAULT_KEPT_BACKUPS)]
         keep: u32,
     },
@@ -67,7 +69,7 @@ pub(crate) struct Source {
     /// The file of `covey snapshot save`
     #[arg(value_name = "FILE", required_unless_present = "stored")]
     pub(crate) file: Option<PathBuf>,
-    /// A snapshot in the cell's store instead; without an id the newest
+    /// Use a snapshot from the cell's store; by default the newest
     #[arg(long, value_name = "ID", num_args = 0..=1, conflicts_with = "file")]
     pub(crate) stored: Option<Option<String>>,
 }
@@ -82,7 +84,7 @@ pub(crate) struct Restore {
     /// Open the secrets with the private key in this file of age-keygen
     #[arg(long, value_name = "FILE", conflicts_with = "password_file")]
     pub(crate) key_file: Option<PathBuf>,
-    /// Leave the secrets and the receivers of alerts out
+    /// Do not restore secrets and alert receivers
     #[arg(long, conflicts_with_all = ["password_file", "key_file"])]
     pub(crate) without_secrets: bool,
     /// Do not stop the jobs that the snapshot lacks

@@ -8,12 +8,14 @@ use query::{examples::EXAMPLES, export::Format};
 use super::Wide;
 use crate::times::{DurationArg, TimeArg};
 
-/// Ask the history of the whole cell in SQL
+/// Query the whole cell's history in SQL
 ///
-/// The statement is one `select` in the dialect of SQLite. Without one, the tables and examples are listed. You see all usage, and
-/// the events of the jobs that you may read. A note names the nodes that did not answer: their rows come from copies.
+/// The statement is a single `select` in the SQLite dialect. Without a statement, the command lists the
+/// tables and examples. You see all usage, and the events of the jobs that you may read. A note lists any
+/// nodes that did not respond; their rows come from copies.
 ///
-/// The answer has at most 10,000 rows; `covey export` writes any number. Texts are cut to fit 100 columns, except with -o wide.
+/// The result is limited to 10,000 rows; use `covey export` for more. Text is truncated to fit 100 columns,
+/// except with -o wide.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  covey sql\n  covey sql --example waste\n  \
                         covey sql \"select kind, count(*) from events group by kind\"")]
@@ -47,13 +49,13 @@ pub(crate) struct Sql {
 pub(crate) struct Export {
     /// A table, a statement, trace or cell
     pub(crate) what: String,
-    /// The file, which is replaced when all is written; for cell, the directory [default: standard output]
+    /// Output file, replaced only once complete; for cell, a directory [default: standard output]
     #[arg(short, long, value_name = "PATH")]
     pub(crate) output: Option<PathBuf>,
     /// csv, jsonl or avro [default: by the file's extension, or csv]
     #[arg(long, value_name = "FORMAT")]
     pub(crate) format: Option<Format>,
-    /// Of a table or trace, only rows from this time on: an age (1d) or a time (2026-05-04T12:00:00Z)
+    /// For a table or trace, only rows since this age (1d) or time (2026-05-04T12:00:00Z)
     #[arg(long, value_name = "TIME")]
     pub(crate) since: Option<TimeArg>,
     /// Only rows before this time
@@ -65,12 +67,12 @@ pub(crate) struct Export {
     /// For cell: the moment, as an age or a time [default: 30s]
     #[arg(long, value_name = "TIME")]
     pub(crate) at: Option<TimeArg>,
-    /// For cell: give tasks the size of their reservations, not of their limits
+    /// For cell: size tasks by their reservations instead of their limits
     #[arg(long)]
     pub(crate) reservations: bool,
 }
 
-/// In seconds.
+/// Parses `--step` into seconds.
 fn step(text: &str) -> Result<u64, String> {
     match text.parse::<DurationArg>()?.millis() {
         ms @ 1..=86_400_000 if ms.is_multiple_of(60_000) => Ok(ms / 1000),

@@ -11,7 +11,7 @@ pub(crate) struct ComposeOptions {
     /// Name of the stack [default: `name` in the file, or its directory]
     #[arg(long, value_name = "NAME", help_heading = "Compose files")]
     pub(crate) stack: Option<String>,
-    /// Also the services with this profile; may be repeated
+    /// Include services with this profile; may be repeated
     #[arg(long, value_name = "NAME", help_heading = "Compose files")]
     pub(crate) profile: Vec<String>,
     /// Read variables from this file instead of .env; may be repeated
@@ -27,9 +27,10 @@ impl ComposeOptions {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Compose {
-    /// Print the job files that `covey run` makes of Compose files
+    /// Print the job files that Compose files convert to
     ///
-    /// Later files override earlier ones. Nothing is built or changed. The ports that images expose are added if an agent answers.
+    /// These are the jobs that `covey run` would submit. Later files override earlier ones. Nothing is built
+    /// or changed. The ports that images expose are added if an agent is reachable.
     #[command(after_help = "Example: covey compose convert compose.yaml")]
     Convert {
         /// Compose files

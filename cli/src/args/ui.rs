@@ -6,10 +6,12 @@ use crate::times::DurationArg;
 
 /// Show the cell in a browser, or serve the HTTP API to scripts
 ///
-/// Serves the page and the API (/v1) on 127.0.0.1 with your rights, until Ctrl-C. It opens a link that works once; Enter prints
-/// another one. Without a desktop it prints the link, and the ssh command that forwards the port.
+/// Serves the page and the API (/v1) on 127.0.0.1 with your rights, until you press Ctrl-C. The command opens
+/// a one-time link; press Enter for another one. Without a desktop, it prints the link and the ssh command
+/// that forwards the port.
 ///
-/// An agent with --http serves the same on its own address, for phones and monitoring. --on-node prints a link or a key for it.
+/// An agent with --http serves the page and the API on its own address, for phones and monitoring. --on-node
+/// prints a link or key for that address.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  covey ui\n  \
     covey ui --key --port 7412                         for curl -H \"Authorization: Bearer KEY\"\n  \
@@ -31,13 +33,13 @@ pub(crate) struct Ui {
     /// Do not start a browser
     #[arg(long)]
     pub(crate) no_open: bool,
-    /// Use the HTTPS address of the node that is asked, and exit
+    /// Use the node's own HTTPS address, and exit
     #[arg(long)]
     pub(crate) on_node: bool,
     /// As --on-node, and show the link as a QR code
     #[arg(long, conflicts_with = "key")]
     pub(crate) qr: bool,
-    /// End your `covey ui` processes here, and your keys on the node that is asked
+    /// Stop your local `covey ui` processes, and revoke your keys on the node
     #[arg(long, conflicts_with_all = ["port", "read_only", "key", "ttl", "on_node", "qr"])]
     pub(crate) end: bool,
 }

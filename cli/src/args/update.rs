@@ -13,30 +13,31 @@ pub(crate) struct OfJob {
     pub(crate) job: JobName,
 }
 
-/// Go back to an earlier version of a job
+/// Roll a job back to an earlier version
 ///
-/// While an update is open, this is the same as `covey abort`. Otherwise all tasks get the version before, or the given one, without
-/// stages. `covey history` lists the versions.
+/// While an update is in progress, this is the same as `covey abort`. Otherwise all tasks get the previous
+/// version, or the one that you give, without stages. `covey history` lists the versions.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  covey rollback web\n  covey rollback web 4")]
 pub(crate) struct Rollback {
     /// NAME or OWNER/NAME
     #[arg(value_name = "JOB", value_parser = crate::names::parse_job)]
     pub(crate) job: JobName,
-    /// Number of the version [default: the last one that ran before]
+    /// Version number [default: the version that ran previously]
     #[arg(value_name = "VERSION", value_parser = version)]
     pub(crate) version: Option<u64>,
 }
 
-/// `4` or `v4`.
+/// Parses a version number, written as `4` or `v4`.
 fn version(text: &str) -> Result<u64, &'static str> {
     number(text.strip_prefix('v').unwrap_or(text))
 }
 
 /// Show what `covey run` would change, task by task, without changing anything
 ///
-/// in place: the task gets new limits and continues; restart: it starts anew on its node; move: its node has no place for the new
-/// version. The placer computes this as it would for `run`, and says which tasks of lower priority it would evict.
+/// "in place" means that the task gets new limits and keeps running, "restart" that it restarts on its node,
+/// and "move" that its node has no room for the new version. The placer computes this as it would for `run`,
+/// and lists the lower-priority tasks that it would evict.
 #[derive(Debug, Args)]
 #[command(after_help = "Example: covey diff web.toml")]
 pub(crate) struct Diff {
@@ -53,8 +54,9 @@ pub(crate) struct Diff {
 
 /// Change single values of a job, without its file
 ///
-/// Keys and values are those of job files. All other values stay, and so do the job's images unless you set one. The tasks get the
-/// change as after `covey run`. A later `covey run` of the job's file sets its values again.
+/// Keys and values are the same as in job files. All other values are kept, and so are the job's images
+/// unless you set one. The change is rolled out as after `covey run`. A later `covey run` of the job's file
+/// restores the values in the file.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  covey set web task.memory=1GiB priority=180\n  covey set web task.image=app:2 --wait\n  covey set \
@@ -67,10 +69,10 @@ pub(crate) struct Set {
     /// New values, for example task.memory=1GiB
     #[arg(value_name = "KEY=VALUE", required = true, value_parser = DocumentOverride::positional)]
     pub(crate) values: Vec<DocumentOverride>,
-    /// Also run a version that was taken back, or a job that has ended
+    /// Allow a version that was rolled back, or a job that has ended
     #[arg(long)]
     pub(crate) again: bool,
-    /// Also if another job needs what this one does not provide any more
+    /// Proceed even if another job needs what this one stops providing
     #[arg(long)]
     pub(crate) force: bool,
     /// Only show what would change, as `covey diff` does
@@ -84,10 +86,10 @@ pub(crate) struct Set {
     pub(crate) timeout: Option<DurationArg>,
 }
 
-/// Start a run of a job with a schedule now
+/// Start a run of a scheduled job now
 ///
-/// This also works while the schedule is paused, and does not change its next time. While another run has not ended, it needs
-/// overlap = "allow". `covey job JOB` lists the runs.
+/// This also works while the schedule is paused, and does not change the next scheduled time. If another run
+/// is still active, the job needs overlap = "allow". `covey job JOB` lists the runs.
 #[derive(Debug, Args)]
 #[command(after_help = "Example: covey trigger backup --wait")]
 pub(crate) struct Trigger {

@@ -4,13 +4,15 @@ use std::path::PathBuf;
 
 use clap::{ArgGroup, Args};
 
-/// Replace the agents of all nodes by another version, while their containers run
+/// Upgrade the agents on all nodes while their containers keep running
 ///
-/// One node gets the binary first, and is watched. The others follow by racks, one voter at a time, the placer last. A node whose new
-/// agent does not get well in three starts goes back by itself, and the upgrade stops. The cell goes on if this command is interrupted.
+/// One node gets the binary first and is monitored. The others follow rack by rack, one voter at a time, with
+/// the placer last. If a node's new agent does not become healthy within three starts, the node rolls back
+/// automatically and the upgrade stops. The upgrade continues if you interrupt this command.
 ///
-/// A downgrade works in the same way, until --finish raises the ledger's level. That also happens by itself, a day after the last node
-/// was upgraded. Until then, features that need the new level are refused.
+/// You can downgrade in the same way until --finish raises the ledger's level. The level also rises
+/// automatically a day after the last node was upgraded. Until then, features that need the new level are
+/// rejected.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  covey upgrade ./covey --dry-run\n  covey upgrade ./covey\n  covey upgrade covey-amd64 covey-arm64\n  \
@@ -18,7 +20,7 @@ use clap::{ArgGroup, Args};
     group = ArgGroup::new("other").conflicts_with_all(["binaries", "digest", "dry_run", "no_wait"])
 )]
 pub(crate) struct Upgrade {
-    /// The new binary; one for each kind of processor in the cell [default: this program]
+    /// The new binary; one for each architecture in the cell [default: this program]
     #[arg(value_name = "BINARY")]
     pub(crate) binaries: Vec<PathBuf>,
     /// Refuse a binary that has none of these digests
@@ -33,7 +35,7 @@ pub(crate) struct Upgrade {
     /// Show the newest upgrade
     #[arg(long, group = "other")]
     pub(crate) status: bool,
-    /// End the upgrade: no further node changes its binary
+    /// Abort the upgrade; no further nodes are upgraded
     #[arg(long, group = "other")]
     pub(crate) abort: bool,
     /// Raise the ledger's level; afterwards no downgrade is possible
@@ -42,7 +44,7 @@ pub(crate) struct Upgrade {
 }
 
 impl Upgrade {
-    /// What it does, to complete "cannot …" in errors.
+    /// Describes the action, to complete "cannot …" in error messages.
     pub(crate) fn action(&self) -> &'static str {
         match self {
             Upgrade { status: true, .. } => "show the upgrade",

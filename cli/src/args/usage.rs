@@ -25,7 +25,7 @@ pub(crate) struct Usage {
     /// Group by band, owner, job, node or task
     #[arg(long, value_name = "WHAT", default_value = "band", value_parser = parse_by)]
     pub(crate) by: UsageBy,
-    /// Show what was used since an age (6d) or a time, also by deleted jobs; the history has a week
+    /// Show usage since an age (6d) or time, including deleted jobs; history goes back a week
     #[arg(long, value_name = "TIME")]
     pub(crate) since: Option<TimeArg>,
     #[command(flatten)]
@@ -68,7 +68,8 @@ fn count(text: &str) -> Result<u64, &'static str> {
     super::number_within(text, 1.., "must be a number of updates, 1 or more")
 }
 
-/// Nodes measure about every two seconds, and each update asks all of them: a shorter interval only costs requests.
+/// Parses `--interval`. Nodes take measurements about every two seconds and each refresh queries all of them,
+/// so very short intervals only waste requests.
 fn parse_interval(text: &str) -> Result<DurationArg, String> {
     let interval: DurationArg = text.parse()?;
     if (200..=3_600_000).contains(&interval.millis()) {
@@ -106,7 +107,7 @@ pub(crate) struct Advise {
     pub(crate) apply: bool,
 }
 
-/// A probability, from 0 to 1.
+/// Parses `--risk` into a probability from 0 to 1.
 fn parse_risk(text: &str) -> Result<f64, &'static str> {
     let percent = match text {
         "low" => 0.1,

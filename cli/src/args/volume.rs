@@ -16,8 +16,9 @@ pub(crate) enum Volume {
     Ls,
     /// Copy the volumes of a task to the cell's store
     ///
-    /// The files are copied while the task runs. It is frozen for the last pass, so the backup has what a power cut would have
-    /// left. The job's `before_backup` runs first, and backups beyond its `backup.keep` are deleted afterwards.
+    /// The files are copied while the task runs. The task is frozen for the final pass, so the backup is
+    /// crash-consistent. The job's `before_backup` runs first, and backups beyond its `backup.keep` are
+    /// deleted afterwards.
     #[command(after_help = "Example: covey volume backup db/0")]
     Backup {
         /// The task
@@ -33,9 +34,10 @@ pub(crate) enum Volume {
         #[arg(value_name = "JOB/INDEX")]
         task: TaskName,
     },
-    /// Put a backup in the place of a task's volumes
+    /// Restore a task's volumes from a backup
     ///
-    /// Fails while a task uses them. The task's next start is on the node with the restored volumes.
+    /// Fails while a task is using the volumes. The task next starts on the node that has the restored
+    /// volumes.
     #[command(
         after_help = "Examples:\n  covey stop db/0 && covey volume restore db/0 --replace && covey restart db/0\n  \
                       covey volume restore db/0 4bba301e --on h2"
@@ -44,13 +46,13 @@ pub(crate) enum Volume {
         /// The task
         #[arg(value_name = "JOB/INDEX")]
         task: TaskName,
-        /// The beginning of the backup's id [default: the newest]
+        /// A prefix of the backup's id [default: the newest]
         #[arg(value_name = "ID")]
         backup: Option<String>,
-        /// Restore on this node [default: the one that has the volumes, else the one that is asked]
+        /// Restore on this node [default: the volumes' node, or else the one you are connected to]
         #[arg(long, value_name = "NODE")]
         on: Option<String>,
-        /// Give up the data that the task's volumes have now
+        /// Discard the current data in the task's volumes
         #[arg(long)]
         replace: bool,
     },
@@ -97,7 +99,8 @@ pub(crate) enum Volume {
     Store(Store),
     /// Let a task that waits for its node start with empty volumes
     ///
-    /// Nothing is deleted. The node keeps the old data under a name such as db-old-1/0, also if it returns later.
+    /// Nothing is deleted. The node keeps the old data under a name such as db-old-1/0, even if it only
+    /// returns later.
     #[command(after_help = "Example: covey volume start-empty db/0")]
     StartEmpty {
         /// The task
@@ -119,7 +122,8 @@ pub(crate) enum Volume {
     },
     /// Delete all unused volumes of one owner
     ///
-    /// Lists the volumes that no active job mounts, and asks. That includes the volumes of stopped jobs.
+    /// Lists the volumes that no active job mounts, including those of stopped jobs, and asks for
+    /// confirmation.
     #[command(after_help = "Example: covey volume prune")]
     Prune {
         /// Whose volumes to delete [default: your own]
@@ -131,8 +135,9 @@ pub(crate) enum Volume {
     },
     /// Delete the volumes of a task, with their data
     ///
-    /// Lists the volumes, and asks. Fails while a task uses them, or while their node is gone. The next start of the task begins
-    /// with an empty volume, or with the files that the image has at its path.
+    /// Lists the volumes and asks for confirmation. Fails while a task is using them, or while their node is
+    /// gone. The task next starts with an empty volume, or with the files that the image has at the volume's
+    /// path.
     #[command(
         after_help = "Examples:\n  covey volume rm db/0               all volumes of index 0\n  covey volume rm db/0/data          \
                       one volume\n  covey volume rm db/0 --on h2       only on node h2"

@@ -55,7 +55,7 @@ pub(crate) enum WhatIf {
         after_help = "Examples:\n  covey whatif more web\n  covey whatif more etl.toml --set task.memory=1GiB"
     )]
     More {
-        /// A job of the cell; or the file of a new one, whose name has a dot
+        /// An existing job, or a job file (its name must contain a dot)
         #[arg(value_name = "JOB|FILE")]
         source: String,
         #[command(flatten)]
@@ -65,7 +65,7 @@ pub(crate) enum WhatIf {
 
 #[derive(Debug, Args)]
 pub(crate) struct Nodes {
-    /// Names of nodes, or labels for all nodes that have them
+    /// Node names, or labels that select nodes
     #[arg(value_name = "NODE|KEY=VALUE", required = true)]
     pub(crate) nodes: Vec<String>,
 }

@@ -1,8 +1,9 @@
-//! The reference of the agent's configuration file, from the fields of `ConfigFile` and their comments.
+//! Generates the reference for the agent's configuration file from the fields of `ConfigFile` and their doc
+//! comments.
 
 use super::{markdown, row};
 
-/// Where the tables are defined.
+/// The source files that define the configuration tables.
 const SOURCES: [&str; 3] = [
     include_str!("../commands/agent/config.rs"),
     include_str!("../../../agent/src/config.rs"),
@@ -32,7 +33,7 @@ fn section(text: &mut String, title: &str, name: &str) {
     *text += &format!("\n## {title}\n\n| key | value | |\n|---|---|---|\n");
     let mut about = String::new();
     let mut tables = Vec::new();
-    // Fields that are no keys come last.
+    // Fields that are not configuration keys come last.
     let keys = body(name).unwrap().lines().map(str::trim).take_while(|line| *line != "#[serde(skip)]");
     for line in keys.filter(|line| !line.starts_with("#[")) {
         if let Some(comment) = line.strip_prefix("///") {

@@ -1,4 +1,4 @@
-//! The reference of all verbs, from their texts for `--help`.
+//! Generates the command reference from the `--help` texts.
 
 use clap::{Arg, Command};
 
@@ -26,7 +26,7 @@ pub(super) fn page() -> String {
     text
 }
 
-/// By name.
+/// Returns the visible subcommands, sorted by name.
 fn verbs(of: &Command) -> Vec<&Command> {
     let mut verbs: Vec<_> =
         of.get_subcommands().filter(|it| !it.is_hide_set() && it.get_name() != "help").collect();
@@ -41,7 +41,7 @@ fn section(text: &mut String, parent: &str, verb: &Command, is_global: &dyn Fn(&
     *text += &format!("\n{}\n", markdown(&verb.get_about().unwrap().to_string()));
     *text += &verbatim(&examples);
     for paragraph in description.split_terminator("\n\n") {
-        // Its lines were broken on purpose.
+        // Line breaks within a paragraph are intentional, so preserve them.
         *text += &if paragraph.contains('\n') {
             verbatim(paragraph)
         } else {

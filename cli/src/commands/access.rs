@@ -37,7 +37,8 @@ pub(super) async fn token(verb: TokenVerb, session: &Session) -> Result<(), Fail
         TokenVerb::Rm { id, with_nodes } => {
             let mut answer = session.ask(calls::RemoveToken { id }).await?;
             if with_nodes {
-                // One after the other, so that the cell keeps a majority. If it is interrupted, the same command goes on.
+                // Remove the nodes one at a time, so that the cell keeps its quorum. If interrupted, running
+                // the command again resumes the removal.
                 let nodes = document::read::<cell::Removed>(&answer)?.nodes;
                 for node in nodes.iter().cloned() {
                     session.ask(calls::RemoveNode { node, leaves: false, force: true }).await?;
@@ -78,7 +79,7 @@ async fn bounds(args: Bounds, session: &Session) -> Result<(), Failure> {
     session.out.print(&json!({"items": items}), |list: &List<cell::Bounds>| output::bounds(&list.items))
 }
 
-/// What the verb does, for errors.
+/// Describes the verb's action for error messages.
 pub(super) fn describe_user(verb: &User) -> String {
     match verb {
         User::Ls => "list users".into(),
@@ -86,7 +87,7 @@ pub(super) fn describe_user(verb: &User) -> String {
     }
 }
 
-/// What the verb does, for errors.
+/// Describes the verb's action for error messages.
 pub(super) fn describe_quota(verb: &Quota) -> String {
     match verb {
         Quota::Set(new) => format!("set the quota of {}", new.owner),

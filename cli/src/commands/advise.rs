@@ -16,7 +16,8 @@ use wire::{
 
 use crate::{args::usage::Advise, document, failure::Failure, output, session::Session};
 
-/// How long to wait until running tasks have the new limits. Slower ones get them later; they are only not reported.
+/// How long to wait for running tasks to get the new limits. Slower tasks still get them, but are left out of
+/// the report.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -114,7 +115,7 @@ async fn wait_for_tasks(
     }
 }
 
-/// What the verb does, for errors.
+/// Describes the verb's action for error messages.
 pub(super) fn describe(args: &Advise) -> String {
     match &args.job {
         Some(job) => format!("recommend limits for {job}"),

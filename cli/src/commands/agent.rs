@@ -12,7 +12,8 @@ use tracing_subscriber::EnvFilter;
 
 use crate::{args, failure::Failure, token};
 
-/// Runs until SIGTERM or SIGINT, also if it cannot start for a reason that will last.
+/// Runs the agent until SIGTERM or SIGINT. If startup fails for a persistent reason, the process may wait for
+/// the signal instead of exiting.
 pub(super) fn agent(args: args::Agent, socket: Option<PathBuf>) -> Result<(), Failure> {
     log_to_stderr("info");
     let mut place = (args.data.clone(), socket.clone().unwrap_or_else(|| SOCKET.into()));
@@ -30,7 +31,7 @@ pub(super) fn agent(args: args::Agent, socket: Option<PathBuf>) -> Result<(), Fa
     if matches!(waited, Ok(Ok(_))) { Ok(()) } else { Err(failure) }
 }
 
-/// `place`: the data directory and the socket, as far as they are known.
+/// Configures and runs the agent. `place` is updated with the data directory and socket once they are known.
 fn start(
     args: args::Agent,
     socket: Option<PathBuf>,
@@ -39,7 +40,8 @@ fn start(
     let hand_over = |data: &PathBuf| {
         agent::upgrade::hand_over(data).map_err(|why| Box::new(daemon::AgentError::from(why)))
     };
-    // If possible before the configuration is read: it may have keys that only the newer binary knows.
+    // Hand over before reading the configuration if possible, because it may have keys that only the newer
+    // binary understands.
     let data = args.data.clone();
     data.iter().try_for_each(hand_over)?;
     let config = configure(args, socket)?;
@@ -57,20 +59,22 @@ fn start(
     })
 }
 
-/// The configuration that the options, the environment and the file give.
+/// Builds the configuration from the options, the environment and the file.
 pub(super) fn configure(args: args::Agent, socket: Option<PathBuf>) -> Result<Config, Failure> {
     Ok(config::config(args, socket, exe()?, token::from_env()).map_err(Box::new)?)
 }
 
-/// Runs an agent until SIGTERM or SIGINT. `ready` is called once it answers requests.
+/// Runs an agent until SIGTERM or SIGINT. `ready` is called once the agent is serving requests.
 pub(super) fn run(config: Config, ready: impl FnOnce(Ready)) -> Result<(), Failure> {
-    // More threads would only cost memory: blocking work runs on the threads below.
+    // More worker threads would only cost memory, since blocking work has its own pool.
     let threads = thread::available_parallelism().map_or(2, usize::from).clamp(2, 4);
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(threads)
-        // For starts and removals of containers. They wait for the disk and the kernel, so more at once are not faster.
+        // These threads start and remove containers. That work is bound by the disk and the kernel, so more
+        // threads would not be faster.
         .max_blocking_threads(32)
-        // Idle threads take turns. With tokio's 10 s, the periodic checks would keep all of them alive.
+        // Work rotates among idle threads, so with tokio's default of 10 s the periodic checks would keep all
+        // of them alive.
         .thread_keep_alive(Duration::from_secs(3))
         .enable_all()
         .build()
@@ -81,7 +85,7 @@ pub(super) fn run(config: Config, ready: impl FnOnce(Ready)) -> Result<(), Failu
     done.map_err(|why| Failure::Agent(Box::new(why)))
 }
 
-/// The path of the running binary. The agent starts it again as the shim of containers.
+/// Returns the path of the running binary, which the agent also runs as the container shim.
 pub(super) fn exe() -> Result<PathBuf, Failure> {
     env::current_exe().map_err(Failure::system("find the path of the running binary"))
 }

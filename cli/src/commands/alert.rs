@@ -40,7 +40,7 @@ pub(super) async fn metrics(args: Metrics, session: &Session) -> Result<(), Fail
     }
 }
 
-/// What the verb does, for errors.
+/// Describes the verb's action for error messages.
 pub(super) fn describe(args: &Alert) -> String {
     match args {
         Alert::Ls => "list alerts".into(),

@@ -1,4 +1,4 @@
-//! Verbs that open a stream to a task: exec, cp, port-forward. Here is what they share.
+//! Code shared by the verbs that open a stream to a task: exec, cp and port-forward.
 
 mod cp;
 mod exec;
@@ -30,10 +30,10 @@ pub(super) use self::{
     forward::{listen, port_forward},
 };
 
-/// Bytes of input that are sent in one part.
+/// The maximum number of input bytes in one part.
 const CHUNK_SIZE: usize = 32 << 10;
 
-/// Parts that may wait to be sent.
+/// The maximum number of parts waiting to be sent.
 const MAX_QUEUED_PARTS: usize = 4;
 
 /// How long the node has to kill a command or remove a partial copy, or to send its error.
@@ -60,13 +60,15 @@ impl PartSender {
                     break;
                 }
             }
+            // Shutting down fails only if the stream is already closed or broken.
             let _ = to.shutdown().await;
         });
         let window = Arc::new(Semaphore::new(INPUT_WINDOW_BYTES));
         PartSender { queue, window, sending: sending.abort_handle(), runtime: Handle::current() }
     }
 
-    /// Input waits for room in the window. Fails with `BrokenPipe` if the node has stopped reading.
+    /// Sends a part. Input parts first wait for room in the flow control window. Fails with `BrokenPipe` if
+    /// the node has stopped reading.
     async fn send(&self, part: Part) -> io::Result<()> {
         if let Part::In(bytes) = &part {
             self.window.acquire_many(bytes.len() as u32).await.map_err(io::Error::other)?.forget();
@@ -78,15 +80,17 @@ impl PartSender {
         self.runtime.block_on(self.send(part))
     }
 
-    /// Closes the stream, although the thread that reads the input may keep its clone for ever. Waits for the node to do the same.
+    /// Closes the stream, even if the input thread still holds a clone of the sender, and waits for the node
+    /// to close its side.
     async fn hang_up(&self, parts: &mut Parts<impl AsyncRead + Unpin>) {
         self.sending.abort();
         self.queue.closed().await;
+        // Waiting is best effort, since the command is already failing.
         let _ = timeout(CLOSE_TIMEOUT, async { while let Ok(Some(_)) = parts.next().await {} }).await;
     }
 }
 
-/// Sends input. Blocking.
+/// Sends the written bytes as input. Writes block.
 impl io::Write for &PartSender {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let length = bytes.len().min(CHUNK_SIZE);
@@ -98,7 +102,7 @@ impl io::Write for &PartSender {
     }
 }
 
-/// The next part from the node. Its refusal and the end of the stream are errors.
+/// Reads the next part from the node. A refusal or the end of the stream is an error.
 async fn next_part(parts: &mut Parts<impl AsyncRead + Unpin>) -> Result<Part, Failure> {
     match parts.next().await.map_err(Failure::stream_broke)? {
         Some(Part::Failed(refusal)) => Err(refusal.into()),
@@ -106,7 +110,8 @@ async fn next_part(parts: &mut Parts<impl AsyncRead + Unpin>) -> Result<Part, Fa
     }
 }
 
-/// The task that `target` names; of a job its first task that runs. If there are others, a message says which one it is.
+/// Resolves `target` to a task. For a job, picks its first running task, and tells the user if there are
+/// several.
 async fn running_task(target: Target, session: &Session) -> Result<TaskName, Failure> {
     let Target { job, index } = target.clone();
     if let Some(index) = index {

@@ -30,7 +30,7 @@ pub(super) async fn cell(verb: Option<CellVerb>, session: &Session) -> Result<()
                     Setting::Acme(url) => domains.acme = Some(url),
                     Setting::AcmeCa(pem) => domains.acme_ca = Some(pem),
                     Setting::ProxyImage(image) => domains.proxy_image = Some(image),
-                    // 0 would mean never.
+                    // Use at least 1 ms, because 0 means never.
                     Setting::RecoverAfter(after) => {
                         node_loss.recover_after_ms = Some(after.map_or(0, |after| after.millis().max(1)))
                     }
@@ -43,7 +43,7 @@ pub(super) async fn cell(verb: Option<CellVerb>, session: &Session) -> Result<()
     session.out.print(&session.ask(call).await?, output::cell)
 }
 
-/// What the verb does, for errors.
+/// Describes the verb's action for error messages.
 pub(super) fn describe(args: &Cell) -> &'static str {
     match args.verb {
         None => "show the cell",

@@ -26,7 +26,7 @@ pub(super) enum Action {
 }
 
 impl Action {
-    /// The request, and what is printed if it changes something and if not.
+    /// Returns the request, the message for when it changes something, and the message for when it does not.
     fn on(self, target: &Target) -> (Call, String, String) {
         let Target { job, index } = target.clone();
         let (call, what, same) = match self {
@@ -48,7 +48,7 @@ impl Action {
     }
 }
 
-/// `here`: only on this node, and without the placer.
+/// `covey stop`. With `here`, stops only the copies on this node and bypasses the placer.
 pub(super) async fn stop(targets: Targets, here: bool, session: &Session) -> Result<(), Failure> {
     let Some(target) = targets.target.clone().filter(|_| here) else {
         return each(Action::Stop, targets, session).await;
@@ -87,7 +87,8 @@ pub(super) async fn remove(Rm { targets, data }: Rm, session: &Session) -> Resul
     removal.carry_out_and_tell(session).await
 }
 
-/// Changes the job or task, or each selected job. One that is refused does not keep the others from being changed.
+/// Applies the action to the given job or task, or to every selected job. If one job is refused, the others
+/// are still changed.
 pub(super) async fn each(action: Action, targets: Targets, session: &Session) -> Result<(), Failure> {
     if let Some(target) = &targets.target {
         let (call, what, same) = action.on(target);
@@ -122,7 +123,8 @@ pub(super) async fn each(action: Action, targets: Targets, session: &Session) ->
     if wrong == 0 { Ok(()) } else { Err(Failure::JobsNotChanged { wrong }) }
 }
 
-/// Anybody can give his job any label, so those of other owners are selected only on request.
+/// Returns the jobs that match `selector`. Anyone can put any label on their jobs, so other owners' jobs
+/// match only if the selector names an owner.
 async fn selected(action: Action, selector: &Selector, session: &Session) -> Result<Vec<Target>, Failure> {
     let removes = matches!(action, Action::Remove | Action::RemoveWithVolumes);
     let mut targets = Vec::new();
@@ -143,7 +145,7 @@ async fn selected(action: Action, selector: &Selector, session: &Session) -> Res
     Ok(targets)
 }
 
-/// Sends `call` and prints `what` was changed, or `same` if nothing was.
+/// Sends `call`, and prints `what` if it changed something or `same` if it did not.
 async fn change(call: impl Into<Call>, what: &str, same: &str, session: &Session) -> Result<(), Failure> {
     let done = session.ask(call).await?;
     session.out.print(&done, |done: &Changed| if done.changed { what.to_owned() } else { same.to_owned() })

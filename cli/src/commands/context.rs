@@ -34,7 +34,8 @@ use crate::{
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(15);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Where requests go: to `node`, else to the cell of the selected context, else to this machine's agent.
+/// Chooses where requests go: to `node` if given, otherwise to the selected context's cell, otherwise to this
+/// machine's agent.
 pub(super) fn endpoint(node: Option<&str>, socket: impl FnOnce() -> Endpoint) -> Result<Endpoint, Failure> {
     let store = match ContextStore::open() {
         Ok(store) => store,
@@ -71,7 +72,8 @@ pub(super) fn endpoint(node: Option<&str>, socket: impl FnOnce() -> Endpoint) ->
     Ok(Endpoint::Remote(Box::new(RemoteCell::new(Login::new(store, name, context), nodes))))
 }
 
-/// The context whose credentials are used: the selected one. With `--node`, also the only one if none is selected.
+/// Returns the context whose credentials are used. This is the selected one or, with `--node` and no
+/// selection, the only one that exists.
 fn selected_context(store: &ContextStore, node: Option<&str>) -> Result<Option<String>, ContextError> {
     if let Some(name) = store.current()? {
         return Ok(Some(name));
@@ -98,7 +100,7 @@ pub(super) async fn login(args: cell::Login, node: Option<String>, out: &Output)
     let new = join_with_retry(&node, &token, &key).await?;
     let mut nodes = vec![node.clone()];
     nodes.extend(new.nodes.iter().map(SocketAddr::to_string).filter(|other| *other != node));
-    // Names of cells may have upper-case letters, names of contexts may not.
+    // Cell names may contain upper-case letters, but context names may not.
     let name = args.context.unwrap_or_else(|| match new.cell.to_ascii_lowercase() {
         name if name == LOCAL => format!("{name}-cell"),
         name => name,
@@ -200,7 +202,7 @@ pub(super) fn select(name: &str, out: &Output) -> Result<(), Failure> {
     })
 }
 
-/// Stores the order in which nodes answered, unless the context was changed in the meantime.
+/// Stores the order in which nodes responded, unless the context has changed in the meantime.
 pub(super) fn save_node_order(before: &[String], now: &[String]) {
     change_nodes(|stored| (stored == before).then(|| now.to_vec()));
 }
@@ -221,7 +223,8 @@ pub(super) fn save_node_addresses(nodes: &List<Node>, answered: Option<String>) 
     });
 }
 
-/// Replaces the nodes of the selected context, if `change` returns others. The command works without that.
+/// Replaces the selected context's node list if `change` returns a new one. Errors are only logged, because
+/// the command does not depend on this.
 fn change_nodes(change: impl FnOnce(&[String]) -> Option<Vec<String>>) {
     let update = || -> Result<(), ContextError> {
         let store = ContextStore::open()?;
@@ -234,7 +237,7 @@ fn change_nodes(change: impl FnOnce(&[String]) -> Option<Vec<String>>) {
     }
 }
 
-/// What the verb does, for errors.
+/// Describes the verb's action for error messages.
 pub(super) fn describe(verb: &cell::Context) -> String {
     match verb {
         cell::Context::Ls => "list contexts".into(),

@@ -29,7 +29,7 @@ pub(super) fn dev(socket: Option<PathBuf>, out: &Output) -> Result<(), Failure> 
     let options = args::Agent {
         data: Some(temp.path().join("data")),
         cell: Some("dev".into()),
-        // Other machines cannot reach it.
+        // Listen on loopback, so that other machines cannot connect.
         listen: Some((Ipv4Addr::LOCALHOST, 0).into()),
         ..args::Agent::default()
     };
@@ -60,11 +60,12 @@ pub(super) fn dev(socket: Option<PathBuf>, out: &Output) -> Result<(), Failure> 
 /// Handles SIGHUP (the terminal was closed) as SIGTERM, so that the cell is cleaned up.
 fn end_with_the_terminal() {
     extern "C" fn terminate(_: i32) {
-        // `raise` may be called in a handler; the agent listens for SIGTERM.
+        // The agent handles SIGTERM. `raise` is async-signal-safe, and cannot fail for a valid signal.
         let _ = raise(Signal::SIGTERM);
     }
     let action = SigAction::new(SigHandler::Handler(terminate), SaFlags::SA_RESTART, SigSet::empty());
-    // SAFETY: the handler only calls `raise`, which is async-signal-safe. Without it SIGHUP ends the process as ever.
+    // SAFETY: the handler only calls `raise`, which is async-signal-safe. If it cannot be installed, SIGHUP
+    // ends the process as usual.
     let _ = unsafe { sigaction(Signal::SIGHUP, &action) };
 }
 

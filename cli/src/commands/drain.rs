@@ -22,7 +22,8 @@ use crate::{
     session::Session,
 };
 
-/// The pause between two lists of nodes, and what each node adds to it: the list of a large cell is long.
+/// The base interval for polling the node list. `POLL_INTERVAL_PER_NODE` is added for each node, because a
+/// large cell's list is long.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const POLL_INTERVAL_PER_NODE: Duration = Duration::from_millis(2);
 
@@ -30,7 +31,8 @@ pub(super) async fn drain(args: cell::Drain, session: &Session) -> Result<(), Fa
     let cell::Drain { name: node, deadline, move_volumes, wait, timeout } = args;
     let mut tried = BTreeSet::new();
     if move_volumes {
-        // A drained node starts no tasks. So the volumes go first, and the task of a failed move can still return to this node.
+        // Move the volumes before draining. A drained node starts no tasks, so a task could not return to it
+        // after a failed move.
         move_volumes_off(&node, &mut tried, session).await?;
     }
     let deadline_ms = deadline.map(|deadline| deadline.millis());

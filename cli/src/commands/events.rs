@@ -1,4 +1,4 @@
-//! Verbs that print a list, and with `-f` what is new: events, audit, endpoints.
+//! The verbs that print a list and can follow it with `-f`: events, audit and endpoints.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -64,7 +64,8 @@ pub(super) async fn audit(args: Audit, session: &Session) -> Result<(), Failure>
     if !follow {
         return session.show(call, |list| output::audit(list, tail)).await;
     }
-    // The time, node and `seq` of the newest entries: after a reconnect they are sent again.
+    // The time, node and `seq` of the newest printed entries, to skip those that are sent again after a
+    // reconnect.
     let mut printed = BTreeSet::new();
     let print = |document| {
         let entry: AuditEntry = document::parse(&document)?;
@@ -84,7 +85,7 @@ pub(super) async fn endpoints(args: args::Endpoints, session: &Session) -> Resul
     if !args.follow {
         return session.show(call, output::endpoints).await;
     }
-    // Each item is a job's whole list. After a reconnect all lists are sent again, which changes nothing for a reader.
+    // Each item is a job's complete list, so it is harmless that all lists are sent again after a reconnect.
     let print = |service| {
         match session.out.is_json() {
             true => session.out.print_json(&service)?,

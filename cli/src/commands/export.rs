@@ -1,4 +1,4 @@
-//! `covey export`. All of it is made of statements of `covey sql`.
+//! `covey export`, which is implemented entirely with `covey sql` statements.
 
 mod cell;
 mod download;
@@ -11,7 +11,8 @@ use serde_json::json;
 use self::download::{Destination, Download};
 use crate::{args::sql::Export, failure::Failure, output::printable, session::Session};
 
-/// A trace is sorted, which takes memory on the node. So it is fetched in parts of about so many seconds.
+/// Sorting a trace takes memory on the node, so it is fetched in parts that each cover about this many
+/// seconds.
 const TRACE_PART_S: u64 = 3 * 3_600;
 
 pub(super) async fn export(args: Export, session: &Session) -> Result<(), Failure> {
@@ -71,13 +72,13 @@ fn check(args: &Export, is_table: bool, is_json: bool) -> Result<(), Failure> {
         .map_or(Ok(()), |(_, why)| Err(Failure::Arguments((*why).into())))
 }
 
-/// The condition of `--since` and `--until`.
+/// Returns the SQL condition for `--since` and `--until`.
 fn period(args: &Export) -> String {
     let until_s = args.until.map_or(i64::MAX.cast_unsigned(), |until| until.0 / 1000);
     format!("time_s >= {} and time_s < {until_s}", args.since.map_or(0, |since| since.0 / 1000))
 }
 
-/// The statements for the parts of a trace. An alloc stands for its tasks.
+/// Returns one statement for each part of a trace. Tasks inside an alloc are represented by the alloc.
 async fn trace(args: &Export, download: &mut Download<'_>) -> Result<Vec<String>, Failure> {
     let step_s = args.step.unwrap_or(60);
     let period = period(args);
@@ -86,7 +87,7 @@ async fn trace(args: &Export, download: &mut Download<'_>) -> Result<Vec<String>
     let mut parts: Vec<u64> =
         download.all(sql).await?.iter().filter_map(|row| row.first()?.as_u64()).collect();
     if parts.is_empty() {
-        // For the header.
+        // Run one statement anyway, so that the header is written.
         parts.push(0);
     }
     let mean = |column: &str| format!("total({column} * seconds) / sum(seconds)");

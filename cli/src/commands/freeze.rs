@@ -1,4 +1,4 @@
-//! The note of commands while the cell is frozen.
+//! The note that commands print while the cell is frozen.
 
 use crate::{args::Verb, output, session::Session};
 
@@ -7,8 +7,8 @@ pub(super) fn is_shown_by(verb: &Verb) -> bool {
     matches!(verb, Verb::Freeze(_) | Verb::Thaw | Verb::Top(_) | Verb::Logs(_))
 }
 
-/// If an answer has said that the cell is frozen: prints that below a view of the cell, or else on stderr, since programs may read
-/// the output.
+/// Prints a note if a response said that the cell is frozen. The note goes to stdout after a view of the
+/// cell, and otherwise to stderr, since programs may be parsing the output.
 pub(super) fn note(session: &Session) {
     match session.frozen().filter(|_| !session.out.is_json()).map(|frozen| output::freeze_note(&frozen)) {
         Some(note) if session.out.has_shown_cell() => _ = session.out.print_text(&note),

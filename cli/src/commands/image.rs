@@ -27,7 +27,7 @@ pub(super) async fn image(args: Image, session: &Session) -> Result<(), Failure>
             Err(Failure::local_only("`covey image load` reads a file of the node on which it runs"))
         }
         Image::Load { file, name } => {
-            // The agent reads the file, and has another working directory.
+            // Make the path absolute, because the agent reads the file and has a different working directory.
             let path = path::absolute(&file).map_err(Failure::system("find the current directory"))?;
             let path = path.to_str().ok_or_else(|| {
                 Failure::Arguments(format!("the path {} is not UTF-8: rename the file", path.display()))
@@ -59,7 +59,7 @@ pub(super) async fn image(args: Image, session: &Session) -> Result<(), Failure>
     }
 }
 
-/// In bytes. Longer input is a mistake, such as the wrong file.
+/// The maximum password size in bytes. Longer input is a mistake, such as the wrong file.
 const MAX_PASSWORD_SIZE: u64 = 64 << 10;
 
 /// Reads the password from standard input, without the newline at its end.

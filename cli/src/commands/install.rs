@@ -1,7 +1,8 @@
 //! `covey init` and `covey join`: make this machine a node whose agent runs as a service.
 //!
-//! The cell is created or joined here, in the foreground. So a refusal is printed at once, nothing is started after it, and
-//! the token is not stored. The service only continues a data directory that has a node.
+//! The command creates or joins the cell itself, in the foreground. That way, a refusal is printed
+//! immediately, no service is started after one, and the token is never stored. The service only resumes a
+//! data directory that already belongs to a node.
 
 mod config_file;
 mod manuals;
@@ -54,12 +55,14 @@ use crate::{
 
 /// The data directory. `packaging/covey.service` and the package's scripts name it too.
 const DATA: &str = "/var/lib/covey";
-/// The file in it that tells the package's scripts that they may end this node's tasks, and delete its data.
+/// A marker file in the data directory. It allows the package scripts to stop this node's tasks and delete
+/// its data.
 const MARK: &str = "installed";
-/// As the defaults of `covey token`.
+/// The join token's number of uses and lifetime match the defaults of `covey token`.
 const TOKEN_USES: u32 = 100;
 const TOKEN_TTL_MS: u64 = 24 * 3_600_000;
-/// From the start of the agent until the placer has its first report. Usually that takes less than a second.
+/// How long to wait, after starting the agent, for the placer to receive its first report. This usually takes
+/// less than a second.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 const READY_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -110,7 +113,7 @@ pub(super) async fn join(args: Join, out: &Output) -> Result<(), Failure> {
     out.print_either(&document, &text)
 }
 
-/// The options of the agent that matter for entering the cell.
+/// Returns the agent options that are needed to create or join a cell.
 fn options(machine: &Machine) -> args::Agent {
     args::Agent {
         data: Some(DATA.into()),
@@ -120,7 +123,8 @@ fn options(machine: &Machine) -> args::Agent {
     }
 }
 
-/// Enters the cell, starts the agent, and waits until the node accepts tasks. Each step can be repeated. `cell`: the one to join.
+/// Creates or joins the cell, starts the agent, and waits until the node accepts tasks. Every step is
+/// idempotent. `cell` is the cell to join, if any.
 async fn set_up(
     mut options: args::Agent,
     machine: &Machine,
@@ -155,7 +159,7 @@ async fn set_up(
     let identity = match found {
         Some(node) if runs => node,
         _ => {
-            // An agent that fails again and again takes the directory's lock each time.
+            // Stop the service first, because an agent in a crash loop keeps taking the directory's lock.
             if is_marked {
                 service.stop()?;
             }
@@ -174,7 +178,8 @@ async fn set_up(
     {
         config_file::restore()?;
         service.start()?;
-        // Else the next command would find neither its socket nor its lock. The first error is the one to show.
+        // Wait for the agent, or the next command would find neither its socket nor its lock. The result is
+        // ignored because the original error is the one to report.
         let _ = wait_until_ready(&mut service, &session, &identity, config.advertise).await;
         say!(
             "covey: the agent does not start with these options, and runs with its earlier configuration again"
@@ -183,7 +188,7 @@ async fn set_up(
     Ok((identity, node?, session))
 }
 
-/// Refuses options that do not describe the node which this machine is already.
+/// Rejects options that conflict with the node that already exists on this machine.
 fn check_same(node: &Identity, config: &Config, cell: Option<&CellId>) -> Result<(), Failure> {
     let differs = |wanted: &Option<String>, has: &str| wanted.as_deref().is_some_and(|wanted| wanted != has);
     let why = if cell.is_some_and(|cell| *cell != node.cell) {
@@ -205,7 +210,7 @@ async fn enter(config: &Config, is_marked: bool) -> Result<Identity, Failure> {
     agent::log_to_stderr("warn");
     let dir = DataDir::open(&config.data).map_err(|why| Box::new(AgentError::from(why)))?;
     if !is_marked && !offline::live_runs(&dir).is_empty() {
-        // The service could not manage them: they are in other cgroups.
+        // The service could not manage these containers, because they are in other cgroups.
         let message = format_args!("containers of an agent that was set up by hand still run in {DATA}");
         return Err(conflict(message, service::TAKE_OVER));
     }
@@ -217,7 +222,8 @@ async fn enter(config: &Config, is_marked: bool) -> Result<Identity, Failure> {
         }
         why => Box::new(why).into(),
     })?;
-    // Only now: after a refusal the directory may stay, or become, that of an agent which is set up by hand.
+    // Write the marker only after success. After a refusal, the directory may still be used by a manually
+    // configured agent.
     let text = "`covey init` or `covey join` has set up this directory. `apt purge covey` deletes it.\n";
     fs::write(dir.join(MARK), text).map_err(|source| io_error("write", &dir.join(MARK), source))?;
     Ok(identity)
@@ -273,7 +279,7 @@ async fn wait_until_ready(
     })
 }
 
-/// Whether the answer is that of an agent which waits after a failed start.
+/// Returns whether the response comes from an agent that is waiting after a failed start.
 fn is_not_started(answer: &Result<serde_json::Value, Failure>) -> bool {
     matches!(answer, Err(Failure::Refused(refusal)) if refusal.code == ErrorCode::NotStarted)
 }
@@ -283,7 +289,7 @@ fn greeting(node: &Identity, addr: &str) -> String {
         .to_string()
 }
 
-/// What to paste on another machine.
+/// Returns the command line to paste on another machine.
 fn join_line(addr: &str, token: &str, with_sudo: bool) -> String {
     let host = addr.strip_suffix(&format!(":{PORT}")).unwrap_or(addr);
     // A shell would read the brackets of an IPv6 address as a pattern.

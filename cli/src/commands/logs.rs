@@ -41,12 +41,12 @@ pub(super) async fn logs(args: args::Logs, session: &Session) -> Result<(), Fail
     session.out.print_json(&document)
 }
 
-/// Returns how much of the cell the list of the job's tasks covers.
+/// Prints the logs of the target, and returns the coverage of the job's task list.
 async fn print_logs(target: Target, options: LogOptions<'_>, session: &Session) -> Result<Coverage, Failure> {
     let Target { job, index } = target;
     if let Some(index) = index {
         if !session.out.is_json() {
-            // Only for the note: the log may be there although this is refused.
+            // This request is only needed for the freeze note. The log may exist even if it is refused.
             match session.ask(calls::ShowTask { job: job.clone(), index }).await {
                 Ok(_) | Err(Failure::Refused(_)) => freeze::note(session),
                 Err(why) => return Err(why),
@@ -70,7 +70,7 @@ async fn print_logs(target: Target, options: LogOptions<'_>, session: &Session) 
     Ok(coverage)
 }
 
-/// The job, or the newest run of its schedule; the indexes of its tasks; and the coverage of that answer.
+/// Returns the job (or its newest scheduled run), its task indexes, and the coverage of the response.
 async fn with_tasks(mut job: JobName, session: &Session) -> Result<(JobName, Vec<u32>, Coverage), Failure> {
     let mut details: JobDetails = session.read(calls::ShowJob { job: job.clone() }).await?;
     if let Some(mut schedule) = details.schedule {
@@ -93,7 +93,7 @@ async fn with_tasks(mut job: JobName, session: &Session) -> Result<(JobName, Vec
     Ok((job, (0..details.job.count).collect(), details.coverage))
 }
 
-/// Tasks without a log are only worth a note if another one has a log.
+/// Returns the first failure. A task without a log only causes a note, as long as another task has one.
 fn first_failure(ended: Vec<Result<(), Failure>>, job: &JobName) -> Result<(), Failure> {
     let has_log = ended.is_empty() || ended.iter().any(Result::is_ok);
     let missing =

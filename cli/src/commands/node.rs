@@ -17,7 +17,7 @@ pub(super) async fn label(args: cell::Label, session: &Session) -> Result<(), Fa
     let done = session.ask(calls::Label { node: args.name, labels }).await?;
     session.out.print(&done, |done: &Labelled| {
         let set = pairs(done.labels.iter().flatten(), " ");
-        // Only labels that were set by this command: the agent's own are not in the answer.
+        // The response lists only labels set with `covey label`, not those that the agent declares.
         let labels = if set.is_empty() { "no operator labels" } else { &set };
         let already = if done.changed { "" } else { "already " };
         format!("{} {already}has {labels}", printable(&done.name))
@@ -64,7 +64,7 @@ async fn role(node: String, change: WorkerChange, session: &Session) -> Result<(
         match (&change, done.changed) {
             (WorkerChange::Capacity(_), _) => {
                 let most = done.capacity.as_ref().map(amounts).unwrap_or_default();
-                format!("{name} counts with at most {most}")
+                format!("{name} is limited to {most}")
             }
             (WorkerChange::Promote, true) => format!("{name} is a full node now"),
             (WorkerChange::Promote, false) => format!("{name} is a full node already"),
@@ -140,7 +140,7 @@ pub(super) async fn leave(args: cell::Leave, session: &Session) -> Result<(), Fa
     })
 }
 
-/// What the verb does, for errors.
+/// Describes the verb's action for error messages.
 pub(super) fn describe(verb: &Node) -> String {
     match verb {
         Node::Rm { name, .. } => format!("remove node {name}"),

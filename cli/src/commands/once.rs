@@ -30,12 +30,12 @@ use crate::{
     session::{Session, random_bits},
 };
 
-/// Interval of the checks whether the task has started.
+/// How often to check whether the task has started.
 const START_INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum length of the image's name in the name of the job.
 const MAX_IMAGE_NAME: usize = 40;
 
-/// Runs the task, and exits as it does.
+/// Runs the task and exits with its exit code.
 pub(super) async fn once(args: args::Run, session: &Session) -> Result<(), Failure> {
     if args.create || args.wait || args.count.is_some() {
         let message = "--create, --wait and --count are for job files, not for an image that runs once";
@@ -59,7 +59,7 @@ pub(super) async fn once(args: args::Run, session: &Session) -> Result<(), Failu
         return session.show(call, output::diff).await;
     }
     let task = TaskName { job: wire::JobName { owner: owner.clone(), name: job.job.name }, index: 0 };
-    // Before the job exists, so that it is removed in each case.
+    // Install the handlers before creating the job, so that it is always removed.
     let mut signals = Signals::new()?;
     let call = calls::Run {
         document: job.document.into(),
@@ -102,7 +102,7 @@ fn job_name(image: &str, number: u32) -> String {
 fn one_task(name: &str, image: &str, command: &[String]) -> Value {
     let mut document = json!({"name": name, "kind": "batch", "retries": 0, "task": {"image": image}});
     if !command.is_empty() {
-        // Variables are for the program, as in a shell's arguments.
+        // Escape `$`, so that variables reach the program instead of being expanded by covey.
         let words: Vec<String> = command.iter().map(|word| word.replace('$', "$$")).collect();
         document["task"]["command"] = json!(words);
     }
@@ -143,13 +143,13 @@ async fn attend(
         return Err(Failure::CommandExited(128 + number));
     }
     match logged {
-        // It has not started: its state has the reason.
+        // The task never started, and its state will give the reason.
         Err(Failure::Refused(refusal)) if refusal.code == ErrorCode::NotFound => Ok(()),
         other => other,
     }
 }
 
-/// Exits as the task did. With `--json`, prints the task with its log.
+/// Exits with the task's exit code. With `--json`, first prints the task and its log.
 async fn result(task: &TaskName, log: Collected, session: &Session) -> Result<(), Failure> {
     let call = calls::ShowTask { job: task.job.clone(), index: task.index };
     let mut document = session.ask(call).await?;
@@ -178,16 +178,16 @@ fn exit_code(task: &Task, out: &Output) -> Result<u8, Failure> {
     Ok(u8::try_from(code).unwrap_or(255))
 }
 
-/// Waits until the task runs, and says what it waits for.
+/// Waits until the task is running, and reports what it is waiting for.
 ///
 /// # Errors
-/// No node will ever run it without a change.
+/// Fails if no node can run the task unless something changes.
 async fn until_started(task: &TaskName, session: &Session) -> Result<(), Failure> {
     let mut said = BTreeSet::new();
     loop {
         sleep(START_INTERVAL).await;
         let call = calls::ShowJob { job: task.job.clone() };
-        // The output shows whether the job still exists.
+        // Ignore errors here. If the job no longer exists, following its log detects that.
         let Ok(document) = session.ask(call).await else { continue };
         let details: JobDetails = document::read(&document)?;
         let Some(now) = details.tasks.first() else { continue };
@@ -236,8 +236,11 @@ impl Signals {
     async fn next(&mut self) -> u8 {
         let [hangup, interrupt, terminate] = &mut self.0;
         tokio::select! {
+            // A signal carries no data.
             _ = hangup.1.recv() => hangup.0,
+            // A signal carries no data.
             _ = interrupt.1.recv() => interrupt.0,
+            // A signal carries no data.
             _ = terminate.1.recv() => terminate.0,
         }
     }

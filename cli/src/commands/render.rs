@@ -20,7 +20,7 @@ pub(super) async fn render(args: args::Render, session: &Session) -> Result<(), 
     print_jobs(&found.rendered.jobs, &session.out)
 }
 
-/// As job files, or as a list of documents.
+/// Prints the jobs as job files or, with `--json`, as a list of documents.
 pub(super) fn print_jobs(jobs: &[Map<String, Value>], out: &Output) -> Result<(), Failure> {
     if out.is_json() {
         return out.print_json(&json!(jobs));
@@ -31,8 +31,8 @@ pub(super) fn print_jobs(jobs: &[Map<String, Value>], out: &Output) -> Result<()
 
 /// The job file, with a line that names it if there are several.
 fn text(job: &Map<String, Value>, is_one_of_several: bool) -> Result<String, Failure> {
-    let text =
-        jobfile::to_toml(job).map_err(|why| Failure::Arguments(format!("a job has no text: {why}")))?;
+    let text = jobfile::to_toml(job)
+        .map_err(|why| Failure::Arguments(format!("cannot write a job as TOML: {why}")))?;
     let name = job.get("name").and_then(Value::as_str).unwrap_or_default();
     Ok(if is_one_of_several { format!("# {name}.toml\n{text}") } else { text })
 }

@@ -97,7 +97,8 @@ pub(super) async fn run(args: args::Run, session: &Session) -> Result<(), Failur
     wait::until_settled(targets, args.timeout, session).await
 }
 
-/// Nobody reads the output of a scheduled backup, so the submission of the schedule says what it will leave out.
+/// Warns about host paths that scheduled backups will skip. This happens at submission, because nobody reads
+/// a scheduled backup's output.
 fn note_paths_without_backup(job: &Job) {
     for volume in job.task.container.volumes.iter().filter(|_| job.backup.schedule.is_some()) {
         if let (Source::Host(source), true) = (&volume.source, volume.write) {
@@ -110,17 +111,18 @@ fn note_paths_without_backup(job: &Job) {
     }
 }
 
-/// The current version of the job. `None` if it does not exist or is stopped: then it is created.
+/// Returns the job's current version, or `None` if the job does not exist or is stopped and must therefore be
+/// created.
 async fn read_version(job: &JobName, session: &Session) -> Result<Option<ReadVersion>, Failure> {
     match session.read(calls::ShowJob { job: job.clone() }).await {
-        // Without a version to compare with, the agent refuses to change what exists.
+        // Without a version to compare against, the agent refuses to change an existing job.
         Ok(there) => Ok(there.read.filter(|_| !there.job.state.is(JobState::Stopped))),
         Err(Failure::Refused(refusal)) if refusal.code == ErrorCode::NotFound => Ok(None),
         Err(why) => Err(why),
     }
 }
 
-/// Jobs of earlier runs of the same configurations.
+/// Describes the jobs that earlier runs of these configurations created, but that they no longer define.
 fn about_dropped(names: &[String], stopped: bool) -> String {
     let names = names.join(", ");
     match (names.is_empty(), stopped) {
@@ -134,7 +136,7 @@ fn about_dropped(names: &[String], stopped: bool) -> String {
     }
 }
 
-/// What a submission has done to a job.
+/// Describes the effect of a submission on a job.
 pub(super) fn report(name: &str, done: &Submitted) -> String {
     let now = output::version(done.version);
     match done.was {

@@ -12,7 +12,8 @@ pub(super) fn schema(markdown: bool, out: &Output) -> Result<(), Failure> {
     }
 }
 
-/// <https://json-schema.org/draft-07>: the version that most editors know.
+/// Returns the schema in draft-07 (`https://json-schema.org/draft-07`), the version that most editors
+/// support.
 fn json_schema() -> Value {
     let mut schema = wire::job_schema();
     schema["$schema"] = "http://json-schema.org/draft-07/schema#".into();
@@ -30,7 +31,7 @@ A job file is TOML or JSON. `covey schema` prints a JSON Schema, with which edit
 This page is the output of `covey schema --markdown`.
 ";
 
-/// The reference in the documentation.
+/// Generates the Markdown reference for the documentation.
 fn reference() -> String {
     let mut text = INTRODUCTION.to_owned();
     section(&mut text, "The job", &JOB);
@@ -45,7 +46,7 @@ fn section(text: &mut String, title: &str, keys: &Keys) {
         let about = key.about.replace('|', "\\|");
         *text += &format!("| `{}` | {} | {needed}{about} |\n", key.name, shown(key.form));
         match key.form {
-            // Its other keys are those of the task.
+            // `override` needs no section, because its other keys are the same as the task's.
             Form::List(Form::Table(_)) if key.name == "override" => {}
             Form::Table(keys) => below.push((key.name, keys)),
             Form::List(Form::Table(keys) | Form::Named(keys)) => below.push((key.name, *keys)),
@@ -53,7 +54,7 @@ fn section(text: &mut String, title: &str, keys: &Keys) {
         }
     }
     for (name, keys) in below {
-        // They have the same keys.
+        // `health`, `ready` and `startup` have the same keys, so they share a section.
         let title = match name {
             "health" => "`health`, `ready` and `startup`".to_owned(),
             "ready" | "startup" => continue,

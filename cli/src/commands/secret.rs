@@ -20,7 +20,7 @@ pub(super) async fn secret(args: Secret, session: &Session) -> Result<(), Failur
     session.out.print(&done, output::secret_changed)
 }
 
-/// Gives a secret this value. `by_run`: the jobs that need the value are submitted next.
+/// Sets a secret's value. `by_run` means that the jobs that need the value are about to be submitted.
 pub(crate) async fn set(
     session: &Session,
     secret: JobName,
@@ -39,12 +39,12 @@ pub(crate) async fn set(
 /// Reads standard input, but at most one byte more than a secret may have.
 fn read_value() -> Result<Vec<u8>, Failure> {
     let mut value = Vec::new();
-    // A terminal would show the value.
+    // Do not read from a terminal, which would echo the value.
     if !stdin().is_terminal() {
         let read = stdin().take(MAX_SECRET_BYTES as u64 + 1).read_to_end(&mut value);
         read.map_err(Failure::system("read standard input"))?;
     }
-    // Most likely the command before it in a pipe has failed.
+    // Empty input most likely means that the previous command in the pipeline failed.
     if value.is_empty() {
         let hint = "give it a file or a pipe: covey secret set NAME < FILE";
         return Err(Failure::new(ErrorCode::Invalid, "there is no value on standard input", Some(hint)));
@@ -58,7 +58,7 @@ pub(super) fn small_file(path: &Path) -> Result<String, Failure> {
     read.map_err(Failure::file("read", path))
 }
 
-/// The password in a file, without white space around it, as restic reads one.
+/// Reads a password from a file's first line and trims surrounding whitespace, as restic does.
 pub(super) fn first_line(path: &Path) -> Result<String, Failure> {
     match small_file(path)?.lines().next().unwrap_or_default().trim() {
         "" => Err(Failure::new(
@@ -70,7 +70,7 @@ pub(super) fn first_line(path: &Path) -> Result<String, Failure> {
     }
 }
 
-/// What the verb does, for errors.
+/// Describes the verb's action for error messages.
 pub(super) fn describe(args: &Secret) -> String {
     match args {
         Secret::Ls => "list secrets".into(),

@@ -17,7 +17,7 @@ use crate::{
 
 pub(super) async fn set(args: args::update::Set, session: &Session) -> Result<(), Failure> {
     let name = args.job.to_string();
-    // The answer has the values of variables: only what is printed hides them.
+    // The response includes the values of environment variables. They are hidden only when printed.
     let there: JobDetails = session.read(calls::ShowJob { job: args.job.clone() }).await?;
     there.check_settable(&name, output::current_user(), args.again)?;
     let old = Job::from_document(&there.document).ok();
@@ -26,7 +26,7 @@ pub(super) async fn set(args: args::update::Set, session: &Session) -> Result<()
         let hint = "run a file with the new name, and stop this job";
         return Err(Failure::new(ErrorCode::Invalid, "the name of a job cannot change", Some(hint)));
     }
-    // A tag may stand for another image by now.
+    // Keep the pinned digests where possible, because a tag may now point to a different image.
     let keep_images = !args.values.iter().any(DocumentOverride::is_image)
         && old.is_some_and(|old| job.images().is_subset(&old.images()));
     let owner = args.job.owner.clone();

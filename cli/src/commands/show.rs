@@ -40,7 +40,7 @@ pub(super) async fn jobs(all: bool, selector: Option<Selector>, session: &Sessio
     })
 }
 
-/// The jobs of all owners that match.
+/// Returns the jobs of any owner that match `selector`.
 pub(super) async fn select(selector: &Selector, session: &Session) -> Result<Vec<JobSummary>, Failure> {
     let mut jobs = session.read(calls::ListJobs {}).await?.items;
     jobs.retain(|job| selector.matches(job));
@@ -104,13 +104,13 @@ pub(super) async fn why(target: Target, session: &Session) -> Result<(), Failure
     }
     let job = session.ask(calls::ShowJob { job: target.job.clone() }).await?;
     if document::read::<JobDetails>(&job)?.schedule.is_some() {
-        // Only its runs have tasks, so their problems are the answer.
+        // A scheduled job has no tasks of its own, so show the problems of its runs.
         let overview: JobOverview =
             session.read(calls::SummarizeJob { job: target.job, index: None }).await?;
         let problems = output::problem_list(&overview.problems, SystemTime::now());
         return session.out.print(&job, |job| output::why_no_tasks(job) + &problems);
     }
-    // A job that was stopped has no tasks, nor has one with a count of 0.
+    // A job has no tasks if it is stopped or its count is 0.
     if document::read::<List<Why>>(&document)?.items.is_empty() {
         return session.out.print(&job, output::why_no_tasks);
     }
@@ -122,7 +122,7 @@ pub(super) async fn problems(session: &Session) -> Result<(), Failure> {
     session.show(calls::ListProblems {}, |problems| output::problems(problems, SystemTime::now())).await
 }
 
-/// What the verb does, for errors.
+/// Describes the verb's action for error messages.
 pub(super) fn describe_why(target: Option<&Target>, fit: bool) -> String {
     match target {
         Some(target) => format!("show why {target} does not run"),

@@ -49,7 +49,7 @@ pub(super) async fn snapshot(args: Snapshot, session: &Session) -> Result<(), Fa
     }
 }
 
-/// What the verb does, for errors.
+/// Describes the verb's action for error messages.
 pub(super) fn describe(args: &Snapshot) -> &'static str {
     match args {
         Snapshot::Save(_) => "save a snapshot",
@@ -64,7 +64,7 @@ async fn download(call: Call, session: &Session) -> Result<Vec<u8>, Failure> {
     let mut bytes = Vec::new();
     let append = |part| {
         let SnapshotPart { offset, text } = document::read(&part)?;
-        // After a broken connection a new snapshot begins.
+        // After a reconnect, the download starts over with a new snapshot.
         bytes.truncate(offset);
         bytes.extend_from_slice(text.as_bytes());
         let is_too_long = bytes.len() as u64 > MAX_SNAPSHOT_BYTES;
@@ -74,7 +74,7 @@ async fn download(call: Call, session: &Session) -> Result<Vec<u8>, Failure> {
     Ok(bytes)
 }
 
-/// A snapshot that is as it was saved.
+/// Loads a snapshot and verifies its checksum.
 async fn load(source: &Source, session: &Session) -> Result<CellSnapshot, Failure> {
     let (bytes, name) = match &source.file {
         Some(path) => (snapshot_file::bytes(path)?, path.as_path()),

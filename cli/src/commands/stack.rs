@@ -33,7 +33,8 @@ pub(super) struct RunOptions {
     pub(super) prune: bool,
 }
 
-/// The jobs of Compose files. Unless it is a dry run, their images are built and their secrets set.
+/// Converts Compose files into jobs. Unless this is a dry run, also builds their images and sets their
+/// secrets.
 pub(super) async fn prepare(
     request: &Request<'_>,
     run: RunOptions,
@@ -53,7 +54,7 @@ pub(super) async fn prepare(
     }
     let jobs = configuration::of_stack(converted);
     if !dry_run && !secrets.is_empty() {
-        // No secret changes for jobs that will be refused.
+        // Do a dry run first, so that no secret is changed for jobs that will be rejected.
         update::changes(&jobs, owner.clone(), session).await.map_err(|why| places.add_to(why))?;
         for (name, value) in secrets {
             let shown = printable(&name).to_string();
@@ -65,7 +66,8 @@ pub(super) async fn prepare(
     Ok((jobs, places))
 }
 
-/// Ends the jobs whose data a renamed service takes over. They must stop first, because they may also have its ports.
+/// Stops the jobs whose data a renamed service takes over. They must stop first, because they may also hold
+/// its ports.
 async fn make_way(
     converted: &Converted,
     owner: Option<&String>,
@@ -140,7 +142,7 @@ pub(super) async fn stack(args: Stack, session: &Session) -> Result<(), Failure>
     let mut text =
         format!("the stack {stack} is {}: {jobs}", if changed { "stopping" } else { "already stopped" });
     if removes {
-        // Before the jobs: the command can then be repeated after a failure.
+        // Remove the secrets before the jobs, so that the command can be repeated after a failure.
         let secrets = session.ask(calls::ListSecrets {}).await?;
         let of_owner =
             secrets["items"].as_array().into_iter().flatten().filter(|secret| secret["owner"] == owner);
@@ -205,7 +207,7 @@ async fn remove_leftover_volumes(
 fn stacks(jobs: Vec<JobSummary>) -> Vec<StackSummary> {
     use JobState::*;
     let mut by_stack = BTreeMap::<_, Vec<JobSummary>>::new();
-    // The runs of a schedule go with it.
+    // Skip scheduled runs, which are handled together with their job.
     for job in jobs.into_iter().filter(|job| !job.name.contains('.')) {
         let Some(stack) = job.labels.get(STACK_LABEL) else { continue };
         by_stack.entry((job.owner.clone(), stack.clone())).or_default().push(job);

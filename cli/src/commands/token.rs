@@ -35,8 +35,8 @@ pub(super) async fn token(args: cell::Token, session: &Session) -> Result<(), Fa
         say!("{}", how(role, &made, &token));
     }
     if let Some(name) = made.name.as_deref().filter(|_| made.is_team).map(printable) {
-        say!("covey: warning: `{name}` is a team: who logs in with this token owns its jobs and volumes");
-        say!("  hint: if you did not mean that, end the token: `covey token ls`, `covey token rm ID`");
+        say!("covey: warning: `{name}` is a team: whoever logs in with this token owns its jobs and volumes");
+        say!("  hint: if you did not mean that, revoke the token: `covey token ls`, `covey token rm ID`");
     }
     session.out.print_either(&json!(NewToken::new(token.clone(), made)), &token)
 }
@@ -51,7 +51,7 @@ pub(super) async fn create<C: calls::Declaration<Response = documents::cell::Tok
     Ok((wire::join::token_text(made.cell.as_ref().map_or("", |cell| &cell.0), &secret), made))
 }
 
-/// The command that uses the token.
+/// Returns instructions for using the token.
 fn how(role: Role, made: &documents::cell::Token, token: &str) -> String {
     let uses = made.uses;
     let expires = printable(&made.expires);
@@ -69,11 +69,11 @@ fn how(role: Role, made: &documents::cell::Token, token: &str) -> String {
     format!("covey: until {expires} {whom} with this command (HOST is any node of the cell)\n  {command}")
 }
 
-/// What the verb does, for errors.
+/// Describes the verb's action for error messages.
 pub(super) fn describe(args: &cell::Token) -> &'static str {
     match args.verb {
         None => "create a token",
         Some(TokenVerb::Ls) => "list tokens",
-        Some(TokenVerb::Rm { .. }) => "end a token",
+        Some(TokenVerb::Rm { .. }) => "revoke a token",
     }
 }

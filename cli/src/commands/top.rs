@@ -19,7 +19,7 @@ use crate::{
 };
 
 pub(super) async fn top(args: &Top, session: &Session) -> Result<(), Failure> {
-    // Before the screen is cleared, so that an error stays visible.
+    // Make the first request before clearing the screen, so that an error stays visible.
     let first = session.ask(calls::ShowTop {}).await?;
     let screen = if session.out.is_json() { None } else { Screen::begin()? };
     match screen {
@@ -41,7 +41,7 @@ async fn print_pages(args: &Top, first: Value, session: &Session) -> Result<(), 
         }
         next += args.interval.0;
         sleep_until(next).await;
-        // After a slow answer, updates that were missed are skipped.
+        // After a slow response, skip the updates that were missed.
         next = next.max(Instant::now() - args.interval.0);
         document = session.ask(calls::ShowTop {}).await?;
     }
@@ -82,11 +82,13 @@ async fn run_live(args: &Top, first: Value, session: &Session, screen: &Screen) 
                     Some(b'c') => sort = Sort::Cpu,
                     Some(b'm') => sort = Sort::Memory,
                     Some(b'n') => sort = Sort::Name,
-                    // 3 is Ctrl-C in raw mode; `None`: standard input was closed.
+                    // In raw mode, Ctrl-C arrives as byte 3. `None` means that standard input was closed.
                     Some(b'q' | b'Q' | 3) | None => return Ok(()),
                     Some(_) => {}
                 },
+                // The signal carries no data. The screen is redrawn below.
                 _ = resized.recv() => {}
+                // The signal carries no data.
                 _ = told.recv() => return Ok(()),
             }
             screen.draw(&output::top(&document, sort, screen.space()))?;

@@ -58,9 +58,9 @@ pub(super) async fn ui(args: Ui, session: &Session) -> Result<(), Failure> {
 }
 
 async fn serve(args: &Ui, options: NewKey, session: &Session) -> Result<(), Failure> {
-    // A missing agent or login is reported here, not in the browser.
+    // Make one request now, so that a missing agent or login is reported here rather than in the browser.
     let nodes: List<Node> = session.read(calls::ListNodes {}).await?;
-    // It runs for hours, so it must also know the nodes that have joined since the login.
+    // The server runs for hours, so it also needs the nodes that have joined since the login.
     let alive = nodes.items.into_iter().filter(|node| node.state.is(NodeState::Alive));
     session.endpoint.add_nodes(alive.filter_map(|node| node.addr));
     let (listener, address) = super::attach::listen(args.port.unwrap_or(0)).await?;
@@ -93,6 +93,7 @@ async fn serve(args: &Ui, options: NewKey, session: &Session) -> Result<(), Fail
     loop {
         tokio::select! {
             Some(()) = enter.recv() => drop(print_link()?),
+            // The signal carries no data.
             _ = interrupt.recv() => return Ok(()),
             () = &mut ended => return Ok(()),
         }
@@ -109,7 +110,7 @@ fn describe(link: &Link) -> String {
     }
 }
 
-/// Returns false if there is no desktop.
+/// Opens `url` in a browser. Returns false if there is no desktop.
 fn open_browser(url: &str) -> bool {
     let is_set = |name| env::var_os(name).is_some_and(|value| !value.is_empty());
     let mut open = Command::new("xdg-open");
@@ -128,7 +129,7 @@ fn ssh_command(port: u16) -> String {
     format!("ssh -N -L {port}:127.0.0.1:{port} {user}{server}")
 }
 
-/// Two modules in each character, white on black whatever the terminal's colours.
+/// Renders a QR code with two modules per character, in white on black regardless of the terminal's colours.
 fn qr_code(text: &str) -> Option<String> {
     let code = QrCode::encode_text(text, QrCodeEcc::Low).ok()?;
     let with_border = || -4..code.size() + 4;
@@ -139,12 +140,12 @@ fn qr_code(text: &str) -> Option<String> {
     Some(with_border().step_by(2).map(line).collect())
 }
 
-/// The cell as the backend.
+/// A backend that forwards requests to the cell.
 struct Cell(Arc<Endpoint>);
 
 impl Backend for Cell {
     fn call(&self, _: &Caller, request: Request) -> BoxStream<'static, Reply> {
-        // It would go to any node.
+        // Over a remote endpoint, `leave` could reach and remove an arbitrary node.
         if request.call.is::<calls::Leave>() && matches!(*self.0, Endpoint::Remote(_)) {
             let refusal =
                 Failure::local_only("send `leave` to the socket or the port of that node").refusal();
@@ -170,7 +171,8 @@ async fn next_reply(
         Some(open) => open,
         None => open.insert((endpoint.send(request).await?, endpoint.node_failure().fuse().boxed())),
     };
-    // After the error, the server asks again from where the stream was, and another node answers.
+    // If the node fails, return an error. The server then resumes the stream from its last position, on
+    // another node.
     tokio::select! {
         reply = replies.next() => Ok(reply?.unwrap_or(Reply::End)),
         () = node_failure => Err(ClientError::Closed.into()),

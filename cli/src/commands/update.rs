@@ -12,7 +12,7 @@ pub(super) async fn diff(args: Diff, session: &Session) -> Result<(), Failure> {
     session.out.print(&changes(&jobs, args.owner, session).await?, output::diff)
 }
 
-/// What a submission of these jobs would change. It is refused as the submission would be.
+/// Returns what submitting these jobs would change. Fails if the submission would be rejected.
 pub(super) async fn changes(
     jobs: &[configuration::Described],
     owner: Option<String>,
@@ -22,7 +22,7 @@ pub(super) async fn changes(
     session.ask(calls::DiffJobs { documents, owner, keep_images: false }).await
 }
 
-/// Decides about the update of a job, and says what follows.
+/// Pauses, resumes, promotes, aborts or rolls back a job's update, and prints the outcome.
 pub(super) async fn control(job: JobName, verb: UpdateVerb, session: &Session) -> Result<(), Failure> {
     let name = job.to_string();
     let done = session.ask(calls::ControlUpdate { job, verb }).await?;
@@ -30,18 +30,18 @@ pub(super) async fn control(job: JobName, verb: UpdateVerb, session: &Session) -
         let version = output::version(done.version.unwrap_or_default());
         match (verb, done.changed) {
             (UpdateVerb::Pause, _) if done.scheduled => {
-                format!("the schedule of {name} is paused; `covey resume {name}` goes on")
+                format!("the schedule of {name} is paused; `covey resume {name}` resumes it")
             }
             (UpdateVerb::Resume, _) if done.scheduled => format!("the schedule of {name} goes on"),
             (UpdateVerb::Pause, true) => {
-                format!("the update of {name} is paused; `covey resume {name}` goes on")
+                format!("the update of {name} is paused; `covey resume {name}` resumes it")
             }
-            (UpdateVerb::Pause, false) => format!("the update of {name} does not move"),
+            (UpdateVerb::Pause, false) => format!("the update of {name} is already on hold"),
             (UpdateVerb::Resume, true) => format!("the update of {name} goes on"),
-            (UpdateVerb::Resume, false) => format!("the update of {name} is already moving"),
+            (UpdateVerb::Resume, false) => format!("the update of {name} is already in progress"),
             (UpdateVerb::Promote, _) => format!("the update of {name} goes on to its next stage"),
             (UpdateVerb::Abort | UpdateVerb::Rollback { .. }, true) => {
-                format!("{name} goes back to {version}")
+                format!("{name} is rolling back to {version}")
             }
             (UpdateVerb::Abort | UpdateVerb::Rollback { .. }, false) => {
                 format!("{name} already has {version}")

@@ -29,7 +29,8 @@ use crate::{
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// The agent that this command asks restarts too, and may need several starts.
+/// How long to tolerate connection failures. The agent that this command talks to restarts too, and may need
+/// several attempts.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(240);
 
 pub(super) async fn upgrade(args: args::Upgrade, session: &Session) -> Result<(), Failure> {
@@ -47,7 +48,7 @@ fn change(call: UpgradeCall) -> calls::ControlUpgrade {
     calls::ControlUpgrade { step: call }
 }
 
-/// The names of the nodes with such a version.
+/// Returns the names of the nodes whose version satisfies `is_such`.
 async fn nodes_with(session: &Session, is_such: impl Fn(&str) -> bool) -> Result<String, Failure> {
     let list: List<Node> = session.read(calls::ListNodes {}).await?;
     let such = list.items.iter().filter(|node| node.version.as_deref().is_some_and(&is_such));
@@ -59,7 +60,8 @@ async fn roll(args: args::Upgrade, session: &Session) -> Result<(), Failure> {
     let paths = if is_own { vec![super::agent::exe()?] } else { args.binaries };
     let release = release(&paths, &args.digest)?;
     if is_own {
-        // On a node this program is the installed one, also after an upgrade.
+        // Prevent an accidental downgrade. On a node, this program is still the installed binary, even after
+        // an upgrade.
         let newer = nodes_with(session, |version| is_older(&release.version, version)).await?;
         if !newer.is_empty() {
             let message =
@@ -99,7 +101,7 @@ async fn roll(args: args::Upgrade, session: &Session) -> Result<(), Failure> {
     session.out.print(&ended, output::upgrade)
 }
 
-/// Reads the binaries, which must be of one version.
+/// Inspects the binaries, which must all have the same version.
 fn release(paths: &[PathBuf], digests: &[String]) -> Result<Release, Refusal> {
     let mut release = Release { version: String::new(), level: 0, binaries: Vec::new() };
     for path in paths {
@@ -128,7 +130,7 @@ fn release(paths: &[PathBuf], digests: &[String]) -> Result<Release, Refusal> {
     Ok(release)
 }
 
-/// Returns the last state of the upgrade `id`.
+/// Waits for the upgrade `id` to end, and returns its final state.
 async fn until_ended(id: u64, session: &Session, display: &Display) -> Result<Value, Failure> {
     let mut answered = Instant::now();
     loop {
@@ -140,7 +142,7 @@ async fn until_ended(id: u64, session: &Session, display: &Display) -> Result<Va
                     let message = "it has ended, and another upgrade has started".into();
                     return Err(Failure::Unsettled { message, hint: "see `covey upgrade --status`".into() });
                 }
-                // With a lower id, the node's copy of the ledger is behind.
+                // A lower id means that the node's copy of the ledger is behind.
                 if upgrade.id == id && !upgrade.state.is(UpgradeState::Running) {
                     return Ok(answer);
                 }

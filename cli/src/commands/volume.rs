@@ -90,7 +90,7 @@ async fn store(verb: Store, session: &Session) -> Result<(), Failure> {
     }
 }
 
-/// What the verb does, for errors.
+/// Describes the verb's action for error messages.
 pub(super) fn describe(args: &Volume) -> String {
     match args {
         Volume::Ls => "list volumes".into(),

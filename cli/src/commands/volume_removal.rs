@@ -72,10 +72,10 @@ fn is_out_of_reach(item: &Volumes) -> bool {
     !item.state.is(NodeState::Alive) && !item.outside_cell
 }
 
-/// All volumes of the cell.
+/// Lists all volumes in the cell.
 ///
 /// # Errors
-/// Also if no placer answers, because the list may be incomplete then.
+/// Fails if the request fails, or if no placer responds, because the list may then be incomplete.
 async fn list(session: &Session) -> Result<Vec<Volumes>, Failure> {
     let list: List<Volumes> = session.read(calls::ListVolumes {}).await?;
     if list.coverage.stale {
@@ -90,10 +90,11 @@ async fn list(session: &Session) -> Result<Vec<Volumes>, Failure> {
 pub(super) struct Removal(Vec<Volumes>);
 
 impl Removal {
-    /// The volumes of these jobs, and those that belong to the stack.
+    /// Selects the volumes of `jobs` and of `stack`, and asks the user to confirm their deletion.
     ///
     /// # Errors
-    /// A node with some of them does not answer, or the user does not confirm. Nothing has been deleted then.
+    /// Fails, without deleting anything, if a node with some of the volumes is unreachable or the user does
+    /// not confirm.
     pub(super) async fn of_jobs(
         jobs: &[JobName],
         stack: Option<&JobName>,
@@ -146,7 +147,7 @@ impl Removal {
         Ok(removed)
     }
 
-    /// The same for a command that has another result: the deleted volumes are named on stderr.
+    /// Deletes the volumes and lists them on stderr, for commands that print a different result on stdout.
     pub(super) async fn carry_out_and_tell(self, session: &Session) -> Result<(), Failure> {
         for removed in self.carry_out(session).await? {
             say!("{}", output::volumes_removed(&removed).trim_end());

@@ -22,12 +22,14 @@ pub(super) use self::progress::Target;
 /// How long to wait for an active placer that knows the new version.
 const PLACER_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// A state that lasts this long is worth a line in a file or pipe.
+/// When progress goes to a file or pipe, a state is printed only if it lasts this long.
 const MIN_STATE_DURATION: Duration = Duration::from_secs(1);
 const MAX_SILENCE: Duration = Duration::from_secs(10);
 
-/// Follows each job until it is settled. Fails if one cannot settle, after `timeout`, or at Ctrl-C. The jobs continue in
-/// each case. Prints the result: with `--json` one document, which has several jobs under `jobs`.
+/// Follows each job until it is settled, and prints the result. With `--json`, the result is one document,
+/// with multiple jobs listed under `jobs`.
+///
+/// Fails if a job cannot settle, after `timeout`, or on Ctrl-C. The jobs keep running in each case.
 pub(super) async fn until_settled(
     targets: impl IntoIterator<Item = Target>,
     timeout: Option<DurationArg>,
@@ -50,7 +52,7 @@ async fn settle(target: Target, timeout: Option<DurationArg>, session: &Session)
     let display = Display::new();
     let mut last = None;
     let hint = format!(
-        "`covey job {name}` shows how it stands; `covey abort {name}` undoes an update, `covey stop {name}` ends the job"
+        "`covey job {name}` shows its status; `covey abort {name}` undoes an update, `covey stop {name}` ends the job"
     );
     let work = limited(timeout, watch(&target, &mut last, &display, session));
     let late = display.during(work, &format!("the job {name} continues"), &hint).await?;
@@ -66,7 +68,7 @@ async fn settle(target: Target, timeout: Option<DurationArg>, session: &Session)
     }
 }
 
-/// Waits for `work`. Returns `within TIME` if that time passes first.
+/// Runs `work` with a time limit. On a timeout, returns the text `within TIME` for an error message.
 pub(super) async fn limited(
     time: Option<DurationArg>,
     work: impl Future<Output = Result<(), Failure>>,
@@ -90,7 +92,7 @@ async fn unsettled(
         format!("the job continues; `covey why {name}` shows how to fix it, `covey stop {name}` stops it");
     let Some(progress) = last else {
         return Failure::Unsettled {
-            message: format!("{name} did not settle{late}: the cell sent no state of it"),
+            message: format!("{name} did not settle{late}: the cell did not report its state"),
             hint,
         };
     };
@@ -139,7 +141,7 @@ async fn watch(
         };
         match session.each_item(calls::Watch { job: target.job.clone() }, take).await {
             Ok(()) if decided || left.is_zero() => return Ok(()),
-            // The placer has not applied the change yet, or there is none yet.
+            // The placer has not applied the change yet, or no placer has been elected yet.
             Ok(()) => {}
             Err(Failure::Refused(refusal)) if refusal.code == ErrorCode::NoQuorum && !left.is_zero() => {}
             Err(why) => return Err(why),
@@ -149,7 +151,8 @@ async fn watch(
     }
 }
 
-/// Progress on stderr: one line that is updated on a terminal. Otherwise one line for each state that lasts.
+/// Shows progress on stderr. On a terminal, one line is updated in place. Otherwise, a line is printed for
+/// each state that persists.
 pub(super) enum Display {
     Live(ProgressBar),
     Lines(watch::Sender<String>),
@@ -170,14 +173,14 @@ impl Display {
     pub(super) fn show(&self, line: String) {
         match self {
             Display::Live(bar) => bar.set_message(line),
-            // A state that is repeated has not changed: it lasts.
+            // A repeated state is not a change, so it must not reset the timer.
             Display::Lines(lines) if *lines.borrow() == line => {}
-            // Without a receiver nobody is left who reads it.
+            // Sending fails only if the printing task has ended.
             Display::Lines(lines) => drop(lines.send(line)),
         }
     }
 
-    /// Waits for `work`, or fails at Ctrl-C with `goes_on` and `hint`. Then the progress is removed.
+    /// Waits for `work`, and then clears the progress display. On Ctrl-C, fails with `goes_on` and `hint`.
     pub(super) async fn during<T>(
         &self,
         work: impl Future<Output = Result<T, Failure>>,
@@ -197,7 +200,8 @@ impl Display {
     }
 }
 
-/// Prints each line that has not changed for `MIN_STATE_DURATION`, and in busy times the latest one every `MAX_SILENCE`.
+/// Prints each line that stays unchanged for `MIN_STATE_DURATION`. If lines keep changing, prints the latest
+/// one every `MAX_SILENCE`.
 async fn print_lasting(mut lines: watch::Receiver<String>) {
     let mut printed = String::new();
     while lines.changed().await.is_ok() {
@@ -206,7 +210,7 @@ async fn print_lasting(mut lines: watch::Receiver<String>) {
             match changed {
                 Ok(()) if silent.elapsed() < MAX_SILENCE => {}
                 Ok(()) => break,
-                // The job is settled, or will never be: that is said next.
+                // The wait is over, and the caller prints the outcome.
                 Err(_) => return,
             }
         }

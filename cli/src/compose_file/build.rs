@@ -1,4 +1,4 @@
-//! `build:`: a builder of this machine writes an archive, which is sent to the cell.
+//! Implements `build:`. A local image builder writes an archive, which is then uploaded to the cell.
 
 use std::{
     io,
@@ -11,7 +11,7 @@ use compose::{Build, Job, Stack};
 use super::{at, send_image};
 use crate::{failure::Failure, output::printable, session::Session};
 
-/// The builders, each with arguments that succeed if it can work.
+/// The supported builders, each with the arguments of a command that tests whether it is usable.
 const BUILDERS: [(&str, &[&str]); 3] =
     [("docker", &["info"]), ("podman", &["info"]), ("buildctl", &["debug", "workers"])];
 
@@ -40,7 +40,7 @@ pub(super) async fn all(stack: &Stack, session: &Session) -> Result<(), Failure>
         let scratch = tempfile::tempdir().map_err(Failure::system("create a temporary directory"))?;
         let archive = scratch.path().join("image.tar").display().to_string();
         for args in steps(builder, build, &job.image, &archive) {
-            // Standard output is for covey's own result.
+            // Redirect the builder's output to stderr, because stdout is reserved for covey's result.
             let status = Command::new(builder).args(args).stdin(Stdio::null()).stdout(io::stderr()).status();
             let why = match status {
                 Ok(status) if status.success() => continue,
@@ -54,7 +54,7 @@ pub(super) async fn all(stack: &Stack, session: &Session) -> Result<(), Failure>
     Ok(())
 }
 
-/// The arguments of each call of the builder.
+/// Returns the arguments for each invocation of the builder.
 fn steps(builder: &str, build: &Build, image: &str, archive: &str) -> Vec<Vec<String>> {
     let context = build.context.display().to_string();
     let mut args = vec!["build".to_owned()];

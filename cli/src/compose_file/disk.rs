@@ -25,7 +25,7 @@ use crate::{
 
 #[derive(Default)]
 pub(super) struct RealDisk {
-    /// By the path on this machine and that in the task.
+    /// The packed images, keyed by local path and path in the task.
     packed: RefCell<BTreeMap<(PathBuf, String), Packed>>,
 }
 

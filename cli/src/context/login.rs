@@ -14,7 +14,7 @@ pub(crate) struct Login {
 }
 
 impl Login {
-    /// `context`: as it is stored under `name`.
+    /// Wraps the `context` that is stored under `name`.
     pub(crate) fn new(store: ContextStore, name: String, context: Context) -> Login {
         Login { store, name, context: Mutex::new(context) }
     }
@@ -23,7 +23,8 @@ impl Login {
         self.context.lock().credentials(&self.name)
     }
 
-    /// Uses and stores a certificate that a node has sent. Returns false if it is not one of this user.
+    /// Switches to a renewed certificate from a node, and stores it. Returns false if the certificate is not
+    /// for this user.
     pub(crate) fn renew(&self, RenewedLogin { certificate, authority }: RenewedLogin) -> bool {
         let mut context = self.context.lock();
         let checked = ClientCredentials::new(&context.key, &certificate, &authority);
@@ -45,7 +46,8 @@ impl Login {
         true
     }
 
-    /// Takes the credentials that another command has stored for this user. Returns whether they are of another authority.
+    /// Picks up credentials that another command has stored for this user. Returns whether they come from a
+    /// different authority.
     pub(crate) fn reload(&self) -> bool {
         let mut context = self.context.lock();
         let stored = self.store.load(&self.name).ok();

@@ -52,7 +52,8 @@ pub(super) fn fork() -> io::Result<()> {
 /// Runs in each process of the fork bomb.
 pub(super) fn fork_bomb() -> ! {
     loop {
-        // SAFETY: this process has one thread, and holds no locks.
+        // SAFETY: this process has one thread and holds no locks. Failed forks are expected, and simply
+        // retried.
         let _ = unsafe { nix::unistd::fork() };
     }
 }

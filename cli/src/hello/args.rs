@@ -16,26 +16,27 @@ pub(super) struct Args {
     pub(super) tick: Option<Duration>,
     /// Exit with code 0 after this time, as a batch task does.
     pub(super) exit_after: Option<Duration>,
-    /// What is wrong with it from its start.
+    /// A fault to simulate from startup.
     pub(super) broken: Option<Broken>,
 }
 
-/// How a bad version of a program behaves.
+/// The ways in which `hello` can simulate a bad release.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Broken {
-    /// It answers 500, except for its health and its metrics.
+    /// Responds with 500, except to health and metrics requests.
     Errors,
-    /// Its health fails.
+    /// Fails its health check.
     Fail,
-    /// It accepts connections, and answers nothing.
+    /// Accepts connections but never responds.
     Hang,
-    /// It exits at once, with code 1.
+    /// Exits immediately with code 1.
     Exit,
 }
 
 impl Args {
-    /// Parses the arguments after the program's name. Without `--listen` the port is `$PORT_http`, else 8080. With
-    /// `--exit-after` it is a free one on the loopback address, since nobody needs it.
+    /// Parses the arguments after the program's name. Without `--listen`, the port is `$PORT_http` if that is
+    /// set. Otherwise it is 8080 or, with `--exit-after`, a free loopback port, since nobody needs to
+    /// connect.
     pub(super) fn parse(
         args: impl IntoIterator<Item = String>,
         port: Option<String>,

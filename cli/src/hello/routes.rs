@@ -20,7 +20,7 @@ use super::{Ending, antagonist, args::Broken, variable};
 const HEALTHY: u8 = 0;
 const FAILING: u8 = 1;
 const HANGING: u8 = 2;
-/// The answers that `/metrics` counts.
+/// The status codes that `/metrics` counts.
 const CODES: [StatusCode; 2] = [StatusCode::OK, StatusCode::INTERNAL_SERVER_ERROR];
 const MIB: usize = 1 << 20;
 /// Length of a line that `/log` writes, its newline included.
@@ -37,10 +37,10 @@ pub(super) struct State {
     /// Files that `/hide` has written.
     hidden: Mutex<Vec<File>>,
     started: Option<Instant>,
-    /// Requests that are being answered.
+    /// The number of requests in flight.
     pub(super) open: AtomicU64,
     requests: AtomicU64,
-    /// Requests answered with 200 and with 500, without those for its health and its metrics.
+    /// The number of responses with status 200 and 500, excluding health and metrics requests.
     answered: [AtomicU64; 2],
     kept_bytes: AtomicU64,
     burns: AtomicU64,
@@ -71,11 +71,11 @@ impl State {
 
 type Answer = Response<Full<Bytes>>;
 
-/// Answers a request. Errors are answered too, with a status of 400 or more.
+/// Handles a request. Errors become responses with a status of 400 or higher.
 pub(super) async fn answer(state: Arc<State>, request: Request<Incoming>) -> Result<Answer, Infallible> {
     state.requests.fetch_add(1, Ordering::Relaxed);
     state.open.fetch_add(1, Ordering::Relaxed);
-    // Counts the request until this future is dropped, also if the client disconnects.
+    // The guard counts the request until this future is dropped, even if the client disconnects.
     let _open = Open(&state);
     if state.broken == Some(Broken::Hang) {
         return Ok(until_end(&state, "hung because of --broken hang, ending now\n").await);
@@ -138,8 +138,10 @@ async fn health(state: &State) -> Answer {
     }
 }
 
-/// Answers only when the server has to exit. Otherwise it could only be killed with SIGKILL.
+/// Hangs until the server has to exit, and then responds. Without a response, only SIGKILL could stop the
+/// server.
 async fn until_end(state: &State, said: &str) -> Answer {
+    // This cannot fail, because `state` owns the sender.
     let _ = state.end.subscribe().wait_for(Option::is_some).await;
     with_status(StatusCode::SERVICE_UNAVAILABLE, said.to_owned())
 }
@@ -156,7 +158,7 @@ fn environment() -> Answer {
     typed(StatusCode::OK, "application/json", serde_json::json!(all).to_string().into_bytes())
 }
 
-/// Metrics in the text format 0.0.4 of Prometheus. `more`: the number of further series.
+/// Returns metrics in the Prometheus text format 0.0.4, with `more` additional series.
 fn vars(state: &State, more: u32) -> String {
     let healthy = u64::from(state.health.load(Ordering::Relaxed) == HEALTHY);
     let uptime = state.started.map_or(0, |at| at.elapsed().as_secs());
@@ -176,22 +178,26 @@ fn vars(state: &State, more: u32) -> String {
     ];
     let mut text = String::new();
     for (name, kind, help, value) in rows {
+        // Writing to a `String` cannot fail.
         let _ = writeln!(text, "# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}");
     }
     for n in 0..more {
         let kind = n % 8;
         let code = 200 + n % 4 * 100;
         let count = state.requests() + u64::from(n);
+        // Writing to a `String` cannot fail.
         let _ = writeln!(text, "hello_sample{kind}_total{{path=\"/item/{n}\",code=\"{code}\"}} {count}");
     }
     text
 }
 
-/// The metric by which most services are judged. Both series exist from the start.
+/// Returns `http_requests_total`, the metric by which most services are monitored. Both series exist from the
+/// start.
 fn metrics(state: &State) -> String {
     let mut text =
         "# HELP http_requests_total Requests answered.\n# TYPE http_requests_total counter\n".to_owned();
     for (code, count) in CODES.iter().zip(&state.answered) {
+        // Writing to a `String` cannot fail.
         let _ = writeln!(
             text,
             "http_requests_total{{code=\"{}\"}} {}",
@@ -212,7 +218,7 @@ fn use_slice(share: f64) {
     std::thread::sleep(SLICE.mul_f64(1.0 - share));
 }
 
-/// Uses `cpu` CPUs for `seconds`, in the background. A fraction of a CPU is a part of each 10 ms.
+/// Uses `cpu` CPUs for `seconds` in the background. A fractional CPU spins for part of every 10 ms.
 fn burn(state: &State, query: Query) -> Result<Answer, String> {
     let cpu: f64 = query.number("cpu", Some(1.0))?;
     let seconds: f64 = query.number("seconds", Some(1.0))?;
@@ -260,11 +266,11 @@ fn wave(query: Query) -> Result<Answer, String> {
     Ok(text(format!("between {low} and {high} cpu for {seconds} s\n")))
 }
 
-/// Answers after `us` microseconds of CPU time. Other requests wait meanwhile.
+/// Responds after using `us` microseconds of CPU time, blocking other requests meanwhile.
 fn work(query: Query) -> Result<Answer, String> {
     let micros: u64 = query.number("us", Some(1000))?;
     let time = || nix::time::clock_gettime(nix::time::ClockId::CLOCK_THREAD_CPUTIME_ID).map(Duration::from);
-    let wrong = |why| format!("the kernel counts no CPU time: {why}");
+    let wrong = |why| format!("cannot read the thread's CPU time: {why}");
     let until = time().map_err(wrong)? + Duration::from_micros(micros.min(1_000_000));
     while time().map_err(wrong)? < until {
         (0..1000).for_each(|_| std::hint::spin_loop());

@@ -4,18 +4,19 @@ use std::{fmt, ops::Range};
 
 use crate::printable::printable;
 
-/// In characters. Longer lines are cut, since a file may have no line ends at all.
+/// The maximum width of an excerpt in characters. Longer lines are truncated, since a file may have no line
+/// breaks at all.
 const MAX_WIDTH: usize = 100;
 
 /// A line of a file, with the part that has the error.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Excerpt {
-    /// From 1.
+    /// The line number, starting at 1.
     pub line: usize,
-    /// In characters, from 1.
+    /// The column in characters, starting at 1.
     pub column: usize,
     text: String,
-    /// Characters before the marked part, and in it.
+    /// The number of characters before the marked part, whose length is `marked`.
     before: usize,
     marked: usize,
 }

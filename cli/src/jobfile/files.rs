@@ -1,4 +1,5 @@
-//! The key `from` of `files`: files and directories of the client's machine become part of the job's document.
+//! Implements the `from` key of `files`, which embeds files and directories from the client's machine in the
+//! job document.
 
 use std::{
     fs::{self, File},
@@ -13,11 +14,13 @@ use placement::job::{
 };
 use serde_json::{Value, json};
 
-/// The items of `files` that give a task a file, or a directory with all that is in it, at the path `target`. Links are followed. All
-/// users of the task may read them, and execute what the owner may.
+/// Returns the `files` items that place a file, or a whole directory tree, at `target` in a task.
+///
+/// Symbolic links are followed. Every user in the task may read the files, and may execute those that are
+/// executable by their owner.
 ///
 /// # Errors
-/// A sentence: it cannot be read, or is too large for a job.
+/// Returns a complete sentence if the source cannot be read or is too large for a job.
 pub(crate) fn entries(source: &Path, target: &str) -> Result<Vec<Value>, String> {
     let mut found = Vec::new();
     let mut left = MAX_DOCUMENT_BYTES;
@@ -60,7 +63,8 @@ fn too_large(source: &Path) -> String {
     format!("{} is too large for a job, which may have {MAX_FILES} files and {most} KiB", source.display())
 }
 
-/// Replaces each `from` in a document. `directory`: where relative paths begin.
+/// Replaces each `from` in a document with the files that it names. Relative paths are resolved against
+/// `directory`.
 pub(super) fn read_all(document: &mut Value, directory: &Path) -> Result<(), DocumentError> {
     let key = |name: &str| PathSegment::Key(name.into());
     let overrides = 0..document["override"].as_array().map_or(0, Vec::len);
@@ -75,7 +79,7 @@ pub(super) fn read_all(document: &mut Value, directory: &Path) -> Result<(), Doc
                 message,
                 hint: None,
             })?;
-            // The items keep their places, so that later errors name the right lines.
+            // Keep the original items at their indexes, so that later errors point to the right lines.
             files[at] = items.remove(0);
             files.extend(items);
             if files.len() > MAX_FILES {
@@ -86,7 +90,7 @@ pub(super) fn read_all(document: &mut Value, directory: &Path) -> Result<(), Doc
     Ok(())
 }
 
-/// At least one item. Each gets the other keys of `item` that apply to it.
+/// Expands one `files` item into one or more items, each of which inherits the applicable keys of `item`.
 fn read_one(item: &Value, directory: &Path) -> Result<Vec<Value>, String> {
     let Some(from) = item.get("from") else { return Ok(vec![item.clone()]) };
     let (Some(from), Some(path)) = (from.as_str(), item["path"].as_str()) else {

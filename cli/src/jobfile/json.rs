@@ -86,7 +86,7 @@ impl Scanner<'_> {
             let at = self.scalar();
             let key: String = serde_json::from_str(&self.text[at.clone()]).unwrap_or_default();
             if !keys.insert(key.clone()) {
-                // `serde_json` would use the last value.
+                // `serde_json` would silently use the last value.
                 return Err(TextError::new(at, format!("duplicate key `{key}`")).hint("remove one of them"));
             }
             entries.push((PathSegment::Key(key), at, self.value()?));

@@ -36,24 +36,25 @@ impl FromStr for DocumentOverride {
 }
 
 impl DocumentOverride {
-    /// The name and value of `--set NAME=VALUE` as they were given, for a configuration. None: it is another option.
+    /// Returns the unparsed name and value of `--set NAME=VALUE` for use in a configuration, or `None` if
+    /// this override came from another option.
     pub fn argument(&self) -> Option<(String, String)> {
         let (name, value) = self.argument.strip_prefix("--set ")?.split_once('=')?;
         Some((name.to_owned(), value.to_owned()))
     }
 
-    /// A `KEY=VALUE` of `covey set`.
+    /// Parses a `KEY=VALUE` argument of `covey set`.
     pub fn positional(text: &str) -> Result<Self, String> {
         Ok(DocumentOverride { argument: text.to_owned(), ..text.parse()? })
     }
 
-    /// Whether it sets the image of the task, or of an override.
+    /// Returns whether this argument sets the image of the task or of an `[[override]]`.
     pub fn is_image(&self) -> bool {
         let steps: Vec<&str> = self.steps.iter().map(String::as_str).collect();
         matches!(steps[..], ["task", "image"] | ["override", _, "image"])
     }
 
-    /// `--count N`.
+    /// Creates the override for `--count N`.
     pub fn count(count: u32) -> Self {
         DocumentOverride {
             argument: format!("--count {count}"),

@@ -12,7 +12,7 @@ pub(super) struct SpanTree {
     children: Vec<Child>,
 }
 
-/// The step to a value, the position of its key (in a list: of the value), and the value.
+/// A child's path segment, the position of its key (or of the item itself in a list), and its subtree.
 type Child = (PathSegment, Range<usize>, SpanTree);
 
 impl SpanTree {

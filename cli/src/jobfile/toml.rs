@@ -36,15 +36,16 @@ pub(super) fn key(text: &str) -> Option<Vec<String>> {
     Some(steps)
 }
 
-/// The text of a job file with this document.
+/// Serializes a document as a TOML job file.
 ///
 /// # Errors
-/// It has a null, which TOML lacks.
+/// Fails if the document contains a null, which TOML cannot represent.
 pub fn to_toml(document: &Map<String, Value>) -> Result<String, String> {
     toml::to_string(&table(document, Some(&JOB))?).map_err(|why| why.to_string())
 }
 
-/// In the order of `keys`, but simple values first: in TOML they must be above the tables.
+/// Converts a map to a TOML table in the order of `keys`. Simple values come first, because TOML requires
+/// them before any tables.
 fn table(map: &Map<String, Value>, keys: Option<&Keys>) -> Result<toml::Table, String> {
     let is_table = |value: &Value| match value {
         Value::Object(_) => true,
@@ -83,7 +84,8 @@ fn item(value: &Value, keys: Option<&Keys>) -> Result<toml::Value, String> {
     })
 }
 
-/// Explains a syntax error: replaces messages that speak of the TOML grammar, and adds hints for common mistakes.
+/// Explains a syntax error. Replaces messages that refer to the TOML grammar, and adds hints for common
+/// mistakes.
 fn syntax(text: &str, why: &toml::de::Error) -> TextError {
     let span = why.span().unwrap_or(text.len()..text.len());
     let found = text.get(span.clone()).unwrap_or_default();

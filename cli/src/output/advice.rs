@@ -89,7 +89,7 @@ fn percent(share: Option<f64>) -> String {
     }
 }
 
-/// `enough_s`: the required time.
+/// Explains the advice for one job. `enough_s` is the required length of usage history.
 fn explanation(item: &JobAdvice, enough_s: u64) -> String {
     let amounts = |sign: i64| {
         let cpus = saved(item, CPU);
@@ -117,7 +117,7 @@ fn explanation(item: &JobAdvice, enough_s: u64) -> String {
     }
 }
 
-/// Of all tasks of the job. Below 0: what they need more.
+/// Returns the amount saved across all of the job's tasks. It is negative if they need more.
 fn saved(item: &JobAdvice, resource: &str) -> i64 {
     item.saved.get(resource).copied().unwrap_or(0)
 }
@@ -179,7 +179,7 @@ struct Applied {
     submitted: Submitted,
     /// Tasks that run the new version.
     tasks: usize,
-    /// Of these, those that were not restarted.
+    /// How many of the tasks with the new version were not restarted.
     same_pid: usize,
     /// Why the job was not changed.
     error: Option<Refusal>,

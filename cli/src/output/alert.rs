@@ -58,7 +58,7 @@ fn receivers(all: &[ReceiverItem]) -> String {
     lines
 }
 
-/// `verb`: what was done.
+/// Describes a change to rules and receivers. `verb` says what was done, such as "set" or "removed".
 pub(crate) fn alerts_changed(done: &AlertsChanged, verb: &str) -> String {
     let named = [("rule", &done.rules), ("receiver", &done.receivers)]
         .into_iter()
@@ -87,12 +87,11 @@ pub(crate) fn metrics(all: &TaskMetrics) -> String {
             if is_kept { "`keep` in its `metrics` chooses others" } else { "add conditions on labels" };
         all_text += &format!("note: these are {} of its {} series; {hint}\n", all.items.len(), all.series);
     }
-    all_text
-        .extend(all.error.as_ref().map(|why| format!("note: the last reading has failed: {}\n", text(why))));
+    all_text.extend(all.error.as_ref().map(|why| format!("note: the last scrape failed: {}\n", text(why))));
     all_text
 }
 
-/// With three decimals at most, unless it is very large or small.
+/// Formats a number with up to three decimals, or in scientific notation if it is very large or small.
 fn number(value: f64) -> String {
     if value != 0.0 && !(0.001..1e15).contains(&value.abs()) {
         return format!("{value:.2e}");

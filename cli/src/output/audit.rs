@@ -4,7 +4,7 @@ use wire::{audit::AuditEntry, documents::List};
 
 use super::{notes, text};
 
-/// `limit`: how many entries were asked for.
+/// Formats audit entries. `limit` is the number of entries that were requested.
 pub(crate) fn audit(list: &List<AuditEntry>, limit: u32) -> String {
     let lines: String = list.items.iter().map(|entry| audit_line(entry) + "\n").collect();
     let more = match list.items.first() {

@@ -24,15 +24,15 @@ use super::{
     units::bytes,
 };
 
-/// Of each kind of change; `--json` has all.
+/// The maximum number of jobs to list for each kind of change. `--json` lists them all.
 const MAX_NAMED_JOBS: usize = 30;
 
-/// As restic shows it.
+/// Returns the backup's short id, as restic shows it.
 fn short(backup: &Backup) -> String {
     text(format_args!("{:.8}", backup.id))
 }
 
-/// Without the fraction of the second.
+/// Returns the backup's time in whole seconds.
 fn time(backup: &Backup) -> String {
     text(format_args!("{:.19}Z", backup.time))
 }
@@ -61,7 +61,7 @@ pub(crate) fn store(store: &Store) -> String {
     format!("store:      {}\nsnapshots:  {}", text(url), snapshots.as_deref().unwrap_or("not scheduled"))
 }
 
-/// `what`: between the volumes and the node.
+/// Describes a backup, restore or move of volumes. `what` is the end of the first sentence.
 fn copied(done: &VolumesCopied, verb: &str, what: String) -> String {
     let names = joined(&done.backup.names, ", ");
     let task = full_name(&done.owner, &done.job, Some(done.index));
@@ -136,7 +136,8 @@ fn named(jobs: &[JobKey]) -> String {
     first_names(jobs.iter().map(|job| full_name(&job.owner, &job.name, None)), MAX_NAMED_JOBS)
 }
 
-/// `secrets`: how many are set, and how many are left out. `receivers`: the names of those that are set.
+/// Describes what a restore would do. `secrets` and `omitted` count the secrets that are restored and left
+/// out. `receivers` names the alert receivers that are restored.
 pub(crate) fn restore_plan(
     snapshot: &CellSnapshot,
     plan: &RestorePlan,

@@ -30,7 +30,7 @@ pub(crate) fn cell(cell: &Cell) -> String {
             line("not ready", printable(&gap.text).into_owned());
         }
     }
-    // By name, so that settings of newer versions are shown too.
+    // Iterate over the settings by name, so that those of newer versions are shown too.
     for (key, value) in json!(cell.settings).as_object().into_iter().flatten() {
         let (key, value) = match (key.strip_suffix("_ms"), value.as_u64()) {
             (Some(key), Some(ms)) => (

@@ -17,9 +17,9 @@ use super::{
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct ContextItem {
     pub(crate) name: String,
-    /// Commands go there.
+    /// Whether commands go to this context.
     pub(crate) current: bool,
-    /// None: this machine's agent, or a context that cannot be read.
+    /// The credentials, or `None` for this machine's agent and for a context that cannot be read.
     #[serde(flatten)]
     pub(crate) credentials: Option<ContextCredentials>,
     /// Why the context cannot be read.
@@ -35,7 +35,7 @@ pub(crate) struct ContextCredentials {
     pub(crate) principal: Principal,
     pub(crate) role: Role,
     pub(crate) nodes: Vec<String>,
-    /// When the certificate expires, RFC 3339. None: it cannot be read.
+    /// When the certificate expires, in RFC 3339 format, or `None` if it cannot be read.
     pub(crate) until: Option<String>,
 }
 

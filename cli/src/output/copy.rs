@@ -4,7 +4,7 @@ use wire::documents::attach::Copied;
 
 use super::{counted, units};
 
-/// `3 files, 1.2 MiB`.
+/// Summarizes a copy, for example as `3 files, 1.2 MiB`.
 pub(crate) fn copied(done: &Copied) -> String {
     let Copied { files, bytes, skipped } = *done;
     let mut text = format!("{}, {}", counted(files, "file"), units::bytes(bytes));

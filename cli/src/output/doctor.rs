@@ -10,7 +10,8 @@ use super::{
     units::{bytes, known},
 };
 
-/// With more nodes the table of connections is too large to read, and only their number is printed.
+/// With more nodes than this, the connection matrix is too large to read, so only the number of connections
+/// is printed.
 const MAX_MATRIX_NODES: usize = 12;
 
 pub(crate) fn doctor(document: &Doctor) -> String {
@@ -61,7 +62,8 @@ fn certificate(node: &ExaminedNode) -> String {
     optional(day.map(|day| format!("until {day}")))
 }
 
-/// The round-trip times between nodes, in milliseconds. With many nodes only the number of connections.
+/// Formats the round-trip times between nodes in milliseconds or, for a large cell, only the number of
+/// connections.
 fn connections(document: &Doctor) -> String {
     let nodes = &document.nodes;
     let pairs = &document.pairs;

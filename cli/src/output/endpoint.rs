@@ -17,7 +17,7 @@ pub(crate) fn endpoints(list: &List<Endpoint>) -> String {
     table.render("no task with ports is ready") + &notes(&list.coverage)
 }
 
-/// `ann/web http: 10.0.0.1:20001 10.0.0.2:20004`, a line for each port.
+/// Formats a service with one line per port, such as `ann/web http: 10.0.0.1:20001 10.0.0.2:20004`.
 pub(crate) fn service(service: &Service) -> String {
     let line = |name: &String| {
         let of_port = service.endpoints.iter().filter(|endpoint| endpoint.name == *name);

@@ -4,10 +4,10 @@ use wire::{EventRecord, MAX_LISTED_EVENTS, documents::List};
 
 use super::{full_name, notes, text, units::whole_seconds};
 
-/// The most events that `covey task` prints.
+/// The maximum number of events that `covey task` prints.
 const HISTORY_LINES: usize = 20;
 
-/// A list of events, with notes about those that it lacks.
+/// Formats a list of events, with notes if it may be incomplete.
 pub(crate) fn events(list: &List<EventRecord>) -> String {
     let lines: String = list.items.iter().map(|event| event_line(event) + "\n").collect();
     let note = match list.items.len() {
@@ -20,7 +20,7 @@ pub(crate) fn events(list: &List<EventRecord>) -> String {
     lines + note + &notes(&list.coverage)
 }
 
-/// The latest events of a task, without the steps of its starts.
+/// Formats a task's latest events, omitting the individual startup steps.
 pub(crate) fn task_history(list: &List<EventRecord>, task: &str) -> String {
     let events: Vec<_> = list.items.iter().filter(|event| !event.detail.contains_key("ms")).collect();
     let (earlier, latest) = events.split_at(events.len().saturating_sub(HISTORY_LINES));
@@ -31,7 +31,7 @@ pub(crate) fn task_history(list: &List<EventRecord>, task: &str) -> String {
     };
     let width = latest.iter().map(|event| event.node.len()).max().unwrap_or(0);
     let line = |event: &&EventRecord| {
-        // The placer records what users do, wherever the task is.
+        // Omit the node for users' actions, which the placer records regardless of where the task runs.
         let node = text(if event.generation.is_some() { event.node.as_str() } else { "" });
         let time = whole_seconds(&event.time);
         let kind = text(&event.kind);

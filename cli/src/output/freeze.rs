@@ -15,7 +15,7 @@ pub(crate) fn freeze_note(frozen: &Frozen) -> String {
 
 pub(crate) fn freeze_changed(done: &FreezeChanged) -> String {
     match (&done.frozen, done.changed) {
-        (None, true) => "the cell is thawed: all that has waited goes on".into(),
+        (None, true) => "the cell is thawed: waiting work resumes".into(),
         (None, false) => "the cell is not frozen".into(),
         (Some(frozen), _) => format!(
             "the cell is frozen until {}\nUpdates and schedules wait, and no task is moved or replaced. Commands still work.",

@@ -1,4 +1,4 @@
-//! Tables that fit a given width. If it is too small, whole columns are left out, the least important first.
+//! Tables that fit a given width by dropping whole columns, least important first.
 
 /// A column of a table.
 pub(super) struct Column {

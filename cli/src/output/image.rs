@@ -31,12 +31,12 @@ pub(crate) fn images(list: &List<Image>) -> String {
     lines + &notes(&list.coverage)
 }
 
-/// The result of `image rm`, and the nodes that did not answer.
+/// Formats the result of `image rm`, including any nodes that did not respond.
 pub(crate) fn removed(done: &ImageRemoved, reference: &str) -> String {
     format!("removed {}\n", printable(reference)) + &not_reached(&done.missing)
 }
 
-/// The result of `image prune` for each node. `with_loaded`: the command had `--loaded`.
+/// Formats the result of `image prune` for each node. `with_loaded` says whether `--loaded` was given.
 pub(crate) fn pruned(done: &ImagesPruned, with_loaded: bool) -> String {
     let mut lines = Table::new(&done.list.items)
         .column("NODE", |node| text(&node.node))
@@ -59,13 +59,13 @@ pub(crate) fn pruned(done: &ImagesPruned, with_loaded: bool) -> String {
     lines + &notes(&done.list.coverage)
 }
 
-/// The result of `image login` and `logout`, and the nodes that did not answer.
+/// Formats the result of `image login` or `image logout`, including any nodes that did not respond.
 pub(crate) fn logged_in(done: &RegistryLogin, what: &str) -> String {
     format!("{what} {} as {}\n", text(&done.registry), optional(done.user.as_ref()))
         + &not_reached(&done.missing)
 }
 
-/// A note about the nodes that did not answer.
+/// Returns a note about the nodes that did not respond.
 fn not_reached(missing: &[String]) -> String {
     notes(&Coverage::without(missing.to_vec()))
 }

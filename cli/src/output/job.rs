@@ -15,7 +15,7 @@ use super::{
     text,
 };
 
-/// The number of a version: `v3`; `-` if it is unknown. The first version is 1.
+/// Formats a version number as `v3`. Versions start at 1, so 0 means unknown and is shown as `-`.
 pub(crate) fn version(number: u64) -> String {
     if number == 0 { "-".to_owned() } else { format!("v{number}") }
 }
@@ -31,7 +31,7 @@ pub(crate) fn stacks(list: &List<StackSummary>) -> String {
     table.render("no stacks; `covey run compose.yaml` creates one") + &notes(&list.coverage)
 }
 
-/// Jobs that have ended are left out, unless `all`. A note says how many.
+/// Formats the job list. Unless `all` is set, ended jobs are hidden and counted in a note.
 pub(crate) fn jobs(list: &List<JobSummary>, all: bool) -> String {
     let ended = |job: &&JobSummary| !all && job.has_ended();
     let (hidden, shown): (Vec<&JobSummary>, Vec<&JobSummary>) = list.items.iter().partition(ended);
@@ -52,7 +52,7 @@ pub(crate) fn jobs(list: &List<JobSummary>, all: bool) -> String {
     table.render(none) + &hidden_note("job", hidden.len(), failed, ways) + &notes(&list.coverage)
 }
 
-/// With the tasks that were stopped one by one: `running, 1 task stopped`.
+/// Formats a job's state, including individually stopped tasks: `running, 1 task stopped`.
 fn state(job: &JobSummary) -> String {
     match job.stopped {
         0 => text(&job.state),
@@ -65,7 +65,7 @@ fn kind(job: &JobSummary) -> String {
     text(&job.kind) + if job.public { ", public" } else { "" }
 }
 
-/// The configuration that describes the job.
+/// Describes the configuration that a job comes from.
 fn from(origin: &Origin) -> String {
     let Origin { file, digest, arguments, .. } = origin;
     let with = if arguments.is_empty() { "" } else { " with " };

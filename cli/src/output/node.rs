@@ -86,7 +86,7 @@ fn kept_free(nodes: &[Node]) -> String {
     )
 }
 
-/// Hides the figure of a node that is gone: it is from its last report.
+/// Wraps a cell so that it shows `-` for a node that is gone, whose last reported values are stale.
 fn figure(cell: impl Fn(&Node) -> String) -> impl Fn(&Node) -> String {
     move |node| if node.state.is(NodeState::Gone) { "-".to_owned() } else { cell(node) }
 }

@@ -7,13 +7,13 @@ use super::{
     text,
 };
 
-/// The resource for which a policy has this score.
+/// Returns the display name of the resource that a score is for.
 pub(crate) fn scored_resource(score: &PolicyScore) -> String {
     if score.resource == CPU { "cpu" } else { "memory" }.to_owned()
 }
 
 pub(crate) fn overcommit(scores: &[PolicyScore]) -> String {
-    // Bounds that know the future, not real policies.
+    // These are theoretical bounds that use knowledge of the future, rather than real policies.
     let bounds = [Policy::Const, Policy::Oracle];
     Table::new(scores)
         .style(|score| if bounds.contains(&score.policy) { RowStyle::Done } else { RowStyle::Plain })

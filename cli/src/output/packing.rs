@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::text;
 
-/// Its JSON document.
+/// The JSON document that `covey simulate placement` prints.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Packing {
     pub(crate) policy: String,
@@ -18,9 +18,9 @@ pub(crate) struct Packing {
     pub(crate) placements_per_second: f64,
     pub(crate) nodes: usize,
     pub(crate) nodes_used: usize,
-    /// Shares of the cell's capacity, by resource.
+    /// The stranded fraction of the cell's capacity, by resource.
     pub(crate) stranded: BTreeMap<String, f64>,
-    /// With `--compact`.
+    /// The smallest number of nodes that the tasks fit on. Set only with `--compact`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) nodes_needed: Option<usize>,
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -41,7 +41,7 @@ pub(crate) fn past_usage(usage: &PastUsage) -> String {
     )
 }
 
-/// A name (None: the total), and the items that count for it.
+/// A row's name, or `None` for the total, and the items that it sums.
 type Row<'a> = (Option<&'a str>, &'a [PastUsageItem]);
 
 fn sum(of: fn(&PastUsageItem) -> f64) -> impl Fn(Row<'_>) -> String {

@@ -1,4 +1,4 @@
-//! All that is wrong in the cell (`covey why` without an argument).
+//! The list of all problems in the cell (`covey why` without an argument).
 
 use std::time::SystemTime;
 
@@ -22,11 +22,11 @@ pub(crate) fn problems(all: &Problems, now: SystemTime) -> String {
     if more > 0 {
         lines.push_str(&format!("\nand {more} more; `covey jobs` lists all jobs\n"));
     }
-    // Hints hold for most machines, and would be printed each time. `covey doctor` has them.
+    // Skip hints, which apply to most machines and would appear every time. `covey doctor` shows them.
     lines.extend(
         all.notes.iter().filter(|note| note.severity.is(ProblemSeverity::Note)).map(|one| problem(one, now)),
     );
-    // The problems name the nodes that do not answer.
+    // The problems already name the nodes that did not respond.
     lines + &notes(&Coverage { missing: Vec::new(), ..all.coverage.clone() })
 }
 

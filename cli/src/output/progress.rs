@@ -2,7 +2,8 @@
 
 use indicatif::{ProgressBar, ProgressStyle};
 
-/// A progress bar without a length. `shape` is a template of indicatif. It is only drawn on a terminal.
+/// Creates a progress bar without a length from the indicatif template `shape`. It is drawn only on a
+/// terminal.
 pub(crate) fn bar(shape: &str) -> ProgressBar {
     let bar = ProgressBar::new(0);
     if let Ok(style) = ProgressStyle::with_template(shape) {

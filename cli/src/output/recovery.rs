@@ -9,7 +9,7 @@ use wire::{
 
 use super::{first_names, joined, text, units::age};
 
-/// Longer lists of nodes are cut.
+/// Node lists are truncated to this length.
 const MAX_LISTED_NODES: usize = 10;
 
 /// What a recovery has done, or would do.

@@ -1,11 +1,12 @@
-//! The result of a statement, and what can be asked (`covey sql`).
+//! Statement results and the catalog of tables (`covey sql`).
 
 use serde_json::Value;
 use wire::sql::{SqlAnswer, SqlCatalog};
 
 use super::{notes, printable, table::Table};
 
-/// The width that a result keeps to if cutting its texts is enough, and the least that is left of a text.
+/// The target width of a result table. Text is truncated to fit, but never to less than `MIN_TEXT`
+/// characters.
 const WIDTH: usize = 100;
 const MIN_TEXT: usize = 16;
 
@@ -15,7 +16,7 @@ pub(crate) fn sql_answer(answer: &SqlAnswer, wide: bool) -> String {
         Some(Value::String(text)) => printable(text).into_owned(),
         Some(number) => number.to_string(),
     };
-    // Each with whether it has only numbers, and its name before its cells.
+    // Each column is a flag that says whether it is numeric, plus its name followed by its cells.
     let column = |name: &String| {
         let values = answer.items.iter().map(|item| item.get(name));
         let cells = [printable(name).into_owned()].into_iter().chain(values.clone().map(show));

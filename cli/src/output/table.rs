@@ -56,7 +56,7 @@ impl RowStyle {
     }
 }
 
-/// The width that tables of the most used commands keep to as a rule, in characters.
+/// The target width, in characters, for the tables of the most common commands.
 const WIDTH: usize = 100;
 /// The last column is not cut below this width, however wide the others are.
 const MIN_LAST: usize = 24;
@@ -67,7 +67,7 @@ pub(super) struct Table<T> {
     items: Vec<T>,
     styles: Vec<RowStyle>,
     columns: Vec<Column>,
-    /// The last column is cut so that the table fits `WIDTH`.
+    /// Whether the last column is truncated so that the table fits `WIDTH`.
     narrow: bool,
 }
 
@@ -76,7 +76,7 @@ impl<T: Copy> Table<T> {
         Table::fitting(items, true)
     }
 
-    /// Unless it is `wide`, texts of the last column may be cut, with `…` at their end.
+    /// Creates a table. Unless `wide` is set, text in the last column may be truncated with `…`.
     pub(super) fn fitting(items: impl IntoIterator<Item = T>, wide: bool) -> Self {
         let items = Vec::from_iter(items);
         Table { styles: vec![RowStyle::Plain; items.len()], items, columns: Vec::new(), narrow: !wide }

@@ -17,7 +17,7 @@ use super::{
     units::{Format, age, amount, bytes, cpu, describe_exit},
 };
 
-/// Tasks that have ended are left out, unless `all`. A note says how many.
+/// Formats the task list. Unless `all` is set, ended tasks are hidden and counted in a note.
 pub(crate) fn tasks(list: &List<Task>, all: bool, wide: bool, now: SystemTime) -> String {
     let ended = |task: &&Task| !all && (task.state.is(State::Succeeded) || task.state.is(State::Failed));
     let (hidden, shown): (Vec<&Task>, Vec<&Task>) = list.items.iter().partition(ended);
@@ -28,7 +28,7 @@ pub(crate) fn tasks(list: &List<Task>, all: bool, wide: bool, now: SystemTime) -
         + &notes(&list.coverage)
 }
 
-/// `none` is the text if there are no tasks.
+/// Renders a table of tasks, or the text `none` if there are no tasks.
 pub(super) fn task_table<'a>(
     tasks: impl IntoIterator<Item = &'a Task>,
     wide: bool,
@@ -87,7 +87,8 @@ pub(crate) fn task(task: &Task, now: SystemTime) -> String {
     text
 }
 
-/// A task that is lost, or on no node, has only the last report of its copy. That does not say how it is now.
+/// Clears the stale values of a task that is lost or on no node. They come from its copy's last report, and
+/// do not describe its current state.
 fn without_old_figures(task: &Task) -> Cow<'_, Task> {
     let is_silent = task.state.is(State::Lost) || task.state.is(State::Unknown);
     if !is_silent && !task.state.is(State::Pending) {

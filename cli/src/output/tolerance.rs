@@ -9,7 +9,8 @@ pub(super) fn lacks_placer(tolerance: &Tolerance) -> bool {
     tolerance.missing.iter().any(|gap| gap.kind.is(GapKind::NoPlacer))
 }
 
-/// Such as `1 node right now`, with the number that the cell's size allows if that is higher.
+/// Describes how many nodes the cell can lose, such as `1 node right now`. Adds the number that its size
+/// allows, if that is higher.
 pub(super) fn figures(tolerance: &Tolerance) -> String {
     if lacks_placer(tolerance) {
         return "no node, and accepts no changes right now".to_owned();
@@ -25,7 +26,7 @@ pub(super) fn figures(tolerance: &Tolerance) -> String {
     }
 }
 
-/// One sentence, and a line for each thing that is missing.
+/// Formats the tolerance as one sentence, followed by a line for each unmet requirement.
 pub(crate) fn tolerance(tolerance: &Tolerance) -> String {
     let mut text = format!("The cell can lose {}.\n", figures(tolerance));
     for gap in &tolerance.missing {

@@ -29,7 +29,7 @@ pub(crate) struct ScreenSize {
 
 /// Used if the output is not a terminal: all rows, and lines of a reasonable width.
 pub(crate) const NO_TERMINAL: ScreenSize = ScreenSize { columns: 160, rows: usize::MAX };
-/// In characters.
+/// The width of a usage bar in characters.
 const BAR_WIDTH: usize = 20;
 /// Lines other than the rows of nodes, bands and tasks: the summary, three headings, three empty lines.
 const FIXED_LINES: usize = 7;

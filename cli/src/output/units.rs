@@ -58,7 +58,8 @@ pub(super) fn age(time: &str, now: SystemTime) -> String {
     format!("{age}{unit:.1} ago")
 }
 
-/// Seconds in the largest unit of which they are at least two. Its first letter (`{unit:.1}`) is its symbol.
+/// Converts seconds to the largest unit that gives a value of at least two. The unit's first letter
+/// (`{unit:.1}`) is its symbol.
 pub(super) fn rough_time(s: u64) -> (u64, &'static str) {
     match s {
         0..120 => (s, "seconds"),
@@ -79,7 +80,7 @@ pub(crate) fn describe_exit(exit: Option<&Exit>) -> Option<String> {
     let how = match (exit.code, exit.signal) {
         (Some(code), _) => format!("exited with code {code}"),
         (None, Some(signal)) => format!("killed by {}", signal_name(signal)),
-        // It has not run.
+        // The task never ran.
         (None, None) if exit.cause.is(Cause::Exited) => return None,
         (None, None) => "ended".to_owned(),
     };

@@ -75,17 +75,17 @@ pub(crate) fn history(list: &List<HistoryItem>, now: SystemTime) -> String {
         .style(style)
         .column("VERSION", |item| version(item.version))
         .column("STATE", |item| {
-            if item.state.is(VersionState::TakenBack) { "taken back".to_owned() } else { text(&item.state) }
+            if item.state.is(VersionState::TakenBack) { "rolled back".to_owned() } else { text(&item.state) }
         })
         .column("CREATED", |item| age(&item.time, now))
         .column("BY", |item| optional(item.by.as_ref().map(|by| &by.0)))
         .column("NODE", |item| optional(item.node.as_ref()))
         .column("CHANGED", |item| printable(&item.changed).into_owned())
         .render("no versions");
-    // A version that runs again has the reason for which it was once left.
+    // Skip the running version. If it was once rolled back, it still carries the old reason.
     for item in list.items.iter().filter(|item| style(item) != RowStyle::Plain) {
         let Some(reason) = &item.reason else { continue };
-        lines += &paragraph(&format!("{} was taken back: {}", version(item.version), printable(reason)));
+        lines += &paragraph(&format!("{} was rolled back: {}", version(item.version), printable(reason)));
     }
     lines + &notes(&list.coverage)
 }

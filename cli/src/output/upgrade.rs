@@ -10,7 +10,7 @@ use super::{
 
 const MAX_NAMES: usize = 8;
 
-/// A list of nodes. Of a long one only the beginning.
+/// Joins node names, truncating a long list.
 pub(crate) fn some_names<'a>(names: impl Iterator<Item = &'a str>) -> String {
     first_names(names, MAX_NAMES)
 }
@@ -33,7 +33,7 @@ pub(crate) fn upgrade_plan(plan: &Upgrade) -> String {
     format!("the nodes would get covey {version} in this order:\n{}", table.render("no nodes"))
 }
 
-/// None: no node has its turn.
+/// Returns a progress line, or `None` if no node is currently switching.
 pub(crate) fn upgrade_progress(upgrade: &Upgrade) -> Option<String> {
     let now = Some(names_in(upgrade, UpgradedNodeState::Switching)).filter(|names| !names.is_empty())?;
     let done = upgrade.nodes.iter().filter(|node| node.state.is(UpgradedNodeState::Done)).count();

@@ -57,7 +57,7 @@ pub(crate) fn usage(document: &Usage, wide: bool) -> String {
             .column(&format!(">{name} LIMIT"), |row| amount(&row.share.limit, resource, unit))
             .column(">RESERVED", |row| amount(&row.share.reservation, resource, unit))
             .column(">USED", |row| known(row.share.used(resource), unit))
-            // The difference of two others.
+            // This is LIMIT minus RESERVED, so it appears only in wide output.
             .column_if(wide, ">RECLAIMED", |row| amount(&row.share.reclaimed, resource, unit));
     }
     let is_by_band = matches!(document.items, UsageItems::Band(_));
@@ -154,7 +154,8 @@ fn termination_notice(notice: &Notice) -> String {
     ))
 }
 
-/// The cause as texts name it: `reclaimed` also means limits minus reservations.
+/// Returns a cause's display name. `reclaimed` is shown as "evicted", because the word also means limits
+/// minus reservations.
 fn cause_name(cause: &str) -> Cow<'_, str> {
     if cause == "reclaimed" { "evicted".into() } else { printable(cause) }
 }

@@ -58,7 +58,7 @@ pub(crate) fn tokens(list: &List<KnownToken>) -> String {
     table.render("no tokens; `covey token` creates one") + &notes(&list.coverage)
 }
 
-/// `with_nodes`: its nodes were removed, too.
+/// Formats the result of `token rm`. `with_nodes` says whether the token's nodes were also removed.
 pub(crate) fn token_removed(token: &Removed, with_nodes: bool) -> String {
     let nodes = text(joined(&token.nodes, ", "));
     let nodes = match with_nodes {
@@ -80,7 +80,7 @@ pub(crate) fn bounds(owners: &[Bounds]) -> String {
         .render("no jobs, and the default bounds: `covey quota bounds --help`")
 }
 
-/// `cpu 12 of 20`, for each resource that a quota names.
+/// Formats the usage of each resource in a quota, such as `cpu 12 of 20`.
 fn usage(quota: &Quota) -> String {
     let of = |(name, limit): (&String, &u64)| {
         let used = format_amount(name, quota.used.get(name));

@@ -59,7 +59,7 @@ pub(crate) fn volumes_to_remove(planned: &VolumesRemoved) -> String {
     planned.list.items.iter().map(line).collect()
 }
 
-/// The result of `volume rm`, and the nodes that did not answer.
+/// Formats the result of `volume rm`, including any nodes that did not respond.
 pub(crate) fn volumes_removed(done: &VolumesRemoved) -> String {
     let line = |item: &NodeVolumesRemoved| match item.outside_cell {
         true => format!(

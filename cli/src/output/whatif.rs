@@ -11,7 +11,7 @@ use super::{
     task_name, text,
 };
 
-/// `--json` has the others.
+/// The maximum number of table rows. `--json` lists the rest.
 const MAX_ROWS: usize = 50;
 const MAX_REASONS: usize = 10;
 

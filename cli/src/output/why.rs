@@ -38,7 +38,7 @@ pub(crate) fn fit(list: &List<Fit>) -> String {
     table.render("no node has room") + &full.collect::<String>() + &notes(&list.coverage)
 }
 
-/// The tasks of a job, and its name.
+/// Explains a job's tasks, and any problems with reaching the job by name.
 pub(crate) fn why_job(job: &WhyJob) -> String {
     let WhyJob { list, names, excluded } = job;
     let names = names.as_deref().unwrap_or_default();
@@ -58,7 +58,7 @@ fn why_tasks(list: &List<Why>, is_reachable: bool) -> String {
         false => (&one.obstacles, &one.fixes) == (&other.obstacles, &other.fixes),
     });
     let mut text: String = groups.map(why_group).collect();
-    // For instance, that its volume has started empty.
+    // A running task may still have a remark, such as that its volume started empty.
     let (remarked, well): (Vec<_>, Vec<_>) =
         well.into_iter().partition(|task| task.state.is(State::Running) && !reason(task).is_empty());
     text.push_str(&states(&remarked));
@@ -73,13 +73,13 @@ fn why_tasks(list: &List<Why>, is_reachable: bool) -> String {
     text
 }
 
-/// A note if the job does not run the version that was submitted last. Otherwise empty.
+/// Returns a note if the job's latest update was rolled back, or else an empty string.
 pub(crate) fn taken_back(details: &JobDetails) -> String {
     let update = details.update.as_ref().filter(|update| update.state.is(UpdateState::Back));
     update.map(|update| paragraph(&format!("note: {}", printable(&update.text)))).unwrap_or_default()
 }
 
-/// A job without tasks.
+/// Explains why a job has no tasks.
 pub(crate) fn why_no_tasks(details: &JobDetails) -> String {
     let job = &details.job;
     let name = full_name(&job.owner, &job.name, None);
@@ -98,7 +98,7 @@ pub(crate) fn why_no_tasks(details: &JobDetails) -> String {
     }
 }
 
-/// One task.
+/// Explains the state of one task.
 pub(crate) fn why(task: &Why) -> String {
     why_group(&[task])
 }
@@ -121,7 +121,7 @@ fn state(task: &Why) -> String {
     }
 }
 
-/// One line for all neighbours with the same state and reason.
+/// Formats one line for each group of consecutive tasks with the same state and reason.
 fn states(tasks: &[&Why]) -> String {
     let line = |same: &[&Why]| {
         let name = full_name(&same[0].owner, &same[0].job, Some(same[0].index));
@@ -163,7 +163,8 @@ fn why_group(tasks: &[&Why]) -> String {
     text
 }
 
-/// The nodes with this obstacle. Empty if its text (`said`) already names them.
+/// Lists the nodes that have an obstacle. Returns an empty string if the obstacle's text, `said`, already
+/// names them.
 fn nodes(nodes: &[String], said: &str) -> String {
     let names_it = |name: &String| said.split([' ', ':', ',']).any(|word| word == name);
     if nodes.iter().all(names_it) { String::new() } else { format!(" (on {})", joined(nodes, ", ")) }

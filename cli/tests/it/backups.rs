@@ -391,7 +391,7 @@ fn a_snapshot_is_restored_into_another_cell_and_a_bad_one_is_refused() {
     refused(
         &new,
         &format!("volume store set {} --password-file /etc/passwd", store.path().display()),
-        "another password",
+        "a different password",
     );
     assert!(
         ok(&new, &format!("{restore} --dry-run"))

@@ -164,7 +164,7 @@ fn a_version_that_publishes_a_closed_port_is_taken_back() {
     let said = run("15480:8000", "5m");
     assert!(said.contains("is settled"), "{said}");
     let said = run("15480:80", "5s");
-    assert!(said.contains("taken back"), "{said}");
+    assert!(said.contains("rolled back"), "{said}");
     assert!(get(&json!({"ports": {"http": 15480}}), "/").starts_with("HTTP/1.1 200"));
     // The old version has never published this one.
     run("15481:81", "5s");

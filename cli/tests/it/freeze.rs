@@ -39,7 +39,7 @@ fn each_screen_says_that_the_cell_is_frozen_and_commands_work() {
     assert_says(&node, "trigger tick --wait --timeout 60s", "tick.1 is settled");
     assert_says(&node, "freeze --for 1s", "the cell is frozen until 2");
     node.until("tick.2/0", |task| task["state"] == "succeeded");
-    assert_says(&node, "events --kind thawed", "the freeze has ended at its time");
+    assert_says(&node, "events --kind thawed", "the freeze has expired");
     assert_says(&node, "thaw", "the cell is not frozen");
     assert_eq!(node.json(&["jobs", "--json"]).get("frozen"), None);
 }

@@ -52,7 +52,7 @@ fn a_version_that_answers_with_errors_is_taken_back_and_a_good_one_is_not_asked_
     }
     let text = updated(&node, "\"--broken=errors\"");
     let why = r#"web/0 failed: http_requests_total{code=~"5.."} is 100% of http_requests_total, above 5%"#;
-    assert!(text.contains("version 2 was taken back") && text.contains(why), "{text}");
+    assert!(text.contains("version 2 was rolled back") && text.contains(why), "{text}");
 
     let text = updated(&node, "\"--tick=2000\"");
     assert!(text.contains("1 of 1 running, v3"), "{text}");

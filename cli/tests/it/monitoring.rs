@@ -144,7 +144,7 @@ fn a_receiver_that_fails_is_named_and_then_gets_the_alert_and_nobody_sees_its_ur
     assert!(listed.lines().all(|line| line.chars().count() <= 110) && listed.contains("firing"), "{listed}");
     node.covey(&["stop", "web"]);
     until(&node, &["rm", "web"], "Some(0)");
-    until(&node, &["doctor"], "rules of alerts are about jobs that do not exist");
+    until(&node, &["doctor"], "alert rules refer to jobs that do not exist");
     let id = got.recv_timeout(TIMEOUT).unwrap().1["id"].clone();
     loop {
         let (line, body) = got.recv_timeout(TIMEOUT).unwrap();

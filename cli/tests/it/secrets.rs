@@ -166,7 +166,7 @@ fn changed_files_reach_the_running_task_and_a_version_whose_command_fails_is_tak
     assert_eq!(shell(&node, show), "cache check new x y 2b/0ok\n");
 
     submit(&node, &keys("bad"));
-    node.until("app/0", |_| text(node.covey(&["job", "app"])).contains("taken back"));
+    node.until("app/0", |_| text(node.covey(&["job", "app"])).contains("rolled back"));
     let job = text(node.covey(&["job", "app"])).split_whitespace().collect::<Vec<_>>().join(" ");
     assert!(job.contains("`/etc/conf/check` exited with code 1"), "{job}");
     let last = node.until("app/0", |_| shell(&node, show) == "cache check new x y 2b/0ok ok\n");

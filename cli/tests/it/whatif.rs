@@ -137,5 +137,5 @@ fn a_diff_of_too_many_tasks_is_refused_before_its_answer_is_made() {
         std::fs::write(&path, head + &job(&format!("j{number}"), 150)).unwrap();
         path.to_str().unwrap().to_owned()
     };
-    assert_says(&node, &format!("diff {} {}", file(0), file(1)), "too many tasks for one answer");
+    assert_says(&node, &format!("diff {} {}", file(0), file(1)), "too many tasks for one response");
 }

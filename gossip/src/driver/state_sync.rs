@@ -7,10 +7,10 @@ use tokio::{sync::mpsc, time::timeout};
 
 use super::{MemberState, NodeId, Peer, Stream, StreamKind, Transport};
 
-/// For a whole sync. The next one is with another member.
+/// The timeout for a whole sync. The next sync picks another member.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Takes the member lists of other nodes.
+/// The channel that receives other nodes' member lists.
 pub(super) type Seen = mpsc::Sender<(NodeId, Vec<MemberState>)>;
 
 /// This node's member list when the sync began.
@@ -19,7 +19,7 @@ pub(super) struct LocalState {
     pub(super) members: Vec<MemberState>,
 }
 
-/// Errors are ignored, since the next sync makes up for a failed one.
+/// Initiates a state sync with the member `with`.
 pub(super) async fn ask(transport: Transport, with: Peer, local: LocalState, seen: Seen) {
     let talk = async {
         let mut stream = transport.open(with, StreamKind::StateSync).await.ok()?;
@@ -31,6 +31,7 @@ pub(super) async fn ask(transport: Transport, with: Peer, local: LocalState, see
         stream.finish().await;
         Some(())
     };
+    // The next sync makes up for one that fails or times out.
     let _ = timeout(SYNC_TIMEOUT, talk).await;
 }
 
@@ -48,5 +49,6 @@ pub(super) async fn answer(from: NodeId, mut stream: Stream, local: LocalState, 
         stream.finish().await;
         Some(())
     };
+    // The next sync makes up for one that fails or times out.
     let _ = timeout(SYNC_TIMEOUT, talk).await;
 }

@@ -1,5 +1,6 @@
-//! What a worker says about other members (PROTOCOL 274). A greater epoch replaces a member's address for good, so a new identity
-//! counts only when that member has answered under it.
+//! Handles a worker's claims about other members. A higher epoch permanently replaces a member's address, so
+//! a new identity reported by a worker is accepted only once that member has responded under it (PROTOCOL
+//! 274).
 
 use std::time::Duration;
 
@@ -17,19 +18,21 @@ impl Membership {
         self.apply_state(known, now);
     }
 
-    /// Takes out of a packet of the worker `from` what does not count.
+    /// Removes the unverified claims from a packet sent by the worker `from`, and probes the members that
+    /// they name.
     pub(super) fn take_hearsay(&mut self, from: NodeId, packet: &mut Packet) {
         let new: Vec<_> =
             packet.updates.extract_if(.., |one| one.id().id != from && !self.knows(one.id())).collect();
         self.probe_hearsay(new.iter().filter(|one| one.state() != State::Down).map(|one| *one.id()));
     }
 
-    /// Whether a worker's news about `peer` count: it is this node or a live member, exactly as known here.
+    /// Returns whether a worker's update about `peer` is accepted. `peer` must exactly match this node or a
+    /// known live member.
     fn knows(&self, peer: &Peer) -> bool {
         *peer == self.me() || self.alive.get(&peer.id) == Some(peer)
     }
 
-    /// Probes identities that a worker calls alive, if they are newer than the known ones.
+    /// Probes identities that a worker reports as alive, if they are newer than the known ones.
     fn probe_hearsay(&mut self, peers: impl Iterator<Item = Peer>) {
         let me = self.me();
         let is_news = |peer: &Peer| {

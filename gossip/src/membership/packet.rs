@@ -11,8 +11,10 @@ pub(super) struct Packet {
 }
 
 impl Packet {
+    /// Decodes a datagram.
+    ///
     /// # Errors
-    /// Why the bytes are no datagram.
+    /// Returns the reason why the bytes are not a valid datagram.
     pub(super) fn decode(bytes: &[u8]) -> Result<Packet, String> {
         let (header, mut rest) = postcard::take_from_bytes(bytes).map_err(|error| error.to_string())?;
         let mut updates = Vec::new();
@@ -24,7 +26,7 @@ impl Packet {
                 rest = after;
             }
         }
-        if rest.is_empty() { Ok(Packet { header, updates }) } else { Err("bytes after its end".to_string()) }
+        if rest.is_empty() { Ok(Packet { header, updates }) } else { Err("trailing bytes".to_string()) }
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {

@@ -1,4 +1,4 @@
-//! How members find each other, and complete their lists: announcements and state syncs.
+//! Announcements and state syncs, by which members find each other and complete their member lists.
 
 use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 
@@ -16,17 +16,19 @@ impl Membership {
         who.retain(|peer| peer.addr != me.addr && peer.id != me.id);
         for _ in 0..timing::MAX_ANNOUNCED.min(who.len()) {
             let to = who.swap_remove(self.below(who.len()));
+            // Announcements are repeated on every tick until a member responds.
             let _ = self.call_foca(now, |foca, effects| foca.announce(to, effects));
         }
     }
 
-    /// After a restart of the whole cell it may be split into groups that do not know each other. Announces this node
-    /// to a known address that no live member has.
+    /// Announces this node to a known address that no live member has. After a full restart, the cell may be
+    /// split into groups that do not know each other.
     pub(super) fn announce_to_partition(&mut self, now: Duration) {
         let taken = |addr| addr == self.me().addr || self.alive.values().any(|peer| peer.addr == addr);
         let free: Vec<SocketAddr> = self.seeds.iter().copied().filter(|addr| !taken(*addr)).collect();
         if !free.is_empty() {
             let to = Peer::unknown_at(free[self.below(free.len())]);
+            // A failed announcement is retried at a later partition check.
             let _ = self.call_foca(now, |foca, effects| foca.announce(to, effects));
         }
     }
@@ -40,7 +42,7 @@ impl Membership {
         self.sync_at = now + timing::SYNC_INTERVAL;
     }
 
-    /// Members often join in groups, and gossip misses some. So the next sync is earlier.
+    /// Brings the next sync forward, because members often join in groups and gossip misses some of them.
     pub(super) fn sync_soon(&mut self, now: Duration) {
         let soon = now + timing::MIN_SYNC_INTERVAL.mul_f64(1.0 + self.below(1000) as f64 / 1000.0);
         self.sync_at = self.sync_at.min(soon);
@@ -53,13 +55,14 @@ impl Membership {
         let before = self.digest();
         seen.retain(|one| one.peer.known_id().is_some());
         for one in seen.iter_mut().filter(|one| one.health == Health::Suspect && one.peer != me) {
-            // The suspect would not hear of it, and so could not refute it.
+            // Do not adopt the suspicion. The suspect would not hear of it, and so could not refute it.
             one.health = Health::Alive;
         }
         self.announce_to_survivors(&seen, now);
         let (doubtful, members): (Vec<_>, Vec<_>) =
             seen.into_iter().map(Member::from).partition(|update| self.is_doubtful(update, now));
-        // Not gossiped: a burst would crowd out other membership updates. The others sync, too.
+        // Do not gossip these updates, because a burst would crowd out others. The other members run their
+        // own syncs.
         let result = self.call_foca(now, |foca, e| foca.apply_many(members.into_iter(), false, e));
         if let Err(error) = result {
             self.out.push(Output::InvalidMessage(InvalidMessage::State(many, error.to_string())));
@@ -71,12 +74,14 @@ impl Membership {
         }
     }
 
-    /// Announces this node to members that are dead here and alive in `seen`. If they answer, foca tells them to rejoin.
+    /// Announces this node to members that are dead here but alive in `seen`. If they respond, foca tells
+    /// them to rejoin.
     fn announce_to_survivors(&mut self, seen: &[MemberState], now: Duration) {
         let dead = self.foca.iter_membership_state().filter(|member| member.state() == State::Down);
         let dead: BTreeSet<Peer> = dead.map(|member| *member.id()).collect();
         let survivors = seen.iter().filter(|one| one.health == Health::Alive && dead.contains(&one.peer));
         for one in survivors.take(timing::MAX_CHECKS) {
+            // A failed announcement is retried after the next sync.
             let _ = self.call_foca(now, |foca, effects| foca.announce(one.peer, effects));
             self.sync_soon(now);
         }

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::peer::Peer;
 
-/// A member, as another one sees it.
+/// One member's state, as seen by another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct MemberState {
     pub peer: Peer,
@@ -24,8 +24,8 @@ pub enum Health {
     Dead,
 }
 
-/// Messages on streams of the kind `StateSync`: first `Compare`, answered by `Same` or `Members`; after `Members` the
-/// other side sends its `Members`.
+/// The messages on a `StateSync` stream. The initiator sends `Compare`, and the peer responds with `Same` or
+/// `Members`. After `Members`, the initiator sends its own `Members`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum StateSync {

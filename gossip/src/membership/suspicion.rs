@@ -1,5 +1,7 @@
-//! Who is suspected, and how long a suspect has to refute it (PROTOCOL 130 to 132). After Lifeguard (Dadgar, Phillips and
-//! Currey, 2018): the timeout grows while this node or the suspect has been slow, and while no witness confirms it.
+//! Tracks suspects and how long each has to refute the suspicion (PROTOCOL 130 to 132).
+//!
+//! The design follows Lifeguard (Dadgar, Phillips and Currey, 2018): the timeout is longer if this node or
+//! the suspect has recently been slow, or if witnesses do not confirm the suspicion.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -14,7 +16,7 @@ use crate::peer::Peer;
 pub(super) struct Suspicion {
     pub(super) peer: Peer,
     pub(super) incarnation: u16,
-    /// When this node heard of it.
+    /// When this node learned of the suspicion.
     pub(super) since: Duration,
     /// Set if this node checks the suspect itself. Only a check ends with a verdict.
     pub(super) check: Option<Check>,
@@ -23,19 +25,21 @@ pub(super) struct Suspicion {
 /// Repeated probes of a suspect, directly and through witnesses.
 pub(super) struct Check {
     pub(super) since: Duration,
-    /// With the time of their last message. A witness that answers, but has no answer of the suspect, confirms the suspicion.
+    /// The witnesses, each with the time of its last message. A witness that responds, but relays no response
+    /// from the suspect, confirms the suspicion.
     pub(super) witnesses: Vec<(Peer, Option<Duration>)>,
 }
 
 #[derive(Default)]
 pub(super) struct Suspicions {
     pub(super) open: BTreeMap<NodeId, Suspicion>,
-    /// For the members that were slow, this node included: when the last of these incidents is forgotten.
+    /// For each member that has been slow, including this node, the time at which its last incident expires.
     slow_until: BTreeMap<NodeId, Duration>,
 }
 
 impl Suspicions {
-    /// Takes over foca's suspects. `is_alive` tells a refutation from a death or a restart.
+    /// Synchronizes with foca's list of suspects. `is_alive` distinguishes a refutation from a death or
+    /// restart.
     pub(super) fn update(
         &mut self,
         suspects: &BTreeMap<Peer, u16>,
@@ -52,14 +56,14 @@ impl Suspicions {
         }
     }
 
-    /// A member was alive, and did not answer or run in time.
+    /// Records that a member was alive but did not respond or run in time.
     pub(super) fn note_slow(&mut self, member: NodeId, now: Duration) {
         self.slow_until.retain(|_, until| *until > now);
         let until = self.slow_until.entry(member).or_insert(now);
         *until = (*until + SLOWNESS_LIFETIME).min(now + SLOWNESS_LIFETIME * MAX_SUSPICION_FACTOR);
     }
 
-    /// A message of this member has arrived.
+    /// Records that a message from this member has arrived.
     pub(super) fn note_message(&mut self, from: NodeId, now: Duration) {
         let checks = self.open.values_mut().filter_map(|one| one.check.as_mut());
         for (_, heard) in checks.flat_map(|check| &mut check.witnesses).filter(|(peer, _)| peer.id == from) {
@@ -71,12 +75,13 @@ impl Suspicions {
         self.open.values().filter(|one| one.check.is_some()).count()
     }
 
-    /// Whether another member's verdict is believed: the suspect has had time to refute, as this node has seen.
+    /// Returns whether to accept another member's verdict that `member` is dead. This node must have seen the
+    /// suspicion for long enough that the suspect could have refuted it.
     pub(super) fn believes_dead(&self, member: NodeId, now: Duration) -> bool {
         self.open.get(&member).is_some_and(|one| now >= one.since + MIN_SUSPICION / 2)
     }
 
-    /// How long the check of a suspect lasts, as things are now.
+    /// Returns the current timeout for the check of a suspect.
     pub(super) fn timeout(&self, me: NodeId, suspect: NodeId, check: &Check, now: Duration) -> Duration {
         let slowness = |member| {
             let left = self.slow_until.get(&member).map_or(Duration::ZERO, |until| until.saturating_sub(now));

@@ -1,8 +1,11 @@
-//! Timing of the failure detection, and its cost.
+//! The timing and cost of failure detection.
 //!
-//! After 0.3 s on average a dead member is probed (each of N members probes one other member every 0.3 s). It is
-//! suspected 0.3 s later, and in a healthy cell declared dead after another 0.8 s. Gossip begins at once: about 1.4 s in
-//! total. A probe and its answer are some 90 bytes, so this costs 300 B/s for any size of the cell.
+//! Each of N members probes one other member every 0.3 s, so a dead member is probed after 0.3 s on average.
+//! It is suspected 0.3 s later and, in a healthy cell, declared dead after another 0.8 s. Gossip starts
+//! immediately, so the total is about 1.4 s.
+//!
+//! A probe and its response take about 90 bytes, so the cost is 300 B/s per member regardless of the cell's
+//! size.
 
 use std::{
     num::{NonZeroU8, NonZeroUsize},
@@ -16,30 +19,32 @@ pub(crate) const MAX_PACKET: usize = 1150;
 
 /// Each member sends one probe per interval.
 const PROBE_INTERVAL: Duration = Duration::from_millis(300);
-/// How long to wait for the answer to a direct probe. A LAN needs a millisecond, a busy machine some more. The rest of
-/// `PROBE_INTERVAL` is for indirect probes.
+/// How long to wait for the response to a direct probe. This takes a millisecond on a LAN, and somewhat
+/// longer on a busy machine. The rest of `PROBE_INTERVAL` is for indirect probes.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(120);
-/// The least time between two rounds of gossip. Nothing is sent without updates.
+/// The minimum interval between rounds of gossip. Nothing is sent unless there are updates.
 pub(crate) const GOSSIP_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The shortest check of a suspect. With `PROBE_INTERVAL` it exceeds a second: an agent that is paused for that long is
-/// never declared dead. It does not grow with the cell, since the suspect is told directly.
+/// The minimum duration of a check. Together with `PROBE_INTERVAL` it exceeds one second, so an agent that
+/// pauses for a second is never declared dead. It does not grow with the cell, because the suspect is
+/// notified directly.
 pub const MIN_SUSPICION: Duration = Duration::from_millis(800);
-/// The longest check, as a multiple of the shortest. Lifeguard's β.
+/// The maximum duration of a check, as a multiple of `MIN_SUSPICION`. This is Lifeguard's β.
 pub(crate) const MAX_SUSPICION_FACTOR: u32 = 6;
-/// Interval of the probes of a check.
+/// The interval between probes during a check.
 pub(crate) const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Number of members that a check asks to probe the suspect.
 pub(crate) const WITNESSES: usize = 3;
-/// So many of them should confirm the suspicion. One may be dead, too.
+/// How many witnesses should confirm a suspicion. This is less than `WITNESSES`, because one of them may be
+/// dead too.
 pub(crate) const CONFIRMATIONS: usize = 2;
-/// How long the answer of a witness counts: three rounds, since packets are lost.
+/// How long a witness's response counts as a confirmation. It spans three rounds to allow for packet loss.
 pub(crate) const CONFIRMATION_LIFETIME: Duration = CHECK_INTERVAL.saturating_mul(3);
-/// One incident of slowness is forgotten in this time.
+/// How long it takes for one incident of slowness to expire.
 pub(crate) const SLOWNESS_LIFETIME: Duration = Duration::from_secs(10);
-/// A suspicion that is this old should have ended, by the check of another member.
+/// By this age, another member's check should have resolved a suspicion.
 pub(crate) const OVERDUE_AFTER: Duration = MIN_SUSPICION.saturating_mul(2 * MAX_SUSPICION_FACTOR);
-/// Most checks at a time for what other members say.
+/// The maximum number of concurrent checks triggered by other members' claims.
 pub(crate) const MAX_CHECKS: usize = 16;
 
 /// Interval of announcements to dead members. They reunite a cell after a network partition.
@@ -53,7 +58,7 @@ pub(crate) const MAX_WAKE_DELAY: Duration = Duration::from_millis(100);
 pub(crate) const TICK_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval of full state syncs.
 pub(crate) const SYNC_INTERVAL: Duration = Duration::from_secs(10);
-/// The same after a change, since more changes may follow.
+/// The shorter sync interval that applies after a membership change, since more changes may follow.
 pub(crate) const MIN_SYNC_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of announcements at once while no other member is alive.
 pub(crate) const MAX_ANNOUNCED: usize = 3;
@@ -61,7 +66,7 @@ pub(crate) const MAX_ANNOUNCED: usize = 3;
 /// of the cell.
 pub(crate) const PARTITION_CHECK_TICKS: u64 = 5;
 
-/// How often each member repeats an update: more than log N times, since packets are lost.
+/// Returns how many times each member retransmits an update. It is more than log N, to allow for packet loss.
 fn repeats(members: usize) -> NonZeroU8 {
     let magnitude = (members.clamp(1, 1 << 20) as f64 + 1.0).log10();
     NonZeroU8::new(3 + (4.0 * magnitude) as u8).unwrap_or(NonZeroU8::MIN)
@@ -74,7 +79,7 @@ pub(crate) fn config(members: usize) -> Config {
         probe_rtt: PROBE_TIMEOUT,
         num_indirect_probes: NonZeroUsize::MIN.saturating_add(2),
         max_transmissions: repeats(members),
-        // Not used: a check ends the suspicion.
+        // This value is unused, because a check ends the suspicion instead.
         suspect_to_down_after: MIN_SUSPICION,
         remove_down_after: Some(FORGET_DOWN_AFTER),
         max_packet_size: NonZeroUsize::new(MAX_PACKET).unwrap_or(NonZeroUsize::MIN),

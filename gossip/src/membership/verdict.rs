@@ -1,4 +1,5 @@
-//! From a failed probe to the verdict (PROTOCOL 130 to 132). This replaces foca's fixed timeout.
+//! Decides whether a member is dead after a failed probe, by checking it directly and through witnesses
+//! (PROTOCOL 130 to 132). This replaces foca's fixed timeout.
 
 use std::time::Duration;
 
@@ -9,14 +10,14 @@ use super::{Due, Membership, Output, packet::Packet, suspicion::Check, timing};
 use crate::peer::Peer;
 
 impl Membership {
-    /// Follows foca's list after it may have changed.
+    /// Updates the suspicions after foca's member list may have changed.
     pub(super) fn update_suspicions(&mut self, now: Duration) {
         let suspects = self.foca.iter_membership_state().filter(|member| member.state() == State::Suspect);
         let suspects = suspects.map(|member| (*member.id(), member.incarnation())).collect();
         self.suspicions.update(&suspects, |peer| self.alive.get(&peer.id) == Some(peer), now);
     }
 
-    /// Begins to check a suspect, unless this node does so already.
+    /// Starts checking a suspect, unless this node is already doing so.
     pub(super) fn check(&mut self, suspect: NodeId, now: Duration) {
         if self.suspicions.open.get(&suspect).is_none_or(|one| one.check.is_some()) {
             return;
@@ -31,7 +32,8 @@ impl Membership {
         self.schedule(now, Due::Check { suspect, since: now });
     }
 
-    /// One round of the check that began at `since`: the verdict, or more probes.
+    /// Runs one round of the check that began at `since`. It either declares the suspect dead or sends more
+    /// probes.
     pub(super) fn check_round(&mut self, id: NodeId, since: Duration, now: Duration) {
         let Some(suspicion) = self.suspicions.open.get(&id) else { return };
         let Some(check) = suspicion.check.as_ref().filter(|check| check.since == since) else { return };
@@ -50,19 +52,20 @@ impl Membership {
         send(suspect, Message::Ping(0));
         for (witness, _) in &check.witnesses {
             send(*witness, Message::PingReq { target: suspect, probe_number: 0 });
-            // SWIM has no negative answer to a request. The answer to this stands for it.
+            // SWIM has no negative acknowledgement for a ping request. The response to this ping serves as
+            // one.
             send(*witness, Message::Ping(0));
         }
         self.schedule(now + timing::CHECK_INTERVAL, Due::Check { suspect: id, since });
     }
 
-    /// Notes what a packet of a live member says about this node and its checks.
+    /// Records what a packet from a live member implies for this node and its checks.
     pub(super) fn note_packet(&mut self, packet: &Packet, now: Duration) {
         self.suspicions.note_message(packet.header.src.id, now);
         if let Message::ForwardedAck { origin, .. } = packet.header.message
             && let Some(suspicion) = self.suspicions.open.get_mut(&origin.id)
         {
-            // It has answered a witness. Its refutation comes by gossip.
+            // The suspect has responded to a witness. Its refutation will arrive by gossip.
             suspicion.since = now;
             suspicion.check = None;
         }
@@ -75,8 +78,8 @@ impl Membership {
         }
     }
 
-    /// Whether this is a verdict of another member that this node has to check first. After a partition, each side
-    /// reports the other one as dead.
+    /// Returns whether an update is another member's verdict that this node must verify first. After a
+    /// partition, each side reports the other as dead.
     pub(super) fn is_doubtful(&self, update: &Member<Peer>, now: Duration) -> bool {
         let peer = update.id();
         update.state() == State::Down
@@ -84,7 +87,8 @@ impl Membership {
             && !self.suspicions.believes_dead(peer.id, now)
     }
 
-    /// Suspects and checks members that another one calls dead. Those beyond the limit are left to later messages.
+    /// Suspects and checks the members that another member reports as dead. Any beyond `MAX_CHECKS` are left
+    /// for later messages.
     pub(super) fn verify(&mut self, doubtful: &[Member<Peer>], now: Duration) {
         for peer in doubtful.iter().map(Member::id) {
             if self.suspicions.checks() >= timing::MAX_CHECKS {

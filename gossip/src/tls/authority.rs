@@ -16,8 +16,8 @@ use super::{
 
 /// Lifetime of a node's certificate. Any voter renews it, long before it expires.
 pub const NODE_CERTIFICATE_LIFETIME: Duration = Duration::from_secs(7 * 24 * 3600);
-/// Lifetime of a principal's certificate. After it people log in again. The ledger checks their rights for every
-/// request.
+/// Lifetime of a principal's certificate, after which the user must log in again. Their rights are checked
+/// against the ledger on every request.
 pub const PRINCIPAL_CERTIFICATE_LIFETIME: Duration = Duration::from_secs(90 * 24 * 3600);
 /// Clocks differ, so certificates are valid from an hour before they were issued, plus a minute for rounding.
 const BACKDATED: Duration = Duration::from_secs(3600 + 60);
@@ -25,7 +25,7 @@ const BACKDATED: Duration = Duration::from_secs(3600 + 60);
 /// The authority with its private key. Only voters have it.
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
-    /// The same key, for signatures other than certificates.
+    /// The issuer's key, in the form used to sign things other than certificates.
     pub(super) key: Key,
     pub(super) cell: CellId,
     certificate: String,
@@ -40,10 +40,11 @@ impl Authority {
         Ok(AuthorityKey { version: 1, key: key.serialize_pem(), certificate })
     }
 
-    /// Opens an authority, to issue certificates. The cell's name is part of its own certificate.
+    /// Loads an authority in order to issue certificates. The cell's name is needed because it is part of the
+    /// authority's certificate.
     ///
     /// # Errors
-    /// The certificate does not belong to this key, or the cell has another name.
+    /// Fails if the certificate does not match the key or the cell's name.
     pub fn open(held: &AuthorityKey, cell_name: &str) -> Result<Authority, TlsError> {
         let AuthorityKey { key, certificate, .. } = held;
         let what = "the authority's key";
@@ -82,7 +83,8 @@ impl Authority {
         self.sign(public_key, name, names, uses, now, NODE_CERTIFICATE_LIFETIME)
     }
 
-    /// As [`Authority::issue`], for a worker. Clients and new nodes see that before they send anything.
+    /// Like [`Authority::issue`], but marks the node as a worker, so that clients and joining nodes know its
+    /// role before they send anything.
     pub fn issue_worker(
         &self,
         public_key: &PublicKey,

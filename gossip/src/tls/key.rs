@@ -23,6 +23,7 @@ pub struct Key {
 }
 
 impl Key {
+    /// Generates a new random key.
     pub fn generate() -> Result<Key, TlsError> {
         Key::of(KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256))
     }
@@ -38,6 +39,7 @@ impl Key {
         Ok(Key { pair, public })
     }
 
+    /// Returns the private key as PKCS#8 PEM.
     pub fn pem(&self) -> String {
         self.pair.serialize_pem()
     }
@@ -51,13 +53,14 @@ impl Key {
         self.public.node()
     }
 
-    /// Proves on this connection that the caller has the key: a signature in hex, which is not valid on other
-    /// connections.
+    /// Returns a hex-encoded signature which proves that the caller holds the key. The proof is only valid on
+    /// this connection.
     pub fn prove(&self, connection: &Binding) -> Result<String, TlsError> {
         self.sign(&connection.message())
     }
 
-    /// A signature in hex. `message` must begin with its purpose.
+    /// Signs `message` and returns the signature in hex. For domain separation, `message` must begin with its
+    /// purpose.
     pub(super) fn sign(&self, message: &[u8]) -> Result<String, TlsError> {
         let signed = self.pair.sign(message);
         let bytes = signed.map_err(|source| TlsError::Make { what: "a signature", source })?;
@@ -87,7 +90,7 @@ pub trait Verify {
     /// The id of the node with this key.
     fn node(&self) -> NodeId;
 
-    /// SHA-256 in hex, by which the ledger stores who logged in.
+    /// Returns the key's SHA-256 hash in hex, which identifies a login in the ledger.
     fn hash(&self) -> String;
 
     /// Whether `proof` was made on this connection by the holder of the private key.

@@ -20,7 +20,7 @@ pub struct ClientCredentials {
 }
 
 impl ClientCredentials {
-    /// From the certificates in `wire::join::NewPrincipal` (PEM) and their private key (PKCS#8).
+    /// Parses the PEM certificates from `wire::join::NewPrincipal` and the matching private key (PKCS#8).
     pub fn new(key: &str, certificate: &str, authority: &str) -> Result<ClientCredentials, TlsError> {
         let key = from_pem(key, "the key")?;
         let certificate = from_pem(certificate, "the certificate")?;
@@ -34,7 +34,7 @@ impl ClientCredentials {
         }
     }
 
-    /// When the certificate expires. Then the user must log in again.
+    /// Returns when the certificate expires and the user must log in again.
     pub fn expires_at(&self) -> Result<SystemTime, TlsError> {
         verify::validity(&self.chain[0], &self.chain[1]).map(|(_, until)| until)
     }

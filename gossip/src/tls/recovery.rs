@@ -1,21 +1,23 @@
-//! Proof that a cell was recovered: a signature of the node that has done it (PROTOCOL 116).
+//! Proof that a cell was recovered: a signature by the node that performed the recovery (PROTOCOL 116).
 //!
-//! A node that was off does not know the nodes that have joined since. Their certificates do not show that they are members, since each
-//! former voter can issue one. But it knows the node that has recovered the cell, and nobody else has that node's key.
+//! A node that was offline does not know the nodes that have joined since. Their certificates do not prove
+//! membership, because any former voter can issue one. It does know the node that recovered the cell, though,
+//! and nobody else has that node's key.
 
 use placement::ledger::{Ledger, RecoveryProof};
 use wire::PublicKey;
 
 use super::{Key, TlsError, Verify};
 
-/// Begins with its purpose, so that no other signature of the node can be used as a proof.
+/// Builds the message to sign. It begins with its purpose, so that no other signature by the node can be
+/// passed off as a proof.
 fn message(ledger: &Ledger, number: u64) -> Vec<u8> {
     let cell = ledger.cell.as_ref().map_or("", |cell| cell.id.0.as_str());
     format!("covey: this node has recovered the cell\0{cell}\0{number}").into_bytes()
 }
 
 impl Key {
-    /// Signs that this node begins the generation `number` of the ledger's cell.
+    /// Signs a statement that this node starts generation `number` of the ledger's cell.
     pub fn prove_recovery(&self, ledger: &Ledger, number: u64) -> Result<RecoveryProof, TlsError> {
         let signature = self.sign(&message(ledger, number))?;
         Ok(RecoveryProof { number, public_key: self.public().to_string(), signature })
@@ -24,7 +26,7 @@ impl Key {
 
 /// Whether one of the proofs shows that a full node of this ledger has begun a newer generation.
 pub fn is_recovered(ledger: &Ledger, proofs: &[RecoveryProof]) -> bool {
-    // One signature at most is checked, however many a stranger sends.
+    // Verify at most one signature, no matter how many an untrusted peer sends.
     let newer = proofs.iter().filter(|proof| proof.number > ledger.cell_generation().number);
     newer
         .filter_map(|proof| Some((proof, proof.public_key.parse::<PublicKey>().ok()?)))

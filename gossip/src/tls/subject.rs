@@ -43,7 +43,7 @@ pub enum BadSubject {
     NotOfCell(String),
     #[error("`{0}` cannot be the name of a principal")]
     Name(String),
-    #[error("the certificate is for node {0}, but its key is that of {1}")]
+    #[error("the certificate is for node {0}, but its key belongs to {1}")]
     OtherKey(NodeId, NodeId),
     #[error("the certificate is for node {found}, not for {wanted}")]
     OtherNode { found: NodeId, wanted: String },
@@ -55,7 +55,7 @@ pub enum BadSubject {
     NoAuthority,
 }
 
-/// rustls shows the debug output of errors to users.
+/// Uses the `Display` text, because rustls shows the debug output of errors to users.
 impl fmt::Debug for BadSubject {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
@@ -69,7 +69,8 @@ impl CertificateIdentity {
         let by_principal = principal_suffix(cell);
         let named = parsed.valid_dns_names().find_map(|dns| dns.strip_suffix(&by_principal));
         match named {
-            // Root is an admin without a record, and only the kernel can vouch for it.
+            // Root is an admin without a ledger record. Only the kernel can vouch for root, never a
+            // certificate.
             Some(name) if is_label(name) && name != ROOT => {
                 Ok(CertificateIdentity::Principal(Principal(name.to_string())))
             }
@@ -132,7 +133,7 @@ impl Subject {
         vec![Subject::server_name(self.node, cell), format!("{}.name.{}", self.name, suffix(cell))]
     }
 
-    /// Checks that this node is meant by the server name that a client used.
+    /// Checks that the server name used by a client refers to this node.
     pub(super) fn answers_to(&self, server_name: &str, cell: &CellId) -> Result<(), BadSubject> {
         if server_name == any_server_name(cell) || server_name == Subject::server_name(self.node, cell) {
             return Ok(());
@@ -142,7 +143,8 @@ impl Subject {
     }
 }
 
-/// A further name in the certificate of a worker (PROTOCOL 273). It ends with no cell's suffix, so it cannot be taken for the name of a node or a user.
+/// An additional DNS name that marks a worker's certificate (PROTOCOL 273). It does not end in any cell's
+/// suffix, so it cannot be mistaken for the name of a node or a user.
 pub(super) const WORKER_NAME: &str = "worker.role.covey";
 
 /// Whether this is the certificate of a worker.
@@ -159,7 +161,7 @@ pub(super) fn suffix(cell: &CellId) -> String {
     format!("{}.covey", cell.0.get(..32).unwrap_or(&cell.0))
 }
 
-/// A certificate's public key. None: it cannot be read.
+/// Returns a certificate's public key, or `None` if it cannot be parsed.
 pub(crate) fn key_of(certificate: &CertificateDer<'_>) -> Option<PublicKey> {
     PublicKey::try_from(public_key(certificate).ok()?.as_slice()).ok()
 }
@@ -179,7 +181,7 @@ pub(super) fn cell_of(authority: &CertificateDer<'_>) -> Result<CellId, BadSubje
     public_key(authority).map(|key| fingerprint(&key))
 }
 
-/// The public key as a point, without the 26 bytes of its type.
+/// Returns the public key as a curve point, without the 26-byte header that identifies its type.
 pub(super) fn public_key(certificate: &CertificateDer<'_>) -> Result<Vec<u8>, BadSubject> {
     // SEQUENCE { SEQUENCE { ecPublicKey, prime256v1 }, BIT STRING of 65 bytes } (RFC 5480)
     const P256: [u8; 26] = [

@@ -1,4 +1,5 @@
-//! Certificate verification for rustls: issued by the authority, within its validity, and for the expected identity.
+//! Certificate verifiers for rustls. A certificate must be issued by the cell's authority, be currently
+//! valid, and name the expected identity.
 
 use std::{
     sync::{Arc, OnceLock},
@@ -36,11 +37,14 @@ fn refused(why: BadSubject) -> Error {
     Error::InvalidCertificate(CertificateError::Other(OtherError(Arc::new(why))))
 }
 
-/// The validity of `certificate`. webpki has no accessor for it, so it is taken from the errors for a time long before
-/// and one long after. Those come before the signature is checked, so `authority` may be any certificate.
+/// Returns the validity period of `certificate`.
+///
+/// webpki has no accessor for the period, so it is extracted from the errors for verifying in the distant
+/// past and the distant future. These errors occur before the signature is checked, so `authority` may be any
+/// certificate.
 ///
 /// # Errors
-/// When one of them cannot be read.
+/// Fails if either certificate cannot be parsed.
 pub fn validity(
     certificate: &CertificateDer<'_>,
     authority: &CertificateDer<'static>,
@@ -60,7 +64,7 @@ pub fn validity(
             Err(other) => Err(tls(other)),
         }
     };
-    // The last year of X.509 is 9999.
+    // X.509 dates end with the year 9999.
     let wall = |time: UnixTime| UNIX_EPOCH + Duration::from_secs(time.as_secs());
     Ok((wall(at(0)?), wall(at(253_402_300_800)?)))
 }
@@ -68,11 +72,12 @@ pub fn validity(
 /// Verifies the members that this process connects to.
 #[derive(Debug)]
 pub struct Servers {
-    /// None: a new client, which knows the authority by its fingerprint alone.
+    /// The trusted authority, or `None` for a new client that only knows its fingerprint.
     roots: Option<RootCertStore>,
     cell: CellId,
     algorithms: WebPkiSupportedAlgorithms,
-    /// The first error about another cell, since QUIC returns only its text.
+    /// The first error caused by a server from another cell. It is kept here because QUIC only returns an
+    /// error's text.
     other: OnceLock<BadSubject>,
 }
 
@@ -82,18 +87,18 @@ impl Servers {
         Ok(Servers { roots: Some(roots), ..Servers::pinned(cell.clone()) })
     }
 
-    /// For a new client: trusts any member of the cell with this id.
+    /// Creates a verifier for a new client, which trusts any member of the cell with this id.
     pub fn pinned(cell: CellId) -> Servers {
         let algorithms = super::provider().signature_verification_algorithms;
         Servers { roots: None, cell, algorithms, other: OnceLock::new() }
     }
 
-    /// For a new client: the error if the server belongs to another cell.
+    /// Returns the error recorded if a new client reached a server from another cell.
     pub fn other(&self) -> Option<&BadSubject> {
         self.other.get()
     }
 
-    /// The authority that a server shows, if it has the cell's fingerprint.
+    /// Returns the authority that the server presented, provided that it matches the cell's fingerprint.
     fn shown_authority(&self, chain: &[CertificateDer<'_>]) -> Result<CertificateDer<'static>, BadSubject> {
         let authority = chain.last().ok_or(BadSubject::NoAuthority)?;
         let found = subject::cell_of(authority)?;
@@ -129,7 +134,7 @@ impl ServerCertVerifier for Servers {
             node.is_ok_and(|node| Subject::server_name(node, &self.cell) == server_name.to_str())
         };
         match verify(known) {
-            // It has an alert of its own, by which `Transport::has_other_authority` knows it.
+            // This case gets a distinct TLS alert, so that `Transport::has_other_authority` can recognize it.
             Err(Error::InvalidCertificate(
                 CertificateError::UnknownIssuer | CertificateError::BadSignature,
             )) if is_wanted_node() => {
@@ -168,7 +173,7 @@ impl ServerCertVerifier for Servers {
 /// Verifies incoming connections: members, principals, or clients without a certificate.
 #[derive(Debug)]
 pub(crate) struct Clients {
-    /// By the fingerprints of the authorities: one, or two during a rotation.
+    /// One verifier per trusted authority, with its fingerprint. There are two during a rotation.
     chains: Vec<(CellId, Arc<dyn ClientCertVerifier>)>,
     algorithms: WebPkiSupportedAlgorithms,
 }
@@ -192,8 +197,9 @@ impl Clients {
         self.chains.iter().any(|(cell, _)| cell == authority)
     }
 
-    /// The authority that has signed a certificate, and its holder. Names count only below the signer's own fingerprint: the old
-    /// authority could write those of the new one.
+    /// Returns the authority that signed a certificate, and the certificate's holder. Only names under the
+    /// signer's own fingerprint are accepted, because the old authority could otherwise forge names of the
+    /// new one.
     pub(crate) fn identify(
         &self,
         certificate: &CertificateDer<'_>,
@@ -219,7 +225,8 @@ impl ClientCertVerifier for Clients {
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        // None, so that a node of another cell sends its certificate and gets a specific error.
+        // Send no hints, so that a node from another cell still presents its certificate and gets a specific
+        // error.
         &[]
     }
 

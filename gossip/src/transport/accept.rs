@@ -23,15 +23,15 @@ use crate::tls::{ALPN, ALPN_JOIN, BadSubject, CertificateIdentity, Subject, Veri
 
 /// Maximum number of concurrent requests on a principal's connection.
 const MAX_REQUESTS: u32 = 64;
-/// Unread bytes of a member's connection: more than all its streams can hold. Clients decide how fast forwarded streams are read,
-/// and those that they do not read must not stop Raft and the session.
+/// Receive window for a member's connection, larger than all its stream windows combined. Clients control how
+/// fast forwarded streams are read, and a stalled client must not block Raft or the session.
 const MEMBER_WINDOW_BYTES: u32 = 1 << 30;
-/// For a handshake, and for the first byte of a new stream.
+/// Timeout for a handshake, and for the first byte of a new stream.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// For all that a client without a certificate does.
+/// Maximum time for which a client without a certificate is served.
 const STRANGER_TIMEOUT: Duration = Duration::from_secs(40);
 
-/// Serves the endpoint until it is closed. Drops `_events` then, which the receiver notices.
+/// Accepts connections until the endpoint is closed. Dropping `_events` at that point notifies the receiver.
 pub(super) async fn all(transport: Transport, _events: mpsc::Sender<Event>) {
     let begun = Instant::now();
     let handshakes = Arc::new(Mutex::new(Handshakes::default()));
@@ -42,6 +42,8 @@ pub(super) async fn all(transport: Transport, _events: mpsc::Sender<Event>) {
         let permit = match admission {
             Admission::Begin(permit) => permit,
             Admission::Retry => {
+                // If the retry cannot be sent, the connection attempt is dropped and the client can try
+                // again.
                 let _ = incoming.retry();
                 continue;
             }
@@ -59,6 +61,7 @@ pub(super) async fn all(transport: Transport, _events: mpsc::Sender<Event>) {
             let shaken = tokio::select! {
                 biased;
                 shaken = handshake(&transport, incoming, attempt) => shaken,
+                // The permit resolves when the slot is given to another client.
                 _ = permit => Err(Refused::Crowded),
             };
             match shaken {
@@ -87,8 +90,8 @@ pub(super) async fn all(transport: Transport, _events: mpsc::Sender<Event>) {
     }
 }
 
-/// Completes the handshake and identifies the client: a member or a principal with the authority of its certificate, or none
-/// for a client that wants to join.
+/// Completes the handshake and identifies the client. Returns the issuing authority and the identity for a
+/// member or a principal, and no identity for a client that wants to join.
 async fn handshake(
     transport: &Transport,
     incoming: Incoming,
@@ -101,7 +104,7 @@ async fn handshake(
     };
     let connecting = incoming.accept().map_err(failed)?;
     let connection = timeout(HANDSHAKE_TIMEOUT, connecting).await.map_err(timed_out)?.map_err(failed)?;
-    // Verified again: the authorities may have changed during the handshake.
+    // Verify again, because the trusted authorities may have changed during the handshake.
     let verifier = transport.shared.trusted.borrow().verifier.clone();
     let who = certificate(&connection).and_then(|it| verifier.identify(&it, UnixTime::now()).ok());
     match (protocol(&connection).as_deref(), who) {
@@ -125,7 +128,8 @@ fn protocol(connection: &Connection) -> Option<Vec<u8>> {
     connection.handshake_data()?.downcast::<HandshakeData>().ok()?.protocol
 }
 
-/// The node that has accepted the connection. Errors are unreachable: rustls has verified that the server is a node.
+/// Returns the node that accepted the connection. This cannot fail in practice, because rustls has already
+/// verified that the server is a node.
 pub(super) fn server_node(connection: &Connection, cell: &CellId) -> Result<NodeId, BadSubject> {
     match CertificateIdentity::read(&certificate(connection).ok_or(BadSubject::NoAuthority)?, cell)? {
         CertificateIdentity::Node(subject) => Ok(subject.node),
@@ -141,7 +145,8 @@ pub(super) fn certificate(connection: &Connection) -> Option<CertificateDer<'sta
     chain(connection)?.into_iter().next()
 }
 
-/// Serves a member's connection, in either direction, until it ends or the member is removed. `issuer`: the authority of its certificate.
+/// Serves an incoming or outgoing connection with a member until it ends or the member is removed. `issuer`
+/// is the authority that signed the member's certificate.
 pub(super) async fn member(transport: Transport, node: NodeId, issuer: CellId, connection: Connection) {
     connection.set_receive_window(VarInt::from_u32(MEMBER_WINDOW_BYTES));
     tokio::select! {
@@ -164,7 +169,7 @@ async fn serve(transport: &Transport, node: NodeId, connection: &Connection) {
             biased;
             () = &mut removed => return transport.turn_away(node, connection),
             datagram = connection.read_datagram() => match datagram {
-                // A probe, or a keep-alive. QUIC has acknowledged it.
+                // An empty datagram is a probe or a keep-alive, which QUIC has already acknowledged.
                 Ok(bytes) if bytes.is_empty() => {}
                 Ok(bytes) => transport.send_event(Event::Datagram { from: node, bytes }).await,
                 Err(_) => return,
@@ -201,7 +206,7 @@ async fn principal(transport: Transport, who: Principal, issuer: CellId, connect
     let hash = key.as_ref().map(Verify::hash).unwrap_or_default();
     let mut login = Login { transport: &transport, connection: &connection, who: who.clone(), key, issuer };
     let serve = async {
-        // Before the first answer, after which the client may end.
+        // Renew before the first response, because the client may exit right after receiving it.
         login.renew().await;
         tokio::select! {
             biased;
@@ -215,7 +220,8 @@ async fn principal(transport: Transport, who: Principal, issuer: CellId, connect
     }
 }
 
-/// The time until the other side's certificate expires. None: it has, or the authority's certificate was not sent with it.
+/// Returns the time until the peer's certificate expires, or `None` if it has expired or came without the
+/// authority's certificate.
 fn time_left(connection: &Connection) -> Option<Duration> {
     let chain = chain(connection)?;
     let (_, until) = validity(chain.first()?, chain.get(1)?).ok()?;
@@ -238,26 +244,32 @@ async fn requests(transport: &Transport, (who, key): (Principal, String), connec
     }
 }
 
-/// Only members send datagrams. Each that is not read would keep its whole packet in memory. Returns when the connection has ended.
+/// Discards datagrams until the connection ends. Only members should send them, and each unread datagram
+/// would keep its whole packet in memory.
 async fn drop_datagrams(connection: &Connection) {
     while connection.read_datagram().await.is_ok() {}
 }
 
-/// Serves a client without a certificate until it has its answer, or until another one needs its place.
+/// Serves a client without a certificate until it has received its response, or until another client needs
+/// its slot.
 async fn stranger(transport: &Transport, connection: Connection, permit: Option<Permit>) {
-    let give_way = || CloseCode::RateLimited.close(&connection, "too many clients join at once: try again");
+    let give_way =
+        || CloseCode::RateLimited.close(&connection, "too many clients are joining at once: try again");
     let Some(permit) = permit else { return give_way() };
     let serve = async {
+        // The connection is closed whether the request completed or timed out.
         let _ = timeout(STRANGER_TIMEOUT, join_request(transport, &connection)).await;
         CloseCode::Done.close(&connection, "");
     };
     tokio::select! {
         _ = async { tokio::join!(serve, drop_datagrams(&connection)) } => {}
+        // The permit resolves when the slot is given to another client.
         _ = permit => give_way(),
     }
 }
 
-/// Accepts a single stream, which must be a join request. Returns when the client has received the answer, or wants none.
+/// Accepts a single stream, which must be a join request. Returns when the client has received the response
+/// or stopped reading.
 async fn join_request(transport: &Transport, connection: &Connection) {
     connection.set_max_concurrent_bi_streams(VarInt::from_u32(1));
     let from = connection.remote_address();
@@ -270,6 +282,7 @@ async fn join_request(transport: &Transport, connection: &Connection) {
         (Ok((StreamKind::Join, stream)), Some(binding)) => {
             let answered = stream.outgoing.stopped();
             transport.send_event(Event::Joining { from, stream, binding }).await;
+            // An error means that the client is gone, which also ends the wait.
             let _ = answered.await;
             return;
         }
@@ -302,9 +315,10 @@ async fn first_byte(
 }
 
 impl Transport {
-    /// If the receiver is gone, the node is stopping.
+    /// Delivers an event to the receiver returned by `bind`.
     pub(super) async fn send_event(&self, event: Event) {
         if let Some(events) = self.shared.events.upgrade() {
+            // The receiver is only gone when the node is stopping.
             let _ = events.send(event).await;
         }
     }

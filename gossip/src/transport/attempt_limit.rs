@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 
-/// Attempts at once; after that one per `ATTEMPT_INTERVAL`.
+/// Maximum number of attempts in a burst. After that, one attempt is allowed per `ATTEMPT_INTERVAL`.
 const MAX_BURST: u32 = 10;
 const ATTEMPT_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of remembered addresses. Beyond it, the one that may retry soonest is dropped.

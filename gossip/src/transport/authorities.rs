@@ -14,17 +14,18 @@ use wire::{PublicKey, join::MAX_REQUEST_BYTES, rotation::RenewedLogin};
 use super::{BindError, CloseCode, Event, Stream, Transport};
 use crate::tls::{Clients, Credentials};
 
-/// For the agent to get a user's new certificate, and for the client to take it.
+/// Time allowed for the agent to obtain a user's new certificate and for the client to accept it.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(3);
 const RENEWAL_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Whom a node accepts.
+/// The authorities and peers that a node trusts.
 pub(super) struct Trusted {
-    /// The fingerprint of the authority with which it connects to others.
+    /// The fingerprint of the authority used for outgoing connections.
     pub(super) cell: CellId,
     client: ClientConfig,
     pub(super) verifier: Arc<Clients>,
-    /// Open connections with these nodes outlive the authority of their certificates.
+    /// Connections to these nodes stay open even after the authority that issued their certificates is
+    /// retired.
     members: BTreeSet<NodeId>,
 }
 
@@ -41,14 +42,17 @@ impl Trusted {
 }
 
 impl Transport {
-    /// Uses a renewed certificate for new connections. Open ones stay.
+    /// Uses a renewed certificate for new connections. Existing connections stay open.
     pub fn renew(&self, me: &Credentials) -> Result<(), BindError> {
         let members = self.shared.trusted.borrow().members.clone();
         self.trust(me, members)
     }
 
-    /// Accepts only the authorities of `me` from now on. Open connections of any other one are closed, except those with `members`, and
-    /// with users who have got a new certificate: the handshake has proved their own keys.
+    /// Trusts only the authorities of `me` from now on, and closes connections that were authenticated by any
+    /// other authority.
+    ///
+    /// Connections to `members` and to users who have received a new certificate stay open, because the
+    /// handshake proved that they hold their keys.
     pub fn trust(&self, me: &Credentials, members: BTreeSet<NodeId>) -> Result<(), BindError> {
         let server = super::server(me)?;
         self.shared.trusted.send_replace(Trusted { members, ..Trusted::of(me)? });
@@ -56,14 +60,15 @@ impl Transport {
         Ok(())
     }
 
-    /// Returns when a connection with `node`, whose certificate is of `issuer`, has to be closed.
+    /// Waits until the connection to `node`, whose certificate was signed by `issuer`, must be closed.
     pub(super) async fn retired(&self, node: NodeId, issuer: &CellId) {
         let mut trusted = self.shared.trusted.subscribe();
+        // This cannot fail, because `self` keeps the sender alive.
         let _ = trusted.wait_for(|it| !it.verifier.accepts(issuer) && !it.members.contains(&node)).await;
     }
 }
 
-/// Closes a connection whose certificate is of an authority that is not accepted any more.
+/// Closes a connection whose certificate was issued by an authority that is no longer trusted.
 pub(super) fn turn_away(connection: &Connection) {
     CloseCode::NotAMember.close(connection, "the cell's authority was replaced: a new token is needed");
 }
@@ -79,7 +84,8 @@ pub(super) struct Login<'a> {
 }
 
 impl Login<'_> {
-    /// Gives the user a certificate of this node's authority, if he needs one. Returns whether he has one.
+    /// Offers the user a certificate from this node's authority if they need one. Returns whether they now
+    /// have one.
     pub(super) async fn renew(&mut self) -> bool {
         let present = self.transport.cell();
         if self.issuer != present && timeout(RENEWAL_TIMEOUT, self.offer()).await == Ok(Some(true)) {
@@ -102,6 +108,7 @@ impl Login<'_> {
                 return;
             }
             tokio::select! {
+                // This cannot fail, because the transport keeps the sender alive.
                 _ = trusted.changed() => {}
                 () = sleep(RENEWAL_RETRY_INTERVAL) => {}
             }
@@ -120,10 +127,11 @@ impl Login<'_> {
     }
 }
 
-/// Takes a user's new certificate. Returns whether it is used from now on.
+/// Callback that receives a user's new certificate and returns whether the client will use it from now on.
 pub type OnRenewal = Arc<dyn Fn(RenewedLogin) -> bool + Send + Sync>;
 
-/// The client's side: as long as it exists, the node can send new certificates. It keeps the connection open.
+/// The client's listener for renewed certificates from the node. It keeps the connection open until it is
+/// dropped.
 pub struct Renewals(AbortHandle);
 
 impl Renewals {
@@ -132,7 +140,8 @@ impl Renewals {
             while let Ok((outgoing, incoming)) = connection.accept_bi().await {
                 let mut stream = Stream { outgoing, incoming };
                 if let Ok(Some(renewed)) = stream.read_at_most(MAX_REQUEST_BYTES).await {
-                    // Without the answer the node closes the connection, and the client makes another.
+                    // If the acknowledgement is lost, the node closes the connection and the client
+                    // reconnects.
                     let _ = stream.write(&take(renewed)).await;
                 }
             }

@@ -1,4 +1,4 @@
-//! Members with which the last connection has failed because of a certificate.
+//! Tracks the members whose last connection failed because of a certificate.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,8 @@ use super::Transport;
 const CERTIFICATE_EXPIRED: u8 = 45;
 /// TLS alerts `unknown_ca`, and `decrypt_error`, which is sent if the other authority has the same name.
 const OTHER_CELL: [u8; 2] = [48, 51];
-/// TLS alert `access_denied`: the certificate has the key of the node, and is of another authority.
+/// TLS alert `access_denied`: the certificate contains the expected node's key, but was issued by another
+/// authority.
 const OTHER_AUTHORITY: u8 = 49;
 /// TLS alert `no_application_protocol`: the two sides have no ALPN protocol in common.
 const NO_COMMON_PROTOCOL: u8 = 120;
@@ -28,7 +29,7 @@ enum Conflict {
 pub(super) struct Conflicts(Mutex<BTreeMap<NodeId, Conflict>>);
 
 impl Conflicts {
-    /// Notes how a connection to `node` has ended.
+    /// Records how a connection to `node` ended.
     pub(super) fn note(&self, node: NodeId, ended: Option<&ConnectionError>) {
         let is = |alert| ended.is_some_and(|ended| is_alert(ended, alert));
         if is(CERTIFICATE_EXPIRED) {
@@ -76,13 +77,15 @@ impl Transport {
         self.shared.conflicts.0.lock().get(&node) == Some(&Conflict::Clock)
     }
 
-    /// Whether the last connection to the address of `node` was answered with a certificate of another cell.
+    /// Whether the server at the address of `node` presented a certificate from another cell on the last
+    /// connection.
     pub fn has_met_other_cell(&self, node: NodeId) -> bool {
         self.shared.conflicts.0.lock().get(&node) == Some(&Conflict::OtherCell)
     }
 
-    /// Whether `node` has answered the last connection with a certificate of another authority, as after `covey recover
-    /// --new-authority`. The handshake has ended before the node has proved that it has the key.
+    /// Whether `node` presented a certificate from another authority on the last connection, as it does after
+    /// `covey recover --new-authority`. The handshake was aborted before the node proved that it holds the
+    /// key.
     pub fn has_other_authority(&self, node: NodeId) -> bool {
         self.shared.conflicts.0.lock().get(&node) == Some(&Conflict::OtherAuthority)
     }

@@ -1,27 +1,28 @@
-//! Limits the open connections of principals, since each can block some MiB of unread data.
+//! Limits how many connections principals may have open, because each one can tie up several MiB of unread
+//! data.
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use parking_lot::Mutex;
 use placement::ids::Principal;
 
-/// Maximum for one principal. A command uses one.
+/// Maximum number of connections for one principal. A command uses one connection.
 pub(super) const MAX_PER_PRINCIPAL: usize = 64;
-/// Maximum for all principals together.
+/// Maximum number of connections for all principals together.
 const MAX_TOTAL: usize = 512;
 
 /// Number of open connections by principal. Clones share the same state.
 #[derive(Clone, Default)]
 pub(super) struct ConnectionLimit(Arc<Mutex<BTreeMap<Principal, usize>>>);
 
-/// Permission for one connection. Dropping it ends the connection's share.
+/// A permit for one connection, which is released when dropped.
 pub(super) struct ConnectionPermit {
     open: ConnectionLimit,
     of: Principal,
 }
 
 impl ConnectionLimit {
-    /// None if there are too many already.
+    /// Acquires a permit, or returns `None` if a limit has been reached.
     pub(super) fn acquire(&self, of: &Principal) -> Option<ConnectionPermit> {
         let mut open = self.0.lock();
         if open.get(of).is_some_and(|own| *own >= MAX_PER_PRINCIPAL)

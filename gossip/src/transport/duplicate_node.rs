@@ -9,7 +9,7 @@ use tokio::time::timeout;
 use super::{CloseCode, Transport, accept, connect};
 use crate::tls::Subject;
 
-/// For the close message after the handshake.
+/// How long to wait for the close message after the handshake.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Closes the connection and tells the other agent this one's uptime.
@@ -17,7 +17,8 @@ pub(super) fn turn_away(connection: &Connection, here_for: Duration) {
     CloseCode::DuplicateNode.close(connection, &here_for.as_millis().to_string());
 }
 
-/// The uptime of the other agent, which has this node's key. If it does not tell, it counts as the older one.
+/// Returns the uptime of the other agent that has this node's key. An agent that does not report its uptime
+/// is treated as the older one.
 pub(super) async fn age(connection: &Connection) -> Duration {
     let ended = timeout(CLOSE_TIMEOUT, connection.closed()).await.ok();
     let said = ended.and_then(|ended| CloseCode::DuplicateNode.reason(&ended)?.parse().ok());
@@ -30,7 +31,7 @@ impl Transport {
         self.shared.begun.elapsed()
     }
 
-    /// The uptime of an agent with this node's own key at this address. None if there is none.
+    /// Checks whether an agent with this node's key is listening on `addr`, and returns its uptime if so.
     pub async fn duplicate_at(&self, addr: SocketAddr) -> Option<Duration> {
         let (cell, config) = self.shared.trusted.borrow().dialling();
         let name = Subject::server_name(self.shared.links.me, &cell);

@@ -24,7 +24,7 @@ pub enum Refused {
     RateLimited(Duration),
     #[error("`{0}`, or all users together, have too many connections")]
     TooManyConnections(String),
-    #[error("too many clients connect at once, and another has got its place")]
+    #[error("too many clients are connecting at once, and another one took its slot")]
     Crowded,
     #[error("it opened a stream of an unknown kind ({0})")]
     StreamKind(u8),

@@ -1,9 +1,12 @@
-//! How many handshakes and join requests go on at once, so that strangers cannot keep members and users from connecting.
+//! Limits concurrent handshakes and join requests, so that unauthenticated clients cannot lock out members
+//! and users.
 //!
-//! The first packet of a connection may have a forged sender. QUIC's Retry asks the client to show that the address is his (RFC 9000,
-//! section 8.1.2). It costs a round trip, so it is only asked for while several handshakes are open.
+//! The first packet of a connection may have a spoofed source address. QUIC's Retry makes the client validate
+//! its address (RFC 9000, section 8.1.2). This costs a round trip, so it is only required while several
+//! handshakes are in progress.
 //!
-//! When all places are taken, a new client gets that of one who is slow, or who has many. Pure: `now` is the time since any fixed moment.
+//! When all slots are taken, a new client displaces one that is slow or holds many slots. The module is pure:
+//! `now` is the time since any fixed instant.
 
 use std::{
     cmp::Reverse,
@@ -16,16 +19,17 @@ use tokio::sync::oneshot;
 
 /// Maximum number of concurrent handshakes.
 const MAX_HANDSHAKES: usize = 64;
-/// So many of them may be with addresses that were not shown.
+/// Once this many handshakes are in progress, new clients must validate their address.
 const MAX_UNVALIDATED: usize = 8;
-/// Maximum number for one address.
+/// Maximum number of concurrent handshakes from one address.
 const MAX_PER_ADDRESS: usize = 16;
 /// Maximum number of open connections without a certificate.
 const MAX_STRANGERS: usize = 256;
-/// A client that has had its place for so long gives way to any other. Younger ones do not: in a crowd, nobody would finish.
+/// A client that has held its slot this long can be displaced by any other. Newer clients are protected,
+/// because otherwise none would finish under load.
 const SLOW_AFTER: Duration = Duration::from_secs(1);
 
-/// The handshakes that go on, and the connections without a certificate.
+/// Tracks handshakes in progress and connections without a certificate.
 #[derive(Default)]
 pub(super) struct Handshakes {
     open: Places,
@@ -35,13 +39,13 @@ pub(super) struct Handshakes {
 /// What to do with the first packet of a connection.
 pub(super) enum Admission {
     Begin(Permit),
-    /// The client must first show his address.
+    /// The client must validate its address first.
     Retry,
-    /// There are too many. The client repeats the packet.
+    /// There are too many handshakes. The client will retransmit the packet.
     Ignore,
 }
 
-/// A place, which is given back when this is dropped. It completes when another client has got the place.
+/// A slot, which is released when dropped. As a future, it resolves when the slot is given to another client.
 pub(super) type Permit = oneshot::Receiver<()>;
 
 impl Handshakes {
@@ -56,7 +60,8 @@ impl Handshakes {
         self.open.take(from, MAX_HANDSHAKES, now).map_or(Admission::Ignore, Admission::Begin)
     }
 
-    /// For a client that has finished its handshake without a certificate. None: there are too many.
+    /// Admits a client that completed its handshake without a certificate. Returns `None` if there are too
+    /// many such clients.
     pub(super) fn admit_stranger(&mut self, from: IpAddr, now: Duration) -> Option<Permit> {
         self.strangers.take(from, MAX_STRANGERS, now)
     }
@@ -68,7 +73,7 @@ struct Place {
     holder: oneshot::Sender<()>,
 }
 
-/// Oldest first.
+/// The occupied slots, oldest first.
 #[derive(Default)]
 struct Places(Vec<Place>);
 
@@ -87,7 +92,9 @@ impl Places {
         Some(permit)
     }
 
-    /// The oldest of the network that has most, if it is slow, or if that network keeps as many as the new client's gets.
+    /// Picks the slot to free for a new client: the oldest slot of the network that holds the most. It is
+    /// only freed if its client is slow, or if that network would still hold at least as many slots as the
+    /// new client's network.
     fn giving_way(&self, from: IpAddr, now: Duration) -> Option<usize> {
         let mut networks = BTreeMap::<IpAddr, (usize, Reverse<usize>)>::new();
         for (at, place) in self.0.iter().enumerate() {
@@ -99,7 +106,7 @@ impl Places {
     }
 }
 
-/// A client can choose freely among the addresses of an IPv6 /64.
+/// Groups IPv6 addresses by their /64 prefix, within which a client can choose its address freely.
 fn network(address: IpAddr) -> IpAddr {
     match address {
         IpAddr::V4(_) => address,

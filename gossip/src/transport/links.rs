@@ -16,9 +16,9 @@ use crate::peer::Peer;
 
 /// Two connections between the same nodes that are younger than this were opened by both sides at the same time.
 const SIMULTANEOUS_DIAL_WINDOW: Duration = Duration::from_secs(3);
-/// Closed links are removed so many times while as many are added as the table has.
+/// How many sweeps for closed links happen in the time it takes to add a full table's worth of links.
 const SWEEPS_PER_TABLE: usize = 16;
-/// The most `Link::others`. Further ones end only by their idle timeout.
+/// Maximum length of `Link::others`. Any further connections are left to their idle timeout.
 const MAX_OTHER_CONNECTIONS: usize = 8;
 
 struct Link {
@@ -46,11 +46,12 @@ pub(super) struct Links {
 #[derive(Default)]
 struct Table {
     links: BTreeMap<NodeId, Link>,
-    /// Links that were added since closed ones were last removed.
+    /// Number of links added since the last sweep for closed links.
     added: usize,
     /// Callers that want a connection to the same peer wait for the first one's attempt.
     attempts: BTreeMap<(Option<NodeId>, SocketAddr), Arc<tokio::sync::Mutex<()>>>,
-    /// The nodes whose last certificate was a worker's. They stay when the connection ends: its streams may still be read.
+    /// The nodes that last presented a worker certificate. Entries outlive the connection, because its
+    /// streams may still be read.
     workers: BTreeSet<NodeId>,
 }
 
@@ -86,7 +87,7 @@ impl Links {
             true => table.workers.insert(node),
             false => table.workers.remove(&node),
         };
-        // Not at each one, since a voter has a connection to every node.
+        // Sweep only occasionally, because a voter has a connection to every node.
         table.added += 1;
         if table.added * SWEEPS_PER_TABLE > table.links.len() {
             table.added = 0;
@@ -134,7 +135,8 @@ impl Links {
         Arc::clone(self.table.lock().attempts.entry((to.known_id(), to.addr)).or_default())
     }
 
-    /// The attempt is over. Waiting callers still hold its lock.
+    /// Marks the connection attempt as finished. Callers that are already waiting keep their reference to its
+    /// lock.
     pub(super) fn attempted(&self, to: &Peer) {
         self.table.lock().attempts.remove(&(to.known_id(), to.addr));
     }
@@ -144,7 +146,7 @@ fn is_open(connection: &Connection) -> bool {
     connection.close_reason().is_none()
 }
 
-/// A dual-stack socket reports IPv4 addresses as IPv6 addresses.
+/// Compares addresses in canonical form, because a dual-stack socket reports IPv4 addresses as IPv6.
 fn same(a: SocketAddr, b: SocketAddr) -> bool {
     a.ip().to_canonical() == b.ip().to_canonical() && a.port() == b.port()
 }

@@ -9,7 +9,7 @@ use super::{CloseCode, Transport};
 
 const WHY: &str = "this node was removed from the cell: to join again, give its agent an empty data directory, or `covey leave` \
                    on it";
-/// Separates that sentence from the authority's proof.
+/// Separates the explanation (`WHY`) from the authority's proof in the close reason.
 const PROOF: &str = "; proof: ";
 
 impl Transport {

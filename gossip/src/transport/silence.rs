@@ -1,4 +1,5 @@
-//! Whether a member's transport still answers. It runs on membership's thread, so it answers also while the agent is busy.
+//! Probes whether a member's transport still responds. The transport runs on the membership thread, so it
+//! responds even while the agent is busy.
 
 use std::time::Duration;
 
@@ -8,12 +9,13 @@ use tokio::time::{Instant, sleep};
 use super::Transport;
 use crate::peer::Peer;
 
-/// Interval of the probes: twice the time for which QUIC may delay an acknowledgement.
+/// Interval between probes: twice QUIC's maximum acknowledgement delay.
 const PROBE_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Transport {
-    /// Sends empty datagrams for this long. True if no packet at all arrives from the member meanwhile, or if there is no
-    /// connection to it. False also if this node itself did not run in time.
+    /// Sends empty datagrams for `how_long`. Returns `true` if no packet arrives from the member in that
+    /// time, or if there is no connection to it. Returns `false` if this node itself stalled during the
+    /// check.
     pub async fn is_silent(&self, peer: Peer, how_long: Duration) -> bool {
         let Some(connection) = self.shared.links.get(&peer) else { return true };
         let probes = self.shared.runtime.spawn(async move {
@@ -21,6 +23,7 @@ impl Transport {
             let received = connection.stats().udp_rx.datagrams;
             while Instant::now() < end {
                 let sent = Instant::now();
+                // If the connection is broken, nothing arrives and the member counts as silent.
                 let _ = connection.send_datagram(Bytes::new());
                 sleep(PROBE_INTERVAL.min(end.saturating_duration_since(sent))).await;
                 if connection.stats().udp_rx.datagrams != received || sent.elapsed() > 2 * PROBE_INTERVAL {

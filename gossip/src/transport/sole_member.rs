@@ -12,7 +12,7 @@ use super::{
 };
 use crate::tls::{self, Binding, ClientCredentials, Credentials, Servers, Subject};
 
-/// For a connection to a possible duplicate. The start of a node that has moved is delayed by it.
+/// Timeout for connecting to a possible duplicate. It delays the startup of a node whose address has changed.
 const DUPLICATE_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Opens a stream for joining, for a client with a token and no certificate. Nothing is sent unless the server belongs
@@ -31,7 +31,8 @@ pub async fn join(to: SocketAddr, cell: &CellId) -> Result<(Stream, Binding), Jo
     Ok((Stream::open(&connection, to, StreamKind::Join).await?, binding))
 }
 
-/// Opens a stream for one request of a principal. `take` gets its new certificates during a rotation.
+/// Opens a stream for one request by a principal. During a rotation, `take` is called with the principal's
+/// new certificates.
 pub async fn request(
     to: SocketAddr,
     me: &ClientCredentials,
@@ -42,7 +43,7 @@ pub async fn request(
     Ok((stream, take.map(|take| Renewals::listen(connection, take))))
 }
 
-/// Connects to `to`; if that is a worker, to a full node that it names.
+/// Connects to `to`. If that node is a worker, follows its redirect to a full node.
 async fn full_node(
     to: SocketAddr,
     tls: rustls::ClientConfig,

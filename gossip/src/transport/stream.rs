@@ -27,13 +27,13 @@ pub enum StreamKind {
 /// A stream of frames in both directions. If it is dropped before it was read, the sender gets an error.
 #[derive(Debug)]
 pub struct Stream {
-    /// Public for operations beyond frames: priorities and resets.
+    /// The sending half. It is public so that callers can set priorities and reset it.
     pub outgoing: SendStream,
     pub incoming: RecvStream,
 }
 
 impl Stream {
-    /// Errors call the other side `to`.
+    /// Opens a stream and sends its kind. Error messages refer to the peer as `to`.
     pub(super) async fn open(
         connection: &Connection,
         to: impl ToString,
@@ -51,7 +51,7 @@ impl Stream {
         frame::write(&mut self.outgoing, message).await
     }
 
-    /// The next message; `None` after the last. Not cancel-safe.
+    /// Reads the next message, or returns `None` at the end of the stream. Not cancel-safe.
     pub async fn read<T: DeserializeOwned>(&mut self) -> Result<Option<T>, FrameError> {
         frame::read(&mut self.incoming).await
     }
@@ -64,12 +64,15 @@ impl Stream {
     /// Ends the stream. Returns when the other side has received everything, or has gone.
     pub async fn finish(mut self) {
         if self.outgoing.finish().is_ok() {
+            // An error means that the peer is gone, so there is nothing left to wait for.
             let _ = self.outgoing.stopped().await;
         }
     }
 
     pub(super) fn refuse(mut self) {
+        // Stopping only fails if the stream is already closed.
         let _ = self.incoming.stop(VarInt::from_u32(1));
+        // Resetting only fails if the stream is already closed.
         let _ = self.outgoing.reset(VarInt::from_u32(1));
     }
 }

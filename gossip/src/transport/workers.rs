@@ -1,5 +1,5 @@
-//! What certificates say about workers (PROTOCOL 273). A client sends nothing to a worker: it reads the addresses of full nodes
-//! from it, and goes there.
+//! Recognizes workers by their certificates (PROTOCOL 273). A client never sends a request to a worker.
+//! Instead, it reads a list of full nodes from the worker and connects to one of them.
 
 use std::{
     net::SocketAddr,
@@ -15,17 +15,18 @@ use wire::{PublicKey, worker::Passage};
 use super::{Stream, StreamKind, Transport, accept};
 use crate::tls::{NODE_CERTIFICATE_LIFETIME, is_of_worker, key_of, validity};
 
-/// The most full nodes that a worker names, and that a client tries.
+/// Maximum number of full nodes that a worker lists and a client tries.
 const MAX_NAMED_NODES: usize = 4;
 const MAX_FRAME_BYTES: usize = 4 << 10;
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl StreamKind {
-    /// Whether a worker may open such a stream, and take one. A new kind does not compile until it has a row.
+    /// Returns whether a worker may open or accept this kind of stream. The match is exhaustive, so every new
+    /// kind has to be classified.
     pub fn passage(self) -> Passage {
         match self {
             StreamKind::PeerRequest | StreamKind::StateSync => Passage::Both,
-            // It cannot speak for a user, or as the placer.
+            // A worker may not act on behalf of a user or as the placer.
             StreamKind::Request | StreamKind::Session => Passage::ToWorker,
             StreamKind::Raft | StreamKind::Join => Passage::Never,
         }
@@ -33,7 +34,7 @@ impl StreamKind {
 }
 
 impl Transport {
-    /// Whether the last certificate that a node has shown is a worker's.
+    /// Whether the node last presented a worker certificate.
     pub fn shows_worker(&self, node: NodeId) -> bool {
         self.shared.links.shows_worker(node)
     }
@@ -50,17 +51,19 @@ impl Transport {
         key_of(&accept::certificate(&self.shared.links.last(node)?)?)
     }
 
-    /// Whether this node had the certificate of a worker at its start.
+    /// Whether this node started with a worker certificate.
     pub fn began_as_worker(&self) -> bool {
         self.shared.began_as_worker
     }
 }
 
 impl Stream {
-    /// A worker's answer to a client: a refusal for versions that know no workers, and the addresses of full nodes.
+    /// Redirects a client from a worker. Sends a refusal, for client versions that predate workers, followed
+    /// by the addresses of full nodes.
     pub async fn send_on(mut self, refusal: &impl Serialize, mut nodes: Vec<SocketAddr>) {
         nodes.truncate(MAX_NAMED_NODES);
         if self.write(refusal).await.is_ok() && self.write(&nodes).await.is_ok() {
+            // A client that does not read the redirect in time is simply dropped.
             let _ = timeout(ANSWER_TIMEOUT, self.finish()).await;
         }
     }
@@ -71,7 +74,8 @@ pub(super) fn leads_to_worker(connection: &Connection) -> bool {
     accept::certificate(connection).is_some_and(|certificate| is_of_worker(&certificate))
 }
 
-/// Reads the answer of [`Stream::send_on`]. The addresses may be false: each certificate is checked again.
+/// Reads the redirect sent by [`Stream::send_on`]. The addresses are untrusted, so each node's certificate is
+/// checked again.
 pub(super) async fn named_nodes(mut stream: Stream) -> Vec<SocketAddr> {
     let read = async {
         stream.read_at_most::<IgnoredAny>(MAX_FRAME_BYTES).await.ok()?;

@@ -4,29 +4,30 @@ mod action;
 
 pub use action::Action;
 
-/// What a verb needs.
+/// The permission that a verb requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Need {
-    /// A login. Answers leave out what the user may not read.
+    /// Any login. Responses omit what the user may not read.
     Login,
     /// The right to see what the owner's jobs contain: environment, commands, logs and versions.
     Read,
     /// The right to change the owner's jobs.
     Change,
-    /// The role admin.
+    /// The admin role.
     Admin,
-    /// A client on the node: the agent reads a file for it, or acts without the cell.
+    /// The client must be on the node itself, because the agent reads a local file for it or acts without the
+    /// cell.
     Local,
 }
 
 /// When a request is written to the audit log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Audited {
-    /// It changes nothing.
+    /// Logged only when denied, because the request changes nothing.
     IfDenied,
-    /// With its result.
+    /// Logged on completion, with its result.
     AtEnd,
-    /// It may take any time, or end the agent.
+    /// Logged before it starts, because the request may run indefinitely or stop the agent.
     AtStart,
 }
 

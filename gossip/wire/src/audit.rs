@@ -8,38 +8,43 @@ use serde::{Deserialize, Serialize};
 
 use crate::documents::OpenEnum;
 
-/// Most entries in one answer.
+/// Maximum number of entries in one response.
 pub const MAX_ENTRIES: u32 = 4_000;
 
-/// For each node the `seq` of the last of its entries.
+/// The `seq` of the last entry from each node.
 pub type Positions = BTreeMap<NodeId, u64>;
 
 /// An item of `covey audit`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct AuditEntry {
-    /// RFC 3339, by the clock of `node`. Of a repeated request: the last time.
+    /// When the request was made (RFC 3339), by the clock of `node`. For a repeated request, this is the
+    /// latest occurrence.
     pub time: String,
-    /// The user, the task (`OWNER/JOB/INDEX`), or the node that joined. Empty: a client without a valid token.
+    /// The user, the task (`OWNER/JOB/INDEX`), or the node that joined. Empty for a client without a valid
+    /// token.
     pub user: String,
-    /// The id of the user's login, or the task's run. None: root on the node, or no user.
+    /// The id of the user's login or of the task's run. Absent for root on the node, and when there is no
+    /// user.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub login: Option<String>,
-    /// The node that was asked, and wrote the entry.
+    /// The node that received the request and wrote the entry.
     pub node: String,
     pub node_id: NodeId,
-    /// As on the command line: `stop`, `quota set`.
+    /// The verb as written on the command line, such as `stop` or `quota set`.
     pub verb: String,
-    /// Without documents, variables and passwords. Long ones are truncated.
+    /// The request's arguments, without documents, environment variables or passwords. Long arguments are
+    /// truncated.
     pub arguments: String,
     pub outcome: OpenEnum<Outcome>,
-    /// The error.
+    /// The error message, if any.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub detail: String,
-    /// How often it happened.
+    /// How many times the request was made.
     pub count: u64,
-    /// Names the entry among those of its node. A later one with this id has a higher count, and replaces it.
+    /// Identifies the entry on its node. A later entry with the same id has a higher count and replaces this
+    /// one.
     pub id: u64,
-    /// Grows with each entry that the node writes.
+    /// A sequence number that increases with each entry the node writes.
     pub seq: u64,
 }
 
@@ -49,24 +54,25 @@ pub struct AuditEntry {
 #[schemars(rename = "AuditOutcome")]
 pub enum Outcome {
     Done,
-    /// It was allowed, and is recorded before it begins: `exec`, `cp`, `port-forward`, `leave`.
+    /// The request was allowed, and was recorded before it started. Used for `exec`, `cp`, `port-forward` and
+    /// `leave`.
     Allowed,
     /// A right is missing, or the login or token is not valid.
     Denied,
-    /// It has failed for another reason, such as a quota.
+    /// The request failed for a reason other than access control, such as a quota.
     Refused,
-    /// The client went away, or no placer answered. The change may have been made.
+    /// The client disconnected or no placer responded. The change may still have been applied.
     Unknown,
 }
 
-/// Which entries are wanted.
+/// Selects entries of the audit log.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct AuditFilter {
     pub user: Option<String>,
-    /// Milliseconds since 1970, both inclusive.
+    /// Start of the time range, in milliseconds since the Unix epoch. Both ends of the range are inclusive.
     pub since_ms: Option<u64>,
     pub until_ms: Option<u64>,
-    /// Only so many of the newest, and at most [`MAX_ENTRIES`].
+    /// How many of the newest entries to return, up to [`MAX_ENTRIES`].
     pub limit: u32,
 }

@@ -25,14 +25,14 @@ pub enum FilesRequest {
     Delete { volume: String, paths: Vec<String> },
 }
 
-/// A store with all that opens it. Its JSON is what the ledger has sealed.
+/// A store's location and credentials. The ledger keeps them as sealed JSON.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct NewStore {
     /// An absolute path, or `s3:URL/BUCKET[/PREFIX]`.
     pub url: String,
-    /// Of its repositories.
+    /// The password for the store's repositories.
     pub password: Secret,
-    /// For S3; else empty.
+    /// The S3 region. Like the keys, it is empty for other kinds of store.
     pub region: String,
     pub key_id: String,
     pub secret_key: Secret,
@@ -42,18 +42,22 @@ pub struct NewStore {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum BackupRequest {
-    /// A node with the cell's authority answers by `Store`.
+    /// Requests the store's credentials from a node with the cell's authority. The response is `Store`.
     Store,
-    /// A node with the cell's authority answers by `Secrets`, with the next ones. `by`: the admin who saves a snapshot.
+    /// Requests the next batch of secrets from a node with the cell's authority. `by` is the admin who is
+    /// saving a snapshot. The response is `Secrets`.
     Secrets { recipient: String, after: Option<SecretKey>, by: Principal },
-    /// The placer answers by `Holders`.
+    /// Asks the placer which nodes have a task's volumes. The response is `Holders`.
     Holders { job: JobKey, index: u32 },
-    /// Answered by any number of `Working`, then as the step says. It is cancelled when the stream ends.
+    /// Runs one step. The node sends any number of `Working` frames, followed by the step's response. Closing
+    /// the stream cancels the step.
     Step { job: JobKey, index: u32, step: Step, by: Option<Principal> },
-    /// To the node that has the volumes. Answered by any number of `Working`, then by `Moved`. Without `to`, that node chooses one.
+    /// Tells the node that has the volumes to move them. Without `to`, that node chooses the target. It sends
+    /// any number of `Working` frames, followed by `Moved`.
     Move { job: JobKey, index: u32, to: Option<NodeId>, by: Principal },
-    /// From the source of a move to its target. After the response `Ready`, the source sends [`Upload`] frames. The target responds with
-    /// `Flushed` to each pass, and with `Installed` at the end. It sends `Working` in between.
+    /// Sent by the source of a move to the target. Once the target responds with `Ready`, the source sends
+    /// [`Upload`] frames. The target sends `Flushed` after each pass, `Installed` at the end, and `Working`
+    /// in between.
     Receive { job: JobKey, index: u32 },
 }
 
@@ -61,11 +65,11 @@ pub enum BackupRequest {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Upload {
-    /// So many raw bytes for the receiving process follow this frame.
+    /// This frame is followed by `bytes` raw bytes for the receiving process.
     Data { bytes: u32 },
     /// The tasks are stopped, so the copy gets priority over other work.
     Hurry,
-    /// Makes the copy the volumes of the index, with this generation.
+    /// Installs the copy as the task's volumes, with this generation.
     Install { generation: Generation },
 }
 
@@ -74,46 +78,47 @@ pub enum Upload {
 pub struct CopySummary {
     /// The names of the volumes.
     pub names: Vec<String>,
-    /// The size of their files.
+    /// The total size of the files in the volumes.
     pub bytes: u64,
-    /// How much of that the pass has sent.
+    /// How many bytes this pass sent.
     pub sent_bytes: u64,
 }
 
-/// What one node does with the volumes of an index.
+/// An operation that one node performs on a task's volumes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Step {
-    /// Makes a backup. Answered by `Copied`.
+    /// Makes a backup. The response is `Copied`.
     Save,
-    /// Deletes the volumes that a move has installed with this generation, unless a task has used them. Answered by `InUse`, which says
-    /// whether one has.
+    /// Deletes the volumes that a move installed with this generation, unless a task has used them. The
+    /// `InUse` response reports whether one has.
     Discard { generation: Generation },
-    /// Replaces the volumes, which then count as used by a copy of this generation. Answered by `Copied`.
+    /// Replaces the volumes and marks them as used by a copy of this generation. The response is `Copied`.
     Restore { backup: Option<String>, generation: Generation, replace: bool },
-    /// Answered by `InUse`.
+    /// Checks whether a task is using the volumes. The response is `InUse`.
     Look,
-    /// The same, but refused if the disk has no room for so many bytes.
+    /// Like `Look`, but fails if the disk has no room for `bytes`.
     CheckRoom { bytes: u64 },
-    /// Answered by `Files`.
+    /// Lists or deletes files. The response is `Files`.
     Files(FilesRequest),
 }
 
-/// The answer to a [`BackupRequest`].
+/// The response to a [`BackupRequest`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum BackupResponse {
     Store(NewStore),
-    /// `sealed`: one of `snapshot::SavedSecrets::parts`. `last`: its last secret. None: there are no more, and it is empty.
+    /// A batch of secrets. `sealed` is one of `snapshot::SavedSecrets::parts`, and `last` is the last secret
+    /// in it. When no secrets remain, `last` is `None` and the batch is empty.
     Secrets {
         sealed: String,
         count: usize,
         last: Option<SecretKey>,
-        /// Only in the first answer: see `snapshot::SavedSecrets::receivers`.
+        /// Only set in the first response. See `snapshot::SavedSecrets::receivers`.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         receivers: Option<String>,
     },
-    /// The newest data last.
+    /// The nodes that have the volumes, ordered from oldest to newest data.
     Holders(Vec<Holder>),
     Working,
     Copied {
@@ -133,7 +138,7 @@ pub enum BackupResponse {
 /// A node that has volumes of an index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 pub struct Holder {
-    /// Of the newest copy that has used them.
+    /// The generation of the newest copy that used the volumes.
     pub generation: Generation,
     pub node: NodeId,
 }
@@ -141,9 +146,10 @@ pub struct Holder {
 /// A scheduled backup or snapshot that has failed or is late.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct MissedBackup {
-    /// The job and the index. None: the snapshot of the cell.
+    /// The task's job and index, or `None` for the cell's snapshot.
     pub task: Option<(JobKey, u32)>,
-    /// Why it has failed, as all users may read it. None: it has not ended yet.
+    /// The reason for the failure, in a form that any user may read. `None` if the backup has not finished
+    /// yet.
     pub failure: Option<String>,
     /// The last success on this node, in milliseconds since 1970.
     pub last_ms: Option<u64>,

@@ -19,48 +19,48 @@ use crate::{JobDocument, JobName, ReadVersion, Secret};
 pub const MAX_JSON_BYTES: usize = 2 << 20;
 /// Maximum memory of one parsed request, in bytes. Many small values use far more memory than their text.
 pub const MAX_PARSED_BYTES: usize = 16 << 20;
-/// Names of jobs, owners, nodes, ports and volumes, in bytes. They are DNS labels.
+/// Maximum length in bytes of a job, owner, node, port or volume name. These names are DNS labels.
 pub(crate) const MAX_NAME: usize = 63;
-/// The longest path of Linux.
+/// Maximum length of a path on Linux.
 pub(crate) const MAX_PATH: usize = 4096;
-/// The longest argument or environment variable of Linux.
+/// Maximum length of an argument or environment variable on Linux.
 pub(crate) const MAX_ARGUMENT: usize = (128 << 10) - 1;
-/// Number of arguments of a command.
+/// Maximum number of arguments for a command.
 pub(crate) const MAX_ARGUMENTS: usize = 1 << 16;
-/// Number of environment variables of a command.
+/// Maximum number of environment variables for a command.
 pub(crate) const MAX_VARIABLES: usize = 1000;
-/// The name of an image, as in job documents.
+/// Maximum length of an image name, the same as in job documents.
 pub(crate) const MAX_IMAGE: usize = 512;
-/// The URL of an ACME server.
+/// Maximum length of a URL, such as an ACME server's.
 pub(crate) const MAX_URL: usize = 512;
-/// Certificates of authorities, as PEM.
+/// Maximum size of a PEM bundle of CA certificates.
 pub(crate) const MAX_AUTHORITIES: usize = 16 << 10;
-/// A host name and a port.
+/// Maximum length of a host name with a port.
 pub(crate) const MAX_REGISTRY: usize = 260;
-/// The name of a registry's user, or `MAX_USER:GROUP`.
+/// Maximum length of a registry user name, or of `USER:GROUP`.
 pub(crate) const MAX_USER: usize = 256;
 /// Some registries issue tokens of several KiB as passwords.
 pub(crate) const MAX_PASSWORD: usize = 16 << 10;
-/// The name of a run.
+/// Maximum length of a run's name.
 pub(crate) const MAX_RUN: usize = 200;
-/// A SHA-256 in hex.
+/// Length of a hex-encoded SHA-256 hash.
 pub(crate) const MAX_HASH: usize = 64;
-/// The same with the name of the algorithm.
+/// Length of a SHA-256 hash with its algorithm prefix.
 pub(crate) const MAX_DIGEST: usize = MAX_HASH + "sha256:".len();
-/// A right, which may end in a path.
+/// Maximum length of a right, which may end in a path.
 pub(crate) const MAX_RIGHT: usize = MAX_PATH;
-/// Number of jobs in one request.
+/// Maximum number of jobs in one request.
 pub(crate) const MAX_JOBS: usize = 1000;
-/// Number of arguments of a configuration.
+/// Maximum number of arguments for a configuration.
 pub(crate) const MAX_ORIGIN_ARGUMENTS: usize = 200;
-/// Number of nodes that one request names.
+/// Maximum number of nodes named in one request.
 pub(crate) const MAX_NODES: usize = 1000;
-/// The key of a node's label, or its value.
+/// Maximum length of a node label's key or value.
 pub(crate) const MAX_LABEL: usize = 253;
-/// Number of labels set or removed in one request.
+/// Maximum number of labels set or removed in one request.
 pub(crate) const MAX_LABELS: usize = 128;
 
-/// A text or list of a request is too long.
+/// A string or list in a request is too long.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("`{field}` has {length} {unit}, and at most {most} are allowed")]
 pub struct TooLong {
@@ -193,14 +193,15 @@ impl Bounded for JobDocument {
     }
 }
 
-/// Checks the size of a job's document and of each text in it. Limits for lists depend on the key; `placement::job`
-/// checks them together with the rest.
+/// Checks the size of a job document and of each string in it. List limits depend on the key, so
+/// `placement::job` checks those during validation.
 pub(crate) fn job_document(document: &Value) -> Checked {
     over("document", document::text_bytes(document), "bytes", MAX_DOCUMENT_BYTES)?;
     texts(&mut vec!["document"], document)
 }
 
-/// The JSON parser has limited the depth. `path`: the keys that lead to the value.
+/// Recursively checks the strings in `value`, which is located at `path`. The JSON parser has already bounded
+/// the depth.
 fn texts<'a>(path: &mut Vec<&'a str>, value: &'a Value) -> Checked {
     match value {
         Value::String(_) if matches!(path[..], [.., "files", key] if CONTENT_KEYS.contains(&key)) => Ok(()),
@@ -223,7 +224,7 @@ fn text(field: &str, text: &str, most: usize) -> Checked {
     over(field, text.len(), "bytes", most)
 }
 
-/// A list of at most `count` texts, each of at most `bytes`.
+/// Checks that a list has at most `count` strings of at most `bytes` each.
 fn list<'a>(
     field: &str,
     mut all: impl ExactSizeIterator<Item = &'a String>,

@@ -1,4 +1,4 @@
-//! Requests of clients, and the replies of nodes.
+//! The requests that clients send to nodes.
 
 use placement::ids::{Principal, RequestId};
 use serde::{Deserialize, Serialize};
@@ -8,14 +8,14 @@ use crate::{
     bounds::{Bounded, TooLong},
 };
 
-/// A client's first frame on a stream. The node answers with `Reply` frames.
+/// A client's first frame on a stream. The node responds with `Reply` frames.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Request {
     pub protocol: String,
-    /// The name that the client claims. The node that takes the request replaces it by the user that the kernel or the
-    /// certificate names.
+    /// The name that the client claims. The receiving node replaces it with the user authenticated by the
+    /// kernel or the certificate.
     pub principal: Option<Principal>,
-    /// Chosen by the client. Repeating a request with the same id has no further effect.
+    /// An idempotency key chosen by the client. Repeating a request with the same id has no further effect.
     pub id: RequestId,
     pub call: Call,
 }

@@ -1,4 +1,5 @@
-//! The diagnosis that each node makes of itself for `covey doctor`, including whether it reaches the other nodes.
+//! The self-diagnosis that each node performs for `covey doctor`, including whether it can reach the other
+//! nodes.
 
 use placement::{
     ids::{JobKey, NodeId},
@@ -20,41 +21,43 @@ pub struct NodeDiagnosis {
     pub version: String,
     /// The newest ledger level that this version knows.
     pub ledger_level: u32,
-    /// What tasks may use.
+    /// The resources available to tasks.
     #[serde(default, skip_serializing_if = "Resources::is_empty")]
     pub capacity: Resources,
-    /// Index of the last ledger entry that it has applied.
+    /// Index of the last ledger entry that the node has applied.
     pub applied: u64,
     pub voter: bool,
-    /// Whether it is the placer.
+    /// Whether the node is the placer.
     pub is_placer: bool,
-    /// Its ledger cannot be written to.
+    /// Whether the node is unable to write to its ledger.
     #[serde(default)]
     pub ledger_failed: bool,
-    /// It is the only voter, and the copy of that node has entries that its ledger has lost.
+    /// If this node is the only voter and its ledger has lost entries, another node whose copy still has
+    /// them.
     pub newer_copy: Option<NodeId>,
-    /// Another process uses its id.
+    /// Whether another process is using the node's id.
     #[serde(default)]
     pub duplicate: bool,
-    /// The file system of its data directory.
+    /// The file system that holds the node's data directory.
     pub disk: Option<DiskState>,
-    /// Under disk pressure: the bytes that must stay free. The node refuses and evicts batch and free tasks.
+    /// The number of bytes that must stay free. Only set under disk pressure, when the node refuses and
+    /// evicts batch and free tasks.
     pub min_free_disk: Option<u64>,
-    /// What its latency-sensitive tasks wait for, if the node has become slow.
+    /// If the node has become slow, the resource that its latency-sensitive tasks are waiting for.
     pub slow: Option<SlowPart>,
-    /// From when on its certificate is valid, in milliseconds since 1970.
+    /// When the node's certificate becomes valid, in milliseconds since the Unix epoch.
     pub certificate_begins_ms: Option<u64>,
-    /// When its certificate expires, in milliseconds since 1970.
+    /// When the node's certificate expires, in milliseconds since the Unix epoch.
     pub certificate_ends_ms: Option<u64>,
-    /// If it is the placer: members that are alive and do not report to it.
+    /// Members that are alive but not reporting to the placer. Only the placer sets this.
     #[serde(default)]
     pub not_reporting: Vec<NodeId>,
-    /// If it is the placer, and the brake is on.
+    /// The state of the brake while it is on. Only the placer sets this.
     pub brake: Option<BrakeState>,
-    /// If it is the placer: the first volumes for which tasks wait.
+    /// The first few volumes that tasks are waiting for. Only the placer sets this.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unavailable_volumes: Vec<placement::volume_affinity::UnavailableVolume>,
-    /// If it is the placer: the jobs whose tasks are held after a recovery.
+    /// The jobs whose tasks are held after a recovery. Only the placer sets this.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub held_jobs: Vec<JobKey>,
     /// Warnings since the agent's start.
@@ -66,35 +69,37 @@ pub struct NodeDiagnosis {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub missed_backups: Vec<crate::backup::MissedBackup>,
     pub peers: Vec<Reachability>,
-    /// Whether it was removed from the cell.
+    /// Whether the node was removed from the cell.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub removed: bool,
-    /// Orphaned containers on its host. An item without containers stands for a node's packet rules.
+    /// Orphaned containers on the node's host. An item without containers represents leftover packet rules.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub orphans: Vec<Orphan>,
-    /// None if the node was not asked, and the diagnosis comes from its report to the placer.
+    /// The state of service discovery. `None` if the diagnosis was derived from the node's report to the
+    /// placer instead of a direct query.
     pub services: Option<ServiceDiagnosis>,
 }
 
-/// Whether names of jobs work on a node.
+/// Whether jobs can be reached by name on a node.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct ServiceDiagnosis {
-    /// Why they do not: a sentence.
+    /// A sentence explaining why job names do not work.
     pub problem: Option<String>,
-    /// Connections that the kernel tracks, and how many it can.
+    /// The number of connections that the kernel is tracking, out of `max_connections`.
     pub tracked_connections: u64,
     pub max_connections: u64,
-    /// How long it remembers a TCP connection without traffic.
+    /// How long the kernel tracks an idle TCP connection.
     pub idle_timeout_s: Option<u64>,
     /// Other firewalls that drop connections to tasks.
     pub firewalls: Vec<BlockingFirewall>,
 }
 
+/// A host firewall that drops connections to tasks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct BlockingFirewall {
     pub name: String,
-    /// They let the connections through.
+    /// Commands that make the firewall allow the connections.
     pub commands: Vec<String>,
 }
 
@@ -109,17 +114,19 @@ pub struct OomKilled {
 /// A problem that a node's agent warned about.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct NodeWarning {
-    /// A sentence.
+    /// The warning message.
     pub text: String,
     /// When it last occurred, in milliseconds since 1970.
     pub at_ms: u64,
 }
 
+/// The size and free space of a node's disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DiskState {
     pub free_bytes: u64,
     pub size_bytes: u64,
-    /// Whether the kernel schedules its IO by weight, so that production comes before batch and free. None: unknown.
+    /// Whether the kernel schedules the disk's IO by weight, which prioritizes production over batch and free
+    /// tasks. `None` if unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub weighed: Option<bool>,
 }
@@ -137,11 +144,11 @@ pub struct Reachability {
     pub error: Option<String>,
 }
 
-/// The brake on the replacement of lost tasks (PROTOCOL 107).
+/// The state of the brake, which limits how fast lost tasks are replaced (PROTOCOL 107).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct BrakeState {
     pub lost_nodes: u32,
-    /// Tasks per second.
+    /// The replacement rate, in tasks per second.
     pub rate: u32,
     pub waiting_tasks: usize,
 }

@@ -1,7 +1,7 @@
-//! The documents that nodes answer with (JSON): what `covey … --json` prints.
+//! The JSON documents that nodes return and that `covey … --json` prints.
 //!
-//! Fields may be added, never changed. Readers meet agents of other versions. So a field that is not known is ignored, one that
-//! is absent has its default, and a word that is not known is kept as text (`OpenEnum`).
+//! Fields may be added but never changed, because clients talk to agents of other versions. Readers ignore
+//! unknown fields, use defaults for missing fields, and keep unknown enum values as text (`OpenEnum`).
 
 pub mod advice;
 pub mod attach;
@@ -35,7 +35,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "{T}List")]
 pub struct List<T> {
-    /// When it was put together, RFC 3339.
+    /// When the list was assembled (RFC 3339).
     #[serde(default)]
     pub as_of: String,
     #[serde(flatten)]
@@ -50,7 +50,7 @@ impl<T> Default for List<T> {
     }
 }
 
-/// One document of what could be a list, as `covey task --json` prints it.
+/// A single item instead of a list, as `covey task --json` prints it.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Single{T}")]
 pub struct Single<T> {
@@ -60,15 +60,15 @@ pub struct Single<T> {
     pub document: T,
 }
 
-/// How much of the cell an answer covers.
+/// How much of the cell a response covers.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Coverage {
-    /// No placer could be asked: the nodes answered by themselves.
+    /// Whether the nodes responded individually because no placer was reachable.
     pub stale: bool,
-    /// Names of the nodes that could not answer.
+    /// Names of the nodes that did not respond.
     pub missing: Vec<String>,
-    /// The node that answers was removed from its cell: it knows only itself.
+    /// Whether the responding node was removed from its cell and therefore only knows about itself.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub removed: bool,
     /// Present while the cell is frozen.
@@ -77,7 +77,8 @@ pub struct Coverage {
 }
 
 impl Coverage {
-    /// Of a question that no placer is asked, and that `missing` nodes did not answer.
+    /// Creates the coverage for a query that does not involve the placer, and to which the `missing` nodes
+    /// did not respond.
     pub fn without(missing: Vec<String>) -> Coverage {
         Coverage { missing, ..Coverage::default() }
     }

@@ -9,10 +9,10 @@ use serde_json::Value;
 
 use crate::JobName;
 
-/// The most events in one answer.
+/// Maximum number of events in one response.
 pub const MAX_LISTED_EVENTS: u32 = 10_000;
 
-/// An item of `events`, as the node that observed it wrote it.
+/// An event, as recorded by the node that observed it.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct EventRecord {
     pub time: String,
@@ -30,10 +30,10 @@ pub struct EventRecord {
     pub text: String,
     #[serde(default)]
     pub detail: BTreeMap<String, Value>,
-    /// The name of the node that the event is about. None: it is about a job or the cell.
+    /// The name of the node that the event is about. Absent for events about a job or the cell.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub about: Option<String>,
-    /// Who caused it: a user, or the job (`OWNER/NAME`) that preempted a task.
+    /// Who caused the event: a user, or the job (`OWNER/NAME`) that preempted a task.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub by: Option<String>,
 }
@@ -51,29 +51,29 @@ impl EventRecord {
 #[serde(default)]
 pub struct EventsCall {
     pub job: Option<JobName>,
-    /// With `job`: the events of this task, and those of the job as a whole.
+    /// Together with `job`, selects the events of this task and of the job as a whole.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub index: Option<u32>,
-    /// Written by this node.
+    /// Selects events written by this node.
     pub node: Option<String>,
-    /// Written by the node of this name, or about it.
+    /// Selects events written by or about the node with this name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub about: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub kind: Option<String>,
-    /// Not before this time, in milliseconds since 1970.
+    /// The earliest time to include, in milliseconds since the Unix epoch.
     pub since_ms: Option<u64>,
-    /// Not after this time.
+    /// The latest time to include, in milliseconds since the Unix epoch.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub until_ms: Option<u64>,
-    /// Only so many of the past events: the latest. The default and maximum is 10,000.
+    /// How many of the most recent past events to return. The default and maximum is 10,000.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last: Option<u32>,
     pub follow: bool,
 }
 
 impl EventsCall {
-    /// The most past events in the answer.
+    /// Returns the maximum number of past events in the response.
     pub fn limit(&self) -> u32 {
         self.last.map_or(MAX_LISTED_EVENTS, |last| last.min(MAX_LISTED_EVENTS))
     }

@@ -1,4 +1,4 @@
-//! The history between nodes: copies of its rows, queries, and their partial answers. See docs/history.md.
+//! History messages between nodes: replicated rows, queries, and partial results. See docs/history.md.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,23 +35,24 @@ pub struct Batch {
     pub minutes: Vec<Minute>,
 }
 
-/// The usage in one minute. It is sent again when it has grown.
+/// The usage during one minute. It is sent again whenever measurements are added.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Minute {
     pub seq: u64,
-    /// Its beginning, in seconds since 1970.
+    /// The start of the minute, in seconds since the Unix epoch.
     pub time_s: u64,
     pub rows: Vec<(Subject, Measured)>,
 }
 
-/// A task; with an empty owner and job, all tasks of a band.
+/// What a usage row describes: one task, or all tasks of a band if `owner` and `job` are empty.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 pub struct Subject {
     pub owner: String,
     pub job: String,
     pub index: u32,
     pub band: Band,
-    /// The row of its alloc includes it, so sums over several jobs leave it out.
+    /// Whether the task runs in an alloc. The alloc's row already includes its usage, so sums over several
+    /// jobs skip it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub in_alloc: bool,
 }
@@ -59,15 +60,16 @@ pub struct Subject {
 /// The usage in a period.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Measured {
-    /// One bit for each 10 s of the period that have measurements, beginning with the lowest.
+    /// A bitmap of the period's 10 s slots that have measurements. The lowest bit is the first slot.
     pub slots: u64,
-    /// In thousandths of a core.
+    /// CPU, in thousandths of a core.
     pub cpu: Figures,
-    /// In bytes.
+    /// Memory, in bytes.
     pub memory: Figures,
 }
 
-/// Amounts of one resource. Except for `peak`, they are means in rows, and sums over slots in answers.
+/// Amounts of one resource. Except for `peak`, they are averages in stored rows and sums over slots in query
+/// results.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Figures {
     pub usage: u64,
@@ -76,41 +78,41 @@ pub struct Figures {
     pub limit: u64,
 }
 
-/// A question to history files. Jobs are named with their owners, and nodes by their names.
+/// A query against history files. Job names include their owner, and nodes are given by name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Query {
-    /// `owners`: those whose jobs the reader may see. None: all.
+    /// Reads events. `owners` lists whose jobs the reader may see, and `None` means everyone's.
     Events {
         call: EventsCall,
         owners: Option<BTreeSet<String>>,
     },
-    /// The times are in seconds since 1970; the end is not included.
+    /// Reads a usage series. The times are in seconds since the Unix epoch, and the end is exclusive.
     Series {
         call: SeriesCall,
         start_s: u64,
         end_s: u64,
     },
     Totals(UsageSinceCall),
-    /// Reads nothing. The answer lists all files, and all copies.
+    /// Lists all files and copies without reading them.
     Files,
 }
 
-/// The answer of some files to a query.
+/// The result of a query against some of the history files.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Answer {
-    /// The nodes that have answered.
+    /// The nodes that responded.
     pub nodes: BTreeSet<NodeId>,
     /// The files that were read.
     pub files: BTreeSet<FileId>,
-    /// Copies that these nodes have of other files.
+    /// The copies of other files that the responding nodes hold.
     pub copies: Vec<KeptCopy>,
-    /// Oldest first.
+    /// The matching events, oldest first.
     pub events: Vec<EventRecord>,
-    /// By the number of the step.
+    /// Usage by step number.
     pub steps: BTreeMap<u32, Measured>,
-    /// By the name of the group.
+    /// Totals by group name.
     pub totals: BTreeMap<String, crate::series::PastUsageItem>,
 }
 

@@ -3,10 +3,11 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// The key that a user asks for.
+/// Options for a new HTTP API key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewKey {
-    /// The user gets a one-time code for it, and it may only do what the page offers.
+    /// Whether the key is for the web page. Such a key is obtained with a one-time code and can only do what
+    /// the page offers.
     pub for_page: bool,
     pub read_only: bool,
     pub ttl_ms: u64,
@@ -16,15 +17,15 @@ pub struct NewKey {
 #[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Link {
-    /// For the page it has the one-time code in its fragment.
+    /// The URL to open. For the web page, its fragment contains the one-time code.
     pub url: String,
-    /// For scripts.
+    /// The API key, for use in scripts.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
 }
 
 impl Link {
-    /// `origin` is `SCHEME://HOST:PORT`, and `secret` the new code or key.
+    /// Builds a link from an `origin` (`SCHEME://HOST:PORT`) and `secret`, the new code or key.
     pub fn new(origin: &str, options: NewKey, secret: String) -> Link {
         match options.for_page {
             true => Link { url: format!("{origin}/#code={secret}"), key: None },
@@ -33,7 +34,7 @@ impl Link {
     }
 }
 
-/// How many keys and codes were ended.
+/// The number of keys and codes that were revoked.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct KeysEnded {

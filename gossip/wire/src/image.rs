@@ -11,25 +11,30 @@ use super::{Secret, documents::image::Image};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum ImageRequest {
-    /// Which of these blobs does the node have? Answered by `Blobs`.
+    /// Asks which of these blobs the node has. The response is `Blobs`.
     Have { digests: Vec<String> },
-    /// The bytes of a blob from offset `from` on. Answered by `Blob`, followed by the raw bytes.
+    /// Downloads a blob, starting at offset `from`. The response is `Blob`, followed by the raw bytes.
     Blob { digest: String, from: u64 },
-    /// The digest of an image name on this node, or all names without `reference`. Answered by `Names`.
+    /// Looks up the digest of an image name on the node, or lists all names if `reference` is `None`. The
+    /// response is `Names`.
     Names { reference: Option<String> },
-    /// Store a copy of the image under this name. Answered by `Copying` as progress, and `Changed` at the end.
+    /// Stores a copy of the image under this name. The node reports progress with `Copying` and finishes with
+    /// `Changed`.
     Copy { name: ImageName },
-    /// Remove the name and the content that nothing else needs. Answered by `Changed`.
+    /// Removes the name, and any content that nothing else needs. The response is `Changed`.
     Remove { reference: String },
-    /// Notification: the name has a new digest. Nodes with an older one delete it. Answered by `Changed`.
+    /// Announces that the name has a new digest, so that nodes delete an older one. The response is
+    /// `Changed`.
     Loaded { name: ImageName },
-    /// Remove images that no job uses and that were unused for this long. `loaded`: also those that were loaded from files. Answered by `Collected`.
+    /// Removes images that no job uses and that have been unused for `unused_ms`. With `loaded`, this
+    /// includes images loaded from files. The response is `Collected`.
     Prune {
         unused_ms: u64,
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         loaded: bool,
     },
-    /// Credentials for registries, including removed ones. For each registry the newest counts. Answered by `Changed`.
+    /// Distributes registry credentials, including removals. The newest entry for each registry wins. The
+    /// response is `Changed`.
     Credentials { registries: Vec<Credential> },
 }
 
@@ -78,20 +83,22 @@ pub struct IncomingBlob {
 /// Credentials for a registry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Credential {
-    /// `host[:port]`.
+    /// The registry, as `host[:port]`.
     pub registry: String,
-    /// None: the credentials were removed.
+    /// The login, or `None` if the credentials were removed.
     pub login: Option<Login>,
-    /// When they were set, by the clock of the node that took the request.
+    /// When the credentials were set, by the clock of the node that received the request.
     pub set_ms: u64,
 }
 
+/// A user name and password for a registry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Login {
     pub user: String,
     pub password: Secret,
 }
 
+/// A blob that a node has stored, with its size in bytes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct StoredBlob {
     pub digest: String,
@@ -102,17 +109,17 @@ pub struct StoredBlob {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ImageName {
     pub reference: String,
-    /// Of the manifest for the node's architecture.
+    /// The digest of the manifest for the node's architecture.
     pub digest: String,
-    /// The text of a [`Pinned`], if `digest` does not say all.
+    /// The text of a [`Pinned`], if `digest` alone does not fully describe the image.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub variants: Option<String>,
-    /// When it was set, by the clock of the node that took the request. The newest counts.
+    /// When the name was set, by the clock of the node that received the request. The newest entry wins.
     pub set_ms: u64,
     /// The node made the image from its own binary. Other nodes keep no copies of it.
     #[serde(default)]
     pub made: bool,
-    /// It was loaded from a file, so no node removes it by itself.
+    /// Whether the image was loaded from a file. Nodes never remove such images automatically.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub loaded: bool,
     pub size_bytes: Option<u64>,
@@ -120,14 +127,14 @@ pub struct ImageName {
 }
 
 impl ImageName {
-    /// What users see of it. `nodes`: those that have it.
+    /// Converts this entry into the document shown to users. `nodes` lists the nodes that have the image.
     pub fn document(self, nodes: Vec<String>) -> Image {
         let digest = self.pinned().digest().to_owned();
         let ImageName { reference, size_bytes, layers, .. } = self;
         Image { reference, digest, size_bytes, layers, nodes, ..Image::default() }
     }
 
-    /// What a job with this name keeps.
+    /// Returns the digests that a job pins when it uses this image name.
     pub fn pinned(&self) -> Pinned<'_> {
         Pinned(self.variants.as_ref().unwrap_or(&self.digest))
     }

@@ -36,7 +36,7 @@ impl std::fmt::Display for JobName {
 pub struct ReadVersion {
     pub uid: Uid,
     pub version: Version,
-    /// The number of changes that users have made. 0: not known.
+    /// The number of changes that users have made, or 0 if unknown.
     #[serde(default)]
     pub revision: u64,
 }

@@ -3,7 +3,7 @@
 use placement::job::keys::{Form, JOB, Key, Keys};
 use serde_json::{Map, Value, json};
 
-/// Valid in draft 7 and in later ones.
+/// Returns the schema, which is valid under JSON Schema draft 7 and later.
 pub fn job_schema() -> Value {
     table(&JOB)
 }

@@ -1,5 +1,6 @@
-//! The messages for joining without a certificate, with their own ALPN protocol (`tls::ALPN_JOIN`): one `JoinRequest`,
-//! answered by one `JoinResponse`. The member forwards the `CertificateRequest` to the placer.
+//! The messages for joining without a certificate, which use their own ALPN protocol (`tls::ALPN_JOIN`). The
+//! client sends one `JoinRequest` and receives one `JoinResponse`. The member forwards the
+//! `CertificateRequest` to the placer.
 
 use std::net::SocketAddr;
 
@@ -26,7 +27,7 @@ pub struct JoinRequest {
     /// Proof that the client holds the private key: see `Key::prove`.
     pub proof: String,
     pub request: CertificateRequest,
-    /// The client's clock, in milliseconds since 1970 (PROTOCOL 190).
+    /// The client's time in milliseconds since the Unix epoch, for the clock check on joining (PROTOCOL 190).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub time_ms: Option<u64>,
 }
@@ -42,7 +43,7 @@ pub struct CertificateRequest {
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum JoinCredentials {
-    /// A new node, with the secret of a token. `cell`: the name that the cell must have.
+    /// A new node with a token's secret. If `cell` is set, the cell must have that name.
     Node {
         secret: String,
         name: String,
@@ -53,7 +54,7 @@ pub enum JoinCredentials {
     Principal { secret: String },
     /// A member whose certificate expired while it was off.
     Returning,
-    /// A member that has missed a rotation, with the secret of a token. Answered like `Node`.
+    /// A member that has missed a rotation, with a token's secret. The response is the same as for `Node`.
     Rejoining { secret: String },
 }
 
@@ -84,7 +85,7 @@ pub enum JoinResponse {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         authority: Option<String>,
     },
-    /// For a returning member that was removed from the cell. See `tls::Credentials::is_removal`.
+    /// Tells a returning member that it was removed from the cell. See `tls::Credentials::is_removal`.
     Removed {
         proof: String,
     },
@@ -99,7 +100,8 @@ pub struct NewNode {
     pub authority: String,
     /// The cell's name.
     pub cell: String,
-    /// The activation in force when the node was admitted. The node's promise begins with it (PROTOCOL 8).
+    /// The activation in force when the node was admitted. It becomes the node's initial promise (PROTOCOL
+    /// 8).
     pub promise: Activation,
     /// Addresses of some members.
     #[schemars(with = "Vec<String>")]
@@ -119,7 +121,7 @@ pub struct NewPrincipal {
     pub nodes: Vec<SocketAddr>,
 }
 
-/// A token as people copy it. Both parts are hex.
+/// Formats a token for users to copy. Both arguments are hex strings.
 pub fn token_text(cell: &str, secret: &str) -> String {
     format!("covey1.{cell}.{secret}")
 }

@@ -59,7 +59,7 @@ pub struct AuthorityKey {
     pub version: u32,
     /// PKCS#8 PEM. The SHA-256 of its public key is the cell's id.
     pub key: String,
-    /// Self-signed, PEM.
+    /// The self-signed certificate, in PEM.
     pub certificate: String,
 }
 
@@ -76,12 +76,12 @@ impl fmt::Debug for AuthorityKey {
 pub struct Secret(pub String);
 
 impl Secret {
-    /// The bytes in base64.
+    /// Encodes `bytes` as base64.
     pub fn encode(bytes: &[u8]) -> Secret {
         Secret(STANDARD.encode(bytes))
     }
 
-    /// None: it is not base64.
+    /// Decodes the secret, or returns `None` if it is not valid base64.
     pub fn decode(&self) -> Option<Vec<u8>> {
         STANDARD.decode(&self.0).ok()
     }
@@ -93,7 +93,7 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// Decodes hex digits. None if the text contains anything else.
+/// Decodes hex digits, or returns `None` if the text contains anything else.
 pub fn unhex(text: &str) -> Option<Vec<u8>> {
     hex::decode(text).ok()
 }

@@ -1,6 +1,14 @@
-//! All messages between clients and nodes, and between nodes. They are JSON with named fields, in frames
-//! (`gossip::frame`). Readers ignore unknown fields, and documents are forwarded unchanged. `PROTOCOL` names the
-//! encoding and its version.
+//! covey's wire protocol: the messages between clients and nodes, the messages between nodes (except Raft's
+//! and SWIM's), and the JSON documents that the agent and the CLI share.
+//!
+//! - A client sends a `Request` containing a `Call`, and receives `Reply` frames that carry `documents`.
+//! - The placer and an agent exchange `ToAgent` and `FromAgent` in a session.
+//! - Other requests between nodes are in `peer_request`.
+//!
+//! Messages are JSON with named fields, sent in frames (`gossip::frame`). Readers ignore unknown fields, and
+//! documents are forwarded unchanged. `PROTOCOL` identifies the encoding and its version.
+//!
+//! This crate is plain data. It must not know how a message is sent or authenticated.
 
 pub mod access;
 mod attach;

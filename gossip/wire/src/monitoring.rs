@@ -1,4 +1,4 @@
-//! Alerts and the metrics of tasks: what clients get, and what nodes ask each other.
+//! Alerts and task metrics: the documents for clients and the requests between nodes.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::documents::{List, OpenEnum};
 
-/// `covey alert ls`. Its items are the alerts that fire or are about to, and the resolved ones that a receiver does not know yet.
+/// The output of `covey alert ls`. It lists firing and pending alerts, and resolved alerts that a receiver
+/// has not been told about yet.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Alerts {
@@ -22,34 +23,35 @@ pub struct Alerts {
     pub receivers: Vec<ReceiverItem>,
 }
 
-/// One alert. A webhook gets the same.
+/// One alert. Webhooks receive the same document.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct AlertItem {
-    /// Follows from the cell, the rule and the subject. So it is the same from each node, and when the alert fires again.
+    /// An id derived from the cell, the rule and the subject. It is the same on every node, and each time the
+    /// alert fires.
     pub id: String,
     pub status: OpenEnum<AlertStatus>,
     /// The name of the cell.
     pub cell: String,
     /// The name of the rule.
     pub rule: String,
-    /// The owner of the job; without a job, that of the rule.
+    /// The job's owner, or the rule's owner if the alert is not about a job.
     pub owner: String,
-    /// A short name for people: `shop/web`, `h3`, `cell`.
+    /// A short, human-readable name such as `shop/web`, `h3` or `cell`.
     pub subject: String,
     /// The name of the job, if the subject is one.
     pub job: Option<String>,
     /// The name of the node, if the subject is one.
     pub node: Option<String>,
-    /// None while it is pending.
+    /// The severity. Null while the alert is pending.
     pub severity: Option<OpenEnum<AlertSeverity>>,
     /// What is wrong.
     pub cause: String,
-    /// One line with status, rule, subject and cause, as chat programs show it.
+    /// A one-line message for chat programs, with the status, rule, subject and cause.
     pub text: String,
-    /// Since when its condition holds, RFC 3339.
+    /// When the alert's condition started to hold (RFC 3339).
     pub since: String,
-    /// When it was resolved, RFC 3339.
+    /// When the alert was resolved (RFC 3339).
     pub ended: Option<String>,
 }
 
@@ -58,7 +60,7 @@ pub struct AlertItem {
 #[serde(rename_all = "snake_case")]
 pub enum AlertStatus {
     Firing,
-    /// Its condition holds, or there is no figure, but not for long enough.
+    /// The condition holds or the metric has no data, but not yet for long enough to fire.
     Pending,
     Resolved,
 }
@@ -71,57 +73,57 @@ pub struct RuleItem {
     pub name: String,
     pub job: Option<String>,
     pub source: OpenEnum<RuleSource>,
-    /// When it fires, for people.
+    /// A human-readable description of when the rule fires.
     pub condition: String,
-    /// Why it cannot fire.
+    /// Why the rule cannot fire.
     pub error: Option<String>,
 }
 
-/// A receiver in `covey alert ls`. No answer has its URL.
+/// A receiver in `covey alert ls`. Responses never include its full URL.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct ReceiverItem {
     pub name: String,
     pub kind: OpenEnum<ReceiverKind>,
-    /// The scheme, host and port of its URL. Only for admins.
+    /// The scheme, host and port of the receiver's URL. Only shown to admins.
     pub origin: Option<String>,
-    /// It gets only the alerts of these owners. Empty: all.
+    /// The owners whose alerts the receiver gets. Empty means all owners.
     pub owners: Vec<String>,
-    /// The number of alerts whose state it does not know yet.
+    /// The number of alerts whose state has not been delivered to the receiver yet.
     pub waiting: u32,
     /// Why the last request has failed.
     pub error: Option<String>,
-    /// Since when its requests fail, RFC 3339.
+    /// When requests to the receiver started failing (RFC 3339).
     pub failing_since: Option<String>,
 }
 
-/// `covey alert set` and `covey alert rm`.
+/// The output of `covey alert set` and `covey alert rm`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct AlertsChanged {
     /// The names of the rules that were set or deleted.
     pub rules: Vec<String>,
-    /// The same for receivers.
+    /// The names of the receivers that were set or deleted.
     pub receivers: Vec<String>,
-    /// False: they were like this already.
+    /// False if the rules and receivers were already in the requested state.
     pub changed: bool,
     /// Whether the cell has any receiver now.
     pub has_receiver: bool,
 }
 
-/// `covey metrics`: what a node has read from the present run of a task.
+/// The output of `covey metrics`: what a node has scraped from a task's current run.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct TaskMetrics {
-    /// False: its job does not have the key `metrics`.
+    /// False if the job has no `metrics` key.
     pub enabled: bool,
-    /// Why the last reading has no series.
+    /// Why the last scrape returned no series.
     pub error: Option<String>,
-    /// The number of all series in the last reading.
+    /// The total number of series in the last scrape.
     pub series: u32,
-    /// More series match than `items` has.
+    /// Whether more series match than `items` lists.
     pub truncated: bool,
-    /// The times of the readings, oldest first, in milliseconds since 1970.
+    /// The scrape times, oldest first, in milliseconds since the Unix epoch.
     pub times_ms: Vec<u64>,
     pub items: Vec<MetricSeries>,
 }
@@ -133,25 +135,28 @@ pub struct MetricSeries {
     /// The metric and its labels, as the task writes them.
     pub name: String,
     pub counter: bool,
-    /// The last value. None: it is not a finite number.
+    /// The latest value. Null if it is not a finite number.
     pub value: Option<f64>,
-    /// One for each of `times_ms`, with seven digits. Of a counter its increase in a second.
+    /// One value for each entry of `times_ms`, with seven significant digits. For a counter, this is the rate
+    /// per second.
     pub points: Vec<Option<f32>>,
 }
 
-/// What a node asks another about alerts and metrics.
+/// A request between nodes about alerts and metrics.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum MonitoringRequest {
-    /// The kept series of a task on the node; with `select`, the present values of all that match. Answered by `Metrics`.
+    /// Requests the stored series of a task on the node, or the current values of all series that match
+    /// `select`. The response is `Metrics`.
     Metrics { task: TaskKey, select: Option<String> },
-    /// What the rules say about the node's tasks. Answered by `Figures`.
+    /// Evaluates the alert rules for the node's tasks. The response is `Figures`.
     Figures,
-    /// The placer takes over these alerts, which may be none, by their ids. Answered by `Taken`; other nodes refuse.
+    /// Hands these alerts, keyed by id, over to the placer. The map may be empty. The placer responds with
+    /// `Taken`, and any other node refuses.
     TakeAlerts(BTreeMap<String, Alert>),
 }
 
-/// The answer to a [`MonitoringRequest`].
+/// The response to a [`MonitoringRequest`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum MonitoringResponse {
@@ -160,22 +165,24 @@ pub enum MonitoringResponse {
     Taken,
 }
 
-/// What one rule says about some tasks of its job.
+/// The result of evaluating one rule for some tasks of its job.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RuleFigures {
     pub job: JobKey,
     pub rule: String,
-    /// The numbers of tasks whose figure is above the limit, and not above it. Others have no figure.
+    /// The number of tasks whose metric is above the threshold. `within` counts the tasks at or below it, and
+    /// neither counts tasks without data.
     pub above: u32,
     pub within: u32,
-    /// The longest time for which one of them has been above it, in milliseconds.
+    /// The longest time that any task has been above the threshold, in milliseconds.
     pub held_ms: u64,
-    /// About that task; without one, why a task has no figure. May be empty.
+    /// Describes the task that has been above the threshold the longest, or else why a task has no data. May
+    /// be empty.
     pub text: String,
 }
 
 impl RuleFigures {
-    /// Adds other tasks of the same job.
+    /// Merges in the results for other tasks of the same job.
     pub fn add(&mut self, other: RuleFigures) {
         let rank = |it: &RuleFigures| (it.above > 0, it.held_ms, !it.text.is_empty());
         if rank(&other) > rank(self) {

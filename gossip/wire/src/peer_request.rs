@@ -1,5 +1,5 @@
-//! Requests between nodes. On streams of kind `PeerRequest`: one [`PeerRequest`], answered by one or more
-//! [`PeerResponse`]s. On streams of kind `Request`: one [`ForwardedRequest`], answered by `Reply` frames.
+//! Requests between nodes. A `PeerRequest` stream carries one [`PeerRequest`] followed by one or more
+//! [`PeerResponse`]s. A `Request` stream carries one [`ForwardedRequest`] followed by `Reply` frames.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -38,23 +38,23 @@ pub struct ForwardedRequest {
     #[schemars(with = "serde_json::Value")]
     pub request: Request,
     pub to: ForwardTarget,
-    /// For `Run`: the digests that the forwarding node resolved the images to: reference → digest.
+    /// For `Run`, the digest that the forwarding node resolved each image reference to.
     pub images: Option<BTreeMap<String, String>>,
-    /// For `Logs` and calls that connect to a task: which task is meant, since the receiving node's ledger may be
-    /// behind.
+    /// The target task, for `Logs` and for calls that attach to a task. It is given explicitly because the
+    /// receiver's ledger may be behind.
     pub task: Option<TaskKey>,
-    /// For `Logs`: the run. None: the newest.
+    /// The run to read, for `Logs`. Defaults to the newest.
     pub run: Option<String>,
 }
 
-/// In which role a node receives a forwarded request.
+/// The role in which a node receives a forwarded request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum ForwardTarget {
-    /// As the placer. If it is not the placer, it answers `NotPlacer`.
+    /// The request is for the placer. Any other node responds with `NotPlacer`.
     Placer,
-    /// As a node that runs tasks. `Logs` end with what this node has. `Events` with `follow` begin with one `Item` that
-    /// lists the existing ones.
+    /// The request is for a node that runs tasks. `Logs` only covers what this node has, and `Events` with
+    /// `follow` starts with one `Item` that lists the existing events.
     Node,
 }
 
@@ -64,104 +64,117 @@ pub enum ForwardTarget {
 #[derive(strum::IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]
 pub enum PeerRequest {
-    /// Ledger entries after index `after`, for a copy. Waits up to `wait_ms` for new ones. Answered by `Entries`, or by
-    /// `LedgerPart`s of the whole ledger if the log does not have these entries any more.
+    /// Fetches the ledger entries after index `after` to update a copy, waiting up to `wait_ms` for new ones.
+    /// The response is `Entries`, or the whole ledger in `LedgerPart`s if the log no longer has those
+    /// entries.
     PullLedger {
         after: u64,
         wait_ms: u64,
-        /// The newest ledger level that the copy's node knows: entries above it are sent as the whole ledger.
+        /// The newest ledger level that the requesting node supports. If entries are above that level, the
+        /// whole ledger is sent instead.
         level: u32,
-        /// The cell generation of the copy. A node with another one refuses.
+        /// The cell generation of the copy. A node in a different generation refuses the request.
         #[serde(default, skip_serializing_if = "CellGeneration::is_first")]
         generation: CellGeneration,
-        /// The copy's time of its last change, in milliseconds since 1970. It shows whether both have the same entry `after`.
+        /// When the copy last changed, in milliseconds since the Unix epoch. This reveals whether both sides
+        /// have the same entry at index `after`.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         changed_ms: Option<u64>,
     },
-    /// A voter keeps this report of the sender as long as the stream is open (PROTOCOL 310). Not answered.
+    /// Asks a voter to keep the sender's standby report for as long as the stream is open (PROTOCOL 310).
+    /// There is no response.
     KeepReport(Box<crate::standby::StandbyReport>),
     Recovery(RecoveryRequest),
-    /// The node's own state, shown to users while no placer answers. Answered by `Snapshot`.
+    /// Requests the node's own state, which is shown to users while no placer responds. The response is
+    /// `Snapshot`.
     Snapshot,
-    /// Answered at once by `Pong`.
+    /// The node responds immediately with `Pong`.
     Ping,
-    /// The node diagnoses itself and its connections to other nodes, for `covey doctor`. Answered by `Diagnosis`.
+    /// Asks the node to diagnose itself and its connections to other nodes, for `covey doctor`. The response
+    /// is `Diagnosis`.
     Diagnose,
-    /// Whether the node could keep the cell going if others fail. Answered by `Readiness`.
+    /// Asks whether the node could keep the cell running if others fail. The response is `Readiness`.
     Readiness(ReadinessRequest),
-    /// A member forwards a join request after it has verified the proof of the key. Only the placer can answer: by
-    /// `Joined`.
+    /// A join request that a member forwards after verifying the proof of the key. Only the placer handles
+    /// it, and responds with `Joined`.
     Join(Box<CertificateRequest>),
-    /// A node renews its certificate. Any voter answers, by `Renewed`.
+    /// Renews the sender's certificate. Any voter can handle this, and responds with `Renewed`.
     Renew {
         public_key: PublicKey,
-        /// The fingerprint of the authority that has to issue it. None: the voter's present one.
+        /// The fingerprint of the authority that must issue the certificate. Defaults to the voter's current
+        /// authority.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         authority: Option<CellId>,
     },
-    /// A certificate of a rotation's new authority, for a login that the ledger has. Any voter answers, by `Renewed`.
+    /// Requests a certificate from a rotation's new authority, for a login recorded in the ledger. Any voter
+    /// can handle this, and responds with `Renewed`.
     RenewLogin {
         principal: Principal,
         public_key: PublicKey,
     },
-    /// How far the node is in a rotation. Answered by `Authorities`.
+    /// Queries the node's progress in a rotation. The response is `Authorities`.
     Authorities,
-    /// Store the key of the cell's authority: the node is about to become a voter. Answered by `Done`.
+    /// Stores the key of the cell's authority on a node that is about to become a voter. The response is
+    /// `Done`.
     StoreAuthority(Box<AuthorityKey>),
-    /// The runs of a task that have logs on the node. With `job`, its name, also runs of earlier jobs of that name.
+    /// Lists the runs of a task that have logs on the node. If `job` is set, runs of earlier jobs with that
+    /// name are included.
     Runs {
         task: TaskKey,
         #[serde(default, skip_serializing_if = "Option::is_none")]
         job: Option<JobKey>,
     },
-    /// The last line of output of the task's last run that has ended on the node. Answered by `LastLine`.
+    /// Requests the last line of output from the task's most recently ended run on the node. The response is
+    /// `LastLine`.
     LastLine {
         task: TaskKey,
     },
-    /// The volumes of an index on the node. With `remove` they are deleted before it answers. Answered by `Volumes`, or
-    /// refused while a task uses one of them.
+    /// Lists a task's volumes on the node, and deletes them before responding if `remove` is set. The
+    /// response is `Volumes`, or a refusal while a task is using one of them.
     Volumes {
         of: VolumeSelector,
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         remove: bool,
     },
-    /// The node's usage history of its jobs, or of one job. Answered by `History`.
+    /// Requests the node's usage history for one job or all its jobs. The response is `History`.
     History {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         job: Option<JobKey>,
     },
-    /// The value of a secret that a task on the asking node needs (PROTOCOL 161). Only the placer answers, by `Secret`.
+    /// Requests the value of a secret that a task on the requesting node needs (PROTOCOL 161). Only the
+    /// placer handles this, and responds with `Secret`.
     Secret {
         task: TaskKey,
         name: String,
-        /// The node's public key of age.
+        /// The node's age public key.
         recipient: String,
-        /// The `index` of the value that the node has. 0: none.
+        /// The `index` of the value that the node already has, or 0 if it has none.
         have: u64,
     },
-    /// Stop orphaned containers on the node's host. Answered by `Orphans`.
+    /// Stops orphaned containers on the node's host. The response is `Orphans`.
     EndOrphans,
     Worker(crate::worker::WorkerRequest),
     Upgrade(crate::upgrade::UpgradeRequest),
     Image(ImageRequest),
     Backup(crate::backup::BackupRequest),
     Monitoring(MonitoringRequest),
-    /// Store these entries of the audit log, which may be none. Answered by `AuditStored`.
+    /// Stores audit log entries. The list may be empty. The response is `AuditStored`.
     StoreAudit {
         entries: Vec<AuditEntry>,
     },
-    /// The entries of the audit log that the node has after these positions. Answered by `Audit`.
+    /// Requests the node's audit log entries after these positions. The response is `Audit`.
     Audit {
         filter: AuditFilter,
         after: Positions,
     },
-    /// Add these rows to the copy of the sender's history. Answered by `HistoryStored`.
+    /// Appends rows to the node's copy of the sender's history. The response is `HistoryStored`.
     StoreHistory(Box<Batch>),
-    /// Add these to the node's daily sums. Answered by `Done`.
+    /// Adds entries to the node's daily sums. The response is `Done`.
     StoreDailySums(Vec<DailySum>),
-    /// Rows of the history for a statement. Answered by `Page`.
+    /// Requests history rows for an SQL statement. The response is `Page`.
     ReadPage(Box<PageRequest>),
-    /// Answer from the node's own history and from that of `others`, or from one copy. Answered by `HistoryRead`.
+    /// Runs a query against the histories of the node and of `others`, or against a single `copy`. The
+    /// response is `HistoryRead`.
     ReadHistory {
         query: Box<Query>,
         others: Vec<NodeId>,
@@ -193,7 +206,7 @@ pub enum PeerResponse {
     Entries {
         first: u64,
         entries: Vec<Value>,
-        /// The voters, if the node that answers is one and has a leader.
+        /// The voters, if the responding node is a voter and has a leader.
         #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
         voters: BTreeSet<NodeId>,
     },
@@ -205,7 +218,7 @@ pub enum PeerResponse {
     Snapshot(Box<NodeSnapshot>),
     Standing(Standing),
     Pong {
-        /// Index of the last ledger entry that it has applied.
+        /// Index of the last ledger entry that the node has applied.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         applied: Option<u64>,
         wall_ms: u64,
@@ -213,12 +226,12 @@ pub enum PeerResponse {
     Diagnosis(Box<NodeDiagnosis>),
     Readiness(Readiness),
     Joined(Box<JoinResponse>),
-    /// PEM.
+    /// The new certificate, in PEM.
     Renewed {
         certificate: String,
     },
     Authorities(crate::rotation::Authorities),
-    /// Done, and written to disk.
+    /// The request was carried out and written to disk.
     Done,
     /// `newest` is the name of the newest run, or none if the task has no logs there. `runs` are the names of all runs,
     /// oldest first.
@@ -230,40 +243,41 @@ pub enum PeerResponse {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         left: Option<String>,
     },
-    /// Empty: the run has written nothing, or its log was deleted.
+    /// The last line of output. Empty if the run wrote nothing or its log was deleted.
     LastLine {
         text: String,
     },
-    /// The volumes that it has, or that it has deleted.
+    /// The volumes that the node has or has just deleted.
     Volumes(VolumeList),
     /// Usage histories by `OWNER/NAME`, as the agent stores them.
     History {
         jobs: BTreeMap<String, Value>,
     },
-    /// `index`: of the entry that has set the value. `sealed`: a file of age in base64; none if the node has that value.
+    /// A secret's value. `index` is the ledger entry that set it. `sealed` is a base64-encoded age file, or
+    /// `None` if the node already has this value.
     Secret {
         index: u64,
         sealed: Option<String>,
     },
-    /// The orphaned containers that it has stopped.
+    /// The orphaned containers that the node stopped.
     Orphans(Vec<Orphan>),
     Switch(crate::upgrade::Switch),
     KnownLevel(crate::upgrade::KnownLevel),
     Image(ImageResponse),
-    /// For registries.
+    /// Registry credentials.
     Credentials(Vec<crate::image::Credential>),
     Backup(Box<crate::backup::BackupResponse>),
     Monitoring(MonitoringResponse),
-    /// How much of the audit log it has on its disk.
+    /// How much of the audit log the node has on disk.
     AuditStored {
         positions: Positions,
     },
-    /// `positions`: how far it has looked.
+    /// Audit log entries. `positions` says how far the node has read.
     Audit {
         entries: Vec<AuditEntry>,
         positions: Positions,
     },
-    /// How much of the file it has.
+    /// How much of the history file the node has.
     HistoryStored(Position),
     HistoryRead(Box<Answer>),
     Page(Page),
@@ -278,11 +292,11 @@ pub struct NodeSnapshot {
     pub allocations: Allocations,
     pub usage: Resources,
     pub tasks: Vec<Report>,
-    /// The activation of the newest placer that it has answered.
+    /// The activation of the newest placer that the node has responded to.
     pub promise: Activation,
-    /// Index of the last ledger entry that it has applied.
+    /// Index of the last ledger entry that the node has applied.
     pub applied: u64,
-    /// Whether it is a voter, as far as it knows.
+    /// Whether the node believes that it is a voter.
     #[serde(default)]
     pub voter: bool,
     /// Why runs ended recently.

@@ -1,4 +1,5 @@
-//! `covey why` without an argument: all that is wrong in a cell, with one item for each cause.
+//! The output of `covey why` without an argument: everything that is wrong in a cell, with one item per
+//! cause.
 
 use placement::job::Band;
 use schemars::JsonSchema;
@@ -10,15 +11,16 @@ use crate::documents::{Coverage, OpenEnum};
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Problems {
-    /// When it was computed, RFC 3339.
+    /// When the list was computed (RFC 3339).
     pub as_of: String,
     #[serde(flatten)]
     pub coverage: Coverage,
-    /// Of all problems, including those that `items` leaves out.
+    /// Counts of all problems, including those omitted from `items`.
     pub counts: ProblemCounts,
-    /// Worst first, at most 100.
+    /// Up to 100 problems, most severe first.
     pub items: Vec<Problem>,
-    /// Tasks that start or were stopped, and the notes and hints of `covey doctor`: nothing is wrong, so they are not counted. At most 20.
+    /// Up to 20 informational items that do not count as problems: tasks that are starting or were stopped,
+    /// and the notes and hints of `covey doctor`.
     pub notes: Vec<Problem>,
 }
 
@@ -36,15 +38,15 @@ pub struct ProblemCounts {
 pub struct Problem {
     pub severity: OpenEnum<ProblemSeverity>,
     pub kind: OpenEnum<ProblemKind>,
-    /// A short name for people: `web`, `h3`, `rack r07`, `voters`.
+    /// A short, human-readable name such as `web`, `h3`, `rack r07` or `voters`.
     pub subject: String,
     /// The name of the job, if the subject is one.
     pub job: Option<String>,
-    /// The owner of that job.
+    /// The owner of the affected job.
     pub owner: Option<String>,
-    /// The first affected task of that job.
+    /// The index of the job's first affected task.
     pub index: Option<u32>,
-    /// The band of that job.
+    /// The band of the affected job.
     pub band: Option<OpenEnum<Band>>,
     /// The names of the first affected nodes, at most 8.
     pub nodes: Vec<String>,
@@ -58,11 +60,11 @@ pub struct Problem {
     pub since: Option<String>,
     /// The last line of output of the task's last failed run. Only for users who may read the job's logs.
     pub last_line: Option<String>,
-    /// The most useful one first. Never empty.
+    /// Suggested fixes, most useful first. Never empty.
     pub fixes: Vec<ProblemFix>,
 }
 
-/// Worst first.
+/// How serious a problem is, from most to least severe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum ProblemSeverity {
@@ -76,16 +78,16 @@ pub enum ProblemSeverity {
     Hint,
 }
 
-/// In the order in which problems of the same severity and band are listed.
+/// The kinds of problems, in the order used to list problems of equal severity and band.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum ProblemKind {
-    /// At most half of the voters answer.
+    /// At most half of the voters respond.
     NoMajority,
-    /// Most voters answer, but no placer does.
+    /// A majority of the voters responds, but no placer does.
     NoPlacer,
     NodesGone,
-    /// Nodes do not answer, and the placer has not given them up yet.
+    /// Nodes are not responding, but the placer has not declared them gone yet.
     NodesSuspect,
     /// Tasks wait because the node with their data is gone, or does not have the data any more.
     VolumeUnavailable,
@@ -101,7 +103,7 @@ pub enum ProblemKind {
     Unhealthy,
     /// Tasks run, but have failed repeatedly.
     Restarting,
-    /// An update has failed: it is halted, or was taken back.
+    /// An update has failed, and was halted or rolled back.
     UpdateFailed,
     /// An update is paused, or waits for `covey promote`.
     UpdateWaits,
@@ -115,7 +117,7 @@ pub enum ProblemKind {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct ProblemFix {
-    /// It names jobs as `OWNER/NAME`.
+    /// The command line, in which jobs are written as `OWNER/NAME`.
     pub command: String,
     /// What the command does, or when to use it.
     pub text: String,

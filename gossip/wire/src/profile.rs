@@ -1,6 +1,8 @@
-//! Usage profiles: what the tasks of a job have used. Nodes send them to the placer, which adds them to offers of
-//! further tasks of the job. Pairs are CPU and memory, in millionths of the task's limit. They carry ages instead
-//! of times, since clocks differ.
+//! Usage profiles, which describe what a job's tasks have used. Nodes send them to the placer, which attaches
+//! them to offers for more tasks of the same job.
+//!
+//! Each pair holds CPU and memory, in millionths of the task's limit. Profiles carry ages instead of
+//! timestamps, because clocks differ.
 
 use placement::ids::JobKey;
 use schemars::JsonSchema;
@@ -10,13 +12,13 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct JobProfile {
     pub job: JobKey,
-    /// The usage that a task is rarely above.
+    /// The usage that a task rarely exceeds.
     pub peak: [u32; 2],
-    /// The mean usage of its tasks.
+    /// The mean usage of the job's tasks.
     pub mean: [u32; 2],
     /// Time since the last sample, in seconds.
     pub age_s: u32,
-    /// For how long its tasks were measured, in seconds.
+    /// How long the job's tasks were measured, in seconds.
     pub observed_s: u32,
 }
 

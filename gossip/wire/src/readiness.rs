@@ -11,25 +11,26 @@ use serde::{Deserialize, Serialize};
 pub struct ReadinessRequest {
     /// The node waits a moment for this ledger entry, so that a steady stream of changes does not make it seem behind.
     pub applied: u64,
-    /// The nodes that it should see alive, and whose addresses it should have stored.
+    /// The peers that the node should see as alive, and whose addresses it should have stored.
     pub peers: BTreeSet<NodeId>,
 }
 
 /// What a node reports about itself.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Readiness {
-    /// It is the placer, and a majority of the voters has responded to it just now.
+    /// Whether the node is the placer and has just heard from a majority of the voters.
     pub is_placer: bool,
-    /// The cell generation of its ledger.
+    /// The cell generation of the node's ledger.
     pub generation: CellGeneration,
-    /// The index of the last ledger entry that it has applied.
+    /// The index of the last ledger entry that the node has applied.
     pub applied: u64,
-    /// The committed voters, by its own log. `None`: a change is under way, or it has no working log.
+    /// The committed voters according to the node's log. `None` if a change is in progress or the node has no
+    /// working log.
     pub voters: Option<BTreeSet<NodeId>>,
-    /// It has the key of the cell's authority.
+    /// Whether the node has the key of the cell's authority.
     pub has_authority: bool,
-    /// It sees all `peers` of the request alive.
+    /// Whether the node sees all the requested `peers` as alive.
     pub sees_peers: bool,
-    /// It has the present addresses of all `peers` of the request on its disk.
+    /// Whether the node has the current addresses of all the requested `peers` on disk.
     pub has_stored_addresses: bool,
 }

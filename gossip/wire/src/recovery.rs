@@ -1,4 +1,4 @@
-//! The messages of a recovery (docs/recovery.md): those of clients, and those between nodes.
+//! The recovery messages sent by clients and between nodes. See docs/recovery.md.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -9,15 +9,15 @@ use placement::{
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// Asks the node that takes the request to recover the cell.
+/// Asks the receiving node to recover the cell.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RecoverCall {
-    /// Only says what would happen.
+    /// Only report what would happen.
     pub dry_run: bool,
     /// Names or ids of nodes that the operator knows to be off.
     pub off: Vec<String>,
-    /// Makes a new certificate authority if no node that answers has the cell's.
+    /// Create a new certificate authority if no reachable node has the existing one.
     pub new_authority: bool,
 }
 
@@ -26,7 +26,7 @@ pub struct RecoverCall {
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
 pub enum Resolution {
-    // As on the command line.
+    // Displayed as the command-line flag.
     #[strum(to_string = "--off")]
     Off,
     Adopt,
@@ -37,13 +37,15 @@ pub enum Resolution {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum RecoveryRequest {
-    /// Answered by `Standing`.
+    /// Requests the node's `Standing`.
     Standing,
-    /// The sender wants to begin the cell generation of this number, which belongs to the receiver (PROTOCOL 31). Answered by `Done`.
+    /// Claims a cell generation number that belongs to the receiver, so that the sender can start that
+    /// generation (PROTOCOL 31). The response is `Done`.
     Claim { number: u64 },
-    /// Answered by the `LedgerPart`s of the whole ledger.
+    /// Requests the whole ledger, which is sent in `LedgerPart`s.
     Ledger,
-    /// To the placer, from a node that has given way to its generation. Answered by `Done` when it is committed.
+    /// Sent to the placer by a node that has given way to the placer's generation. The response is `Done`,
+    /// once the report is committed.
     Report { generation: CellGeneration, part: ReportPart },
 }
 
@@ -53,33 +55,34 @@ pub enum RecoveryRequest {
 pub enum ReportPart {
     Held(#[schemars(with = "serde_json::Value")] Arc<Held>),
     Succeeded(Vec<Completion>),
-    /// That was all.
+    /// The end of the report.
     End,
 }
 
-/// What a node has of the ledger, and what it knows about the voters.
+/// The state of a node's ledger, and what the node knows about the voters.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Standing {
     pub generation: CellGeneration,
-    /// The index of its last entry, and that entry's time in milliseconds since 1970.
+    /// The index of the node's last entry. `changed_ms` is that entry's time, in milliseconds since the Unix
+    /// epoch.
     pub applied: u64,
     pub changed_ms: u64,
-    /// The highest number of a cell generation that it has heard of.
+    /// The highest cell generation number that the node has heard of.
     pub highest_number: u64,
-    /// The node that has just claimed a number from it.
+    /// The node that has just claimed a generation number from this node.
     pub claimed_by: Option<NodeId>,
-    /// It is the placer, and a majority answers it.
+    /// Whether the node is the placer and can reach a majority.
     pub is_placer: bool,
-    /// The sets of voters in its log: none, one, or two during a change.
+    /// The voter sets in the node's log: none, one, or two during a change.
     pub quorums: Vec<BTreeSet<NodeId>>,
-    /// The index in its log that names them.
+    /// The index of the log entry that defines `quorums`.
     pub quorums_index: u64,
-    /// The nodes that get its log, and are about to vote.
+    /// The nodes that replicate this node's log and are about to become voters.
     pub learners: BTreeSet<NodeId>,
-    /// It has the key of the cell's authority.
+    /// Whether the node has the key of the cell's authority.
     pub has_authority: bool,
-    /// Of the recoveries that have led to its generation. For a node that does not know this one.
+    /// Proofs of the recoveries that led to the node's generation, for peers that do not know this node.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub proofs: Vec<RecoveryProof>,
 }

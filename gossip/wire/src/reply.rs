@@ -1,11 +1,12 @@
-//! A node's answer to a client's request.
+//! A node's response to a client's request.
 
 use placement::{ids::NodeId, ledger::Refusal};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// A node's answer: any number of `Item`, `Progress` and `Log`, then `End`, `Error` or `NotPlacer`.
+/// One frame of a response. A node sends any number of `Item`, `Progress` and `Log` frames, followed by
+/// `End`, `Error` or `NotPlacer`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Reply {
@@ -17,7 +18,7 @@ pub enum Reply {
         total: u64,
     },
     Log {
-        /// The run that wrote it. Offsets count within a run.
+        /// The run that wrote the output. Offsets are relative to the run.
         #[serde(default)]
         run: String,
         stream: LogStream,
@@ -30,7 +31,8 @@ pub enum Reply {
         /// Number of bytes before `offset` that were deleted because the log reached its maximum size.
         #[serde(default)]
         lost: u64,
-        /// When it was written, or a few seconds later, in milliseconds since 1970.
+        /// When the output was written, in milliseconds since the Unix epoch. The timestamp may be a few
+        /// seconds late.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         time_ms: Option<u64>,
         /// The version of the job with which the run was started, if the node knows it.
@@ -39,13 +41,14 @@ pub enum Reply {
     },
     End,
     Error(Refusal),
-    /// Sent only to a node that forwarded the request: this node is not the placer, and nothing was done. `placer` is
-    /// the placer as far as it knows.
+    /// Tells a forwarding node that this node is not the placer and did nothing. `placer` is the current
+    /// placer, if known.
     NotPlacer {
         placer: Option<NodeId>,
     },
 }
 
+/// The output stream that a piece of a log came from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum LogStream {

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{JobName, documents::Coverage, usage::UsageBy};
 
-/// Selects the tasks that a series sums. Without a condition: all tasks of the cell.
+/// Selects the tasks to sum in a series. Without any condition, it covers the whole cell.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct SeriesCall {
@@ -14,7 +14,7 @@ pub struct SeriesCall {
     pub band: Option<Band>,
     pub node: Option<String>,
     pub job: Option<JobName>,
-    /// With `job`: one task.
+    /// Together with `job`, selects a single task.
     pub index: Option<u32>,
 }
 
@@ -23,11 +23,11 @@ pub struct SeriesCall {
 #[serde(default)]
 pub struct UsageSinceCall {
     pub by: UsageBy,
-    /// In milliseconds since 1970.
+    /// The start of the period, in milliseconds since the Unix epoch.
     pub since_ms: u64,
 }
 
-/// The time that a series covers. It ends now.
+/// The period that a series covers, ending now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Span {
@@ -38,7 +38,7 @@ pub enum Span {
 }
 
 impl Span {
-    /// The seconds of one step, and the number of steps.
+    /// Returns the step length in seconds, and the number of steps.
     pub fn steps(self) -> (u32, u32) {
         match self {
             Span::Hour => (10, 360),
@@ -52,44 +52,45 @@ impl Span {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Series {
-    /// RFC 3339.
+    /// When the series was computed (RFC 3339).
     pub as_of: String,
     #[serde(flatten)]
     pub coverage: Coverage,
     /// The beginning of the first step, in milliseconds since 1970.
     pub start_ms: u64,
     pub step_ms: u64,
-    /// Asking again before this time has passed gives nothing new.
+    /// How long to wait before polling again. An earlier request returns nothing new.
     pub refresh_ms: u64,
     pub cpu_milli: Lines,
     pub memory_bytes: Lines,
 }
 
-/// One value for each step. Null: nothing was recorded in that step.
+/// One value per step. A value is null if nothing was recorded in that step.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Lines {
-    /// The mean.
+    /// The mean usage.
     pub usage: Vec<Option<u64>>,
-    /// The highest measurement. Of several tasks it is an upper bound: the sum of their peaks.
+    /// The highest measurement. For several tasks, this is the sum of their peaks and therefore an upper
+    /// bound.
     pub peak: Vec<Option<u64>>,
     pub reservation: Vec<Option<u64>>,
     pub limit: Vec<Option<u64>>,
 }
 
-/// `covey usage --since`.
+/// The output of `covey usage --since`.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct PastUsage {
-    /// RFC 3339.
+    /// When the totals were computed (RFC 3339).
     pub as_of: String,
     #[serde(flatten)]
     pub coverage: Coverage,
-    /// RFC 3339.
+    /// The start of the period (RFC 3339).
     pub since: String,
     pub by: UsageBy,
-    /// Ordered by name.
+    /// The totals, sorted by name.
     pub items: Vec<PastUsageItem>,
-    /// There were too many items, and those with the last names are left out.
+    /// Whether the end of the list was cut off because there were too many items.
     #[serde(default)]
     pub truncated: bool,
 }
@@ -100,13 +101,13 @@ pub struct PastUsage {
 pub struct PastUsageItem {
     /// A band, an owner, a node, `OWNER/JOB` or `OWNER/JOB/INDEX`.
     pub name: String,
-    /// How long its tasks ran, summed.
+    /// The total running time of the group's tasks.
     pub task_seconds: u64,
     pub cpu_core_hours: Amounts,
     pub memory_gib_hours: Amounts,
-    /// The highest measurement of one of its tasks.
+    /// The highest CPU usage measured for any single task in the group.
     pub peak_cpu_milli: u64,
-    /// The highest measurement of one of its tasks.
+    /// The highest memory usage measured for any single task in the group.
     pub peak_memory_bytes: u64,
 }
 

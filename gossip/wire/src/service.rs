@@ -10,15 +10,17 @@ use placement::{
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// A job with ports, of a stack, or on which others depend.
+/// A job that has ports, belongs to a stack, or is a dependency of other jobs.
 #[serde_with::skip_serializing_none]
 #[serde_with::apply(Vec => #[serde(default, skip_serializing_if = "Vec::is_empty")])]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Service {
     pub job: JobKey,
-    /// The number of its service address in the cell's range. None: the cell's ledger assigns none yet.
+    /// The number of the job's service address within the cell's range, or `None` if the ledger has not
+    /// assigned one yet.
     pub address: Option<u16>,
-    /// The numbers that clients use with the service address, by port name. None: the port is only found by its name.
+    /// The port numbers that clients use with the service address, by port name. A port without a number can
+    /// only be looked up by name.
     pub ports: BTreeMap<String, Option<u16>>,
     /// The ready tasks, by index.
     pub endpoints: BTreeMap<u32, Endpoint>,
@@ -28,14 +30,15 @@ pub struct Service {
     /// Since when no task is ready, in milliseconds since 1970.
     pub unready_since_ms: Option<u64>,
     pub stack: Option<Box<StackMember>>,
-    /// The ports of all nodes that lead to it.
+    /// The ports on every node that route to this service.
     pub published: Vec<Published>,
-    /// Pairs of port numbers: a task that does not have the first gets its connections at the second.
+    /// Fallback port numbers. If a task does not have the first port of a pair, its connections go to the
+    /// second.
     pub moved_ports: Vec<(u16, u16)>,
-    /// The ports of its tasks refuse clients outside the cell.
+    /// Whether the job's ports refuse clients from outside the cell.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub closed: bool,
-    /// If others depend on it: how far it has come, on the two nodes where that is furthest.
+    /// If other jobs depend on this one, its progress on the two nodes where it is furthest along.
     pub reached: Vec<Reached>,
 }
 
@@ -44,16 +47,17 @@ pub struct Service {
 pub struct StackMember {
     pub stack: String,
     pub aliases: Vec<String>,
-    /// It listens on ports of its own choice in the network of this node, whose address its names mean.
+    /// Set if the job listens on ports of its own choice in a node's host network. Its names then resolve to
+    /// that node's address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<NodeId>,
 }
 
-/// What a job has reached.
+/// A dependency condition that a job has met.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 pub struct Reached {
     pub condition: Condition,
-    /// None: the ledger says so.
+    /// The node on which the condition was met, or `None` if the ledger records it.
     pub node: Option<NodeId>,
 }
 
@@ -65,20 +69,22 @@ pub struct Endpoint {
     pub version: Version,
     /// The node's ports, by name.
     pub ports: BTreeMap<String, u16>,
-    /// Since when the task runs, in milliseconds since 1970.
+    /// When the task started running, in milliseconds since the Unix epoch.
     pub since_ms: u64,
 }
 
-/// Changes of the list, from the placer to a node.
+/// Changes to the service list, sent by the placer to a node.
 #[serde_with::apply(Vec => #[serde(default, skip_serializing_if = "Vec::is_empty")])]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct ServiceChanges {
     /// New and changed services, each complete.
     pub changed: Vec<Service>,
     pub removed: Vec<JobKey>,
-    /// Parts of the list (`agent_core::services`) that `changed` has completely: their other services are removed.
+    /// The parts of the list (`agent_core::services`) that `changed` covers completely. Any other service in
+    /// these parts is removed.
     pub complete: Vec<u32>,
-    /// Nodes that are gone since the last message, so that their tasks are started elsewhere: connections from them have ended.
+    /// Nodes declared gone since the last message. Their tasks are started elsewhere, and connections from
+    /// them have ended.
     pub lost_nodes: Vec<NodeId>,
 }
 

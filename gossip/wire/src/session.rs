@@ -29,7 +29,7 @@ pub struct Hello {
     pub nonce: u64,
 }
 
-/// The agent's answer to `Hello`.
+/// The agent's response to `Hello`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Welcome {
@@ -37,22 +37,23 @@ pub enum Welcome {
         session: SessionId,
         epoch: u64,
     },
-    /// Refused: the agent has already answered a newer placer (PROTOCOL 7).
+    /// The agent refuses the session because it has made a promise to a newer placer (PROTOCOL 7).
     Promised(Activation),
 }
 
-/// Placer → agent.
+/// A message from the placer to an agent.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ToAgent {
     pub session: SessionId,
     pub command: PlacerCommand,
-    /// Usage profiles from other nodes, for jobs that run on this node, too. Without their indexes.
+    /// Usage profiles from other nodes for jobs that also run on this node, without per-index data.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub profiles: Vec<profile::JobProfile>,
     /// What has changed in the list of services.
     #[serde(default, skip_serializing_if = "ServiceChanges::is_empty")]
     pub services: ServiceChanges,
-    /// The node obeys the command once its copy of the ledger has the entry with this index (PROTOCOL 30). 0: at once.
+    /// The node defers the command until its copy of the ledger has the entry with this index (PROTOCOL 30).
+    /// With 0, it acts immediately.
     #[serde(default, skip_serializing_if = "placement::is_default")]
     pub needs_entry: u64,
 }
@@ -70,17 +71,18 @@ impl ToAgent {
     }
 }
 
+/// What the placer tells an agent to do.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum PlacerCommand {
     /// Start this task.
     Offer(Box<Offer>),
-    /// Stop all generations of this key up to this one. Irrevocable (PROTOCOL 16).
+    /// Stop all generations of this task up to the given one. A stop is irrevocable (PROTOCOL 16).
     Stop {
         key: TaskKey,
         generation: Generation,
         reason: String,
-        /// Not if the task is ready (PROTOCOL 72).
+        /// Only stop the task if it is down, and leave a ready task running (PROTOCOL 72).
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         if_down: bool,
     },
@@ -95,7 +97,7 @@ pub enum PlacerCommand {
         key: TaskKey,
         generation: Generation,
         at: u64,
-        /// Not if the task is ready (PROTOCOL 72).
+        /// Only restart the task if it is down, and leave a ready task running (PROTOCOL 72).
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         if_down: bool,
     },
@@ -103,12 +105,14 @@ pub enum PlacerCommand {
     UpdateInPlace(Box<Offer>),
     /// End the successor of this generation that was started beside a copy, unless it has taken over already.
     CancelSuccessor { key: TaskKey, generation: Generation },
-    /// The update that judged this copy by its gate is over: do not read its metrics any more.
+    /// Stop reading this copy's gate metrics, because the update that needed them is over.
     EndGate { key: TaskKey, generation: Generation },
-    /// Answers `AskLease`: the copy may run until its lease after `asked_ms` (PROTOCOL 27).
+    /// Grants a lease in response to `AskLease`. The lease is measured from `asked_ms`, the time of the
+    /// request (PROTOCOL 27).
     Lease { key: TaskKey, generation: Generation, token: u64, asked_ms: u64 },
 }
 
+/// The placer's proposal that a node run a task. The node may refuse it.
 #[serde_with::skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Offer {
@@ -116,18 +120,19 @@ pub struct Offer {
     pub generation: Generation,
     pub version: Version,
     pub spec: TaskSpec,
-    /// A remark about this start for the job's owner. A sentence.
+    /// A one-sentence remark about this start, for the job's owner.
     pub remark: Option<String>,
     /// Set if the index ran on another node before.
     pub moved: Option<TaskMove>,
-    /// Start it beside the copy of this generation, which ends once the new one is ready. None: start it alone.
+    /// If set, the new copy starts alongside the copy of this generation, which is stopped once the new one
+    /// is ready.
     pub beside: Option<Generation>,
     /// The usage profile of the index, or of other indexes of its job.
     pub profile: Option<Box<profile::JobProfile>>,
-    /// The copies that make room for it, in the order in which they should go. The node spares those that need not.
+    /// The copies to preempt, in order. The node only preempts as many as it needs to make room.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub victims: Vec<Victim>,
-    /// What else the placer considered before it named victims. A clause, for the event.
+    /// The alternatives that the placer considered before choosing victims, as a clause for the event text.
     pub alternatives: Option<String>,
 }
 
@@ -158,17 +163,19 @@ impl Offer {
     }
 }
 
-/// Agent → placer. `number` counts from 0 without gaps. Number 0 is the full report.
+/// A message from an agent to the placer. `number` counts from 0 without gaps, and message 0 is the full
+/// report.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct FromAgent {
     pub session: SessionId,
     pub number: u64,
     pub report: AgentReport,
-    /// Usage profiles that changed since they were last sent. In a full report: all of them.
+    /// The usage profiles that changed since they were last sent, or all of them in a full report.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub profiles: Vec<profile::JobProfile>,
 }
 
+/// What an agent reports to the placer or requests from it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum AgentReport {
@@ -178,8 +185,8 @@ pub enum AgentReport {
         allocations: Allocations,
         usage: Resources,
         tasks: Vec<Report>,
-        /// Digests of the parts of its list of services, so that the placer sends only the parts that differ. Empty: it
-        /// keeps no such list.
+        /// Digests of the parts of the node's service list, so that the placer only sends the parts that
+        /// differ. Empty if the node keeps no such list.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         services: Vec<u32>,
     },
@@ -189,23 +196,25 @@ pub enum AgentReport {
     Accepted { key: TaskKey, generation: Generation, delta: Delta },
     /// The offer was refused. `delta` has the present allocations, so that the next offer fits.
     Refused { key: TaskKey, generation: Generation, refused: OfferRefusal, delta: Delta },
-    /// A stop or restart that was only for a task that is down was not carried out: the task is ready.
+    /// A stop or restart with `if_down` was skipped because the task is ready.
     StillReady { key: TaskKey, delta: Delta },
     /// An update in place was refused. The copy is unchanged. (An updated copy reports its new version in a delta.)
     UpdateRefused { key: TaskKey, generation: Generation, version: Version, why: UpdateRefusal, delta: Delta },
-    /// Repeated while a strict singleton waits for its start or runs. Answered by `Lease`, or not at all.
+    /// Sent repeatedly while a strict singleton is waiting to start or is running. The placer responds with
+    /// `Lease` or not at all.
     AskLease(LeaseRequest),
-    /// Answered by a `Heartbeat`. Sent while a task has `stop_after` (PROTOCOL 125).
+    /// Checks that the placer is still reachable, while a task has `stop_after` (PROTOCOL 125). The response
+    /// is a `Heartbeat`.
     Ping,
 }
 
-/// A node asks for the lease of a strict singleton, or for its renewal.
+/// A node's request to acquire or renew the lease of a strict singleton.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct LeaseRequest {
     pub key: TaskKey,
     pub generation: Generation,
     pub lease_ms: u64,
-    /// The node's monotonic time. The answer repeats it.
+    /// The node's monotonic time, which the response echoes.
     pub asked_ms: u64,
     /// The copy was started already, so it cannot get another token.
     pub is_renewal: bool,
@@ -215,16 +224,17 @@ pub struct LeaseRequest {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum UpdateRefusal {
-    /// It has too little free capacity for the additional resources.
+    /// The node has too little free capacity for the additional resources.
     Short { resource: String, wanted: u64, free: u64 },
     /// The record could not be written. A later attempt may succeed.
     Store { why: String },
-    /// The change needs a restart. A sentence.
+    /// The change needs a restart.
     NeedsRestart { why: String },
-    /// The kernel refused the new limits for the running process, mostly since it uses more. A sentence.
+    /// The kernel refused the new limits, usually because the running process already uses more.
     Impossible { why: String },
 }
 
+/// The changes on a node since its previous report, with its current allocations and usage.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Delta {
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -243,7 +253,7 @@ pub struct Delta {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum OfferRefusal {
-    /// It has too little free capacity.
+    /// The node has too little free capacity.
     Short {
         resource: String,
         wanted: u64,
@@ -252,7 +262,7 @@ pub enum OfferRefusal {
     NoPort {
         free: u64,
     },
-    /// The generation or its placer is older than one that the node has already answered.
+    /// The generation or its placer is older than one that the node has already responded to.
     Stale {
         seen: Generation,
     },

@@ -1,25 +1,26 @@
-//! The file of `covey snapshot save`: one JSON document with the jobs, settings and rights of the ledger. One that a command
-//! saves without secrets also describes the machines, with numbers in place of their ids.
+//! The file format of `covey snapshot save`: one JSON document with the ledger's jobs, settings and rights. A
+//! snapshot that a command saves without secrets also describes the machines, with their ids replaced by
+//! numbers.
 //!
-//! Its last field is `sha256`, the checksum of all bytes before that field's comma.
+//! The last field is `sha256`, the checksum of all bytes before the comma that precedes it.
 
 use placement::ledger::Ledger;
 use serde::{Deserialize, Serialize};
 
 use crate::peer_request::NodeSnapshot;
 
-/// Raised when older readers would misread a file. New optional fields leave it as it is.
+/// The format version. Increase it when older readers would misread a file, but not for new optional fields.
 ///
-/// Format 1 is that of covey 1.x, and must stay readable: `cli/tests/from-1.0.0` has such a file.
+/// Format 1 was written by covey 1.x and must stay readable. `cli/tests/from-1.0.0` contains such a file.
 pub const FORMAT: u32 = 2;
 /// The largest file that is written or read.
 pub const MAX_SNAPSHOT_BYTES: u64 = 1 << 30;
 
-/// What every format has. It is read first.
+/// The header that all format versions share. It is read first.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotHeader {
     pub format: u32,
-    /// The version of covey that wrote it.
+    /// The version of covey that wrote the file.
     pub version: String,
 }
 
@@ -27,30 +28,31 @@ pub struct SnapshotHeader {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct CellSnapshot {
     pub covey_snapshot: SnapshotHeader,
-    /// Milliseconds since 1970.
+    /// When the snapshot was taken, in milliseconds since the Unix epoch.
     pub taken_ms: u64,
-    /// Without tokens, logins, remembered requests, and all that is sealed to the authority.
+    /// The ledger, without tokens, logins, remembered requests or anything sealed to the authority.
     pub ledger: Ledger,
-    /// Of the machines that answered. A restore uses neither these nor the ledger's roster.
+    /// Reports from the machines that responded. A restore ignores both these and the ledger's roster.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub reports: Vec<NodeSnapshot>,
-    /// None: they were left out.
+    /// The secrets, unless they were left out.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secrets: Option<SavedSecrets>,
-    /// The secrets that the cell had, and the file has not.
+    /// The number of the cell's secrets that are not in the file.
     #[serde(default)]
     pub omitted_secrets: usize,
 }
 
-/// The values of secrets, sealed to a key of age.
+/// Secret values, encrypted to an age key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SavedSecrets {
     pub count: usize,
-    /// The private key, as a file of age with a passphrase, in base64. None: the user has it.
+    /// The private key as a passphrase-protected age file in base64, or `None` if the user holds the key.
     pub key: Option<String>,
-    /// Files of age, in base64. Each has a list of `SavedSecret` in JSON.
+    /// Base64-encoded age files, each containing a JSON list of `SavedSecret`.
     pub parts: Vec<String>,
-    /// One more, with the receivers of alerts as a document of `covey alert set`. None: the cell had none.
+    /// A base64-encoded age file with the alert receivers, in the format of `covey alert set`. `None` if the
+    /// cell had no receivers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub receivers: Option<String>,
 }

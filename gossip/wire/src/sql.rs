@@ -1,5 +1,5 @@
-//! SQL over the history: the calls and their answers, and the rows that nodes send to the node that runs a statement. See
-//! docs/sql.md.
+//! SQL queries against the history: the calls, their responses, and the rows that nodes send to the node
+//! running a statement. See docs/sql.md.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,14 +10,14 @@ use serde_json::Value;
 
 use crate::{documents::Coverage, history::FileId, series::Amounts};
 
-/// The longest statement, in bytes.
+/// Maximum length of a statement, in bytes.
 pub(crate) const MAX_SQL_BYTES: usize = 64 << 10;
 
-/// A statement that only reads.
+/// A read-only SQL statement.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct SqlCall {
     pub sql: String,
-    /// After this time it is ended. None: the node's default.
+    /// The statement's timeout. If absent, the node's default applies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timeout_ms: Option<u64>,
 }
@@ -26,19 +26,19 @@ pub struct SqlCall {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct SqlAnswer {
-    /// RFC 3339.
+    /// When the statement was run (RFC 3339).
     pub as_of: String,
     #[serde(flatten)]
     pub coverage: Coverage,
-    /// In the order of the statement. A name that occurs again gets a number.
+    /// The column names, in statement order. Duplicate names are numbered.
     pub columns: Vec<String>,
-    /// The rows, with their values by the names of the columns.
+    /// The rows, each a map from column name to value.
     pub items: Vec<BTreeMap<String, Value>>,
-    /// There are more rows than an answer may have.
+    /// Whether rows were omitted to stay within the response limit.
     pub truncated: bool,
 }
 
-/// Some rows of an export. The last part has none.
+/// A batch of exported rows. An empty batch ends the export.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct ExportPart {
@@ -46,11 +46,11 @@ pub struct ExportPart {
     pub offset: u64,
     pub columns: Vec<String>,
     pub rows: Vec<Vec<Value>>,
-    /// The nodes that have not answered so far.
+    /// The nodes that have not responded so far.
     pub missing: Vec<String>,
 }
 
-/// What can be asked.
+/// The tables that can be queried, and example statements.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, JsonSchema)]
 #[serde(default)]
 pub struct SqlCatalog {
@@ -67,7 +67,7 @@ pub struct SqlTable {
     pub columns: Vec<SqlColumn>,
 }
 
-/// A column of such a table.
+/// A column of a history table.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, JsonSchema)]
 #[serde(default)]
 pub struct SqlColumn {
@@ -86,21 +86,21 @@ pub struct SqlExample {
     pub sql: &'static str,
 }
 
-/// The columns that a statement needs of a table, and conditions that all needed rows fulfil.
+/// The columns that a statement needs from a table, and the conditions that the needed rows satisfy.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Scan {
     pub table: String,
     pub columns: Vec<String>,
-    /// With the names of their columns.
+    /// Pairs of a column name and the condition on that column.
     pub conditions: Vec<(String, Condition)>,
 }
 
-/// A condition on a value. Null fulfils none.
+/// A condition on a value. Null never matches.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Condition {
     OneOf(Vec<String>),
-    /// Both ends are included.
+    /// An inclusive range.
     Between(i64, i64),
 }
 
@@ -108,22 +108,22 @@ pub enum Condition {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct PageRequest {
     pub scan: Scan,
-    /// Those whose jobs the reader may see. None: all.
+    /// The owners whose jobs the reader may see. `None` means all owners.
     pub owners: Option<BTreeSet<String>>,
-    /// None: the node's daily sums.
+    /// The history file to read, or `None` for the node's daily sums.
     pub file: Option<FileId>,
-    /// `next` of the previous page.
+    /// The `next` cursor from the previous page.
     pub from: Option<i64>,
 }
 
 /// Some rows of a scan. `query::page` writes and reads them.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Page {
-    /// All different texts of the rows.
+    /// The distinct strings that occur in the rows.
     pub texts: Vec<String>,
-    /// The values, as numbers of variable length, in base64.
+    /// The values, as base64-encoded variable-length integers.
     pub cells: String,
-    /// Where the next page begins. None: this is the last.
+    /// The cursor for the next page, or `None` on the last page.
     pub next: Option<i64>,
 }
 
@@ -137,7 +137,8 @@ pub struct DailySum {
     pub time_s: u64,
     pub owner: String,
     pub band: Band,
-    /// Of two versions of a sum, the one with more seconds is the newer.
+    /// The total running time of the tasks. When two versions of a sum differ, the one with more seconds is
+    /// newer.
     pub task_seconds: u64,
     pub cpu_core_hours: Amounts,
     pub memory_gib_hours: Amounts,

@@ -1,4 +1,5 @@
-//! Reports that the voters of a large cell keep for the time when one of them becomes the placer (PROTOCOL 310 to 312).
+//! Standby reports, which the voters of a large cell keep in case one of them becomes the placer (PROTOCOL
+//! 310 to 312).
 
 use placement::{
     node::{Allocations, NodeInfo},
@@ -14,7 +15,7 @@ use crate::{FromAgent, Hello, SessionId, profile::JobProfile};
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct StandbyReport {
     pub node: NodeInfo,
-    /// In the order of their keys.
+    /// The tasks, sorted by key.
     pub tasks: Vec<Report>,
 }
 
@@ -23,7 +24,8 @@ pub struct StandbyReport {
 pub struct Greeting {
     #[serde(flatten)]
     pub hello: Hello,
-    /// The digest of the node's standby report, if the placer has one. Then a `FirstReport` follows the `Welcome`.
+    /// The digest of the node's standby report, if the placer has one. In that case, the agent sends a
+    /// `FirstReport` after its `Welcome`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub standby: Option<u64>,
 }
@@ -32,23 +34,24 @@ pub struct Greeting {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum FirstReport {
-    /// The node does not have that standby report.
+    /// The complete report, sent if the node does not have the standby report that the placer named.
     Whole(Box<FromAgent>),
     Difference(Box<Difference>),
 }
 
-/// A full report, without what a standby report has of it.
+/// A full report, encoded as the difference from a standby report.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Difference {
     pub session: SessionId,
-    /// None: unchanged.
+    /// The node's description, or `None` if it is unchanged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<NodeInfo>,
     pub allocations: Allocations,
     pub usage: Resources,
-    /// One for each task of the standby report. None: it is gone, or more than its figures has changed.
+    /// The current measurements for each task in the standby report. An entry is `None` if the task is gone
+    /// or anything else about it has changed.
     pub kept: Vec<Option<Figures>>,
-    /// All other tasks.
+    /// The tasks that `kept` does not cover.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tasks: Vec<Report>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -57,7 +60,8 @@ pub struct Difference {
     pub profiles: Vec<JobProfile>,
 }
 
-/// What changes with each measurement of a task: the amounts of its usage and then of its reservation, each in the order of their names;
-/// and its pressure. It has no field names, so that the figures of many tasks fit into one packet.
+/// The values that change each time a task is measured. The list holds its usage and then its reservation,
+/// each sorted by resource name, and the second field is its pressure. There are no field names, so that many
+/// tasks fit into one packet.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Figures(pub Vec<u64>, pub Option<ResourcePressure>);

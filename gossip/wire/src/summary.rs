@@ -1,5 +1,5 @@
-//! The summary of a cell, and the overviews of a job and of a node. The agent sorts and cuts their lists, so their size does not
-//! depend on the number of tasks.
+//! The cell summary, and the job and node overviews. The agent sorts and truncates their lists, so their size
+//! does not depend on the number of tasks.
 
 use std::collections::BTreeMap;
 
@@ -25,9 +25,9 @@ use crate::{
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct CellSummary {
-    /// When it was computed, RFC 3339.
+    /// When the summary was computed (RFC 3339).
     pub as_of: String,
-    /// How long a reader should wait before it asks again, in milliseconds. It grows with the cell.
+    /// How long to wait before polling again, in milliseconds. The interval grows with the size of the cell.
     pub refresh_ms: u64,
     #[serde(flatten)]
     pub coverage: Coverage,
@@ -38,27 +38,28 @@ pub struct CellSummary {
     /// The names of the voters.
     pub voters: Vec<String>,
     pub problem_counts: ProblemCounts,
-    /// Worst first, at most 20.
+    /// Up to 20 problems, most severe first.
     pub problems: Vec<Problem>,
-    /// As in `Problems`.
+    /// Informational items that do not count as problems, as in `Problems`.
     pub notes: Vec<Problem>,
-    /// By the names of live nodes that serve the page: their `HOST:PORT`. At most 8.
+    /// The `HOST:PORT` of up to 8 live nodes that serve the web page, by node name.
     pub pages: BTreeMap<String, String>,
     /// The tasks of all jobs that have not ended.
     pub tasks: Conditions,
-    /// Of the nodes that are not gone.
+    /// The total capacity of the nodes that are not gone.
     pub capacity: Amounts,
     #[serde(flatten)]
     pub sums: Sums,
     pub job_counts: JobCounts,
-    /// Worst first, at most 20.
+    /// Up to 20 jobs, worst first.
     pub jobs: Vec<JobLine>,
-    /// Worst first, then by CPU usage, at most 60. Without their volumes.
+    /// Up to 60 nodes without their volumes, sorted worst first and then by CPU usage.
     pub nodes: Vec<Node>,
     pub map: NodeMap,
-    /// Those that wait for a decision, then other open ones, then the latest that have ended. At most 20.
+    /// Up to 20 updates: first those waiting for a decision, then others in progress, then the most recently
+    /// ended.
     pub updates: Vec<UpdateProgress>,
-    /// The number of open updates, including those that `updates` leaves out.
+    /// The number of updates in progress, including those omitted from `updates`.
     pub open_updates: u32,
 }
 
@@ -66,20 +67,20 @@ pub struct CellSummary {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Condition {
-    /// It fails repeatedly, and is started again.
+    /// The task keeps failing and being restarted.
     Failing,
     Failed,
     Lost,
     Unknown,
-    /// It runs, and a health check fails.
+    /// The task is running, but a health check is failing.
     Unhealthy,
     Pending,
-    /// It is being started, or runs and has not passed its checks yet.
+    /// The task is starting, or is running but has not passed its checks yet.
     Starting,
     Stopping,
     Running,
     Succeeded,
-    /// A user has stopped it.
+    /// A user has stopped the task.
     Stopped,
 }
 
@@ -96,7 +97,8 @@ pub struct Amounts {
 
 impl From<&Resources> for Amounts {
     fn from(all: &Resources) -> Amounts {
-        // A comparison for equality reads only the names of the same length, so this is faster than a search.
+        // A linear scan is faster than a map lookup here, because equality checks skip names of a different
+        // length.
         let get = |wanted| all.0.iter().find(|(name, _)| *name == wanted).map_or(0, |(_, amount)| *amount);
         Amounts { cpu_milli: get(CPU), memory_bytes: get(MEMORY) }
     }
@@ -123,9 +125,9 @@ pub struct Sums {
 #[serde(default)]
 pub struct JobCounts {
     pub all: u32,
-    /// Those that a problem affects.
+    /// The number of jobs affected by a problem.
     pub troubled: u32,
-    /// By the name of the band.
+    /// The number of jobs in each band, by band name.
     pub bands: BTreeMap<String, u32>,
 }
 
@@ -138,7 +140,7 @@ pub struct JobLine {
     pub conditions: Conditions,
     #[serde(flatten)]
     pub sums: Sums,
-    /// A problem affects it.
+    /// Whether a problem affects the job.
     pub troubled: bool,
 }
 
@@ -146,10 +148,10 @@ pub struct JobLine {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct JobFilter {
-    /// `OWNER/NAME` contains this text.
+    /// Selects jobs whose `OWNER/NAME` contains this text.
     pub search: Option<String>,
     pub band: Option<Band>,
-    /// A problem affects the job.
+    /// Selects only jobs that are affected by a problem.
     pub troubled: bool,
 }
 
@@ -157,15 +159,15 @@ pub struct JobFilter {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct FoundJobs {
-    /// When it was computed, RFC 3339.
+    /// When the list was computed (RFC 3339).
     pub as_of: String,
-    /// As in `CellSummary`.
+    /// How long to wait before polling again, in milliseconds.
     pub refresh_ms: u64,
     #[serde(flatten)]
     pub coverage: Coverage,
     /// The number of jobs that match.
     pub total: u32,
-    /// Worst first, at most 200.
+    /// Up to 200 jobs, worst first.
     pub items: Vec<JobLine>,
 }
 
@@ -173,7 +175,7 @@ pub struct FoundJobs {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct NodeMap {
-    /// Not a column: each rack has the next `nodes` entries of the columns.
+    /// The racks, in order. This is not a column: each rack covers the next `nodes` entries of the columns.
     pub racks: Vec<Rack>,
     pub name: Vec<String>,
     /// One letter for each node: `a` alive, `d` draining or drained, `s` suspect, `g` gone.
@@ -194,7 +196,7 @@ pub struct Rack {
     pub nodes: u32,
 }
 
-/// The open or last update of a job, by stages.
+/// The stage-by-stage progress of a job's current or most recent update.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct UpdateProgress {
@@ -204,63 +206,68 @@ pub struct UpdateProgress {
     pub update: JobUpdate,
     /// Who submitted the new version. Only for users who may read the job.
     pub by: Option<String>,
-    /// RFC 3339.
+    /// When the update started (RFC 3339).
     pub started: String,
-    /// Its last progress, or its end, RFC 3339.
+    /// When the update last made progress or ended (RFC 3339).
     pub since: String,
-    /// It does not go on until somebody decides.
+    /// Whether the update is waiting for someone to decide.
     pub needs_decision: bool,
-    /// What happens at `until`, or for ever if that is absent, unless somebody acts. None: it has ended.
+    /// What happens if nobody acts: at `until`, or indefinitely if there is no deadline. Null if the update
+    /// has ended.
     pub on_deadline: Option<String>,
     /// The verbs that apply now, the most likely one first: `promote`, `resume`, `pause`, `abort`.
     pub verbs: Vec<String>,
-    /// The gate's figure and limit, from the task with the worst verdict. Only for users who may read the job.
+    /// The gate's value and threshold for the task with the worst verdict. Only shown to users who may read
+    /// the job.
     pub gate: Option<String>,
-    /// The gate's recent figures. Only for users who may read the job.
+    /// The gate's recent values. Only shown to users who may read the job.
     pub gate_series: Option<GateSeries>,
     /// The job's stages, and one for the remaining tasks. Empty if the update has ended.
     pub progress: Vec<StageProgress>,
 }
 
-/// The figure of a gate over time, in thousandths.
+/// A gate's metric over time, in thousandths.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct GateSeries {
-    /// The highest figure of all new tasks in each step, oldest first. Steps without a figure are left out.
+    /// The highest value among the new tasks in each step, oldest first. Steps without data are omitted.
     pub figures: Vec<i64>,
     pub step_ms: u64,
-    /// The limit.
+    /// The gate's threshold.
     pub above: u64,
-    /// The figures and the limit are percentages.
+    /// Whether the values and the threshold are percentages.
     pub percent: bool,
 }
 
-/// One stage of an open update.
+/// One stage of an update in progress.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct StageProgress {
-    /// As in the job file, or `the rest`.
+    /// The stage as written in the job file, or `the rest`.
     pub name: String,
     pub state: OpenEnum<StageState>,
     /// The number of tasks that the stage adds. 0 for a wait or an approval.
     pub count: u32,
-    /// How many of them run the new version.
+    /// How many of the stage's tasks run the new version.
     pub new: u32,
-    /// The first 40 of them. The ledger does not record which stage released a task, so they are assigned by index.
+    /// The stage's first 40 tasks. The ledger does not record which stage released a task, so tasks are
+    /// assigned to stages by index.
     pub tasks: Vec<StageTask>,
 }
 
+/// The state of one stage of an update.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum StageState {
     Done,
     Running,
-    /// It waits for a decision.
+    /// The stage is waiting for a decision.
     Waiting,
     Failed,
     Todo,
 }
 
+/// A task in a stage of an update.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct StageTask {
@@ -268,14 +275,15 @@ pub struct StageTask {
     pub state: OpenEnum<StageTaskState>,
 }
 
+/// A task's progress in an update.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum StageTaskState {
-    /// It runs the new version.
+    /// The task is running the new version.
     New,
-    /// It has failed in the new version.
+    /// The task has failed on the new version.
     Failed,
-    /// It is released, and is not ready in the new version yet.
+    /// The task has been released, but is not ready on the new version yet.
     Changing,
     Old,
 }
@@ -293,9 +301,9 @@ pub struct TaskLine {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct JobOverview {
-    /// When it was computed, RFC 3339.
+    /// When the overview was computed (RFC 3339).
     pub as_of: String,
-    /// As in `CellSummary`.
+    /// How long to wait before polling again, in milliseconds.
     pub refresh_ms: u64,
     #[serde(flatten)]
     pub coverage: Coverage,
@@ -303,14 +311,14 @@ pub struct JobOverview {
     pub job: JobLine,
     /// What a client sends back with a change (compare-and-set).
     pub read: Option<ReadVersion>,
-    /// Those that affect the job, worst first.
+    /// The problems that affect the job, most severe first.
     pub problems: Vec<Problem>,
     pub update: Option<UpdateProgress>,
-    /// Of a job with a schedule, with at most its last 100 runs.
+    /// The job's schedule, if it has one, with up to 100 of its latest runs.
     pub schedule: Option<crate::documents::schedule::JobSchedule>,
-    /// Worst first, then by index, at most 100. `conditions` counts all.
+    /// Up to 100 tasks, sorted worst first and then by index. `conditions` counts all tasks.
     pub tasks: Vec<TaskLine>,
-    /// Newest first. Only for users who may read the job.
+    /// The job's versions, newest first. Only shown to users who may read the job.
     pub versions: Vec<VersionLine>,
     /// The names of the environment variables, without their values. Only for users who may read the job.
     pub env: Vec<String>,
@@ -322,11 +330,11 @@ pub struct JobOverview {
 pub struct VersionLine {
     pub version: u64,
     pub state: OpenEnum<crate::documents::job::VersionState>,
-    /// Who submitted it.
+    /// Who submitted the version.
     pub by: Option<String>,
-    /// When it was committed, RFC 3339.
+    /// When the version was committed (RFC 3339).
     pub time: String,
-    /// What it changes of the version before, without the values of environment variables.
+    /// The changes from the previous version, without the values of environment variables.
     pub changed: String,
 }
 
@@ -334,19 +342,20 @@ pub struct VersionLine {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct NodeOverview {
-    /// When it was computed, RFC 3339.
+    /// When the overview was computed (RFC 3339).
     pub as_of: String,
-    /// As in `CellSummary`.
+    /// How long to wait before polling again, in milliseconds.
     pub refresh_ms: u64,
     #[serde(flatten)]
     pub coverage: Coverage,
     pub node: Node,
-    /// When the placer lost its connection to the node, RFC 3339. None: it is connected, or the time is not known.
+    /// When the placer lost its connection to the node (RFC 3339). Null if the node is connected or the time
+    /// is unknown.
     pub last_seen: Option<String>,
-    /// Those that affect the node, worst first.
+    /// The problems that affect the node, most severe first.
     pub problems: Vec<Problem>,
-    /// Of all its tasks.
+    /// Counts of all the node's tasks, by condition.
     pub conditions: Conditions,
-    /// Worst first, then by memory usage, at most 100.
+    /// Up to 100 tasks, sorted worst first and then by memory usage.
     pub tasks: Vec<TaskLine>,
 }

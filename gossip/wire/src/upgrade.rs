@@ -4,49 +4,49 @@ use placement::{ids::NodeId, ledger::Release};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// The largest binary that a node takes, in bytes.
+/// The largest binary that a node accepts, in bytes.
 pub const MAX_BINARY_BYTES: u64 = 1 << 30;
 
-/// What an admin asks of the placer. Answered by a `documents::upgrade::Upgrade`.
+/// An admin's upgrade request to the placer. The response is a `documents::upgrade::Upgrade`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum UpgradeCall {
-    /// Changes nothing. The answer has the order of the nodes.
+    /// Returns the order in which nodes would be upgraded, without changing anything.
     Plan(Release),
     /// `source` has the binaries, from `calls::UploadBinary`.
     Start { release: Release, source: Option<NodeId> },
-    /// No further node changes its binary.
+    /// Aborts the upgrade, so that no more nodes switch binaries.
     Abort,
     /// Raises the ledger's level to the one that all nodes know.
     Finish,
 }
 
-/// What a node asks of another.
+/// An upgrade request between nodes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum UpgradeRequest {
-    /// Change to the binary of the upgrade `id`, if the node's ledger says that it is its turn. The placer repeats it. Answered by
-    /// `PeerResponse::Switch`.
+    /// Tells the node to switch to the binary of upgrade `id`, provided that its ledger says it is the node's
+    /// turn. The placer sends this repeatedly. The response is `PeerResponse::Switch`.
     Switch { id: u64 },
-    /// Answered by `PeerResponse::Done`, and then by the bytes of the file, without frames.
+    /// Downloads a binary. The response is `PeerResponse::Done`, followed by the file's unframed bytes.
     Binary { digest: String },
-    /// Answered by `PeerResponse::KnownLevel`.
+    /// Queries the newest ledger level that the node supports. The response is `PeerResponse::KnownLevel`.
     KnownLevel,
 }
 
-/// How far a node is with changing its binary.
+/// A node's progress in switching binaries.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Switch {
-    /// It fetches the binary, or is being watched.
+    /// The node is fetching the binary or is under observation.
     Working,
-    /// It runs the binary, and has passed its watch.
+    /// The node is running the new binary and has passed its observation period.
     Well,
-    /// It runs its previous binary, for this reason.
+    /// The switch failed for the given reason, and the node is running its previous binary.
     Failed(String),
 }
 
-/// The newest ledger level that a node knows, and for how long it has run a version that does.
+/// The newest ledger level that a node supports, and how long it has supported that level.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct KnownLevel {
     pub level: u32,

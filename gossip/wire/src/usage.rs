@@ -28,10 +28,11 @@ pub struct EndedRuns {
     pub hour: u32,
     /// Number in the last day.
     pub day: u32,
-    /// Of those in the last day: how many got a SIGTERM.
+    /// How many of the runs counted in `day` received SIGTERM.
     #[serde(default)]
     pub told: u32,
-    /// Of these: how many exited after it, or had their whole grace period before SIGKILL.
+    /// How many of the runs counted in `told` exited on their own or got their full grace period before
+    /// SIGKILL.
     #[serde(default)]
     pub notified: u32,
 }

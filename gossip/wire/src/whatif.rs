@@ -1,4 +1,4 @@
-//! The questions of `covey whatif`.
+//! The queries of `covey whatif`.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{JobDocument, JobName};
 
-/// A change that is not made. Each of `nodes` is a name, or `LABEL=VALUE` for all nodes with that label.
+/// A hypothetical change to simulate. Each entry of `nodes` is a node name, or `LABEL=VALUE` for all nodes
+/// with that label.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum WhatIfCall {
@@ -17,7 +18,8 @@ pub enum WhatIfCall {
     Drain {
         nodes: Vec<String>,
     },
-    /// Empty nodes join. What is not given is as on the node `like`, or on most nodes.
+    /// Adds empty nodes. Unspecified properties are copied from the node `like`, or else match most existing
+    /// nodes.
     Add {
         count: u32,
         like: Option<String>,
@@ -29,7 +31,7 @@ pub enum WhatIfCall {
         documents: Vec<JobDocument>,
         owner: Option<String>,
     },
-    /// A change of a job that has no document.
+    /// A change to a job that does not involve a job document.
     Job {
         job: JobName,
         verb: JobVerb,

@@ -1,4 +1,5 @@
-//! Workers (docs/workers.md): their own requests, and the table of what they may ask and be asked (PROTOCOL 270).
+//! Worker-specific requests, and the table of which requests a worker may send and receive (PROTOCOL 270).
+//! See docs/workers.md.
 
 use placement::ledger::CellGeneration;
 use schemars::JsonSchema;
@@ -13,17 +14,18 @@ use crate::{
     upgrade::UpgradeRequest,
 };
 
-/// A request of a worker to a full node. It is always about the sender.
+/// A request from a worker to a full node. It always concerns the sender.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum WorkerRequest {
-    /// As `PullLedger`. Answered by the `LedgerPart`s of its part of the ledger, or by no `Entries`.
+    /// Like `PullLedger`, but for the worker's part of the ledger. The response is that part in
+    /// `LedgerPart`s, or an empty `Entries`.
     PullPart { after: u64, wait_ms: u64, generation: CellGeneration },
-    /// The cell's credentials for the registries of its tasks' images. Answered by `Credentials`.
+    /// Requests the registry credentials for the images of the worker's tasks. The response is `Credentials`.
     Credentials,
-    /// To the placer: it wants to leave, so its tasks are to move. Answered by `Done`.
+    /// Asks the placer to drain the worker, which wants to leave. The response is `Done`.
     Drain,
-    /// To the placer: it is drained, and leaves. Answered by `Done`.
+    /// Asks the placer to remove the drained worker from the cell. The response is `Done`.
     Remove,
 }
 
@@ -34,7 +36,7 @@ pub enum Passage {
     Never,
     FromWorker,
     ToWorker,
-    /// Also between two workers.
+    /// In both directions, and also between two workers.
     Both,
 }
 
@@ -51,8 +53,11 @@ impl Passage {
 }
 
 impl PeerRequest {
-    /// No arm has a wildcard, so a new request does not compile until it has a row. Who answers a request of a worker must still
-    /// keep to what is entrusted to it, and its answers pass `agent_core::workers`.
+    /// Returns whether workers may send or receive this request. The match has no wildcard, so every new
+    /// request has to be classified.
+    ///
+    /// A handler must still limit a worker to what is entrusted to it, and a worker's responses are filtered
+    /// by `agent_core::workers`.
     pub fn passage(&self) -> Passage {
         use Passage::{Both, FromWorker, Never, ToWorker};
         match self {
@@ -76,7 +81,7 @@ impl PeerRequest {
             | PeerRequest::Volumes { .. }
             | PeerRequest::History { .. }
             | PeerRequest::EndOrphans => ToWorker,
-            // It is asked only for its own history.
+            // A worker is only queried for its own history.
             PeerRequest::ReadHistory { others, copy: None, query: _ } if others.is_empty() => ToWorker,
             PeerRequest::ReadPage(request) if request.file.is_some() => ToWorker,
             PeerRequest::ReadHistory { .. }
@@ -97,7 +102,7 @@ impl PeerRequest {
                 | RecoveryRequest::Claim { .. } => Never,
             },
             PeerRequest::Upgrade(request) => match request {
-                // The receiver checks it by the digest in its ledger.
+                // The receiver verifies the binary against the digest in its ledger.
                 UpgradeRequest::Binary { .. } => Both,
                 UpgradeRequest::Switch { .. } | UpgradeRequest::KnownLevel => ToWorker,
             },

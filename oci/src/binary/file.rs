@@ -54,7 +54,8 @@ pub fn image_from_file(store: &Store, path: &Path) -> Result<LoadedImage, Error>
     let exe = File::open(path).map_err(failed)?;
     check(&exe, path)?;
     let name = path.file_name().and_then(|name| name.to_str()).filter(|name| name.len() <= MAX_NAME_BYTES);
-    let name = name.ok_or_else(|| Error::NotAFile { path: path.to_owned(), found: "of no usable name" })?;
+    let name =
+        name.ok_or_else(|| Error::NotAFile { path: path.to_owned(), found: "a file with an unusable name" })?;
     let mut lease = store.lease();
     let exe = Executable { binary: &Binary { exe: path, name, cmd: &[] }, file: exe, len: meta.len() };
     let made = build(store, &mut lease, &exe)?;
@@ -84,7 +85,7 @@ const EXECUTABLE: u16 = 2;
 const SHARED: u16 = 3;
 const INTERPRETER: u32 = 3;
 const DYNAMIC: u32 = 2;
-/// Real programs have about a dozen.
+/// Maximum number of ELF segments. Real programs have about a dozen.
 const MAX_SEGMENTS: u16 = 256;
 const MAX_PATH_BYTES: u64 = 4096;
 
@@ -100,7 +101,7 @@ fn check(exe: &File, path: &Path) -> Result<(), Error> {
     if header.len() < 64 || !header.starts_with(b"\x7fELF") {
         return Err(Error::NotElf { path });
     }
-    // Little-endian, as this machine. A big-endian file is for another machine anyway.
+    // Read fields as little-endian. A big-endian file could not run on this machine anyway.
     let u16_at = |at: usize| u16::from_le_bytes([header[at], header[at + 1]]);
     let machine = u16_at(18);
     if header[4] != CLASS_64 || header[5] != 1 || machine != THIS.elf_machine {

@@ -1,17 +1,17 @@
-//! What a container gets of the host.
+//! Host files, directories and devices that are mounted into a container.
 
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-/// A file, directory or device of the host in a container.
+/// A host file, directory or device that is mounted into a container.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Bind {
     /// The path on the host.
     pub source: PathBuf,
     /// The path in the container.
     pub target: PathBuf,
-    /// Its kind.
+    /// How the source is mounted.
     pub kind: BindKind,
 }
 
@@ -22,16 +22,19 @@ pub enum BindKind {
     /// A directory that outlives the run, owned by the container's ids. Created when it is missing, with the content
     /// of the image at the target.
     Volume,
-    /// The same, read-only.
+    /// Like `Volume`, but read-only.
     VolumeReadOnly,
-    /// A volume of several containers. Every user may write to its top directory, whichever container creates it.
+    /// A volume shared by several containers. Its top directory is world-writable, no matter which container
+    /// creates it.
     Shared,
-    /// A file or directory with all mounts below it, read-only, with the owners of the host. Its path must not lead
-    /// through a symbolic link: one could be put there after the path was checked.
+    /// A read-only, recursive mount of a host file or directory that keeps the host's ownership. The path
+    /// must not contain symbolic links, because one could be planted after the path was checked.
     Host,
-    /// The same, writable. The container's ids are those of the host there, if the file system can map them.
+    /// Like `Host`, but writable. If the file system supports id mapping, the container's ids equal the
+    /// host's ids on this mount.
     HostWritable,
-    /// As `Host`, for what the agent has written or unpacked. Programs in it can be executed, whatever its file system allows.
+    /// Like `Host`, but for files that the agent has written or unpacked. They can be executed even if their
+    /// file system is mounted `noexec`.
     Files,
     /// A device. Its node is owned by the container's user.
     Device,

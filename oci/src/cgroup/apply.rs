@@ -8,14 +8,15 @@ use super::{Error, Hierarchy, Limits, Placement, read_number};
 
 /// The kernel's default period for CPU quotas, in microseconds.
 const PERIOD_US: u64 = 100_000;
-/// Less memory than this cannot execute any program: the kernel needs it for arguments, page tables and the stack.
+/// No program can start with less memory than this, because the kernel needs it for arguments, page tables
+/// and the stack.
 const MIN_MEMORY_BYTES: u64 = 128 << 10;
 /// The smallest quota that the kernel accepts.
 const MIN_QUOTA_US: u64 = 1_000;
 
 impl Placement {
-    /// Set the limits, also of a running container. Ignores controllers that the host lacks: [`super::Tree::open`]
-    /// has warned about them.
+    /// Sets the limits, even if the container is already running. Controllers that the host lacks are
+    /// skipped, since [`super::Tree::open`] has warned about them.
     pub fn apply(&self, limits: &Limits) -> Result<(), Error> {
         if let Some(hierarchy) = self.controller_dir("cpu") {
             set_cpu_priority(&hierarchy, limits.cpu_milli, limits.yields)?;
@@ -45,7 +46,7 @@ pub(super) fn set_cpu_idle(unified: bool, dir: &Path) -> Result<(), Error> {
     }
 }
 
-/// `weight` is on the scale of v2; 100 there is 1024 in the shares of v1.
+/// Sets a cgroup's CPU weight. `weight` uses the v2 scale, on which 100 equals 1024 v1 shares.
 pub(super) fn set_cpu_weight(unified: bool, dir: &Path, weight: u64) -> Result<(), Error> {
     if unified {
         write(&dir.join("cpu.weight"), &weight.clamp(1, 10_000).to_string())
@@ -63,7 +64,7 @@ pub(super) fn set_cpu_priority(hierarchy: &Hierarchy, milli: Option<u64>, yields
         set_cpu_idle(unified, dir)?;
     } else if let Some(milli) = milli {
         match set_cpu_weight(unified, dir, milli / 10) {
-            // An idle cgroup has no weight: it was idle until now.
+            // The kernel rejects weights for an idle cgroup, so clear the idle flag first.
             Err(Error::Io { source, .. }) if source.kind() == io::ErrorKind::InvalidInput => {
                 write(&dir.join("cpu.idle"), "0")?;
                 set_cpu_weight(unified, dir, milli / 10)?;
@@ -85,13 +86,15 @@ pub(super) fn set_cpu_quota(hierarchy: &Hierarchy, milli: Option<u64>) -> Result
     }
 }
 
-/// Make v1 behave as v2: a cgroup below is not swapped out because of a limit above it. Its usage would be hidden
-/// otherwise, and it would wait for the disk where another cgroup should free memory.
+/// Makes v1 behave like v2, where a cgroup is not swapped out because an ancestor hits its limit. Swapping
+/// would hide the cgroup's usage and make it wait for the disk when another cgroup should free memory
+/// instead.
 pub(super) fn disable_swap(dir: &Path) -> Result<(), Error> {
     write_if_exists(&dir.join("memory.swappiness"), "0")
 }
 
-/// Protect the memory of `home` from reclaim as long as the bands below production have some. v2 only.
+/// Protects a cgroup's memory from reclaim while the bands below production still have reclaimable memory.
+/// Does nothing on v1.
 pub(super) fn set_memory_low(hierarchy: &Hierarchy, bytes: Option<u64>) -> Result<(), Error> {
     let Hierarchy::V2(dir) = hierarchy else { return Ok(()) };
     write_if_exists(&dir.join("memory.low"), &or_max(bytes))
@@ -106,17 +109,17 @@ fn set_memory_limit(hierarchy: &Hierarchy, bytes: Option<u64>) -> Result<(), Err
                 let source = io::Error::from_raw_os_error(libc::EBUSY);
                 return Err(Error::MemoryTooSmall { limit, path: dir.join("memory.limit_in_bytes"), source });
             }
-            // The setting is inherited from the preemptible bands, where the OOM killer is disabled. With it, a task
-            // at its own limit would hang for ever.
+            // Enable the OOM killer. The preemptible bands disable it, and a task that inherited their
+            // setting would hang forever at its own limit.
             write_if_exists(&dir.join("memory.oom_control"), "0")?;
             let text = bytes.map_or("-1".to_string(), |b| b.to_string());
-            // Missing when the kernel does not account swap: then there is none to forbid.
+            // The file is missing if the kernel does not account for swap, in which case there is no swap
+            // limit to set.
             let swap_counts = with_swap.exists();
             let first = write(&limit, &text);
             let raised = matches!(&first, Err(Error::Io { source, .. }) if source.raw_os_error() == Some(libc::EINVAL));
             if raised && swap_counts {
-                // The memory limit may never exceed the limit of memory and swap. So when it grows, the other grows
-                // first.
+                // The memory limit may never exceed the memory-plus-swap limit, so raise that one first.
                 write(&with_swap, &text)?;
                 return write(&limit, &text);
             }
@@ -135,17 +138,20 @@ fn set_memory_limit(hierarchy: &Hierarchy, bytes: Option<u64>) -> Result<(), Err
     }
 }
 
-/// v1 refuses a limit below what cannot be reclaimed; v2 accepts it and kills. This function makes v2 refuse too.
+/// Reclaims memory down to `limit`, and fails if that is impossible. v1 rejects a limit below the
+/// unreclaimable usage, whereas v2 would accept it and kill the container.
 fn reclaim_to(dir: &Path, limit: u64) -> Result<(), Error> {
     let path = dir.join("memory.current");
     let over = || read_number(&path).unwrap_or(0).saturating_sub(limit);
     if over() == 0 {
         return Ok(());
     }
-    // `memory.high` stops it from growing meanwhile, and reclaims.
+    // `memory.high` triggers reclaim and keeps the cgroup from growing in the meantime.
     let high = dir.join("memory.high");
+    // This is best effort, because the usage is checked again below.
     let _ = write(&high, &limit.to_string());
-    // Since Linux 5.19. It fails when less could be reclaimed.
+    // `memory.reclaim` needs Linux 5.19 and fails if it reclaims less than requested. The usage check below
+    // covers both cases.
     let _ = write(&dir.join("memory.reclaim"), &over().to_string());
     let still = over();
     let _ = write(&high, "max");
@@ -168,14 +174,14 @@ pub(super) fn or_max(value: Option<u64>) -> String {
     value.map_or("max".to_string(), |v| v.to_string())
 }
 
-/// Exactly one write(2): the kernel takes each as one command.
+/// Writes `text` with a single write(2), because the kernel treats each write as one command.
 pub(super) fn write(path: &Path, text: &str) -> Result<(), Error> {
-    // Never created: in a directory that is no cgroup this must fail.
+    // Never create the file, so that writing fails if the directory is not a cgroup.
     let file = fs::File::options().write(true).open(path);
     file.and_then(|mut file| file.write_all(text.as_bytes())).map_err(Error::io("write", path))
 }
 
-/// For a setting that not every kernel or cgroup has.
+/// Writes a setting that not every kernel or cgroup has.
 pub(super) fn write_if_exists(path: &Path, text: &str) -> Result<(), Error> {
     if path.exists() { write(path, text) } else { Ok(()) }
 }

@@ -20,7 +20,7 @@ pub struct IoLimits {
     pub iops: Option<u64>,
     /// Bytes per second.
     pub bandwidth: Option<u64>,
-    /// The disk. `None` (a file system in memory or over a network): nothing is limited.
+    /// The disk to limit. With `None`, as for in-memory and network file systems, nothing is limited.
     pub disk: Option<Disk>,
 }
 
@@ -80,7 +80,7 @@ impl Placement {
         if let Some(dir) = self.dir(BLKIO) {
             for (file, most) in [("bps", io.bandwidth), ("iops", io.iops)] {
                 for way in ["read", "write"] {
-                    // 0 is no limit.
+                    // 0 means no limit.
                     let file = dir.join(format!("blkio.throttle.{way}_{file}_device"));
                     write(&file, &format!("{disk} {}", most.unwrap_or(0)))?;
                 }

@@ -7,16 +7,16 @@ use super::block_io::BLKIO;
 use super::{Error, Hierarchy, Limits, Placement, pids_in, read_number};
 
 impl Placement {
-    /// Replace the limits `from` by `to`: all of them, or none. Memory is reclaimed first as far as possible; nothing
-    /// is killed to fit into a lower limit.
+    /// Changes the limits from `from` to `to`, and rolls back if any of them cannot be set. Memory is
+    /// reclaimed as far as possible, but nothing is killed to fit a lower limit.
     ///
     /// # Errors
-    /// [`Error::MemoryInUse`], or what the system reports.
+    /// Fails with [`Error::MemoryInUse`] if too little memory can be reclaimed, or with the system's error.
     pub fn change_limits(&self, from: &Limits, to: &Limits) -> Result<(), Error> {
         self.create()?;
         self.join_new_cgroups()?;
         let Err(error) = self.apply(to) else { return Ok(()) };
-        // These limits were in force until now, so they fit.
+        // Roll back. The old limits were in force until now, so they fit.
         let _ = self.apply(from);
         let Error::MemoryTooSmall { limit, .. } = error else { return Err(error) };
         Err(Error::MemoryInUse { limit, used: self.memory_in_use().unwrap_or(limit) })
@@ -35,11 +35,12 @@ impl Placement {
         }
     }
 
-    /// Move all processes to the block IO cgroup, which may be newer than they are.
+    /// Moves all processes into the block IO cgroup, which may have been created after they started.
     fn join_new_cgroups(&self) -> Result<(), Error> {
         let Some(dir) = self.dir(BLKIO) else { return Ok(()) };
         let procs = dir.join("cgroup.procs");
-        // Children start in the cgroup of their parent: each round finds those of processes that were not moved yet.
+        // A child starts in its parent's cgroup, so repeat to catch children that were forked before their
+        // parent was moved.
         for _ in 0..100 {
             let here = pids_in(&dir);
             let outside = &self.processes() - &here;
@@ -48,7 +49,7 @@ impl Placement {
             }
             for pid in outside {
                 match write(&procs, &pid.to_string()) {
-                    // It has ended.
+                    // The process has exited.
                     Err(_) if fs::metadata(format!("/proc/{pid}")).is_err() => {}
                     moved => moved?,
                 }

@@ -14,16 +14,16 @@ use super::{DEVICES, Error, UNIFIED};
 /// A device number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Device {
-    /// A block device, else a character device.
+    /// True for a block device, false for a character device.
     pub block: bool,
     /// The major number.
     pub major: u32,
-    /// The minor number; `None`: all of the driver's devices.
+    /// The minor number, or `None` for all of the driver's devices.
     pub minor: Option<u32>,
 }
 
 impl Device {
-    /// The device of a device node; `None` if the file is none.
+    /// Returns the device that `path` refers to, or `None` if it is not a device node.
     pub fn from_path(path: &Path) -> io::Result<Option<Device>> {
         let meta = fs::metadata(path)?;
         let block = meta.file_type().is_block_device();
@@ -38,7 +38,8 @@ const fn char(major: u32, minor: Option<u32>) -> Device {
     Device { block: false, major, minor }
 }
 
-/// null, zero, full, random, urandom, tty, console, ptmx and pseudo-terminals.
+/// The devices that every container may use: null, zero, full, random, urandom, tty, console, ptmx and
+/// pseudo-terminals.
 const ALLOWED: [Device; 9] = [
     char(1, Some(3)),
     char(1, Some(5)),
@@ -64,8 +65,8 @@ pub(super) fn by_any_mechanism(
 
 /// Restrict a cgroup of the v1 `devices` hierarchy to the default devices and `more`.
 fn restrict_v1(dir: &Path, more: &[Device]) -> Result<(), Error> {
-    // A cgroup with children cannot be reset (`a`). That is so after a restart of the agent, and the list is still
-    // ours.
+    // A cgroup with children cannot be reset (`a`). This happens after an agent restart, when our earlier
+    // list is still in place.
     let list = fs::read_to_string(dir.join("devices.list")).unwrap_or_default();
     if !list.starts_with('a') {
         return Ok(());
@@ -97,8 +98,9 @@ fn insn(code: u8, registers: u8, offset: i16, constant: u32) -> Insn {
     Insn { code, registers, offset, constant: constant as i32 }
 }
 
-/// `r0 = 1` for an allowed device, else `r0 = 0`. Register 1 points at `struct bpf_cgroup_dev_ctx`: the type is in
-/// the low half of the first word, major and minor are the second and third.
+/// Builds a BPF program that returns 1 in `r0` for an allowed device and 0 otherwise. Register 1 points to
+/// `struct bpf_cgroup_dev_ctx`, which has the device type in the low half of its first word, followed by the
+/// major and minor numbers.
 fn program(more: &[Device]) -> Vec<Insn> {
     const LOAD_WORD: u8 = 0x61;
     const AND: u8 = 0x57;
@@ -143,7 +145,7 @@ struct Load {
     licence: u64,
 }
 
-/// The first fields for BPF_PROG_ATTACH.
+/// The first fields of `union bpf_attr` for `BPF_PROG_ATTACH`.
 #[repr(C)]
 struct Attach {
     target: u32,
@@ -172,7 +174,8 @@ fn load(program: &[Insn]) -> io::Result<OwnedFd> {
     Ok(unsafe { OwnedFd::from_raw_fd(fd) })
 }
 
-/// The program stays attached as long as the cgroup exists. A program attached below it replaces it there.
+/// Attaches the program for the lifetime of the cgroup. A descendant cgroup can override it with its own
+/// program.
 fn attach(cgroup: &File, program: &OwnedFd) -> io::Result<()> {
     const PROG_ATTACH: libc::c_int = 8;
     const CGROUP_DEVICE: u32 = 6;

@@ -13,13 +13,15 @@ const V1_CONTROLLERS: [&str; 4] = ["pids", "freezer", "memory", "cpu"];
 /// A parent has usually reaped a killed child after this time.
 const REAP_TIME: Duration = Duration::from_millis(10);
 
-/// It exists in one hierarchy only. In the others the command is in the run's own cgroup, and everywhere under the
-/// run's limits. Dropping it kills its processes and removes it.
+/// The cgroup of an executed command. Dropping it kills its processes and removes it.
+///
+/// It exists in only one hierarchy. In the others, the command is in the run's own cgroup, so the run's
+/// limits apply everywhere.
 pub(crate) struct ExecCgroup(PathBuf);
 
 impl Placement {
-    /// Create a cgroup `name` below the run's. The returned files lead to it, and in the other hierarchies to the
-    /// run's own cgroups.
+    /// Creates the cgroup `name` below the run's cgroup. The returned files let a process join it, along with
+    /// the run's own cgroups in the other hierarchies.
     pub(crate) fn create_exec_cgroup(&self, name: &str) -> Result<(Option<ExecCgroup>, CgroupProcs), Error> {
         let mut dirs = self.dirs();
         let mut cgroup = None;
@@ -36,14 +38,14 @@ impl Placement {
 }
 
 impl ExecCgroup {
-    /// Kill all processes in it, until none is left or [`KILL_TIMEOUT`] is over.
+    /// Kills the cgroup's processes until none is left or [`KILL_TIMEOUT`] expires.
     pub(crate) fn kill(&self) {
         let at_once = |_: &mut _| _ = fs::write(self.0.join("cgroup.kill"), "1");
         let pause = Duration::from_millis(1);
         kill_in_rounds(|| pids_in(&self.0), KILL_TIMEOUT, pause..=pause, at_once);
     }
 
-    /// The same, but a process is killed only after it has reaped its children.
+    /// Like `kill`, but only kills a process after it has reaped its children.
     pub(crate) fn kill_children_first(&self, patience: Duration) {
         let without_parents = |pids: &mut BTreeSet<i32>| pids.retain(|pid| !has_children(*pid));
         kill_in_rounds(|| pids_in(&self.0), patience, REAP_TIME..=REAP_TIME, without_parents);
@@ -53,12 +55,13 @@ impl ExecCgroup {
 impl Drop for ExecCgroup {
     fn drop(&mut self) {
         self.kill();
-        // If this fails, it is removed together with the run.
+        // If this fails, the cgroup is removed together with the run's.
         let _ = remove_tree(&self.0);
     }
 }
 
-/// Zombies count (proc_tid_children(5)). False on a kernel without `CONFIG_PROC_CHILDREN`.
+/// Whether the process has children, including zombies (proc_tid_children(5)). Always false on a kernel
+/// without `CONFIG_PROC_CHILDREN`.
 fn has_children(pid: i32) -> bool {
     let mut threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
     threads.any(|thread| fs::read(thread.path().join("children")).is_ok_and(|pids| !pids.is_empty()))

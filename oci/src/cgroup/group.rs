@@ -26,18 +26,20 @@ impl Tree {
         let dirs = self.band_dirs().into_iter().flat_map(|(_, dir)| subdirectories(&dir));
         for (group, dir) in dirs.filter(|(name, _)| name.starts_with(PREFIX)) {
             self.groups.lock().extend(subdirectories(&dir).map(|(run, _)| (run, group.clone())));
+            // This fails for groups that still have runs, which must stay.
             let _ = fs::remove_dir(dir);
         }
     }
 
     /// The path of a run below its band.
     pub fn path_of(&self, run: &str) -> String {
-        // No group is in another one. `leave_group` holds the lock while it asks for its path.
+        // Groups do not nest. Skipping the lookup also avoids a deadlock, because `leave_group` holds the
+        // lock while it resolves a group's path.
         let group = (!run.starts_with(PREFIX)).then(|| self.groups.lock().get(run).cloned());
         group.flatten().map_or_else(|| run.into(), |group| format!("{group}/{run}"))
     }
 
-    /// From now on the run's placements are in this group. Nothing is created yet.
+    /// Assigns the run to a group for all future placements. No cgroup is created yet.
     pub fn join_group(&self, run: &str, group: &str) {
         self.groups.lock().insert(run.into(), format!("{PREFIX}{group}"));
     }
@@ -72,6 +74,7 @@ impl Tree {
         apply::set_cpu_quota(&cpu, Some(cpu_milli)).or_else(|_| {
             // v1 refuses a quota below that of a child, which has one if it was throttled.
             for (_, run) in group.dirs().iter().flat_map(|dir| subdirectories(dir)) {
+                // If a child keeps its quota, the retry below reports the error.
                 let _ = apply::write(&run.join("cpu.cfs_quota_us"), "-1");
             }
             apply::set_cpu_quota(&cpu, Some(cpu_milli))

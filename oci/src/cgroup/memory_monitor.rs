@@ -10,13 +10,14 @@ use super::{Band, PREEMPTIBLE, Tree, UNIFIED, field, read_number, reread, stalle
 /// One sample, in bytes. Page cache that can be dropped at once counts as available, not as used.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MemorySample {
-    /// Available without eviction: the minimum of the machine and of every limited cgroup above.
+    /// Memory available without eviction: the minimum across the machine and every ancestor cgroup that has a
+    /// limit.
     pub available: u64,
-    /// Used by monitoring and production.
+    /// Memory used by the monitoring and production bands.
     pub prod: u64,
-    /// Used by batch and free.
+    /// Memory used by the batch and free bands.
     pub preemptible: u64,
-    /// Used by free.
+    /// Memory used by the free band.
     pub free_band: u64,
     /// A preemptible task waits for memory at the bands' limit ([`super::PreemptibleLimit`]).
     pub limit_reached: bool,
@@ -34,7 +35,7 @@ pub struct MemoryMonitor {
     prod: Vec<UsageFiles>,
     preemptible: UsageFiles,
     free_band: UsageFiles,
-    /// Of the limit of both preemptible bands, and of that of the free band.
+    /// Events for the combined limit of the preemptible bands, and for the limit of the free band.
     waiting: Vec<LimitEvents>,
     pressure: Option<File>,
     /// When the size of the page cache was last read, and whether memory was low then.
@@ -82,7 +83,7 @@ struct UsageFiles {
     inactive: &'static str,
     usage: Option<File>,
     stat: Option<File>,
-    /// Droppable page cache, as last read.
+    /// The droppable page cache in bytes, as last read.
     dropped: u64,
 }
 
@@ -97,7 +98,8 @@ impl UsageFiles {
         }
     }
 
-    /// `None` when the file is gone or holds no number.
+    /// Returns the usage minus droppable page cache, which is only reread if `fresh` is set. Returns `None`
+    /// if the file is gone or holds no number.
     fn get(&mut self, fresh: bool) -> Option<u64> {
         let used: u64 = reread(self.usage.as_ref()?)?.trim().parse().ok()?;
         if fresh {
@@ -111,7 +113,7 @@ impl UsageFiles {
 #[derive(Debug)]
 struct LimitEvents {
     file: Option<File>,
-    /// v2: how often the usage was above the limit, as last read.
+    /// The last count of `high` events, which occur when the usage exceeds the limit. Only used on v2.
     before: u64,
 }
 
@@ -175,7 +177,7 @@ impl MemoryMonitor {
         self.fresh = None;
     }
 
-    /// Read everything anew for the next sample.
+    /// Discards cached values, so that the next sample rereads everything.
     pub fn invalidate(&mut self) {
         self.fresh = None;
     }

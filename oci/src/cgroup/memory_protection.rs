@@ -1,14 +1,15 @@
-//! Protects the memory of production from reclaim, on v2.
+//! Protects production memory from reclaim on cgroup v2. v1 has no equivalent.
 //!
-//! `memory.low` (for production its limit) makes the kernel reclaim elsewhere first. When nothing is left there, it
-//! reclaims from production all the same, which then waits while its own programs are read from disk again.
-//! `memory.min` forbids that: the kernel must kill instead, and by their OOM scores it chooses a preemptible task.
+//! `memory.low`, which is set to a production run's limit, makes the kernel reclaim elsewhere first. Once
+//! nothing is left there, the kernel reclaims from production anyway, which then stalls while its programs
+//! are paged back in. `memory.min` prevents this: the kernel has to kill instead, and the OOM scores make it
+//! pick a preemptible task.
 //!
-//! The protected memory must never be all of the machine's, since a machine that cannot reclaim a single page hangs.
-//! So a run is protected only up to its reservation, and a share of the node always stays unprotected.
+//! A machine that cannot reclaim any page hangs. A run is therefore only protected up to its reservation, and
+//! part of the node always stays unprotected.
 //!
-//! A value is needed for the run and for each cgroup above it up to the node's tree: protection is limited by that of
-//! the parent, and is not inherited without a mount option. v1 has no equivalent.
+//! The value must be set on the run and on each ancestor up to the node's tree, because protection is capped
+//! by the parent's and is not inherited without a mount option.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -17,7 +18,7 @@ use std::path::{Path, PathBuf};
 use super::apply::{self, write};
 use super::{Band, Error, Hierarchy, Tree, UNIFIED};
 
-/// Protected for the agent, and the same again for the shims: production depends on both.
+/// Memory protected for the agent, and separately for the shims, because production depends on both.
 const AGENT_PROTECTED_BYTES: u64 = 64 << 20;
 /// At most this many fifths of the node's memory are protected.
 const MAX_FIFTHS: u64 = 4;
@@ -52,7 +53,8 @@ impl Tree {
 }
 
 impl MemoryProtection {
-    /// Protect this many bytes of each run of production. `capacity` is the memory that the node may use.
+    /// Protects the given number of bytes for each production run. `capacity` is the memory that the node may
+    /// use.
     pub fn set(&mut self, runs: &[(Band, String, u64)], capacity: u64) -> Result<(), Error> {
         let wanted = protected_bytes(&self.tree, runs, capacity);
         self.now.retain(|dir, _| wanted.contains_key(dir));

@@ -1,10 +1,12 @@
-//! Why the kernel's OOM killer killed in a run: for the run's own limit, or for that of a cgroup above it or the
-//! whole machine.
+//! Determines whether an OOM kill in a run was caused by the run's own limit, or by an ancestor cgroup or the
+//! machine running out of memory.
 //!
-//! v2 counts both in `memory.events` (`oom`: this cgroup or one below it was out of memory; `oom_kill`: something in
-//! it was killed, for the limit of any cgroup). v1 has only the second count. (`failcnt` is no help: it rises with
-//! every page of cache that does not fit, and since Linux 6.15 not at all where memory with swap is limited.) There
-//! the kernel's log decides, or else whether the run ever came near its limit.
+//! On v2, `memory.events` has two counters. `oom` counts how often this cgroup or a descendant ran out of
+//! memory, and `oom_kill` counts kills in it due to any cgroup's limit.
+//!
+//! v1 only has `oom_kill`, so we consult the kernel log, or else check whether the run ever came close to its
+//! limit. `failcnt` does not help: it rises for every cache page that does not fit, and since Linux 6.15 it
+//! does not rise at all under a memory-plus-swap limit.
 
 use std::cell::OnceCell;
 use std::fs::File;
@@ -43,7 +45,7 @@ impl Placement {
         self.out_of_memory_with(&KernelLog::default())
     }
 
-    /// The same, with a log that may have been read already.
+    /// Like `out_of_memory`, but reuses a kernel log that may already have been read.
     pub fn out_of_memory_with(&self, kernel: &KernelLog) -> Option<OutOfMemory> {
         if self.oom_kills() == 0 {
             return None;
@@ -60,8 +62,7 @@ impl Placement {
     }
 }
 
-/// Whether the peak usage was so close to the limit that one more allocation may have exceeded it: folios are up to 4
-/// MiB large.
+/// Whether the peak usage came within one allocation of the limit. A folio can be as large as 4 MiB.
 fn has_reached_limit(dir: &Path) -> bool {
     let read = |file: &str| read_number(&dir.join(file));
     let (Some(peak), Some(limit)) = (read("memory.max_usage_in_bytes"), read("memory.limit_in_bytes")) else {
@@ -70,8 +71,9 @@ fn has_reached_limit(dir: &Path) -> bool {
     peak + (limit / 16).min(4 << 20) >= limit
 }
 
-/// Whether the last kill in `dir`'s cgroup was for its own limit, by the kernel's log. `None` if the log does not
-/// say: it has a limited size, and omits some of many kills at once.
+/// Checks the kernel log to see whether the last kill in the cgroup `dir` was caused by its own limit.
+/// Returns `None` if the log has no such entry, since it is limited in size and drops messages when many
+/// kills happen at once.
 fn is_killed_for_own_limit(log: &str, dir: &Path) -> Option<bool> {
     // The kernel logs paths from the root of the hierarchy, which need not be what is mounted here. The last
     // components (node, band and run) identify this run.
@@ -88,7 +90,7 @@ fn is_killed_for_own_limit(log: &str, dir: &Path) -> Option<bool> {
     ours.next_back().map(|line| field(line, "oom_memcg").is_some_and(|cgroup| within(&cgroup)))
 }
 
-/// The kernel's log; `None` without the right to read it.
+/// Reads the kernel log, or returns `None` if this process is not permitted to.
 fn read_kernel_log() -> Option<String> {
     let mut kmsg = File::options().read(true).custom_flags(libc::O_NONBLOCK).open("/dev/kmsg").ok()?;
     let mut text = Vec::new();

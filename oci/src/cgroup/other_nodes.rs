@@ -27,7 +27,8 @@ pub struct OtherNode {
 }
 
 impl Tree {
-    /// All other nodes with cgroups on this host, in whatever cgroup their agents were started.
+    /// Finds all other nodes with cgroups on this host, regardless of which cgroup their agents were started
+    /// in.
     pub fn other_nodes(&self) -> Vec<OtherNode> {
         let own: BTreeSet<&PathBuf> = self.trees.values().chain(&self.blkio).collect();
         let mounts: BTreeSet<&PathBuf> = self.roots.values().map(|root| &root.mount).collect();
@@ -52,7 +53,7 @@ fn find(dir: &Path, depth: usize, found: &mut BTreeMap<String, BTreeSet<PathBuf>
 }
 
 impl OtherNode {
-    /// The cgroups of the node with this id, in hex. For a process that is not its agent.
+    /// Finds a node's cgroups by its hex id, for use outside that node's agent.
     pub fn find(node: &str) -> Option<OtherNode> {
         let mut found = BTreeMap::new();
         own_hierarchies().values().for_each(|root| find(&root.mount, MAX_DEPTH, &mut found));
@@ -71,11 +72,12 @@ impl OtherNode {
         bands.flat_map(|(_, dir)| pids_below(&dir)).collect()
     }
 
-    /// End the node's containers (SIGTERM, after `grace` SIGKILL) and remove its cgroups. Only for a node whose agent
-    /// is gone for good.
+    /// Stops the node's containers with SIGTERM, followed by SIGKILL after `grace`, and removes its cgroups.
+    /// Only use this if the node's agent is gone for good.
     pub fn terminate(&self, grace: Duration) -> Result<(), Error> {
         let inits = self.shims().into_iter().flat_map(children);
         for init in inits.filter_map(|pid| Process::from_pid(pid)?.open_pidfd().ok()?) {
+            // A process that misses the signal is killed after the grace period.
             let _ = pidfd::signal(&init, libc::SIGTERM);
         }
         let until = Instant::now() + grace;
@@ -83,7 +85,7 @@ impl OtherNode {
             std::thread::sleep(POLL_INTERVAL);
         }
         self.kill(OtherNode::processes)?;
-        // Waiters that have not ended yet, and the DNS responder, which outlives its agent.
+        // Kill any remaining waiters, and the DNS responder, which outlives its agent.
         self.kill(OtherNode::shims)?;
         self.dirs.iter().try_for_each(|dir| remove_tree(dir))
     }
@@ -100,7 +102,8 @@ fn pids_below(dir: &Path) -> BTreeSet<i32> {
     pids_in(dir).into_iter().chain(subdirectories(dir).flat_map(|(_, dir)| pids_below(&dir))).collect()
 }
 
-/// Empty if the kernel does not list children: then they are killed after the grace period.
+/// Returns the children of a process. If the kernel does not list children, the result is empty and they are
+/// only killed after the grace period.
 fn children(pid: i32) -> Vec<i32> {
     let text = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap_or_default();
     text.split_whitespace().filter_map(|pid| pid.parse().ok()).collect()

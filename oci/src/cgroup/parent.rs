@@ -1,8 +1,8 @@
-//! A node's tree in another systemd unit than that of the agent.
+//! Places a node's cgroup tree in a different systemd unit from the agent.
 //!
-//! When systemd starts a unit, it puts the new process into the unit's own cgroup, unless it is new enough for
-//! `DelegateSubgroup=`. On v2 that fails while containers with limits are below it. So containers belong to a second unit,
-//! which is never restarted (`packaging/covey-tasks.service`).
+//! systemd starts a unit's process in the unit's own cgroup, unless it is new enough to support
+//! `DelegateSubgroup=`. On v2, this fails while containers with limits exist below that cgroup. Containers
+//! therefore belong to a second unit that is never restarted (`packaging/covey-tasks.service`).
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -11,18 +11,22 @@ use std::path::{Path, PathBuf};
 use super::hierarchies::HierarchyMount;
 use super::{UNIFIED, Warning, pids_in};
 
-/// On v2: the cgroup below the parent for the unit's own process.
+/// The child cgroup that holds the unit's own process on v2.
 const LEAF: &str = "main";
 
-/// Makes `parent` the place of the tree in each hierarchy that has it. A warning if none has it.
+/// Roots the tree at `parent` in every hierarchy where that cgroup exists. Returns a warning if it exists in
+/// none.
 pub(super) fn enter(roots: &mut BTreeMap<String, HierarchyMount>, parent: &Path) -> Option<Warning> {
     let mut exists = false;
     for (key, root) in roots {
         let Some(dir) = below(&root.mount, parent) else { continue };
         if key == UNIFIED {
-            // A cgroup with processes cannot enable controllers for its children. If this fails, the tree reports that.
+            // Move the processes to a leaf, because a cgroup with processes cannot enable controllers for its
+            // children.
             for pid in pids_in(&dir) {
+                // If this fails, so does the move below.
                 let _ = fs::create_dir_all(dir.join(LEAF));
+                // If a process stays behind, the tree warns when it cannot enable controllers.
                 let _ = fs::write(dir.join(LEAF).join("cgroup.procs"), pid.to_string());
             }
         }

@@ -1,10 +1,12 @@
-//! The memory limit of batch and free together: what production leaves. It is adjusted continuously.
+//! The combined memory limit of the batch and free bands, which is continuously adjusted to what production
+//! leaves unused.
 //!
-//! The kernel must not kill for this limit, since it would choose the victim by size. On v1, where the limit is hard,
-//! its OOM killer is disabled for these cgroups: a task that needs more memory waits until the agent has evicted one.
-//! On v2 `memory.high` slows such a task down. A task's own limit works as usual, and kills.
+//! The kernel must not kill at this limit, because it would choose the victim by size. On v1 the limit is
+//! hard, so the OOM killer is disabled for these cgroups, and a task that needs more memory waits until the
+//! agent evicts a task. On v2, `memory.high` throttles such a task. A task's own limit still triggers OOM
+//! kills as usual.
 //!
-//! Their number of processes has a fixed limit.
+//! The two bands also have a fixed limit on their number of processes.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -14,10 +16,11 @@ use super::{Band, Error, PREEMPTIBLE, Tree, UNIFIED, read_number};
 
 /// The granularity of the limit.
 const STEP_BYTES: u64 = 1 << 20;
-/// A limit is raised only by more than itself divided by this: the free memory of a machine changes all the time.
+/// A limit is only raised if the increase exceeds the limit divided by this number, because free memory
+/// fluctuates constantly.
 const MIN_RAISE_DIVISOR: u64 = 256;
-/// The kernel drops page cache above a new limit while it is written: at most this much per step, which takes
-/// milliseconds.
+/// Maximum amount to reclaim in one step, which takes milliseconds. The kernel drops excess page cache
+/// synchronously while a new limit is written.
 const MAX_RECLAIM_BYTES: u64 = 32 << 20;
 
 /// Sets the memory limit of the preemptible bands.
@@ -25,13 +28,16 @@ const MAX_RECLAIM_BYTES: u64 = 32 << 20;
 pub struct PreemptibleLimit {
     file: &'static str,
     usage: &'static str,
-    /// The directory and the present limit of both bands together, and of the free band.
+    /// The directory and current limit for both bands together, and for the free band alone.
     limits: [(PathBuf, Option<u64>); 2],
 }
 
 impl Tree {
-    /// Leave half of the kernel's processes to production and to the node, and a quarter to batch. A job chooses its own limit, and
-    /// any user may run as many free tasks as fit. A node that cannot fork could not even stop them.
+    /// Reserves half of the kernel's process limit for production and the node itself, and a quarter for
+    /// batch.
+    ///
+    /// Jobs choose their own process limits, and any user may run as many free tasks as fit. A node that
+    /// cannot fork would not even be able to stop them.
     pub(super) fn limit_preemptible_processes(&self) -> Result<(), Error> {
         let limits =
             ["pid_max", "threads-max"].map(|name| read_number(&Path::new("/proc/sys/kernel").join(name)));

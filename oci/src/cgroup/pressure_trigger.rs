@@ -24,9 +24,9 @@ pub struct PressureTrigger(File);
 /// Why a wait ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TriggerEvent {
-    /// The timeout is over.
+    /// The timeout expired.
     Timeout,
-    /// Tasks wait for memory.
+    /// Tasks are waiting for memory.
     Pressure,
     /// The trigger does not work any more: its cgroup is gone.
     Closed,

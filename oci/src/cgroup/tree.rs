@@ -21,10 +21,10 @@ use super::{
 /// The controllers that limits need, and the name of that limit for messages.
 const REQUIRED_CONTROLLERS: [(&str, &str); 3] = [("cpu", "CPU"), ("memory", "memory"), ("pids", "process")];
 
-/// The controllers that are enabled for children: those, and `io` for tasks that ask for it.
+/// The controllers enabled for child cgroups: the required ones, plus `io` for tasks that request IO limits.
 const USED_CONTROLLERS: [&str; 4] = ["cpu", "memory", "pids", "io"];
 
-/// In a v1 hierarchy: the directory of the runs that are granted devices.
+/// The directory in a v1 hierarchy for runs that are granted extra devices.
 const DEVICE_RUNS_DIR: &str = "granted";
 
 /// A feature that does not work on this host.
@@ -67,7 +67,8 @@ impl Tree {
         Tree::open_below(node_id, None)
     }
 
-    /// The same below `parent`, a cgroup that was delegated to covey, such as `/system.slice/covey-tasks.service`.
+    /// Like `open`, but places the tree below `parent`, a cgroup delegated to covey such as
+    /// `/system.slice/covey-tasks.service`.
     pub fn open_below(node_id: &str, parent: Option<&Path>) -> (Tree, Vec<Warning>) {
         let read = |path: PathBuf| fs::read_to_string(path).unwrap_or_default();
         let mut roots = own_hierarchies();
@@ -84,6 +85,8 @@ impl Tree {
                 // systemd starts the agent in a leaf (`DelegateSubgroup=`), since a cgroup whose children have
                 // controllers cannot have processes. The delegated cgroup is the parent.
                 let leaf = above.join(&name).join("agent");
+                // On failure, the agent stays in the leaf that systemd created, which does not affect
+                // containers.
                 let _ = create(&leaf).and_then(|()| join(&leaf));
                 root.own = above;
             }
@@ -156,8 +159,8 @@ impl Tree {
         Placement { trees, band, run: self.path_of(run) }
     }
 
-    /// The same for a run that is granted devices. On v1 a cgroup may not allow more devices than its parent, so its
-    /// `devices` cgroup is outside of the bands. See [`Placement::allow_devices`].
+    /// Like `placement`, but for a run that is granted devices. On v1 a cgroup cannot allow more devices than
+    /// its parent, so the run's `devices` cgroup is outside the bands. See [`Placement::allow_devices`].
     pub fn placement_with_devices(&self, band: Band, run: &str) -> Placement {
         let mut placement = self.placement(band, run);
         if let Some(tree) = self.trees.get(DEVICES) {
@@ -166,7 +169,7 @@ impl Tree {
         placement
     }
 
-    /// The same for a run with these limits: on v1, block IO needs one more cgroup.
+    /// Adds the separate v1 block IO cgroup to a placement if the run needs it for limits or weights.
     pub fn with_io(&self, placement: Placement, limits: &Limits) -> Placement {
         if limits.io.is_unlimited() && !self.weighs_all_runs { placement } else { self.with_blkio(placement) }
     }
@@ -235,7 +238,7 @@ impl Tree {
         all
     }
 
-    /// Kill all processes of a run, in whatever band. An unknown run is no error.
+    /// Kills all processes of a run, whichever band it is in. An unknown run is not an error.
     pub fn kill(&self, run: &str) -> Result<(), Error> {
         Band::ALL
             .iter()
@@ -243,7 +246,7 @@ impl Tree {
             .try_for_each(|placement| placement.kill())
     }
 
-    /// Remove a run's cgroups, in whatever band; they must be empty. An unknown run is no error.
+    /// Removes a run's cgroups, whichever band it is in. They must be empty. An unknown run is not an error.
     pub fn remove(&self, run: &str) -> Result<(), Error> {
         Band::ALL
             .iter()
@@ -251,8 +254,8 @@ impl Tree {
             .try_for_each(|placement| placement.remove())
     }
 
-    /// Kill all runs and remove the whole tree. The calling agent moves to the cgroup above it. For a node that
-    /// leaves the cell.
+    /// Kills all runs and removes the whole tree when a node leaves the cell. The calling agent moves to the
+    /// tree's parent cgroup.
     pub fn clear(&self) -> Result<(), Error> {
         for (band, run) in self.list() {
             for placement in self.placements(band, &run) {
@@ -330,8 +333,9 @@ fn create_unified(
 ) -> Result<PathBuf, Error> {
     let own = root.own.clone();
     let above: Vec<&Path> = own.ancestors().skip(1).take_while(|dir| dir.starts_with(&root.mount)).collect();
-    // A controller must be enabled in all cgroups above. If one refuses, that shows below.
+    // A controller has to be enabled in every ancestor.
     for dir in above.iter().rev() {
+        // If an ancestor refuses, the missing controller is reported later.
         let _ = enable_controllers(dir);
     }
     let mut place = own.clone();
@@ -340,7 +344,9 @@ fn create_unified(
         let stepped = fs::create_dir_all(&leaf).is_ok() && join(&leaf).is_ok();
         if !stepped || enable_controllers(&own).is_err() {
             if stepped {
+                // Undo the move. If this fails, the agent just stays in the leaf.
                 let _ = join(&own);
+                // A leftover cgroup does no harm.
                 let _ = remove_tree(&own.join(name));
             }
             if let Some(dir) = above.into_iter().find(|dir| enable_controllers(dir).is_ok()) {
@@ -375,21 +381,23 @@ fn create_unified(
     Ok(tree)
 }
 
-/// From the leaves up: a cgroup cannot disable a controller that one of its children has enabled.
+/// Disables controllers from the leaves up, because a cgroup cannot disable a controller that a child has
+/// enabled.
 fn disable_controllers_in(tree: &Path) {
     group::subdirectories(tree).for_each(|(_, dir)| disable_controllers_in(&dir));
     disable_controllers(tree);
 }
 
-/// Best effort: a controller may not exist.
+/// Disables covey's controllers for the children of a cgroup.
 fn disable_controllers(dir: &Path) {
     for controller in USED_CONTROLLERS {
+        // The controller may not exist on this host.
         let _ = fs::write(dir.join("cgroup.subtree_control"), format!("-{controller}"));
     }
 }
 
-/// Enable the controllers in [`USED_CONTROLLERS`] for the children of a cgroup, as far as they exist. An error if one
-/// is refused.
+/// Enables the available controllers from [`USED_CONTROLLERS`] for the children of a cgroup. Fails if the
+/// kernel refuses any of them.
 pub(super) fn enable_controllers(dir: &Path) -> io::Result<()> {
     let there = fs::read_to_string(dir.join("cgroup.controllers"))?;
     let on = fs::read_to_string(dir.join("cgroup.subtree_control"))?;
@@ -399,7 +407,8 @@ pub(super) fn enable_controllers(dir: &Path) -> io::Result<()> {
     if missing.is_empty() {
         return Ok(());
     }
-    // All in one write. One at a time, some are accepted in a cgroup with processes and make it the root of a
-    // threaded subtree; its processes could then not move to a cgroup below.
+    // Enable them in a single write. Written one at a time, some controllers are accepted in a cgroup that
+    // has processes and turn it into the root of a threaded subtree. Its processes could then no longer move
+    // to a child cgroup.
     fs::write(dir.join("cgroup.subtree_control"), missing.join(" "))
 }

@@ -6,18 +6,19 @@ use std::path::Path;
 use super::block_io::BLKIO;
 use super::{Band, Disk, Error, Hierarchy, PREEMPTIBLE, Placement, Tree, UNIFIED, apply, read_number};
 
-/// Shims copy the logs of all containers.
+/// CPU weight of the shims, which copy the logs of all containers.
 const SHIMS_CPU_WEIGHT: u64 = 40;
 /// The agent has the highest priority, and needs little.
 const AGENT_CPU_WEIGHT: u64 = 400;
 
-/// Weights of block IO, on the kernel's scale from 1 to 1000. Unlike a CPU, a disk cannot be taken back before a
-/// request has ended. So the preemptible bands have a small share rather than almost none: their requests would
-/// otherwise wait for seconds, and hold locks of the file system meanwhile.
+/// Block IO weight of the preemptible bands, on the kernel's scale from 1 to 1000. Unlike a CPU, a disk
+/// cannot be preempted in the middle of a request. These bands therefore get a small share rather than almost
+/// none. Otherwise, their requests would wait for seconds while holding file system locks.
 const PREEMPTIBLE_IO_WEIGHT: u64 = 40;
 const SHIMS_IO_WEIGHT: u64 = 200;
 const AGENT_IO_WEIGHT: u64 = 800;
-/// The kernel's default; the second is for a run with [`super::Limits::yields`].
+/// Block IO weight of a run, which is the kernel's default. A run with [`super::Limits::yields`] gets
+/// `YIELDING_IO_WEIGHT` instead.
 const RUN_IO_WEIGHT: u64 = 100;
 const YIELDING_IO_WEIGHT: u64 = 10;
 
@@ -58,9 +59,10 @@ pub(super) fn set_io_weights(tree: &Path) {
     set_io_weight(&tree.join("agent"), AGENT_IO_WEIGHT);
 }
 
-/// Best effort: a refused write is ignored like a missing file.
+/// Sets a cgroup's weight for every IO policy that supports weights.
 fn set_io_weight(dir: &Path, weight: u64) {
     for name in IO_FILES {
+        // Weights are best effort, so a rejected write is treated like a missing file.
         let _ = apply::write_if_exists(&dir.join(name), &weight.to_string());
     }
 }
@@ -91,7 +93,7 @@ impl Tree {
 /// Whether the IO scheduler of any disk supports weights.
 pub(super) fn any_disk_has_weights() -> bool {
     let disks = fs::read_dir("/sys/block").into_iter().flatten().flatten();
-    // A loop device that is not in use any more keeps its scheduler.
+    // Skip empty devices, because an unused loop device keeps its scheduler.
     let mut there = disks
         .map(|disk| disk.path())
         .filter(|disk| read_number(&disk.join("size")).is_some_and(|size| size > 0));
@@ -100,12 +102,12 @@ pub(super) fn any_disk_has_weights() -> bool {
     })
 }
 
-/// For example `mq-deadline [bfq] none`: the active scheduler is in brackets.
+/// Parses a list such as `mq-deadline [bfq] none`, in which the active scheduler is in brackets.
 fn is_weighted_scheduler(scheduler: &str) -> bool {
     scheduler.contains("[bfq]") || scheduler.contains("[cfq]")
 }
 
-/// For example `8:0 enable=1 ctrl=auto …`.
+/// Parses a line of `io.cost.qos`, such as `8:0 enable=1 ctrl=auto …`.
 fn is_io_cost_enabled(line: &str, disk: Disk) -> bool {
     let mut words = line.split_whitespace();
     words.next() == Some(&disk.to_string()) && words.any(|word| word == "enable=1")

@@ -27,7 +27,7 @@ pub struct ForkServer {
 #[derive(Debug)]
 struct Running {
     child: Child,
-    /// Closing it ends the server.
+    /// The request socket. Closing it makes the server exit.
     socket: Option<OwnedFd>,
 }
 
@@ -42,7 +42,8 @@ impl ForkServer {
         Ok(server)
     }
 
-    /// Execute it again if it has died. Call this regularly, so that a start need not wait for it.
+    /// Restarts the server if it has died. Call this regularly, so that starting a container does not have to
+    /// wait for the restart.
     pub fn ensure_running(&self) -> Result<(), Error> {
         let mut running = self.running.lock();
         let lives = running.as_mut().is_some_and(|server| matches!(server.child.try_wait(), Ok(None)));
@@ -55,7 +56,7 @@ impl ForkServer {
         Ok(())
     }
 
-    /// End the server. From now on only the start of a container executes a new one.
+    /// Stops the server. From now on, a new one is only launched when a container is started.
     pub fn stop(&self) {
         self.is_stopped.store(true, Ordering::SeqCst);
         *self.running.lock() = None;
@@ -73,7 +74,7 @@ impl ForkServer {
         // Try the running server first, then a new one.
         let asked = running.as_ref().is_some_and(|server| server.request(dir, channel.as_raw_fd()).is_ok());
         if !asked {
-            // Dropping the old server waits for its end.
+            // Dropping the old server waits for it to exit.
             *running = None;
             let server = running.insert(self.execute().map_err(failed)?);
             server.request(dir, channel.as_raw_fd()).map_err(failed)?;
@@ -107,6 +108,7 @@ impl Running {
 impl Drop for Running {
     fn drop(&mut self) {
         drop(self.socket.take());
+        // The wait only reaps the server, and its exit status does not matter.
         let _ = self.child.wait();
     }
 }

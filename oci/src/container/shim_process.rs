@@ -15,7 +15,7 @@ pub enum ShimProcess {
     ForkServer,
     /// A waiter, with the bundle of its container.
     Waiter(BundleLocation),
-    /// It has just ended, or its bundle is not accessible.
+    /// The process has just exited, or its bundle is not accessible.
     Unknown,
 }
 
@@ -26,7 +26,7 @@ pub struct BundleLocation {
     pub root: PathBuf,
     /// The path of the bundle directory below that root.
     pub bundle: PathBuf,
-    /// Whether it was deleted.
+    /// Whether the bundle was deleted.
     pub deleted: bool,
 }
 
@@ -52,8 +52,8 @@ fn locate_bundle(pid: i32) -> Option<BundleLocation> {
         let bundle = lock.parent().filter(|_| lock.is_absolute() && lock.ends_with("lock"))?;
         let open = fs::metadata(fd.path()).ok()?;
         let deleted = open.nlink() == 0;
-        // If the path leads to another file, something is mounted over it, or it was unmounted: nothing is known
-        // then.
+        // If the path resolves to a different file, the bundle was unmounted or mounted over, and its
+        // location is unknown.
         let is_open = |file: fs::Metadata| (file.dev(), file.ino()) == (open.dev(), open.ino());
         let is_known = deleted || fs::metadata(under_root(&root, lock)).is_ok_and(is_open);
         is_known.then(|| BundleLocation { root: root.clone(), bundle: bundle.into(), deleted })

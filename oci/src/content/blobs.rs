@@ -12,8 +12,8 @@ use crate::digest::{Digest, Hasher};
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Flush {
     Now,
-    /// Not flushed: for content that can be built again. The name's record says so (see `names`), and the next boot
-    /// deletes it.
+    /// Skip the flush, for content that can be rebuilt. The name's record notes this (see `names`), and the
+    /// content is deleted after the next boot.
     Later,
 }
 
@@ -117,8 +117,8 @@ impl Store {
         if flush == Flush::Now {
             file.sync_all().map_err(Error::io("flush the blob", &path))?;
         }
-        fs::rename(temp.path(), &path).map_err(Error::io("name the blob", &path))?;
-        // The path may be used again by others.
+        fs::rename(temp.path(), &path).map_err(Error::io("rename the blob to", &path))?;
+        // Do not delete the old path on drop, because someone else may be reusing it.
         temp.stays = true;
         if flush == Flush::Now {
             sync_dir(&self.blobs())?;

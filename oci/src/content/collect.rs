@@ -13,7 +13,7 @@ use super::{Error, NamedImage, State, Store, image, list_dir};
 use crate::digest::Digest;
 use crate::reference::Reference;
 
-/// How long the beginning of an interrupted blob is kept for the next attempt.
+/// How long a partially downloaded blob is kept for the next attempt.
 const PARTIAL_BLOB_TTL: Duration = Duration::from_secs(24 * 3600);
 
 /// The result of a collection.
@@ -27,6 +27,7 @@ pub struct Collected {
 }
 
 impl Collected {
+    /// Returns the total number of bytes freed.
     pub fn bytes(&self) -> u64 {
         self.blob_bytes + self.layer_bytes
     }
@@ -38,18 +39,21 @@ pub struct StoredImage {
     /// The digest of the manifest.
     pub digest: Digest,
     pub names: Vec<Reference>,
-    /// Built on this node from a file, and built again at the next start.
+    /// Whether the image was built on this node from a file, and is rebuilt at the next start.
     pub built_here: bool,
-    /// One of its names was loaded from a file, so it may not exist outside of the cell.
+    /// Whether the image was loaded from a file under any of its names, so that it may not exist outside the
+    /// cell.
     pub loaded: bool,
     /// Time of the last use, in milliseconds since 1970.
     pub used_ms: u64,
 }
 
 impl Store {
-    /// Delete blobs and unpacked layers that are needed neither by a name nor by one of the manifests `in_use`.
+    /// Deletes the blobs and unpacked layers that are not referenced by a name or by a manifest in `in_use`.
     ///
-    /// If a name or manifest cannot be read, nothing is deleted, since its needs are unknown; the error names it.
+    /// # Errors
+    /// If a name or manifest cannot be read, its references are unknown. Nothing is deleted, and the error
+    /// identifies it.
     pub fn collect(&self, in_use: &[Digest]) -> Result<Collected, Error> {
         self.collect_among(in_use, |_| true)
     }
@@ -90,7 +94,7 @@ impl Store {
         }
         let mut held = Vec::new();
         for (digest, path) in entries(&self.blobs())? {
-            // Deleted since it was listed.
+            // The blob may have been deleted since it was listed.
             let Ok(meta) = fs::metadata(&path) else { continue };
             let named = names.remove(&digest);
             if named.is_none()
@@ -124,13 +128,13 @@ impl Store {
     pub fn mark_used(&self, image: &Digest) {
         let file = fs::OpenOptions::new().append(true).open(self.blob_path(image));
         if let Ok(file) = file {
-            // After an error the image looks unused for longer; if it is deleted, it will be pulled again.
+            // On failure, the image merely looks older than it is. If it gets deleted, it is pulled again.
             let _ = file.set_modified(SystemTime::now());
         }
     }
 
-    /// Delete the beginnings of interrupted blobs that are older than a day, or (`all`) all that are not being
-    /// received now. Returns the freed bytes.
+    /// Deletes partial blobs that are more than a day old, or all of them if `all` is set. Blobs that are
+    /// being received are skipped. Returns the number of bytes freed.
     pub fn collect_partial(&self, all: bool) -> Result<u64, Error> {
         let mut bytes = 0;
         for (_, path) in entries(&self.partial())? {

@@ -1,5 +1,5 @@
-//! The JSON documents of the OCI image specification, as far as they are read here.
-//! Unknown fields are ignored, as the specification asks.
+//! The parts of the OCI image specification's JSON documents that covey reads. Unknown fields are ignored, as
+//! the specification requires.
 
 use std::collections::BTreeMap;
 
@@ -8,10 +8,10 @@ use serde::{Deserialize, Deserializer, Serialize};
 use crate::digest::Digest;
 use crate::platform::Platform;
 
-/// Largest index, manifest or config that is read; real ones have a few KiB.
+/// Maximum size of an index, manifest or config. Real ones are a few KiB.
 pub(crate) const MAX_DOCUMENT_BYTES: u64 = 4 << 20;
 
-/// Most lower layers of an overlay: OVL_MAX_STACK of Linux.
+/// Maximum number of lower layers in an overlay (Linux's `OVL_MAX_STACK`).
 pub(crate) const MAX_LAYERS: usize = 500;
 
 pub(crate) const INDEX: &str = "application/vnd.oci.image.index.v1+json";
@@ -108,7 +108,7 @@ pub(crate) struct RootFs {
     pub(crate) diff_ids: Vec<Digest>,
 }
 
-/// The `config` object. Docker writes `null` for what is empty.
+/// The `config` object. Docker writes `null` for empty fields.
 #[serde_with::apply(_ => #[serde(deserialize_with = "null_is_empty")])]
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]

@@ -20,7 +20,7 @@ pub enum Error {
          load or pull the image again"
     )]
     CorruptBlob { what: &'static str, digest: Digest, found: Digest, size: u64 },
-    #[error("{what} {digest} is larger than {limit} bytes, which no real one is")]
+    #[error("{what} {digest} is larger than {limit} bytes, which is the limit")]
     LargeDocument { what: &'static str, digest: Digest, limit: u64 },
     #[error("{what} {digest} cannot be read: {source}")]
     Document { what: &'static str, digest: Digest, source: serde_json::Error },

@@ -14,17 +14,17 @@ use crate::processor::ARCHITECTURE;
 pub struct Image {
     /// The digest of the manifest: the image's identity.
     pub digest: Digest,
-    /// As images name it: `amd64`.
+    /// The architecture in OCI notation, such as `amd64`.
     pub architecture: String,
     pub entrypoint: Vec<String>,
     pub cmd: Vec<String>,
-    /// `NAME=value`.
+    /// Environment variables, as `NAME=value`.
     pub env: Vec<String>,
-    /// Empty if the image has none.
+    /// The working directory, or an empty string if the image sets none.
     pub working_dir: String,
     /// `user[:group]`, by name or number; empty if the image has none.
     pub user: String,
-    /// `port/protocol`.
+    /// The exposed ports, as `port/protocol`.
     pub exposed_ports: Vec<String>,
     pub volumes: Vec<String>,
     pub stop_signal: Option<String>,
@@ -78,7 +78,7 @@ impl Store {
     }
 }
 
-/// Check that the image can run on this machine. Its documents may come from elsewhere and contain anything.
+/// Checks that the image can run on this machine. Its documents are untrusted input.
 pub(super) fn runs_here(image: &Digest, manifest: &Manifest, config: &ImageConfig) -> Result<(), Error> {
     let image = *image;
     let built_for =

@@ -20,7 +20,8 @@ pub struct ImageBlob {
     /// "manifest", "image config" or "layer", for messages.
     pub what: &'static str,
     pub digest: Digest,
-    /// `None`: unknown. That is the case for a manifest, which has at most [`ImageBlob::MAX_MANIFEST_BYTES`].
+    /// The size in bytes, if known. A manifest's size is unknown, but at most
+    /// [`ImageBlob::MAX_MANIFEST_BYTES`].
     pub size: Option<u64>,
 }
 
@@ -32,8 +33,8 @@ impl ImageBlob {
 /// Smaller blobs are always received from the beginning.
 const MIN_RESUMABLE_BYTES: u64 = 1 << 20;
 
-/// A blob that is being received. It is invisible until [`Store::store_blob`]. If it is dropped before, a large one
-/// is kept for the next attempt.
+/// A blob that is being received. It only becomes visible after [`Store::store_blob`]. If a large blob is
+/// dropped before that, its data is kept for the next attempt.
 #[derive(Debug)]
 pub struct IncomingBlob {
     blob: ImageBlob,
@@ -42,7 +43,7 @@ pub struct IncomingBlob {
     file: File,
     hasher: Hasher,
     received: u64,
-    /// Whether the file is where the next attempt looks for it.
+    /// Whether the file is stored where a later attempt can resume it.
     lasts: bool,
 }
 
@@ -64,13 +65,16 @@ impl IncomingBlob {
         self.size
     }
 
-    /// The number of bytes received so far: the offset of the next ones.
+    /// Returns the number of bytes received so far, which is the offset to continue from.
     pub fn received(&self) -> u64 {
         self.received
     }
 
-    /// Append bytes. If they exceed the size, or the rest of the blob does not fit on the disk, that
-    /// is an error and none are written.
+    /// Appends bytes to the blob.
+    ///
+    /// # Errors
+    /// Fails without writing if the bytes exceed the blob's size, or if the rest of the blob does not fit on
+    /// the disk.
     pub fn write(&mut self, bytes: &[u8]) -> Result<(), Error> {
         let received = self.received.saturating_add(bytes.len() as u64);
         if received > self.size {
@@ -90,7 +94,7 @@ impl IncomingBlob {
         File::open(self.temp.path()).map_err(Error::io("open the partial blob", self.temp.path()))
     }
 
-    /// Delete what was received: it is useless.
+    /// Deletes the received data instead of keeping it for another attempt.
     pub fn discard(mut self) {
         self.lasts = false;
     }
@@ -110,11 +114,12 @@ impl Store {
     /// Open a blob, and return its size.
     pub fn blob(&self, digest: &Digest) -> Result<(File, u64), Error> {
         let file = self.open_blob("blob", digest)?;
-        let meta = file.metadata().map_err(Error::io("look at the blob", self.blob_path(digest)))?;
+        let meta = file.metadata().map_err(Error::io("stat the blob", self.blob_path(digest)))?;
         Ok((file, meta.len()))
     }
 
-    /// The missing blobs of the image with the manifest `image`. Without the manifest, only that one is returned.
+    /// Lists the missing blobs of the image with the manifest `image`. If the manifest itself is missing, it
+    /// is the only item.
     pub fn missing_blobs(&self, image: &Digest) -> Result<Vec<ImageBlob>, Error> {
         let manifest: Manifest = match self.document("manifest", image) {
             // A damaged manifest is received again.
@@ -143,7 +148,8 @@ impl Store {
         manifest.map(|manifest| manifest.blobs().map(|blob| blob.digest).collect()).unwrap_or_default()
     }
 
-    /// Begin to receive a blob of `size` bytes, or continue after an interruption. Reads what was received before.
+    /// Starts receiving a blob of `size` bytes, or resumes an interrupted transfer by rehashing what was
+    /// already received.
     pub fn receive_blob(&self, part: &ImageBlob, size: u64) -> Result<IncomingBlob, Error> {
         if size >= MIN_RESUMABLE_BYTES
             && let Some(incoming) = self.resume(part, size)?
@@ -156,7 +162,7 @@ impl Store {
         Ok(IncomingBlob { blob: *part, size, temp, file, hasher, received: 0, lasts: false })
     }
 
-    /// `None`: the blob is being received by someone else.
+    /// Opens the resumable partial file for a blob. Returns `None` if someone else is receiving the blob.
     fn resume(&self, part: &ImageBlob, size: u64) -> Result<Option<IncomingBlob>, Error> {
         let path = self.partial().join(part.digest.hex());
         let opened = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&path);
@@ -177,7 +183,7 @@ impl Store {
         if received < size {
             received = io::copy(&mut file, &mut hasher).map_err(failed)?;
         } else {
-            // Complete, but not stored: digest or size were wrong.
+            // The file is complete but was never stored, so its digest or size was wrong. Start over.
             received = 0;
             file.set_len(0).map_err(failed)?;
         }

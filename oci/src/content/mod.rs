@@ -43,7 +43,7 @@ use crate::digest::Digest;
 use crate::layers::Limits;
 use crate::os::{if_found, remove_all};
 
-/// An image store in a directory; its layout is described above.
+/// An image store in a directory. The module documentation describes the layout.
 #[derive(Debug)]
 pub struct Store {
     root: PathBuf,
@@ -132,7 +132,7 @@ impl Store {
 #[derive(Debug)]
 pub(crate) struct TempPath {
     path: PathBuf,
-    /// It is not deleted.
+    /// Whether to keep the path when this value is dropped.
     stays: bool,
 }
 

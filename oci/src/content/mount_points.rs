@@ -1,5 +1,6 @@
-//! A layer with the mount points that every container needs. It lies below the layers of the image, whose own files cover it.
-//! Without it, each start would create the missing ones in its writable layer.
+//! A layer with the mount points that every container needs. It sits below the image's layers, so the image's
+//! own files take precedence. Without it, every start would create the missing mount points in the writable
+//! layer.
 
 use std::fs::{self, File};
 use std::io;
@@ -7,15 +8,16 @@ use std::path::{Path, PathBuf};
 
 use super::Store;
 
-/// Docker builds no deeper images. Those might reach a limit of overlayfs with one more layer.
+/// The maximum depth of images that Docker builds. For deeper images, one more layer might exceed an
+/// overlayfs limit.
 const MAX_LAYERS: usize = 128;
 const DIRECTORIES: [&str; 4] = ["dev", "etc", "proc", "sys"];
-/// The last one shows that the layer is complete.
+/// The mount points that are files. The last one marks the layer as complete.
 const FILES: [&str; 3] = ["etc/hostname", "etc/hosts", "etc/resolv.conf"];
 
 impl Store {
-    /// The unpacked `layers` of an image, topmost first, and the layer of mount points. That is left out if it cannot be
-    /// created, or the image has very many.
+    /// Appends the mount point layer to an image's unpacked `layers`, which are ordered topmost first. The
+    /// layer is omitted if it cannot be created or the image has too many layers.
     pub fn with_mount_points(&self, mut layers: Vec<PathBuf>) -> Vec<PathBuf> {
         let dir = self.layers().join("mount-points");
         if (1..MAX_LAYERS).contains(&layers.len()) && (dir.join(FILES[2]).exists() || create(&dir).is_ok()) {

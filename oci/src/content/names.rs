@@ -18,7 +18,7 @@ pub struct NamedImage {
     pub reference: Reference,
     /// The digest of the manifest for this machine.
     pub digest: Digest,
-    /// The index to which that manifest belongs.
+    /// The index that the manifest belongs to.
     pub variants: Option<Variants>,
     /// When the name was set to this manifest, in milliseconds since 1970; 0 if unknown.
     pub set_ms: u64,
@@ -29,13 +29,13 @@ pub struct NamedImage {
 }
 
 impl NamedImage {
-    /// Whether `reference` has no digest, or that of this manifest or of its index.
+    /// Whether `reference` has no digest, or a digest that matches this manifest or its index.
     pub fn is_meant_by(&self, reference: &Reference) -> bool {
         let index = self.variants.as_ref().map(|variants| variants.index);
         reference.digest().is_none_or(|digest| *digest == self.digest || Some(*digest) == index)
     }
 
-    /// The manifests for all architectures. The store need not have those of others.
+    /// Returns the manifests for all architectures. The store may not have the ones for other architectures.
     pub(super) fn manifests(&self) -> impl Iterator<Item = &Digest> {
         self.variants.iter().flat_map(|variants| variants.manifests.values()).chain([&self.digest])
     }
@@ -49,14 +49,14 @@ pub struct Listing {
     pub unreadable: Vec<Error>,
 }
 
-/// The file of a name. Unknown fields are ignored; new ones must be optional.
+/// The on-disk record of a name. Unknown fields are ignored, and new fields must be optional.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Record {
     pub(crate) reference: Reference,
     pub(crate) digest: Digest,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) variants: Option<Variants>,
-    /// Milliseconds since 1970.
+    /// When the name was set, in milliseconds since the Unix epoch.
     #[serde(default)]
     pub(crate) set_ms: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -66,7 +66,7 @@ pub(crate) struct Record {
 }
 
 impl Record {
-    /// A name that is set now.
+    /// Creates a record with the current time.
     pub(crate) fn new(reference: &Reference, digest: Digest) -> Record {
         Record {
             reference: reference.tagged(),
@@ -79,7 +79,8 @@ impl Record {
     }
 }
 
-/// Of an image that was built on this node from a file. It can be built again, so it is not flushed to disk.
+/// Details of an image that was built on this node from a file. It can be rebuilt, so it is not flushed to
+/// disk.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct LocalBuild {
     /// Identifies the version of the file: if it has not changed, the image need not be built again.
@@ -125,7 +126,7 @@ impl Store {
         Ok(record.digest)
     }
 
-    /// The store's state must be locked.
+    /// Deletes a name's record. The caller must hold the store's state lock.
     pub(super) fn remove_name(&self, reference: &Reference) -> Result<(), Error> {
         let path = self.name_path(reference);
         fs::remove_file(&path).map_err(Error::io("remove the name", &path))?;
@@ -137,8 +138,8 @@ impl Store {
         Ok(read_record(&self.name_path(reference))?.map(named))
     }
 
-    /// Set a name to the image with the manifest `digest`, with the index of the manifest and the time `set_ms`. An existing name is
-    /// replaced. Returns false and changes nothing if the name was set later than that.
+    /// Points a name at the manifest `digest` and its `variants`, with the timestamp `set_ms`. An existing
+    /// name is replaced unless it is newer, in which case this returns `false`.
     pub fn set_name_at(
         &self,
         reference: &Reference,
@@ -149,7 +150,7 @@ impl Store {
         self.set_record(&Record { variants, set_ms, ..Record::new(reference, *digest) })
     }
 
-    /// As [`Store::set_name_at`], for an image that cannot be pulled again: see [`NamedImage::loaded`].
+    /// Like [`Store::set_name_at`], but for an image that cannot be pulled again. See [`NamedImage::loaded`].
     pub fn set_loaded_name_at(
         &self,
         reference: &Reference,
@@ -174,7 +175,7 @@ impl Store {
         let temp = self.temp();
         let text = serde_json::to_vec(record)
             .map_err(|error| Error::NameRecord { path: path.clone(), why: error.to_string() })?;
-        // Locked, so that a collection sees either the lease or the name.
+        // Hold the lock, so that garbage collection sees either the lease or the name.
         let _state = self.state.lock();
         let written = File::create_new(temp.path()).and_then(|mut file| {
             file.write_all(&text)?;

@@ -64,7 +64,8 @@ impl Store {
             let path = self.layer_path(&layer.chain_id);
             if self.claim(layer, &path) {
                 let claim = Claim { store: self, chain_id: &layer.chain_id };
-                // Layers that were there count too. Otherwise each new attempt would get further.
+                // Count layers that were already unpacked too. Otherwise, repeated attempts could get around
+                // the limit.
                 let found: Vec<&Path> = paths.iter().rev().skip(counted).map(PathBuf::as_path).collect();
                 left.bytes = left.bytes.saturating_sub(disk::used(&found));
                 counted = paths.len() + 1;
@@ -131,7 +132,7 @@ impl Store {
         let dir = File::open(temp.path()).map_err(Error::io("open", temp.path()))?;
         syncfs(dir.as_raw_fd()).map_err(|errno| Error::io("flush the layer", temp.path())(errno.into()))?;
         let path = self.layer_path(&layer.chain_id);
-        fs::rename(temp.path(), &path).map_err(Error::io("name the layer", &path))?;
+        fs::rename(temp.path(), &path).map_err(Error::io("rename the layer to", &path))?;
         sync_dir(&self.layers())?;
         Ok(size)
     }
@@ -150,7 +151,7 @@ impl Drop for Claim<'_> {
     }
 }
 
-/// `room`: as `disk::room`.
+/// Builds the error for content that does not fit into `room`, as returned by `disk::room`.
 pub(super) fn too_little(room: u64) -> io::Error {
     let text = format!("it needs more than the {} MiB of the disk that images may still use", room >> 20);
     io::Error::new(io::ErrorKind::StorageFull, text)

@@ -13,7 +13,7 @@ pub fn chunk_header(length: u32) -> [u8; 4] {
 
 /// Reads the content of all chunks. If `from` ends before the last one, that is an error.
 pub(crate) struct ChunkReader<R> {
-    /// Limited to the rest of the present chunk.
+    /// The source, limited to the rest of the current chunk.
     from: io::Take<R>,
     over: bool,
 }

@@ -22,6 +22,7 @@ pub(crate) fn run(operation: &Operation, owner: (u32, u32)) -> ! {
         Err(error) => (failure(operation, &error), 1),
     };
     if let Ok(text) = serde_json::to_vec(&told) {
+        // If the pipe is closed, there is nobody left to report to.
         let _ = stream(2).write_all(&text);
     }
     // SAFETY: ends this process without running the parent's exit handlers.
@@ -46,9 +47,10 @@ fn failure(operation: &Operation, error: &super::Error) -> CopyResult {
     CopyResult::Failed { failure: Failure { what, why: error.to_string(), hint: hint.into() }, not_found }
 }
 
-/// A standard stream.
+/// Borrows the standard stream with this file descriptor number.
 fn stream(number: i32) -> ManuallyDrop<File> {
-    // SAFETY: the three are open as long as the process lives; this handle never closes one.
+    // SAFETY: the three standard streams stay open for the life of the process, and this handle never closes
+    // them.
     ManuallyDrop::new(unsafe { File::from_raw_fd(number) })
 }
 

@@ -10,9 +10,10 @@ use tar::{Builder, EntryType, Header};
 use super::{CopyStats, Error};
 use crate::os::if_found;
 
-/// Files of /proc have the size 0, those of /sys one page, whatever they contain. In bytes.
+/// File sizes up to this many bytes are not trusted. Files in /proc report a size of 0 and files in /sys one
+/// page, whatever they contain.
 const MAX_UNRELIABLE: u64 = 64 << 10;
-/// Most bytes that are read of a file with the size 0.
+/// Maximum number of bytes read from a file that reports a size of 0.
 const MAX_UNSIZED: u64 = 64 << 20;
 
 /// Write `path` with everything below it, under its last component. If `path` itself is a symbolic link, it is
@@ -24,13 +25,13 @@ pub fn pack(path: &Path, to: impl Write, progress: &mut dyn FnMut(u64)) -> Resul
     let mut todo = vec![(path.to_path_buf(), PathBuf::from(name), Some(meta))];
     while let Some((from, name, meta)) = todo.pop() {
         let meta = if_found(meta.map_or_else(|| fs::symlink_metadata(&from), Ok));
-        // None: deleted since it was listed.
+        // Skip entries that were deleted since they were listed.
         let Some(meta) = meta.map_err(Error::io("read", &from))? else { continue };
         if meta.is_dir() {
             let mut header = header(&meta, EntryType::Directory, 0);
             packing.to.append_data(&mut header, &name, std::io::empty()).map_err(Error::Archive)?;
             let mut entries = list(&from).map_err(Error::io("list", &from))?;
-            // Sorted in reverse, since the last one is taken first.
+            // Sort in reverse, because entries are popped from the end.
             entries.sort_unstable_by(|a, b| b.cmp(a));
             todo.extend(entries.into_iter().map(|entry| (from.join(&entry), name.join(&entry), None)));
         } else if meta.is_symlink() {

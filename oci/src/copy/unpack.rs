@@ -1,7 +1,7 @@
-//! Extracts a tar archive: completely, or leaving nothing new.
+//! Extracts a tar archive without leaving partial files behind.
 //!
-//! New files and directories are assembled under a temporary name beside the destination, and renamed at the end. In
-//! an existing directory each file is replaced atomically.
+//! New files and directories are assembled under a temporary name next to the destination, and renamed at the
+//! end. In an existing directory, each file is replaced atomically.
 
 use std::ffi::OsString;
 use std::fs::{self, File, Permissions};
@@ -15,7 +15,8 @@ use tar::{Archive, Entry, EntryType};
 use super::{CopyStats, Error};
 use crate::exec::message::Destination;
 
-/// Extract an archive. If the archive is incomplete, `from` must return an error, not end. `owner`: of new files.
+/// Extracts an archive, giving new files to `owner` if it is set. If the archive is truncated, `from` must
+/// return an error rather than end-of-file.
 pub fn unpack(
     from: impl Read,
     to: &Destination,
@@ -38,10 +39,11 @@ pub fn unpack(
 
 struct Unpacking<'a> {
     to: &'a Destination,
-    /// Known once the first entry was read.
+    /// Where entries are written, which is decided when the first entry is read.
     place: Option<Place>,
     owner: Option<(u32, u32)>,
-    /// Directories with their modes and times. Set at the end: a mode could forbid to write into the directory.
+    /// Directories with their modes and times. These are applied last, because a mode could forbid writing to
+    /// the directory.
     directories: Vec<(PathBuf, u32, u64)>,
     copied: CopyStats,
     progress: &'a mut dyn FnMut(u64),
@@ -99,7 +101,8 @@ impl Unpacking<'_> {
         if !is_directory && fs::metadata(&wanted).is_ok_and(|there| !there.is_file()) {
             return Ok(place(aside(&std::env::temp_dir()), Some(wanted)));
         }
-        // As with cp, a link that was named is followed. In a local directory, whose file it is was said by the archive.
+        // Like cp, follow a link that the user named. Do not follow one inside a local directory, where the
+        // untrusted archive chose the name.
         let follow = !below || self.owner.is_some();
         if follow && wanted.is_symlink() {
             wanted = fs::canonicalize(&wanted).map_err(Error::io("follow the link", &wanted))?;
@@ -112,7 +115,7 @@ impl Unpacking<'_> {
         Ok(place(aside(parent), Some(wanted)))
     }
 
-    /// The path of an entry, if no component above it is a symbolic link.
+    /// Returns the destination path of an entry. Fails if a parent component is a symbolic link.
     fn path(&self, name: &Path, parts: &[OsString]) -> Result<PathBuf, Error> {
         let place = self.place.as_ref().ok_or(Error::Empty)?;
         let below = match &place.top {
@@ -122,7 +125,7 @@ impl Unpacking<'_> {
         };
         let mut path = place.at.clone();
         for (n, part) in below.iter().enumerate() {
-            // The destination itself may be a link of its owner.
+            // The destination itself may be a link that its owner created.
             if n > 0 && fs::symlink_metadata(&path).is_ok_and(|meta| meta.is_symlink()) {
                 return Err(Error::ThroughSymlink(name.into()));
             }
@@ -195,7 +198,7 @@ impl Unpacking<'_> {
             (self.progress)(read as u64);
         }
         self.own(path)?;
-        // Without setuid, setgid and sticky bits: users differ on the two sides.
+        // Drop the setuid, setgid and sticky bits, because the two sides have different users.
         let permissions = Permissions::from_mode(mode & 0o777);
         file.set_permissions(permissions).map_err(Error::io("change the mode of", path))?;
         set_time(&file, mtime);
@@ -208,7 +211,7 @@ impl Unpacking<'_> {
     }
 
     fn finish(&mut self) -> Result<(), Error> {
-        // Innermost first.
+        // Process the innermost directories first.
         for (path, mode, mtime) in self.directories.drain(..).rev() {
             let permissions = Permissions::from_mode(mode & 0o777);
             fs::set_permissions(&path, permissions).map_err(Error::io("change the mode of", &path))?;
@@ -225,20 +228,22 @@ impl Unpacking<'_> {
     /// Remove everything new after an error.
     fn undo(&self) {
         if let Some(Place { at, finally: Some(_), .. }) = &self.place {
+            // Cleanup is best effort, and the caller reports the original error.
             let _ = crate::os::remove_all(at);
         }
     }
 }
 
-/// Best effort. An archive can name a time that the system cannot represent.
+/// Sets a file's modification time, unless the system cannot represent the time from the archive.
 fn set_time(file: &File, mtime: u64) {
     if let Some(time) = SystemTime::UNIX_EPOCH.checked_add(Duration::from_secs(mtime)) {
+        // A wrong timestamp is no reason to fail the copy.
         let _ = file.set_modified(time);
     }
 }
 
-/// Move a new file or directory to its final path. What cannot be replaced gets the content of the file: devices, pipes, and
-/// files that are mounts, such as /etc/hosts in a container.
+/// Moves a new file or directory to its final path. Targets that cannot be replaced are written to instead:
+/// devices, pipes, and mounted files such as /etc/hosts in a container.
 fn put(at: &Path, finally: &Path) -> io::Result<()> {
     let special = fs::metadata(finally).is_ok_and(|there| !there.is_file() && !there.is_dir());
     if !special {

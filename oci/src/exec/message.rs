@@ -61,7 +61,7 @@ impl Destination {
     }
 }
 
-/// Helper → agent.
+/// A message from the helper to the agent.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum HelperMessage {
@@ -69,17 +69,17 @@ pub(crate) enum HelperMessage {
     Terminal,
     /// The program was executed.
     Started { pid: i32 },
-    /// It was not. No process is left.
+    /// The program could not be executed. No process is left behind.
     Failed(Failure),
     /// The command and everything it has started have ended.
     Ended(ExitStatus),
 }
 
-/// Agent → helper. Closing the socket kills the command.
+/// A message from the agent to the helper. Closing the socket kills the command.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum AgentMessage {
-    /// For the command's process group, as from a terminal.
+    /// Sends a signal to the command's process group, as a terminal would.
     Signal(i32),
 }
 

@@ -18,7 +18,7 @@ use super::{Limits, path};
 
 const WHITEOUT: &[u8] = b".wh.";
 const OPAQUE: &[u8] = b".wh..wh..opq";
-/// Prefix of other names that AUFS_PREFIX reserved; they are not part of the image.
+/// Prefix of the other names that AUFS reserves. They are not part of the image.
 const AUFS_PREFIX: &[u8] = b".wh..wh.";
 /// Maximum memory for the paths of directories until their times are set.
 const MAX_DIRECTORY_PATHS_BYTES: usize = 64 << 20;
@@ -27,7 +27,8 @@ pub(super) struct Applier<'l> {
     tree: Tree,
     limits: &'l Limits,
     buffer: Vec<u8>,
-    /// Set at the end, since creating a file in a directory changes its time.
+    /// Directory modification times. They are applied last, because creating a file updates its directory's
+    /// time.
     directory_times: Vec<(Vec<u8>, (i64, u32))>,
     directory_paths: usize,
 }
@@ -41,7 +42,8 @@ impl<'l> Applier<'l> {
     pub(super) fn apply(&mut self, entry: &Entry, archive: &mut Archive<'_, impl Read>) -> Result<(), Fault> {
         let names = path::components(&entry.path, self.limits)?;
         if let Kind::Device { kind, major, minor } = entry.kind {
-            // Some base images have null, zero, full, random, urandom and terminals. They are left out: containers get their own /dev.
+            // Some base images contain null, zero, full, random, urandom and terminal devices. Skip them,
+            // because containers get their own /dev.
             let is_usual =
                 matches!((kind, major, minor), ("character", 1, 3 | 5 | 7..=9) | ("character", 4 | 5, _));
             let is_in_dev = matches!(names[..], [.., parent, _] if parent == "dev");
@@ -118,7 +120,7 @@ impl<'l> Applier<'l> {
         }
         match tree::stat(parent.as_raw_fd(), hidden) {
             Err(Errno::ENOENT) => tree::make_whiteout(parent.as_raw_fd(), hidden),
-            Err(error) => Err(Fault::io("look at what the whiteout hides")(error)),
+            Err(error) => Err(Fault::io("stat the target of the whiteout")(error)),
             Ok(stat) if tree::kind(&stat) == SFlag::S_IFDIR => {
                 let dir = tree::open_directory(parent.as_raw_fd(), hidden);
                 tree::set_opaque(&dir.map_err(Fault::io("open the directory"))?)
@@ -201,7 +203,8 @@ impl<'l> Applier<'l> {
     }
 }
 
-/// The owner first: changing it clears setuid bits and capabilities.
+/// Sets the owner, mode and extended attributes. The owner comes first, because changing it clears setuid
+/// bits and capabilities.
 fn set_attributes(file: &OwnedFd, entry: &Entry) -> Result<(), Fault> {
     tree::set_owner_and_mode(file, entry.uid, entry.gid, entry.mode)?;
     for (name, value) in &entry.xattrs {
@@ -210,7 +213,7 @@ fn set_attributes(file: &OwnedFd, entry: &Entry) -> Result<(), Fault> {
             return Err(Fault::OverlayXattr(shown_name));
         }
         let needed = name == b"security.capability";
-        // Others (SELinux labels of another host, attributes of macOS) are meaningless here.
+        // Other attributes, such as another host's SELinux labels or macOS metadata, are meaningless here.
         if !needed && !name.starts_with(b"user.") && !name.starts_with(b"system.posix_acl_") {
             continue;
         }

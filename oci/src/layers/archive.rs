@@ -1,8 +1,8 @@
-//! Reads tar archives entry by entry, in the formats of container tools: ustar, PAX and GNU long names.
+//! Reads tar archives entry by entry, in the formats that container tools use: ustar, PAX and GNU long names.
 //!
-//! It uses only the header accessors of the `tar` crate. The crate's reader trusts the lengths of long names and PAX
-//! records, and archives come from untrusted sources. The format is defined by POSIX.1-2017 (pax) and the GNU tar
-//! manual. In doubt this reader does what Go's archive/tar does, since most layers are written by it.
+//! Only the header accessors of the `tar` crate are used. Its reader trusts the lengths of long names and PAX
+//! records, which is unsafe for untrusted archives. The format is defined by POSIX.1-2017 (pax) and the GNU
+//! tar manual. Where they are ambiguous, this reader follows Go's archive/tar, which writes most layers.
 
 use std::io::{self, Read};
 
@@ -23,7 +23,7 @@ pub(crate) struct Entry {
     pub(crate) mode: u32,
     pub(crate) uid: u32,
     pub(crate) gid: u32,
-    /// Seconds and nanoseconds since 1970.
+    /// The modification time, in seconds and nanoseconds since the Unix epoch.
     pub(crate) mtime: (i64, u32),
     pub(crate) xattrs: Vec<(Vec<u8>, Vec<u8>)>,
 }
@@ -53,13 +53,13 @@ struct Extensions {
     gid: Option<u64>,
     mtime: Option<(i64, u32)>,
     xattrs: Vec<(Vec<u8>, Vec<u8>)>,
-    /// Their size, in all headers together.
+    /// The total size of the extended attributes across all headers.
     xattr_bytes: usize,
 }
 
 pub(crate) struct Archive<'l, R> {
     pub(crate) reader: R,
-    /// Skips this many bytes, and returns how many there were.
+    /// Skips up to the given number of bytes, and returns how many were skipped.
     skip: fn(&mut R, u64) -> io::Result<u64>,
     limits: &'l Limits,
     /// The number of entries so far.
@@ -78,7 +78,7 @@ impl<'l, R: Read> Archive<'l, R> {
         Self::seeking(reader, limits, skip)
     }
 
-    /// For a reader that can skip without reading.
+    /// Like `new`, but for a reader that can skip data without reading it.
     pub(crate) fn seeking(reader: R, limits: &'l Limits, skip: fn(&mut R, u64) -> io::Result<u64>) -> Self {
         Self { reader, skip, limits, entries: 0, content: 0, padding: 0 }
     }
@@ -114,12 +114,13 @@ impl<'l, R: Read> Archive<'l, R> {
         if self.entries > self.limits.entries {
             return Err(Fault::TooMany { limit: self.limits.entries });
         }
-        let size = field(header.entry_size(), &header.as_old().size, "the size is no number")?;
+        let size = field(header.entry_size(), &header.as_old().size, "the size is not a number")?;
         match header.entry_type() {
             EntryType::GNULongName => extensions.path = Some(self.long_name(size)?),
             EntryType::GNULongLink => extensions.link = Some(self.long_name(size)?),
             EntryType::XHeader => self.pax(size, extensions)?,
-            // Defaults for all following entries. Tools store a commit id there, which is not needed.
+            // A global header sets defaults for all following entries. Tools use it for a commit id, which we
+            // do not need.
             EntryType::XGlobalHeader => self.set_content(size),
             _ => return self.decode(header, size, path, std::mem::take(extensions)).map(Some),
         }
@@ -150,9 +151,9 @@ impl<'l, R: Read> Archive<'l, R> {
         // chown(2) treats the highest id as "unchanged".
         let id = |id: u64| u32::try_from(id).ok().filter(|id| *id != u32::MAX).ok_or(Fault::Owner(id));
         let raw = header.as_old();
-        let uid = ext.uid.map_or_else(|| field(header.uid(), &raw.uid, "the owner is no number"), Ok)?;
-        let gid = ext.gid.map_or_else(|| field(header.gid(), &raw.gid, "the owner is no number"), Ok)?;
-        let mode = field(header.mode().map(u64::from), &raw.mode, "the mode is no number")?;
+        let uid = ext.uid.map_or_else(|| field(header.uid(), &raw.uid, "the owner is not a number"), Ok)?;
+        let gid = ext.gid.map_or_else(|| field(header.gid(), &raw.gid, "the owner is not a number"), Ok)?;
+        let mode = field(header.mode().map(u64::from), &raw.mode, "the mode is not a number")?;
         let mtime = ext.mtime.or_else(|| Some((i64::try_from(header.mtime().ok()?).ok()?, 0)));
         Ok(Entry {
             kind,
@@ -171,7 +172,7 @@ impl<'l, R: Read> Archive<'l, R> {
     }
 
     fn skip_content(&mut self) -> Result<(), Fault> {
-        // A wrong size is harmless: the archive ends before, or the limit is reached.
+        // A bogus size is harmless, because either the archive ends first or the size limit is reached.
         let left = self.content.checked_add(self.padding).ok_or(Fault::Malformed("the size is too large"))?;
         self.content = 0;
         self.padding = 0;
@@ -193,7 +194,7 @@ impl<'l, R: Read> Archive<'l, R> {
             let outside = block[..148].iter().chain(&block[156..]).map(|b| byte(*b)).sum::<i64>();
             outside + 8 * i64::from(b' ')
         };
-        let stored = header.cksum().map_err(|_| Fault::Malformed("a header's checksum is no number"))?;
+        let stored = header.cksum().map_err(|_| Fault::Malformed("a header's checksum is not a number"))?;
         // Some old tools summed signed bytes.
         if i64::from(stored) != sum(i64::from) && i64::from(stored) != sum(|b| i64::from(b as i8)) {
             return Err(Fault::Malformed("a header's checksum is wrong"));
@@ -215,7 +216,7 @@ impl<'l, R: Read> Archive<'l, R> {
     }
 
     fn long_name(&mut self, size: u64) -> Result<Vec<u8>, Fault> {
-        // Plus the terminating NUL.
+        // Allow one extra byte for the terminating NUL.
         if size > self.limits.path as u64 + 1 {
             return Err(Fault::LongPath { limit: self.limits.path });
         }
@@ -252,12 +253,13 @@ impl<'l, R: Read> Archive<'l, R> {
                 b"uid" => extensions.uid = Some(number(value)?),
                 b"gid" => extensions.gid = Some(number(value)?),
                 b"mtime" => {
-                    extensions.mtime = Some(time(value).ok_or(Fault::Malformed("a PAX mtime is no number"))?)
+                    extensions.mtime =
+                        Some(time(value).ok_or(Fault::Malformed("a PAX mtime is not a number"))?)
                 }
                 _ if key.starts_with(b"GNU.sparse.") => return Err(Fault::Sparse),
                 _ => {
                     if let Some(name) = key.strip_prefix(b"SCHILY.xattr.") {
-                        // Empty ones take memory too.
+                        // Empty attributes take up memory too.
                         extensions.xattr_bytes += (name.len() + value.len()).max(1);
                         extensions.xattrs.push((name.to_vec(), value.to_vec()));
                     }
@@ -291,7 +293,7 @@ impl<'l, R: Read> Archive<'l, R> {
     }
 }
 
-/// A number of the header; an empty field is 0, as in Go.
+/// Reads a numeric header field. As in Go, an empty field means 0.
 fn field(value: io::Result<u64>, raw: &[u8], fault: &'static str) -> Result<u64, Fault> {
     match value {
         Err(_) if is_blank(raw) => Ok(0),
@@ -319,7 +321,7 @@ fn pax_record(records: &[u8]) -> Option<(&[u8], &[u8], &[u8])> {
 
 fn number(text: &[u8]) -> Result<u64, Fault> {
     let number = std::str::from_utf8(text).ok().and_then(|text| text.parse().ok());
-    number.ok_or(Fault::Malformed("a PAX size or owner is no number"))
+    number.ok_or(Fault::Malformed("a PAX size or owner is not a number"))
 }
 
 /// Parse `-12.345` into seconds, rounded down, and nanoseconds.

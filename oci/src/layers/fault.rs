@@ -5,7 +5,7 @@ use super::stream::OverLimit;
 use crate::digest::Digest;
 use crate::disk::hint;
 
-/// An error of unpacking: the layer, the entry and the reason.
+/// A failure to unpack a layer, with the affected entry and the reason.
 #[derive(Debug, thiserror::Error)]
 #[error("layer {layer}{}: {fault}", entry.as_ref().map(|entry| format!(", entry {entry}")).unwrap_or_default())]
 pub struct Error {
@@ -17,6 +17,7 @@ pub struct Error {
     pub fault: Fault,
 }
 
+/// The reason why a layer or one of its entries could not be unpacked.
 #[derive(Debug, thiserror::Error)]
 pub enum Fault {
     #[error("the path is absolute: paths in a layer are relative to its root")]
@@ -31,7 +32,7 @@ pub enum Fault {
     Nul,
     #[error("the path is empty")]
     EmptyPath,
-    #[error("the layer's root would become something else than a directory")]
+    #[error("the layer's root would become something other than a directory")]
     Root,
     #[error("the path leads through the symbolic link {link}")]
     ThroughSymlink { link: String },
@@ -45,22 +46,23 @@ pub enum Fault {
     HardLinkKind { target: String, kind: &'static str },
     #[error("the symbolic link's target is empty or longer than 4095 bytes")]
     SymlinkTarget,
-    #[error("{kind} device {major}:{minor}: images may not bring device nodes")]
+    #[error("{kind} device {major}:{minor}: images may not contain device nodes")]
     Device { kind: &'static str, major: u32, minor: u32 },
     #[error("unsupported tar entry type {0:?}")]
     EntryType(char),
     #[error("sparse entries are not supported: pack the layer without `--sparse`")]
     Sparse,
-    #[error("whiteout of {0:?}, which is no name")]
+    #[error("whiteout of {0:?}, which is not a valid name")]
     Whiteout(String),
     #[error("extended attribute {0:?} belongs to overlayfs: a layer may not set it")]
     OverlayXattr(String),
-    // Without a hint: ENOSPC means here that the file system does not support an attribute of this size.
+    // No disk space hint here, because ENOSPC means that the file system does not support an attribute of
+    // this size.
     #[error("set the extended attribute {name:?} of {size} bytes: {source}")]
     Xattr { name: String, size: usize, source: io::Error },
     #[error("the extended attributes take more than {limit} bytes")]
     LargeXattrs { limit: usize },
-    #[error("the owner {0} is no valid user or group id")]
+    #[error("the owner {0} is not a valid user or group id")]
     Owner(u64),
     #[error("malformed tar: {0}")]
     Malformed(&'static str),
@@ -83,12 +85,12 @@ pub enum Fault {
 }
 
 impl Fault {
-    /// Whether the layer has more than its image may have.
+    /// Whether the layer exceeds its image's size or entry limit.
     pub(crate) fn is_over_limit(&self) -> bool {
         matches!(self, Fault::TooLarge { .. } | Fault::TooMany { .. })
     }
 
-    /// Convert the error of reading a layer.
+    /// Converts an error that occurred while reading a layer.
     pub(super) fn read(error: io::Error, limits: &Limits) -> Fault {
         if error.get_ref().is_some_and(|inner| inner.is::<OverLimit>()) {
             Fault::TooLarge { limit: limits.bytes }
@@ -99,7 +101,7 @@ impl Fault {
         }
     }
 
-    /// For `map_err` after a system call.
+    /// Returns a `map_err` adapter for a failed system call.
     pub(super) fn io<E: Into<io::Error>>(doing: &'static str) -> impl FnOnce(E) -> Fault {
         move |error| Fault::Io { doing, source: error.into() }
     }

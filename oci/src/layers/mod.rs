@@ -43,7 +43,7 @@ impl Default for Limits {
 /// How much of the limits a layer has used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LayerSize {
-    /// Of the decompressed archive.
+    /// The size of the decompressed archive.
     pub bytes: u64,
     pub entries: u64,
 }
@@ -58,11 +58,13 @@ pub struct ExpectedLayer {
     pub diff_id: Digest,
 }
 
-/// Unpack the layer in `blob` into the new directory `target`.
+/// Unpacks the layer in `blob` into the new directory `target`.
 ///
-/// `below` are the unpacked layers under this one, topmost first. A directory without an entry of its own gets the
-/// attributes that it has there. `limits` are what the layers below have left of those of the image. `progress` is called with the
-/// number of bytes of `blob` read since the last call. After an error the caller must delete `target`.
+/// `below` lists the unpacked lower layers, topmost first. A directory without its own entry inherits its
+/// attributes from them. `limits` is what remains of the image's limits after the lower layers. `progress` is
+/// called with the number of bytes read from `blob` since the last call.
+///
+/// On error, the caller must delete `target`.
 pub fn unpack(
     blob: File,
     source: &ExpectedLayer,

@@ -11,7 +11,7 @@ use crate::digest::Hasher;
 use crate::disk;
 
 const BUFFER_BYTES: usize = 1 << 17;
-/// The free space is read once for so many bytes of an archive.
+/// Free disk space is checked each time this many bytes have been read.
 const ROOM_CHECK_BYTES: u64 = 1 << 18;
 /// Magic numbers of gzip and zstd.
 const GZIP: [u8; 2] = [0x1f, 0x8b];
@@ -22,7 +22,7 @@ pub(crate) fn is_compressed(start: &[u8]) -> bool {
     start.starts_with(&GZIP) || is_zstd(start)
 }
 
-/// A stream may also begin with a skippable frame (RFC 8878, 3.1.2), as those of `pzstd` do.
+/// Detects zstd data, which may also begin with a skippable frame (RFC 8878, 3.1.2), as `pzstd` output does.
 fn is_zstd(start: &[u8]) -> bool {
     start.starts_with(&ZSTD) || matches!(start, [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..])
 }
@@ -58,8 +58,9 @@ impl<'a> Decompressed<'a> {
         Ok(Self { decoder, hasher: Hasher::default(), limit, left: limit, target: None })
     }
 
-    /// Also end, as at the limit, when images may use no more of this directory's file system. The limit alone does not keep
-    /// the reserve free: others write at the same time, and small files take more than their size.
+    /// Makes reads also fail with `OverLimit` once the file system of `target` has no more room for images.
+    /// The size limit alone cannot protect the reserve, because there are concurrent writers and small files
+    /// take more space than their size.
     pub(super) fn unpacked_to(self, target: &'a Path) -> Self {
         Self { target: Some(target), ..self }
     }

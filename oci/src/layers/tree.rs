@@ -24,7 +24,7 @@ const OPAQUE: &[u8] = b"trusted.overlay.opaque";
 
 pub(super) struct Tree {
     root: Rc<OwnedFd>,
-    /// Topmost first.
+    /// The lower layers, topmost first.
     below: Vec<OwnedFd>,
     /// The directory that was opened last. Most archives list the files of a directory in sequence.
     last: Option<(Vec<u8>, Rc<OwnedFd>)>,
@@ -114,7 +114,8 @@ impl Tree {
         Ok(dir)
     }
 
-    /// Create a directory without an entry (so far), with the attributes it has in the lower layers.
+    /// Creates a directory that has no entry in the archive yet, with the attributes that it has in the lower
+    /// layers.
     fn imply(&self, parent: &OwnedFd, names: &[&OsStr]) -> Result<OwnedFd, Fault> {
         let like = self.directory_below(names)?;
         let fd = make_directory(parent.as_raw_fd(), names[names.len() - 1])?;
@@ -154,7 +155,7 @@ impl Tree {
 
     /// Delete `name` in `parent` with all its content.
     pub(super) fn remove(&mut self, parent: &OwnedFd, name: &OsStr) -> Result<(), Fault> {
-        // It may be a descriptor of the deleted directory.
+        // The cached descriptor may refer to the directory being deleted.
         self.last = None;
         let path = Path::new(&fd_path(parent)).join(name);
         remove_all(&path).map_err(Fault::io("remove what an earlier entry put there"))
@@ -186,7 +187,7 @@ pub(super) fn open(dir: RawFd, name: &OsStr, flags: OFlag, mode: Mode) -> Result
     Ok(unsafe { OwnedFd::from_raw_fd(fd) })
 }
 
-/// The owner first: changing it clears setuid bits and capabilities.
+/// Sets the owner and then the mode, because changing the owner clears setuid bits and capabilities.
 pub(super) fn set_owner_and_mode(file: &OwnedFd, uid: u32, gid: u32, mode: u32) -> Result<(), Fault> {
     std::os::unix::fs::fchown(file, Some(uid), Some(gid)).map_err(Fault::io("set the owner"))?;
     fchmod(file.as_raw_fd(), Mode::from_bits_truncate(mode)).map_err(Fault::io("set the mode"))
@@ -208,7 +209,7 @@ pub(super) fn kind(stat: &FileStat) -> SFlag {
     SFlag::from_bits_truncate(stat.st_mode) & SFlag::S_IFMT
 }
 
-/// The representation of a deleted file in overlayfs.
+/// Creates a whiteout, which is how overlayfs represents a deleted file.
 pub(super) fn make_whiteout(parent: RawFd, name: &OsStr) -> Result<(), Fault> {
     let made = mknodat(Some(parent), name, SFlag::S_IFCHR, Mode::empty(), 0);
     made.map_err(Fault::io("make the whiteout"))
@@ -221,7 +222,7 @@ pub(super) fn set_opaque(dir: &OwnedFd) -> Result<(), Fault> {
 fn is_opaque(dir: &OwnedFd) -> bool {
     let Ok(name) = CString::new(OPAQUE) else { return false };
     let mut value = [0u8; 1];
-    // SAFETY: a NUL-terminated string, and a buffer of the given length.
+    // SAFETY: `name` is NUL-terminated, and the buffer has the given length.
     let len =
         unsafe { libc::fgetxattr(dir.as_raw_fd(), name.as_ptr(), value.as_mut_ptr().cast(), value.len()) };
     len == 1 && value == *b"y"
@@ -229,7 +230,7 @@ fn is_opaque(dir: &OwnedFd) -> bool {
 
 pub(super) fn set_xattr(file: &OwnedFd, name: &[u8], value: &[u8]) -> io::Result<()> {
     let name = CString::new(name)?;
-    // SAFETY: a NUL-terminated string, and `value.len()` bytes.
+    // SAFETY: `name` is NUL-terminated, and `value` is valid for `value.len()` bytes.
     done(unsafe { libc::fsetxattr(file.as_raw_fd(), name.as_ptr(), value.as_ptr().cast(), value.len(), 0) })
 }
 

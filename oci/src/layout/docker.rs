@@ -1,4 +1,5 @@
-//! Archives of `docker save` from before it wrote OCI layouts: manifest.json lists configs and layers by file name.
+//! Reads legacy `docker save` archives, which predate OCI layouts. Their manifest.json lists configs and
+//! layers by file name.
 
 use std::io::{self, Read};
 
@@ -44,7 +45,7 @@ fn image(files: &Files, entry: Entry, name: Option<&Reference>) -> Result<Found,
     }
     let config_bytes = files.read(&entry.config, "manifest.json")?;
     let config: ImageConfig = files.parse(&entry.config, &config_bytes)?;
-    // Before any is read: the list can name one large file a million times.
+    // Check the count before reading any layer, because the list could name one large file a million times.
     if entry.layers.len() > MAX_LAYERS {
         let manifest = Digest::of(&config_bytes);
         let layers = entry.layers.len();
@@ -60,7 +61,8 @@ fn image(files: &Files, entry: Entry, name: Option<&Reference>) -> Result<Found,
     Ok(Found { names, ..image })
 }
 
-/// Layers have no digest in such an archive. They are verified by the config's diff ids while they are unpacked.
+/// Hashes a layer to build its descriptor, since legacy archives have no layer digests. Layers are verified
+/// against the config's diff ids when they are unpacked.
 fn describe(files: &Files, layer: &str) -> Result<Descriptor, Error> {
     let (file, size) = files.open_file(layer, "manifest.json")?;
     let mut hasher = Hasher::default();

@@ -26,9 +26,9 @@ pub enum Error {
     Truncated { path: PathBuf, file: String },
     #[error("{}: {file}, which {needed_by} names, is missing", path.display())]
     MissingFile { path: PathBuf, file: String, needed_by: String },
-    #[error("{}: {file} has {found} bytes, announced are {announced}", path.display())]
+    #[error("{}: {file} has {found} bytes, expected {announced}", path.display())]
     Size { path: PathBuf, file: String, announced: u64, found: u64 },
-    #[error("{}: {file} has {size} bytes; real ones have at most {limit}", path.display())]
+    #[error("{}: {file} has {size} bytes (limit {limit})", path.display())]
     LargeDocument { path: PathBuf, file: String, size: u64, limit: u64 },
     #[error("{}: {file} has the digest {found}", path.display())]
     WrongDigest { path: PathBuf, file: String, found: Digest },
@@ -44,14 +44,14 @@ pub enum Error {
     LayerCount { path: PathBuf, manifest: Digest, layers: usize, diff_ids: usize },
     #[error("{}: the index {digest} is nested too deeply", path.display())]
     Nesting { path: PathBuf, digest: Digest },
-    #[error("{}: its indexes lead to more than {limit} bytes of documents; real ones lead to a few manifests", path.display())]
+    #[error("{}: its indexes reference more than {limit} bytes of documents", path.display())]
     ManyManifests { path: PathBuf, limit: u64 },
     #[error("{}: {image} is not for this machine ({wanted}); there is {available}", path.display())]
     NoPlatform { path: PathBuf, image: String, wanted: String, available: String },
     #[error("{}: the image has no name{tag}; give it one with --name NAME:TAG", path.display())]
     NoName { path: PathBuf, tag: String },
     #[error(
-        "{}: --name fits one image, the file holds {}; load it without to keep their names",
+        "{}: --name needs a single image, but the file holds {}; omit --name to keep their names",
         path.display(),
         names.join(", ")
     )]

@@ -49,7 +49,7 @@ enum Member {
     Link(String),
 }
 
-/// Non-blocking, since opening a FIFO would wait for its other end.
+/// Opens a file in non-blocking mode, because opening a FIFO would otherwise wait for a writer.
 fn open(path: &Path) -> io::Result<File> {
     OpenOptions::new().read(true).custom_flags(OFlag::O_NONBLOCK.bits()).open(path)
 }
@@ -58,7 +58,7 @@ impl Files {
     pub(super) fn open(store: &Store, path: &Path) -> Result<Self, Error> {
         let at = |doing| move |source| Error::Io { doing, path: path.to_owned(), source };
         let mut file = open(path).map_err(at("open"))?;
-        let found = file.metadata().map_err(at("look at"))?;
+        let found = file.metadata().map_err(at("stat"))?;
         if found.is_dir() {
             return Ok(Self { path: path.to_owned(), kind: Kinds::Directory });
         }
@@ -85,15 +85,15 @@ impl Files {
         matches!(self.kind, Kinds::Archive { .. })
     }
 
-    /// Open a file, and return its size; `None` if it is missing. In a directory, `name` must not come from outside:
-    /// it is not checked.
+    /// Opens a file and returns it with its size, or `None` if it is missing. For a directory layout, `name`
+    /// is not validated and must not be untrusted input.
     pub(super) fn find(&self, name: &str) -> Result<Option<(File, u64)>, Error> {
         let at = |doing| move |source| Error::Io { doing, path: self.path.join(name), source };
         match &self.kind {
             Kinds::Directory => {
                 let path = self.path.join(name);
                 let Some(file) = if_found(open(&path)).map_err(at("open"))? else { return Ok(None) };
-                let found = file.metadata().map_err(at("look at"))?;
+                let found = file.metadata().map_err(at("stat"))?;
                 if found.is_file() { Ok(Some((file, found.len()))) } else { Err(Error::NotAFile { path }) }
             }
             Kinds::Archive { file, members, .. } => {

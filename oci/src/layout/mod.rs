@@ -44,13 +44,14 @@ struct Found {
     manifest: Manifest,
     /// The file of each layer, in the order of the manifest.
     layer_files: Vec<String>,
-    /// The index, if the file has variants for other architectures, and these. They are stored for other nodes, and not unpacked.
+    /// The index, if the file has variants for other architectures. The variants themselves are in `others`,
+    /// and are stored for other nodes without being unpacked.
     variants: Option<Variants>,
     others: Vec<Found>,
 }
 
 impl Found {
-    /// Without names and variants.
+    /// Creates an image without names or variants.
     fn new(
         manifest: Manifest,
         manifest_bytes: Vec<u8>,
@@ -64,7 +65,8 @@ impl Found {
         Found { names, digest, manifest_bytes, config_bytes, manifest, layer_files, variants, others }
     }
 
-    /// The number of bytes to process, for the progress: all is copied, then the layers for this machine are unpacked.
+    /// Returns the total number of bytes for progress reporting. Everything is copied, and then this
+    /// machine's layers are unpacked.
     fn work(&self) -> u64 {
         let documents = |image: &Found| (image.manifest_bytes.len() + image.config_bytes.len()) as u64;
         let copied =
@@ -109,7 +111,7 @@ pub fn load(
     for image in &images {
         let mut lease = store.lease();
         if let Err(error) = store_image(store, &mut lease, &files, image, &mut advance) {
-            // What cannot be deleted now is left to the garbage collection. The load's error is more important.
+            // Garbage collection removes anything left over, and the load error matters more.
             let _ = lease.abandon(store);
             return Err(error);
         }

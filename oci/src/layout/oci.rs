@@ -17,7 +17,7 @@ use crate::reference::Reference;
 
 /// The full image name, written by containerd, BuildKit and Docker.
 const FULL_NAME: &str = "io.containerd.image.name";
-/// By the specification: a full name. Many tools write only a tag.
+/// The specification defines this annotation as a full name, but many tools write only a tag.
 const REF_NAME: &str = "org.opencontainers.image.ref.name";
 const MAX_NESTING: usize = 4;
 
@@ -78,7 +78,8 @@ fn reference(files: &Files, name: Option<&str>) -> Result<Reference, Error> {
     }
 }
 
-/// Read the variant for this machine, and those for other nodes. `index`: the digest of the document with the `descriptors`.
+/// Reads the variant for this machine and the variants for other nodes. `index` is the digest of the document
+/// that contains `descriptors`.
 fn read_variants(
     files: &Files,
     reference: Reference,
@@ -111,11 +112,12 @@ fn read_variants(
     Ok(image)
 }
 
-/// The manifests to which an index leads.
+/// The manifests reachable from an index.
 #[derive(Default)]
 struct Gathered {
     candidates: Vec<(Platform, Descriptor)>,
-    /// Of the documents that were read for them. Indexes can name one document many times, on each level.
+    /// The total size of the documents read so far. It is bounded because indexes can reference one document
+    /// many times at each level.
     read_bytes: u64,
 }
 

@@ -17,17 +17,21 @@ const MAX_BYTES: u64 = 1 << 30;
 const MAX_FILES: usize = 100_000;
 const HEADER_BYTES: u64 = 512;
 
-/// A file, its path in the image, and what it is.
+/// A source path, its path in the image, and its metadata.
 type Entry = (PathBuf, PathBuf, Metadata);
 
-/// Write an image that has `source` at the path `target` into the empty file `archive`, and return its digest. That stays the same as
-/// long as the files and their times do. Every user may read them, and execute what the owner may. Links below `source` stay links.
+/// Writes an image that contains `source` at the path `target` into the empty file `archive`, and returns the
+/// image's digest. The digest is stable as long as the files and their modification times are.
+///
+/// In the image, all files are world-readable, and world-executable if their owner can execute them. Symbolic
+/// links below `source` are preserved.
 ///
 /// # Errors
-/// Something cannot be read or written, is too large, or is not readable for all users here. The error names it.
+/// Fails if a file cannot be read or written, if the source is too large, or if a source file is not
+/// world-readable.
 pub fn pack(source: &Path, target: &str, mut archive: &File) -> io::Result<Digest> {
     let entries = list(source, target)?;
-    // The layer comes first. Its header follows when its digest is known.
+    // Write the layer first, and fill in its header once its digest is known.
     archive.seek(SeekFrom::Start(HEADER_BYTES))?;
     let mut layer = Builder::new(Hashed(BufWriter::new(archive), Hasher::default()));
     for entry in &entries {
@@ -61,7 +65,7 @@ pub fn pack(source: &Path, target: &str, mut archive: &File) -> io::Result<Diges
     Ok(Digest::of(manifest.as_bytes()))
 }
 
-/// In a fixed order, and without sockets, pipes and devices.
+/// Lists the files to pack in a deterministic order, skipping sockets, pipes and devices.
 fn list(source: &Path, target: &str) -> io::Result<Vec<Entry>> {
     let top = fs::metadata(source).map_err(about(source))?;
     if !top.is_dir() && !top.is_file() {
@@ -110,7 +114,7 @@ fn append(layer: &mut Builder<impl Write>, (path, name, meta): &Entry) -> io::Re
     } else if meta.is_dir() {
         layer.append_data(&mut header, name, io::empty())
     } else {
-        // Web servers tell browsers by it whether a file has changed.
+        // Keep the modification time, which web servers use to tell browsers whether a file has changed.
         header.set_mtime(meta.mtime().try_into().unwrap_or(0));
         layer.append_data(&mut header, name, File::open(path)?.take(meta.len()))
     }

@@ -8,7 +8,7 @@ use crate::content::{Store, TempPath};
 use crate::disk;
 use crate::layers::is_compressed;
 
-/// A file in the store. It is deleted when this is dropped.
+/// An upload in a temporary file of the store. The file is deleted when this value is dropped.
 #[derive(Debug)]
 pub struct Upload {
     temp: TempPath,
@@ -25,7 +25,8 @@ impl Upload {
         upload.check_room().map(|()| upload)
     }
 
-    /// Add the next bytes. Fails if the disk has no room for the rest, or the archive is compressed: then its size says nothing.
+    /// Appends the next bytes. Fails if the disk has no room for the rest, or if the archive is compressed,
+    /// which would make its size meaningless.
     pub fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
         if self.written == 0 && is_compressed(bytes) {
             return Err(io::Error::other("the archive is compressed"));
@@ -35,12 +36,12 @@ impl Upload {
         self.file.write_all(bytes)
     }
 
-    /// The number of bytes that have not come yet.
+    /// Returns the number of bytes still to be received.
     pub fn missing(&self) -> u64 {
         self.size.saturating_sub(self.written)
     }
 
-    /// For [`super::load`].
+    /// Returns the path to pass to [`super::load`].
     pub fn path(&self) -> &Path {
         self.temp.path()
     }

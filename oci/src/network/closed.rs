@@ -30,7 +30,7 @@ use super::rules::{ADDRESS, ALL_LINKS, Chain, PORT, Schema, SetType, TCP_AND_UDP
 use super::subnet::Subnet;
 use super::table::Table;
 
-/// What is closed, and for whom it is not.
+/// The closed ports, and the nodes that may still connect to them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClosedPorts {
     /// Ports of the node, for TCP and UDP.
@@ -39,7 +39,7 @@ pub struct ClosedPorts {
     pub nodes: BTreeSet<IpAddr>,
 }
 
-/// Addresses to which no port is closed: `10.0.0.0/8`, `fd00::/8`, or a single one.
+/// A network that may connect to closed ports, such as `10.0.0.0/8`, `fd00::/8` or a single address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TrustedNetwork {
     address: IpAddr,
@@ -52,7 +52,7 @@ impl TrustedNetwork {
         all.to_be_bytes().into_iter().take(octets(self.address).len()).collect()
     }
 
-    /// The packet comes from it.
+    /// Matches packets from this network.
     fn is_source(&self) -> Rule {
         let (family, field) = match self.address {
             IpAddr::V4(_) => (libc::NFPROTO_IPV4, SOURCE),
@@ -90,12 +90,13 @@ fn octets(address: IpAddr) -> Vec<u8> {
     }
 }
 
-/// On what the rules depend, other than the elements.
+/// Everything that the rules depend on, apart from set elements.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Layout {
     is_needed: bool,
     trusted: Vec<TrustedNetwork>,
-    /// A neighbour that uses the node as its router could reach all tasks by these addresses.
+    /// The service address range. It is closed too, because a neighbour using the node as its router could
+    /// otherwise reach every task.
     services: Option<Subnet>,
 }
 
@@ -110,7 +111,7 @@ impl Schema for Layout {
         SetType::set(Set::Nodes4, "nodes4", ADDRESS, 4),
         SetType::set(Set::Nodes6, "nodes6", ADDRESS_V6, 16),
     ];
-    /// After connection tracking (-200), and before the other table's NAT.
+    /// The arrival chain runs after connection tracking (priority -200) and before the main table's NAT.
     const CHAINS: &'static [Chain] =
         &[(ADMIT, None), (ARRIVAL, Some(("filter", InetHookNumber::PreRouting, -120)))];
 
@@ -129,7 +130,8 @@ impl Schema for Layout {
 
         let nodes =
             [joined([v4(), field_in(SOURCE, "nodes4")]), joined([v6(), field_in(SOURCE_V6, "nodes6")])];
-        // Also the containers of other agents on this machine, but no uplink with a name such as `cvlan0`.
+        // These prefixes also match the containers of other agents on this machine, but not an uplink named
+        // `cvlan0`, for example.
         let containers = (0..16).map(|digit: u8| format!("{ALL_LINKS}{digit:x}"));
         let links = [format!("{:\0<16}", "lo")].into_iter().chain(containers);
         let links = links.map(|name| linked(MetaKey::Iifname, &name, Operator::Equal));
@@ -147,16 +149,17 @@ impl Schema for Layout {
 }
 
 impl Networks {
-    /// Close no port to these networks.
+    /// Lets these networks connect to closed ports.
     pub fn with_trusted(self, trusted: Vec<TrustedNetwork>) -> Networks {
         Networks { trusted, ..self }
     }
 
-    /// Change what is closed, in one step. `decide` gets the ports that are closed now, also by an earlier agent, and the
-    /// [redirects](Networks::redirects); no other change happens between that and the result. Open connections stay.
+    /// Atomically changes which ports are closed. `decide` receives the currently closed ports, including any
+    /// closed by an earlier agent, and the [redirects](Networks::redirects). Nothing else changes until its
+    /// result has been applied. Existing connections stay open.
     ///
-    /// Service addresses are closed too, also on a node without ports: they lead to the tasks of other nodes. A node that has neither,
-    /// or that trusts everybody, needs no packet rules for this.
+    /// Service addresses are closed too, even on a node without closed ports, because they route to tasks on
+    /// other nodes. A node that has neither, or that trusts everyone, needs no packet rules for this.
     pub fn close_ports(
         &self,
         decide: impl FnOnce(BTreeSet<u16>, &BTreeMap<u16, SocketAddrV4>) -> ClosedPorts,
@@ -170,11 +173,13 @@ impl Networks {
         let closed = table.iter().flat_map(|table| table.elements().of(Set::Closed, &[]));
         let closed = closed.map(|([high, low, ..], _)| u16::from_be_bytes([*high, *low])).collect();
         let wanted = decide(closed, &state.redirects);
-        // It stays when its last port is given back: creating it costs a start more than adding an element.
+        // Keep the table when its last port is released, because recreating it would slow a task's start more
+        // than adding an element.
         let exists = table.as_ref().is_ok_and(|table| table.is_written());
         let services = state.services.as_ref().map(|services| services.range);
         if self.trusts_everybody() || wanted.ports.is_empty() && services.is_none() && !exists {
-            // What an earlier agent has left. One without permission for packet rules has left nothing.
+            // Remove any table left by an earlier agent. An agent without permission for packet rules cannot
+            // have left one.
             if let (true, Ok(table)) = (is_first, table) {
                 let _ = table.update(Layout::default(), &Change::default());
             }
@@ -193,7 +198,8 @@ impl Networks {
         table.update(Layout { is_needed: true, trusted: self.trusted.clone(), services }, &change)
     }
 
-    /// Remove the rules for closed ports, also those that an earlier agent has left. For a node without containers.
+    /// Removes the rules for closed ports, including any left by an earlier agent. Use this on a node without
+    /// containers.
     pub fn open_all_ports(&self) -> Result<(), Error> {
         let mut state = self.state.lock();
         let mut table = state.closed.take().map_or_else(|| self.adopt_closed(), Ok)?;

@@ -1,4 +1,4 @@
-//! Ends connections to endpoints that are gone, and from clients that are.
+//! Terminates connections whose endpoint or client is gone.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -13,16 +13,20 @@ use super::netlink::Socket;
 use super::{Networks, PublicPort, namespace, services, sockets};
 
 impl Networks {
-    /// Let clients of this node move on from endpoints that have stopped or do not answer: UDP clients that go on sending from
-    /// the same port, and TCP connections that are not yet established, would stay with the old one. Established connections
-    /// stay. Returns how many moved. Call it after [`Networks::set_services`].
+    /// Moves this node's clients away from endpoints that have stopped or are not responding, and returns how
+    /// many moved. Call this after [`Networks::set_services`].
+    ///
+    /// Otherwise, UDP clients that keep sending from the same port and TCP connections that are not yet
+    /// established would stick to the old endpoint. Established connections are not affected.
     pub fn move_clients(&self, endpoints: &[SocketAddrV4]) -> Result<usize, Error> {
         self.forget(endpoints, false).map(|gone| gone.len())
     }
 
-    /// Let UDP clients reach these public ports, and their endpoints on this node, if they began to send while no rule led
-    /// anywhere. The kernel decides at the first packet, and keeps that for as long as a client goes on sending from the same
-    /// port. Returns how many there were. Call it after [`Networks::set_public_ports`].
+    /// Unblocks UDP clients that started sending to these public ports, or to their endpoints on this node,
+    /// before a rule existed. Returns how many there were. Call this after [`Networks::set_public_ports`].
+    ///
+    /// The kernel routes a flow based on its first packet, and keeps that decision for as long as the client
+    /// sends from the same port.
     pub fn admit_clients(&self, ports: &[PublicPort]) -> Result<usize, Error> {
         let served = ports.iter().filter(|port| port.udp && !port.endpoints.is_empty());
         let numbers: BTreeSet<u16> = served
@@ -31,7 +35,8 @@ impl Networks {
         if numbers.is_empty() {
             return Ok(0);
         }
-        // Answers from the same port of another machine still need their record.
+        // Only match local addresses, because replies from the same port on another machine still need their
+        // conntrack entry.
         let is_meant =
             |to: SocketAddrV4| numbers.contains(&to.port()) && UdpSocket::bind((*to.ip(), 0)).is_ok();
         conntrack::forget_untranslated(is_meant)
@@ -39,9 +44,9 @@ impl Networks {
             .map_err(Error::diagnosis("remove records of connections", "nf_conntrack_netlink"))
     }
 
-    /// End all connections of this node to endpoints whose node is lost. Programs get an error at once. Connections that
-    /// are not yet established find another endpoint. Returns how many there were. Call it after
-    /// [`Networks::set_services`].
+    /// Terminates this node's connections to endpoints on a lost node, and returns how many there were.
+    /// Programs get an error immediately, and connections that are not yet established move to another
+    /// endpoint. Call this after [`Networks::set_services`].
     pub fn end_connections(&self, endpoints: &[SocketAddrV4]) -> Result<usize, Error> {
         let gone = self.forget(endpoints, true)?;
         let open: Vec<Connection> = gone.iter().filter(|connection| connection.is_open).copied().collect();
@@ -51,8 +56,9 @@ impl Networks {
         Ok(gone.len())
     }
 
-    /// End all connections of containers with these lost nodes, and those to `ports` of this node. A server that only waits
-    /// for the next request would keep them for hours, and a database the locks of a client that is gone.
+    /// Terminates the connections between these lost nodes and this node's containers or `ports`. Otherwise,
+    /// an idle server would keep them open for hours, and a database would keep holding a vanished client's
+    /// locks.
     pub fn end_clients(&self, nodes: &[Ipv4Addr], ports: &RangeInclusive<u16>) -> Result<(), Error> {
         if nodes.is_empty() {
             return Ok(());
@@ -77,10 +83,11 @@ impl Networks {
     }
 }
 
-/// Removes the records of open TCP connections to containers that are gone, so that the node answers their next packet with a reset.
+/// Deletes the conntrack entries of open TCP connections to removed containers, so that the node responds to
+/// their next packet with a reset.
 ///
-/// Otherwise the FIN of a client that closes late gets no answer. The records on both nodes then outlive its socket, and lead the
-/// next connection from the same port to the removed container.
+/// Otherwise, a late FIN from a client goes unanswered. The entries on both nodes then outlive the client's
+/// socket, and route the next connection from the same port to the removed container.
 pub(super) fn forget_removed(endpoints: Vec<SocketAddrV4>) {
     if !endpoints.is_empty()
         && let Err(error) =
@@ -123,7 +130,7 @@ fn abort_clients(nodes: &[Ipv4Addr], ports: &RangeInclusive<u16>, containers: &[
         return Ok(());
     }
     namespace::within_others(|| {
-        // Other programs have network namespaces, too.
+        // Skip network namespaces that belong to other programs.
         if !containers.iter().any(|address| UdpSocket::bind((*address, 0)).is_ok()) {
             return Ok(());
         }

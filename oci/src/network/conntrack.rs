@@ -1,5 +1,5 @@
-//! The kernel's records of connections. They keep the endpoint that a connection was led to, also when the rules lead
-//! elsewhere by now.
+//! The kernel's connection tracking table. An entry keeps routing a connection to its original endpoint, even
+//! after the rules have changed.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -24,23 +24,26 @@ pub(super) struct Connection {
     pub(super) is_established: bool,
 }
 
-/// Rules that translate addresses make the kernel record every connection of the machine, until two minutes after its
-/// end. If there is no room, it drops packets. So allow as many records as it does by default on machines with more than
-/// 4 GB of memory; they take 80 MB if all are used.
+/// Raises the conntrack limit to the kernel's default for machines with more than 4 GB of memory. A full
+/// table takes 80 MB.
+///
+/// NAT rules make the kernel track every connection on the machine until two minutes after it ends, and it
+/// drops packets when the table is full.
 pub(super) fn make_room() {
     const RECORDS: u32 = 1 << 18;
     const SETTING: &str = "/proc/sys/net/netfilter/nf_conntrack_max";
     let now = fs::read_to_string(SETTING).ok().and_then(|text| text.trim().parse().ok());
     if now.is_some_and(|now: u32| now < RECORDS) {
-        // Only the machine's first network namespace may change it.
+        // Only the initial network namespace may change this setting.
         if let Err(error) = fs::write(SETTING, RECORDS.to_string()) {
             tracing::debug!("cannot set {SETTING} to {RECORDS}: {error}");
         }
     }
 }
 
-/// Remove the records that lead to these endpoints, if `is_meant` accepts them. The next packet chooses again.
-/// Connections that have ended do not count: a new one from the same port gets a new record.
+/// Deletes the entries for these endpoints that `is_meant` accepts, so that the next packet picks an endpoint
+/// again. Closed connections are skipped, because a new connection from the same port gets a new entry
+/// anyway.
 pub(super) fn forget(
     endpoints: &BTreeSet<SocketAddrV4>,
     is_meant: impl Fn(&Connection) -> bool,
@@ -58,14 +61,15 @@ pub(super) fn list(endpoints: &BTreeSet<SocketAddrV4>) -> io::Result<Vec<Connect
 
 fn requests_for(endpoints: &BTreeSet<SocketAddrV4>) -> Vec<Raw> {
     let hosts: BTreeSet<Ipv4Addr> = endpoints.iter().map(|endpoint| *endpoint.ip()).collect();
-    // For each request the kernel walks its whole hash table, which takes 10 ms even if that is empty. A filter takes one host.
+    // Each request makes the kernel walk its whole hash table, which takes 10 ms even when empty. A filter
+    // matches only one host, so dump everything if there are more than two.
     match hosts.len() {
         0..=2 => hosts.into_iter().map(answered_by).collect(),
         _ => vec![message(GET)],
     }
 }
 
-/// Remove the records of UDP clients whose packets no rule has translated, if `is_meant` accepts the address to which they send.
+/// Deletes the entries of untranslated UDP flows whose destination `is_meant` accepts.
 pub(super) fn forget_untranslated(is_meant: impl Fn(SocketAddrV4) -> bool) -> io::Result<Vec<Connection>> {
     let untranslated = |record: &[u8]| {
         let asked = attribute(record, &[ASKED])?;
@@ -79,10 +83,10 @@ pub(super) fn forget_untranslated(is_meant: impl Fn(SocketAddrV4) -> bool) -> io
     delete(vec![message(GET)], |record| untranslated(record).filter(|(_, it)| is_meant(it.server)))
 }
 
-/// The part of a record that identifies it, and what the client sees.
+/// The tuple that identifies a conntrack entry, and the connection as its client sees it.
 type Record = (Vec<u8>, Connection);
 
-/// The records that `select` finds in the answers to `requests`.
+/// Sends `requests` and returns the entries that `select` picks from the responses.
 fn find(
     socket: &mut Socket,
     requests: Vec<Raw>,
@@ -95,14 +99,15 @@ fn find(
     Ok(found)
 }
 
-/// Remove the records that `select` finds in the answers to `requests`. Returns those that were still there.
+/// Deletes the entries that `select` picks from the responses to `requests`. Returns the ones that still
+/// existed.
 fn delete(requests: Vec<Raw>, select: impl Fn(&[u8]) -> Option<Record>) -> io::Result<Vec<Connection>> {
     let mut socket = Socket::open(NETLINK_NETFILTER)?;
     let mut gone = Vec::new();
     for (asked, connection) in find(&mut socket, requests, select)? {
         let mut delete = message(DELETE);
         add_attribute(&mut delete.content, ASKED | NESTED, &asked);
-        // It may have ended by itself.
+        // The connection may have ended in the meantime.
         gone.extend(tolerate(libc::ENOENT, socket.ask(delete, NLM_F_ACK, |_| {}))?.map(|()| connection));
     }
     Ok(gone)
@@ -112,7 +117,7 @@ const GET: u8 = 1;
 const DELETE: u8 = 2;
 
 const NESTED: u16 = 1 << 15;
-/// Addresses and ports of the client's packets, and of the answers.
+/// The attribute with the addresses and ports of the original direction. `ANSWERED` is the reply direction.
 const ASKED: u16 = 1;
 const ANSWERED: u16 = 2;
 const FILTER: u16 = 25;
@@ -121,7 +126,8 @@ fn message(kind: u8) -> Raw {
     Raw { kind: u16::from_be_bytes([1, kind]), content: vec![libc::AF_INET as u8, 0, 0, 0] }
 }
 
-/// Asks for the records of connections that this host answers. A kernel before 5.8 sends all.
+/// Builds a request for the connections whose replies come from `host`. Kernels before 5.8 ignore the filter
+/// and send all entries.
 fn answered_by(host: Ipv4Addr) -> Raw {
     const SOURCE_ADDRESS: u32 = 1;
     let mut addresses = Vec::new();
@@ -136,14 +142,14 @@ fn answered_by(host: Ipv4Addr) -> Raw {
     message
 }
 
-/// A record of a connection to one of the endpoints.
+/// Parses a conntrack entry if it is a live connection to one of `endpoints`.
 fn parse(record: &[u8], endpoints: &BTreeSet<SocketAddrV4>) -> Option<Record> {
     let asked = attribute(record, &[ASKED])?;
     let endpoint = end(attribute(record, &[ANSWERED])?, 1)?;
     let state = attribute(record, &[4, 1, 1]).and_then(|state| state.first());
-    // In TIME_WAIT or CLOSE.
+    // States 7 and 8 are TIME_WAIT and CLOSE.
     let has_ended = matches!(state, Some(7 | 8));
-    // From ESTABLISHED to LAST_ACK. UDP has no state.
+    // States 3 to 6 range from ESTABLISHED to LAST_ACK. UDP has no state.
     let is_open = matches!(state, Some(3..=6));
     if has_ended || !endpoints.contains(&endpoint) {
         return None;
@@ -154,7 +160,7 @@ fn parse(record: &[u8], endpoints: &BTreeSet<SocketAddrV4>) -> Option<Record> {
     Some((asked.to_vec(), Connection { client, server, is_open, is_established }))
 }
 
-/// The source (1) or destination (2) of packets.
+/// Extracts the source (`which` = 1) or destination (2) from a tuple.
 fn end(tuple: &[u8], which: u16) -> Option<SocketAddrV4> {
     let address: [u8; 4] = *attribute(tuple, &[1, which])?.first_chunk()?;
     let port = *attribute(tuple, &[2, which + 1])?.first_chunk()?;

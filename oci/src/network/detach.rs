@@ -13,7 +13,7 @@ use super::{Networks, connections, conntrack, host_socket, links};
 /// The longest time for which a link outlives its run. At 1 Mbit/s it is about enough for the 4 MiB of a full send buffer.
 const MAX_LINGER: Duration = Duration::from_secs(30);
 
-/// A run whose link stays for unsent data.
+/// A run whose link is kept because it has unsent data.
 pub(super) struct Lingering {
     endpoints: Vec<SocketAddrV4>,
     until: Instant,
@@ -42,8 +42,8 @@ impl Networks {
         self.unlink(run, endpoints)
     }
 
-    /// Remove the links of detached runs that have sent everything, or whose time is over; with `all`, of each one. Call it every
-    /// few seconds.
+    /// Removes the links of detached runs that have sent everything or timed out, or of every detached run if
+    /// `all` is set. Call this every few seconds.
     pub fn detach_lingering(&self, all: bool) -> Result<(), Error> {
         let lingering = std::mem::take(&mut self.state.lock().lingering);
         let mut result = Ok(());

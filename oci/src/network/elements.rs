@@ -1,5 +1,5 @@
-//! The elements of the table's sets and maps, as values. The kernel has the same ones: each change is computed here
-//! and sent as a difference.
+//! An in-memory mirror of the elements in the kernel's sets and maps. Each change is computed here and sent
+//! as a difference.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -22,9 +22,9 @@ pub(super) enum Set {
     Nodes6,
 }
 
-/// A key as the kernel has it: each field begins at a multiple of four bytes. Shorter keys end with zeros.
+/// A key in the kernel's format: each field is aligned to four bytes, and short keys are padded with zeros.
 pub(super) type Key = [u8; 16];
-/// What a map leads to: an address, and a port in the fifth and sixth byte. Zeros for a set.
+/// A map value: a four-byte address followed by a two-byte port. It is all zeros for a set.
 pub(super) type Data = [u8; 8];
 
 /// Join the fields of a key.
@@ -76,7 +76,7 @@ impl Elements {
         self.0.range((set, first)..=(set, last)).map(|((_, key), data)| (key, data))
     }
 
-    /// Ports of the node, and where this map leads them.
+    /// Returns the node ports in `map` with the endpoints that they are routed to.
     pub(super) fn ports(&self, map: Set) -> impl Iterator<Item = (u16, SocketAddrV4)> {
         let port = |key: &Key| Some(u16::from_be_bytes(*key.first_chunk()?));
         self.of(map, &[]).filter_map(move |(key, to)| port(key).zip(target(to)))
@@ -109,7 +109,7 @@ impl Elements {
 }
 
 impl Change {
-    /// Add what makes `wanted` the only elements of the set whose keys begin with `prefix`.
+    /// Extends the change so that `wanted` replaces all elements of `set` whose keys start with `prefix`.
     pub(super) fn replace(&mut self, now: &Elements, set: Set, prefix: &[u8], wanted: &BTreeMap<Key, Data>) {
         let stays = |key: &Key, data: &Data| wanted.get(key) == Some(data);
         let gone = now.of(set, prefix).filter(|(key, data)| !stays(key, data));

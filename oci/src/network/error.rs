@@ -4,7 +4,7 @@ use std::io;
 
 use super::subnet::Subnet;
 
-/// A container cannot have a network of its own.
+/// A container's network or the node's packet rules could not be set up.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The kernel lacks a feature.
@@ -33,7 +33,7 @@ pub enum Error {
     Full {
         /// The node's subnet.
         subnet: Subnet,
-        /// The number of its addresses.
+        /// The number of addresses in the subnet.
         room: u32,
     },
     /// The configured subnet is in use elsewhere.
@@ -67,9 +67,9 @@ pub enum Error {
 #[derive(Clone, Copy, Debug)]
 pub struct Feature {
     name: &'static str,
-    /// The kernel modules that provide it.
+    /// The kernel modules that provide the feature.
     module: &'static str,
-    /// What works without it.
+    /// A message suffix that says what still works without the feature.
     otherwise: &'static str,
 }
 
@@ -90,7 +90,7 @@ impl Feature {
         otherwise: ". If another firewall protects this machine, `trusted = [\"0.0.0.0/0\", \"::/0\"]` in the agent's configuration file leaves all ports open",
     };
 
-    /// One that private networks need.
+    /// Describes a feature that private networks need.
     const fn private(name: &'static str, module: &'static str) -> Feature {
         Feature { name, module, otherwise: ", or run the task with the node's network" }
     }
@@ -102,8 +102,8 @@ impl Error {
         matches!(self, Error::Step { .. } | Error::Full { .. })
     }
 
-    /// Converts an error of an optional kernel feature: by its number, the feature is missing or the operation
-    /// failed.
+    /// Returns a `map_err` adapter for an operation that needs an optional kernel feature. The error number
+    /// tells a missing feature from an ordinary failure.
     pub(super) fn feature(step: impl Into<String>, feature: Feature) -> impl FnOnce(io::Error) -> Error {
         move |source| match source.raw_os_error() {
             Some(
@@ -113,12 +113,12 @@ impl Error {
         }
     }
 
-    /// The kernel cannot tell about connections, or failed to.
+    /// Returns a `map_err` adapter for operations that inspect or terminate connections, which need `module`.
     pub(super) fn diagnosis(step: &'static str, module: &'static str) -> impl FnOnce(io::Error) -> Error {
         let otherwise = ". Without it, connections to a lost node end only by their own timeouts";
         let feature = Feature { name: "a way to end connections", module, otherwise };
         move |source| match source.raw_os_error() {
-            // Its answer for an unknown part of netfilter.
+            // The kernel returns these errors for an unknown netfilter subsystem.
             Some(libc::EINVAL | libc::ENOENT) => Error::Missing { step: step.into(), feature, source },
             _ => Error::Step { step: step.into(), source },
         }

@@ -31,7 +31,7 @@ fn load((base, offset, length): Field, to: Register) -> Expressions {
     ])
 }
 
-/// Load what the kernel knows about the packet.
+/// Loads packet metadata.
 fn meta(key: MetaKey) -> Expressions {
     Expressions::Meta(vec![Meta::DestinationRegister(Register::Reg1), Meta::Key(key)])
 }
@@ -66,7 +66,7 @@ pub(super) fn joined<const N: usize>(parts: [Rule; N]) -> Rule {
     parts.into_iter().flatten().collect()
 }
 
-/// An address (`SOURCE` or `DESTINATION`) is in the subnet.
+/// Matches packets whose address (`SOURCE` or `DESTINATION`) is in the subnet.
 pub(super) fn within(field: Field, subnet: &Subnet) -> Rule {
     network(field, subnet, Operator::Equal)
 }
@@ -82,34 +82,35 @@ fn network(field: Field, subnet: &Subnet, operator: Operator) -> Rule {
     rule
 }
 
-/// In a table for both IP versions: the packet has this one, `NFPROTO_IPV4` or `NFPROTO_IPV6`.
+/// Matches packets of one IP version (`NFPROTO_IPV4` or `NFPROTO_IPV6`) in a dual-stack table.
 pub(super) fn ip_version(family: i32) -> Rule {
     vec![meta(MetaKey::Nfproto), compare(Operator::Equal, [family as u8])]
 }
 
-/// The bits of a field that `mask` has are those of `value`.
+/// Matches packets whose field equals `value` after applying `mask`.
 pub(super) fn has_bits(field: Field, mask: &[u8], value: &[u8]) -> Rule {
     vec![load(field, Register::Reg1), masked(mask), compare(Operator::Equal, value)]
 }
 
-/// A field is in the set.
+/// Matches packets whose field is in the set.
 pub(super) fn field_in(field: Field, set: &str) -> Rule {
     vec![load(field, Register::Reg1), contained(set)]
 }
 
-/// The packet is not for a single other machine: it is for this node, or a broadcast or multicast.
+/// Matches local, broadcast and multicast packets, but not unicast packets for another machine.
 pub(super) fn not_forwarded() -> Rule {
     const UNICAST: u32 = libc::RTN_UNICAST as u32;
-    // Register 1, result: the address's type, flags: for the destination.
+    // Look up the destination's address type and store it in register 1.
     vec![other("fib", &[(1, 1), (2, 3), (3, 2)]), compare(Operator::NotEqual, UNICAST.to_ne_bytes())]
 }
 
-/// The packet's link (`Iifname` or `Oifname`) has a name that begins with `prefix`, or (`NotEqual`) does not.
+/// Matches packets whose link name (`Iifname` or `Oifname`) starts with `prefix`. `NotEqual` inverts the
+/// match.
 pub(super) fn linked(which: MetaKey, prefix: &str, operator: Operator) -> Rule {
     vec![meta(which), compare(operator, prefix)]
 }
 
-/// The packet arrived on a link whose name is in the set.
+/// Matches packets that arrived on a link whose name is in the set.
 pub(super) fn arrived_on(set: &str) -> Rule {
     vec![meta(MetaKey::Iifname), contained(set)]
 }
@@ -130,9 +131,10 @@ pub(super) fn to_ports(ports: &std::ops::RangeInclusive<u16>) -> Rule {
     ]
 }
 
-/// The route to the packet's source does not use the link on which it arrived.
+/// Matches packets that fail the reverse path check: the route to their source does not use the link that
+/// they arrived on.
 pub(super) fn forged() -> Rule {
-    // Register 1, result: the route's link, flags: for the source, and only by the link of arrival.
+    // Look up the route to the source, restricted to the input link, and store its output link in register 1.
     vec![other("fib", &[(1, 1), (2, 1), (3, 1 | 8)]), compare(Operator::Equal, [0; 4])]
 }
 
@@ -144,12 +146,12 @@ pub(super) fn ping() -> Rule {
     ])
 }
 
-/// One of the packet's addresses belongs to this node, or (`NotEqual`) does not.
+/// Matches packets whose address in `field` belongs to this node. `NotEqual` inverts the match.
 pub(super) fn local(field: Field, operator: Operator) -> Rule {
     const LOCAL: u32 = libc::RTN_LOCAL as u32;
-    // Flags: source or destination.
+    // The flags select the source or the destination.
     let which = if field == SOURCE { 1 } else { 2 };
-    // Register 1, result: the address's type.
+    // Store the address type in register 1.
     vec![other("fib", &[(1, 1), (2, 3), (3, which)]), compare(operator, LOCAL.to_ne_bytes())]
 }
 
@@ -164,22 +166,22 @@ fn conntrack(key: u32, bits: u32, operator: Operator) -> Rule {
     vec![other("ct", &[(1, 1), (2, key)]), masked(bits.to_ne_bytes()), compare(operator, [0; 4])]
 }
 
-/// The connection's destination was translated, or (`false`) was not.
+/// Matches connections whose destination was translated, or was not if `wanted` is false.
 pub(super) fn translated(wanted: bool) -> Rule {
     conntrack(CT_STATUS, IPS_DST_NAT, if wanted { Operator::NotEqual } else { Operator::Equal })
 }
 
-/// The packet is not an answer, and belongs to no connection that was answered.
+/// Matches packets that are neither part of nor related to an established connection.
 pub(super) fn unanswered() -> Rule {
     conntrack(CT_STATE, STATE_ESTABLISHED | STATE_RELATED, Operator::Equal)
 }
 
-/// Connection tracking cannot relate the packet to a connection, nor begin one with it.
+/// Matches packets that connection tracking can neither assign to a connection nor start one with.
 pub(super) fn invalid() -> Rule {
     conntrack(CT_STATE, STATE_INVALID, Operator::NotEqual)
 }
 
-/// The client connected to an address in this subnet.
+/// Matches connections whose original destination is in this subnet.
 pub(super) fn asked_for(subnet: &Subnet) -> Rule {
     const ORIGINAL_DESTINATION: u32 = 20;
     let word = |kind, value: u32| DefaultNla::new(kind, value.to_be_bytes().to_vec());
@@ -203,7 +205,7 @@ fn looked_up(map: &str) -> Expressions {
     ])
 }
 
-/// The packet's destination, address and port, is in the set.
+/// Matches packets whose destination address and port are in the set.
 pub(super) fn to_one_of(set: &str) -> Rule {
     vec![load(DESTINATION, Register::Reg1), load(DESTINATION_PORT, Register::Reg32_01), contained(set)]
 }
@@ -213,24 +215,27 @@ fn translate() -> Expressions {
     other("nat", &[(1, 1), (2, libc::NFPROTO_IPV4 as u32), (3, 1), (5, 9)])
 }
 
-/// Translate the destination to what the map has for its port. If it has nothing, the next rule follows.
+/// Translates the destination by looking up its port in `map`. Without an entry, evaluation continues with
+/// the next rule.
 pub(super) fn forward_port(map: &str) -> Rule {
     vec![load(DESTINATION_PORT, Register::Reg1), looked_up(map), translate()]
 }
 
-/// Translate the destination to what the map has for it and a slot, from `slots` times 4096 on. The client's address
-/// and port choose the slot: by chance, the next packet of a quiet connection that the kernel has forgotten would
-/// reach another endpoint.
+/// Translates the destination by looking it up in `map` together with a slot number. Slots are numbered from
+/// `slots` times 4096.
+///
+/// The slot is a hash of the client's address and port. With a random choice, the next packet of an idle
+/// connection that the kernel has forgotten could reach a different endpoint.
 pub(super) fn choose(map: &str, slots: u32) -> Rule {
     choose_by(load(DESTINATION, Register::Reg1), map, slots)
 }
 
-/// The same by the packet's protocol and port, whatever its address.
+/// Like `choose`, but keyed by the packet's protocol and port, regardless of its address.
 pub(super) fn choose_by_port(map: &str, slots: u32) -> Rule {
     choose_by(meta(MetaKey::L4Proto), map, slots)
 }
 
-/// The packet's protocol, this port of it, and this address of it if one is given, are in the set.
+/// Matches packets whose protocol, `port` field and optional `address` field form an element of the set.
 pub(super) fn port_in(set: &str, port: Field, address: Option<Field>) -> Rule {
     let mut rule = vec![meta(MetaKey::L4Proto), load(port, Register::Reg32_01)];
     rule.extend(address.map(|field| load(field, Register::Reg32_02)));
@@ -238,14 +243,14 @@ pub(super) fn port_in(set: &str, port: Field, address: Option<Field>) -> Rule {
     rule
 }
 
-/// Overwrite an address of this one packet, and correct its checksums. Connection tracking is not told.
+/// Rewrites an address in this packet only and fixes its checksums, bypassing connection tracking.
 pub(super) fn overwrite((base, offset, length): Field, address: std::net::Ipv4Addr) -> Rule {
-    // From register 1; the internet checksum at byte 10, and that of TCP or UDP too.
+    // Write from register 1, and update both the IP checksum at byte 10 and the TCP or UDP checksum.
     let write = [(5, 1), (2, base), (3, offset), (4, length), (6, 1), (7, 10), (8, 1)];
     vec![value(Register::Reg1, address.octets()), other("payload", &write)]
 }
 
-/// `first` loads the first field of the key.
+/// Builds a load-balancing rule. `first` loads the first field of the map key.
 fn choose_by(first: Expressions, map: &str, slots: u32) -> Rule {
     const SEED: u32 = 0x636f_7665;
     let source = Register::Reg3.into();
@@ -277,8 +282,8 @@ pub(super) fn masquerade() -> Rule {
     vec![other("masq", &[])]
 }
 
-/// The same for TCP or UDP, with a source port that no task listens on. Otherwise a connection that is led back to the
-/// node from which it came could look like the answer to itself.
+/// Masquerades TCP or UDP with a source port that no task listens on. Otherwise, a connection routed back to
+/// the node that it came from could be mistaken for its own reply.
 pub(super) fn masquerade_with_client_port() -> Rule {
     vec![
         value(Register::Reg1, 32768u16.to_be_bytes()),
@@ -287,7 +292,7 @@ pub(super) fn masquerade_with_client_port() -> Rule {
     ]
 }
 
-/// Lead the packet to this node itself.
+/// Redirects the packet to this node.
 pub(super) fn redirect() -> Rule {
     vec![other("redir", &[])]
 }
@@ -311,7 +316,7 @@ pub(super) fn discard() -> Rule {
     verdict(vec![VerdictAttribute::Code(DROP)])
 }
 
-/// Ends this table's chain. Other firewalls may still drop the packet.
+/// Accepts the packet in this table. Other firewalls may still drop it.
 pub(super) fn accept() -> Rule {
     const ACCEPT: Verdict = Verdict::Other(1);
     verdict(vec![VerdictAttribute::Code(ACCEPT)])
@@ -321,18 +326,18 @@ pub(super) fn jump(chain: &str) -> Rule {
     verdict(vec![VerdictAttribute::Code(Verdict::Jump), VerdictAttribute::Chain(chain.into())])
 }
 
-/// Answer with a TCP reset.
+/// Rejects the packet with a TCP reset.
 pub(super) fn reset() -> Rule {
     vec![other("reject", &[(1, 1)])]
 }
 
-/// Answer that the port is unreachable.
+/// Rejects the packet with ICMP port unreachable.
 pub(super) fn unreachable() -> Rule {
     const PORT_UNREACHABLE: u8 = 3;
     reject(0, PORT_UNREACHABLE)
 }
 
-/// The same in a table for both IP versions.
+/// Rejects the packet with port unreachable, in a dual-stack table.
 pub(super) fn unreachable_in_any_version() -> Rule {
     const ICMPX_PORT_UNREACHABLE: u8 = 1;
     reject(2, ICMPX_PORT_UNREACHABLE)

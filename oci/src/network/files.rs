@@ -12,7 +12,7 @@ pub enum NetworkMode {
     Host,
     /// A private network, with this address.
     Private(Ipv4Addr),
-    /// No network but a loopback.
+    /// Only a loopback interface.
     None,
 }
 
@@ -31,8 +31,8 @@ pub struct EtcFiles {
 }
 
 impl EtcFiles {
-    /// The content of the files; nothing is written to `dir` yet. `resolv_conf`: None is that of the host, without servers
-    /// that the container cannot reach.
+    /// Prepares the files without writing to `dir` yet. If `resolv_conf` is `None`, the host's is used, minus
+    /// the servers that the container cannot reach.
     pub fn new(dir: PathBuf, hostname: &str, whose: NetworkMode, resolv_conf: Option<String>) -> EtcFiles {
         let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
         let hosts = hosts(&read("/etc/hosts"), hostname, whose);
@@ -67,7 +67,7 @@ impl EtcFiles {
     }
 }
 
-/// In the host's network, the host's own entries are included.
+/// Builds `/etc/hosts`. On the host network, it includes the host's own entries.
 fn hosts(of_host: &str, hostname: &str, whose: NetworkMode) -> String {
     let mut text = match whose {
         NetworkMode::Host => of_host.to_string(),
@@ -79,7 +79,7 @@ fn hosts(of_host: &str, hostname: &str, whose: NetworkMode) -> String {
     let entries = text.lines().filter_map(|line| line.split('#').next());
     if !entries.flat_map(|entry| entry.split_whitespace().skip(1)).any(|name| name == hostname) {
         let address = match whose {
-            // As Debian does for a host without a fixed address.
+            // Debian uses this address for a host without a fixed one.
             NetworkMode::Host => Ipv4Addr::new(127, 0, 1, 1),
             NetworkMode::Private(address) => address,
             NetworkMode::None => Ipv4Addr::LOCALHOST,

@@ -1,8 +1,8 @@
-//! IP forwarding. covey enables it for single links: those to its containers, and the *uplinks*, on which packets for them
-//! arrive. A rule drops what else the uplinks would forward.
+//! IP forwarding. covey enables it per link, on the links to its containers and on the *uplinks* where their
+//! packets arrive. A rule drops anything else that the uplinks would forward.
 //!
-//! covey never writes `ip_forward`, the setting of the whole machine. So if that is set, somebody else wants forwarding, such as
-//! Docker or the operator, and nothing is dropped or disabled.
+//! covey never writes the machine-wide `ip_forward` setting. If it is set, someone else, such as Docker or
+//! the operator, wants forwarding, so covey does not drop or disable anything.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -14,8 +14,8 @@ use super::table::Table;
 
 const LINKS: &str = "/proc/sys/net/ipv4/conf";
 
-/// Bring the set of uplinks up to date. Returns the links to [`enable`] after the change, so that none forwards without the rule.
-/// `own`: the prefix of the names of this agent's links.
+/// Updates the set of uplinks in `change`. Returns the links to [`enable`] after the change is applied, so
+/// that no link forwards without the rule. `own` is the name prefix of this agent's links.
 pub(super) fn plan(table: &mut Table, own: &str, change: &mut Change) -> Result<Vec<String>, Error> {
     let names = if is_set_by_others() { Vec::new() } else { links()? };
     let (mut containers, mut uplinks): (Vec<_>, Vec<_>) =
@@ -39,7 +39,7 @@ pub(super) fn enable(link: &str) -> Result<(), Error> {
     switch(link, "1")
 }
 
-/// Before the rules are removed: disable forwarding on the uplinks, unless others need it.
+/// Disables forwarding on the uplinks, unless others need it. Call this before removing the rules.
 pub(super) fn disable(table: &mut Table) -> Result<(), Error> {
     if !has_uplinks(table) || is_set_by_others() {
         return Ok(());
@@ -54,7 +54,7 @@ pub(super) fn has_uplinks(table: &Table) -> bool {
     table.elements().of(Set::Uplinks, &[]).next().is_some()
 }
 
-/// The settings of the node's end of a new link to a container.
+/// Configures the node's end of a new link to a container.
 pub(super) fn configure(link: &str) -> Result<(), Error> {
     // The rules see only IPv4. With IPv6 a container could reach the node's services, and announce itself as its router.
     let ipv6 = format!("net/ipv6/conf/{link}/disable_ipv6");
@@ -83,7 +83,7 @@ fn links() -> Result<Vec<String>, Error> {
     Ok(names.filter(|name| !["all", "default", "lo"].contains(&name.as_str())).collect())
 }
 
-/// Also of other agents.
+/// Whether the link connects to a container of any agent on this machine.
 fn is_to_container(link: &str) -> bool {
     link.len() == 15 && link.starts_with("cv") && link.get(10..11) == Some("x")
 }
@@ -96,7 +96,7 @@ fn setting(link: &str) -> String {
     format!("net/ipv4/conf/{link}/forwarding")
 }
 
-/// A link that has vanished meanwhile is no error.
+/// Sets forwarding on a link. A link that has disappeared in the meantime is ignored.
 fn switch(link: &str, value: &str) -> Result<(), Error> {
     set(&setting(link), value)
         .or_else(|error| if Path::new(LINKS).join(link).exists() { Err(error) } else { Ok(()) })

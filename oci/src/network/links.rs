@@ -83,7 +83,7 @@ pub(super) fn connect(
     host.request(vec![(NEW, up(pair))])
         .map_err(|e| Error::feature(format!("make the link {name}"), Feature::LINKS)(e.source))?;
 
-    // Looked up: the kernel may have created other interfaces in the new namespace before.
+    // Look up the index, because the kernel may already have created other interfaces in the new namespace.
     let index = find(&mut namespace.inside, CONTAINER_LINK)?;
     let mut default = route(index, None);
     default.attributes.push(RouteAttribute::Gateway(RouteAddress::Inet(gateway)));
@@ -100,13 +100,13 @@ pub(super) fn connect(
     })?;
 
     let index = find(host, name)?;
-    // Every link has the gateway's address, so that packets have that source on whichever link they leave.
+    // Every link gets the gateway address, so that packets have the same source whichever link they leave on.
     let requests = vec![(NEW, address(index, gateway)), (NEW, to_one(index, own))];
     host.request(requests)
         .map_err(|refused| Error::step(format!("add a route to {own} by the link {name}"))(refused.source))
 }
 
-/// A route by this link: to a subnet on the link itself, or (`None`) the default route.
+/// Builds a route via this link to a directly attached subnet, or the default route if `to` is `None`.
 fn route(index: u32, to: Option<Subnet>) -> RouteMessage {
     let mut route = RouteMessage::default();
     route.header = RouteHeader {
@@ -123,7 +123,7 @@ fn route(index: u32, to: Option<Subnet>) -> RouteMessage {
     route
 }
 
-/// Remove a link, and with it the other end. A missing one is no error.
+/// Removes a link together with its peer. A missing link is not an error.
 pub(super) fn remove(host: &mut Socket, name: &str) -> Result<(), Error> {
     let gone = link(0, vec![LinkAttribute::IfName(name.into())]);
     let removed = host.request(vec![(CHANGE, Message::DelLink(gone))]).map_err(|refused| refused.source);
@@ -135,10 +135,12 @@ pub(super) fn names(host: &mut Socket) -> Result<Vec<String>, Error> {
     Ok(all(host)?.into_iter().filter_map(|link| name(&link)).collect())
 }
 
-/// Lead a range of service addresses to this node itself. The packet rules then lead each packet on, so it needs the
-/// source and size that fit the way to other nodes. `metric` marks the route as this agent's.
+/// Routes the service address range to this node. The packet rules then forward each packet, so the route
+/// needs a source address and MTU that suit the path to other nodes. `metric` marks the route as this
+/// agent's.
 ///
-/// A route, not an address on a link: without rules, an address would lead to the node's own programs.
+/// This uses a route rather than an interface address, which would deliver packets to the node's own programs
+/// whenever the rules are missing.
 pub(super) fn set_service_route(
     host: &mut Socket,
     range: &Subnet,
@@ -147,7 +149,7 @@ pub(super) fn set_service_route(
 ) -> Result<(), Error> {
     for route in routes(host)? {
         let Some(to) = destination(&route) else { continue };
-        // Wide ones are default routes in parts, as VPNs have them.
+        // Very wide routes are pieces of a split default route, as VPNs install them.
         let is_default = to.prefix() < 8;
         if oif(&route) != Some(LOOPBACK) && !is_default && range.find_overlap(&[to]).is_some() {
             return Err(Error::ServiceOverlap { range: *range, route: to });
@@ -155,7 +157,7 @@ pub(super) fn set_service_route(
     }
     let step = || Error::step(format!("add a route to the service addresses {range}"));
     let addresses = host.dump(Message::GetAddress(AddressMessage::default())).map_err(step())?;
-    // A node behind address translation does not have its own address.
+    // A node behind NAT does not have its cell address on any interface.
     let local = AddressAttribute::Local(IpAddr::V4(node));
     let link = addresses.iter().find_map(|message| match message {
         Message::NewAddress(address) if address.attributes.contains(&local) => Some(address.header.index),
@@ -179,7 +181,7 @@ fn service_route(range: &Subnet, metric: u32) -> RouteMessage {
     route
 }
 
-/// Remove all routes to service addresses with this metric, except that to `kept`.
+/// Removes all service routes with this metric, except the route to `kept`.
 pub(super) fn remove_service_routes(
     host: &mut Socket,
     metric: u32,
@@ -223,7 +225,7 @@ fn oif(route: &RouteMessage) -> Option<u32> {
     })
 }
 
-/// None for the default route.
+/// Returns a route's destination, or `None` for the default route.
 fn destination(route: &RouteMessage) -> Option<Subnet> {
     route.attributes.iter().find_map(|attribute| match attribute {
         RouteAttribute::Destination(RouteAddress::Inet(to)) => {
@@ -233,7 +235,7 @@ fn destination(route: &RouteMessage) -> Option<Subnet> {
     })
 }
 
-/// The largest packet of a link, in bytes.
+/// Returns a link's MTU in bytes.
 fn mtu(host: &mut Socket, index: u32) -> Result<u32, Error> {
     let link = all(host)?.into_iter().find(|link| link.header.index == index);
     let mtu = link.iter().flat_map(|link| &link.attributes).find_map(|attribute| match attribute {

@@ -1,5 +1,5 @@
-//! Notices that others have removed packet rules or routes: Debian's `/etc/nftables.conf` begins with `flush ruleset`, and
-//! a route vanishes with the address that it names as source.
+//! Detects when something else removes covey's packet rules or routes. For example, Debian's
+//! `/etc/nftables.conf` starts with `flush ruleset`, and a route disappears along with its source address.
 
 use std::io;
 use std::os::fd::AsFd as _;
@@ -14,14 +14,15 @@ use super::netlink::{attribute, messages};
 /// A protocol, the multicast groups to join, and the types of the messages that matter.
 type Source = (isize, &'static [u32], &'static [u16]);
 
-/// Tables that were removed.
+/// Notifications about deleted nftables tables.
 const RULES: Source = (NETLINK_NETFILTER, &[7], &[10 << 8 | 2]);
-/// Routes that were removed, and new addresses: a route to services names the node's address only if it has it.
-/// Changes of `ip_forward`.
+/// Notifications about deleted routes, new addresses and changes to `ip_forward`. New addresses matter
+/// because the service route can only use the node's address as its source once an interface has it.
 const ROUTES: Source =
     (NETLINK_ROUTE, &[7, 5, 24], &[libc::RTM_DELROUTE, libc::RTM_NEWADDR, libc::RTM_NEWNETCONF]);
 
-/// Waits for a change that [`super::Networks::restore`] may have to undo. Create it before the first call of that.
+/// Waits for changes that [`super::Networks::restore`] may have to undo. Create the monitor before the first
+/// call to `restore`.
 pub struct Monitor([(Socket, &'static [u16]); 2]);
 
 impl Monitor {
@@ -38,7 +39,7 @@ impl Monitor {
         sockets.map(Monitor).map_err(Error::step("watch the packet rules and routes of this machine"))
     }
 
-    /// Block until a table of packet rules or a route was removed, an address added, or `ip_forward` changed, by whomever.
+    /// Blocks until any process deletes a rule table or a route, adds an address, or changes `ip_forward`.
     pub fn wait(&mut self) -> io::Result<()> {
         loop {
             let mut ready =
@@ -66,7 +67,7 @@ fn is_link_setting(kind: u16, content: &[u8]) -> bool {
         && attribute(content.get(4..).unwrap_or_default(), &[INDEX]) != Some(ALL_LINKS)
 }
 
-/// Read all messages. Returns whether one has one of these types.
+/// Drains the socket, and returns whether any message had one of these types.
 fn has_arrived(socket: &Socket, types: &[u16]) -> io::Result<bool> {
     let mut seen = false;
     loop {
@@ -78,7 +79,7 @@ fn has_arrived(socket: &Socket, types: &[u16]) -> io::Result<bool> {
             }
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(seen),
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            // Some messages were lost.
+            // The buffer overflowed, so assume that a relevant message was lost.
             Err(error) if error.raw_os_error() == Some(libc::ENOBUFS) => seen = true,
             Err(error) => return Err(error),
         }

@@ -1,4 +1,4 @@
-//! Creates network namespaces, also in advance, and finds those of others.
+//! Creates network namespaces, keeps a pool of spare ones, and finds the namespaces of other processes.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -14,17 +14,17 @@ use super::error::{Error, Feature};
 use super::links;
 use super::netlink::Socket;
 
-/// A network namespace with only a loopback interface. It exists as long as this value, or a process in it. It has no
-/// name that could be left behind.
+/// A network namespace with only a loopback interface. It exists as long as this value or a process inside it
+/// does. It is anonymous, so it cannot leak.
 pub struct Namespace {
     pub(super) fd: File,
     /// A netlink socket in the namespace.
     pub(super) inside: Socket,
 }
 
-/// Settings that are more permissive than on the host: without an interface in the host's network, a container can do no
-/// harm with them. It needs them, since the network namespace belongs to the host's user namespace, in which the root of
-/// a container with its own user namespace has no capabilities.
+/// Sysctls that are more permissive than on the host. They are harmless, because the container has no
+/// interface in the host's network. They are needed because the network namespace belongs to the host's user
+/// namespace, where the root of a container with its own user namespace has no capabilities.
 const SETTINGS: [(&str, &str); 2] = [
     ("/proc/sys/net/ipv4/ip_unprivileged_port_start", "0"),
     // All groups may send pings.
@@ -40,13 +40,13 @@ impl Namespace {
         Ok(made)
     }
 
-    /// The path under which other processes of the host find it, as long as this value exists.
+    /// Returns a path through which other host processes can open the namespace while this value exists.
     pub fn path(&self) -> PathBuf {
         PathBuf::from(format!("/proc/{}/fd/{}", std::process::id(), self.fd.as_raw_fd()))
     }
 
-    /// Write a sysctl of this namespace, such as `net.core.somaxconn`. Those that the kernel has only once are missing or
-    /// read-only in it.
+    /// Sets a sysctl in this namespace, such as `net.core.somaxconn`. Sysctls that are not namespaced are
+    /// missing or read-only here.
     pub fn set(&self, name: &str, value: &str) -> io::Result<()> {
         let path = format!("/proc/sys/{}", name.replace('.', "/"));
         let write = || io::Write::write_all(&mut File::options().write(true).open(path)?, value.as_bytes());
@@ -59,7 +59,7 @@ pub(super) fn within_others(act: impl Fn() -> io::Result<()>) -> io::Result<()> 
     let inode = |path: &Path| fs::metadata(path).ok().map(|found| found.ino());
     let mut seen = BTreeSet::from([inode(Path::new(OWN_NAMESPACE))]);
     let processes = fs::read_dir("/proc")?.filter_map(|entry| Some(entry.ok()?.path().join("ns/net")));
-    // Processes end meanwhile, and other entries are no processes.
+    // Skip entries that cannot be opened. They are not processes, or the process has exited.
     let others = processes.filter(|path| seen.insert(inode(path)));
     others.filter_map(|path| File::open(path).ok()).try_for_each(|namespace| within(&namespace, &act))
 }
@@ -86,8 +86,8 @@ impl ReturnGuard {
 impl Drop for ReturnGuard {
     fn drop(&mut self) {
         if setns(&self.0, CloneFlags::CLONE_NEWNET).is_err() {
-            // Otherwise this thread would continue in a container's network. The agent is restarted and finds all
-            // running containers.
+            // This thread must not keep running in a container's network. After the abort, the agent is
+            // restarted and picks up all running containers.
             std::process::abort();
         }
     }
@@ -100,7 +100,7 @@ const OWN_NAMESPACE: &str = "/proc/thread-self/ns/net";
 #[derive(Default)]
 pub struct NamespacePool(Mutex<Vec<Namespace>>);
 
-/// Each takes about a hundred kilobytes of kernel memory.
+/// The number of spare namespaces. Each takes about 100 kB of kernel memory.
 const POOL_SIZE: usize = 2;
 
 impl NamespacePool {
@@ -123,12 +123,13 @@ impl NamespacePool {
 fn enter() -> io::Result<Namespace> {
     unshare(CloneFlags::CLONE_NEWNET)?;
     for (path, value) in SETTINGS {
-        // Some sandboxes forbid it; then the container only lacks low ports or pings.
+        // Some sandboxes forbid this. The container then merely cannot use low ports or ping.
         if let Err(error) = fs::write(path, value) {
             tracing::debug!("cannot set {path} to {value} in a new network namespace: {error}");
         }
     }
-    // Private networks have only IPv4; `::1` exists already and stays.
+    // Private networks are IPv4-only. The existing `::1` is not affected, and the setting is missing on a
+    // kernel without IPv6.
     let _ = fs::write("/proc/sys/net/ipv6/conf/default/disable_ipv6", "1");
     let fd = File::open(OWN_NAMESPACE)?;
     let inside = Socket::open(netlink_sys::protocols::NETLINK_ROUTE)?;

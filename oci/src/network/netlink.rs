@@ -1,4 +1,4 @@
-//! Sends netlink requests and reads the answers; independent of the protocol.
+//! Sends netlink requests and reads the responses, for any netlink protocol.
 
 use std::convert::Infallible;
 use std::io;
@@ -13,7 +13,7 @@ use netlink_sys::SocketAddr;
 use nix::sys::socket::{setsockopt, sockopt};
 use nix::sys::time::TimeVal;
 
-/// A timeout only for broken kernels: answers may be delayed by locks.
+/// A generous timeout that only guards against broken kernels, because locks can delay responses.
 const ANSWER_TIMEOUT: TimeVal = TimeVal::new(20, 0);
 
 /// A netlink socket. It belongs to the network namespace in which it was opened, wherever it is used.
@@ -25,21 +25,21 @@ pub(super) struct Socket {
 /// A request that the kernel refused.
 #[derive(Debug)]
 pub(super) struct Refused {
-    /// Its index in the batch.
+    /// The index of the request in its batch.
     pub(super) at: usize,
     pub(super) source: io::Error,
 }
 
 impl Socket {
-    /// `protocol` is `NETLINK_ROUTE` or `NETLINK_NETFILTER`.
+    /// Opens a socket for a protocol such as `NETLINK_ROUTE` or `NETLINK_NETFILTER`.
     pub(super) fn open(protocol: isize) -> io::Result<Socket> {
         let mut inner = netlink_sys::Socket::new(protocol)?;
         inner.bind_auto()?;
         setsockopt(&inner.as_fd(), sockopt::ReceiveTimeout, &ANSWER_TIMEOUT)?;
-        // Errors do not repeat the request.
+        // Do not echo the request in error messages.
         inner.set_cap_ack(true)?;
-        // A batch of rules is one datagram: 2 MB with fifty thousand elements. Without the right to exceed the
-        // machine's limit, as much as that allows.
+        // A batch of rules is a single datagram, which takes 2 MB for 50,000 elements. Without permission to
+        // exceed the system's buffer limit, fall back to what the limit allows.
         setsockopt(&inner.as_fd(), sockopt::SndBufForce, &(32 << 20))
             .or_else(|_| setsockopt(&inner.as_fd(), sockopt::SndBuf, &(1 << 20)))?;
         Ok(Socket { inner, sequence: 0 })
@@ -63,14 +63,15 @@ impl Socket {
         while waiting.contains(&true) {
             let answer = self.receive().map_err(failed)?;
             for (header, said) in messages(&answer) {
-                // An answer to an earlier request is ignored.
+                // Ignore responses to earlier requests.
                 let at = header.sequence_number.wrapping_sub(first) as usize;
                 let (Some(wait), libc::NLMSG_ERROR) = (waiting.get_mut(at), i32::from(header.message_type))
                 else {
                     continue;
                 };
                 *wait = false;
-                // After an error, further answers to this datagram are ignored because of their sequence numbers.
+                // Returning early is safe, because later calls skip the remaining responses by their sequence
+                // numbers.
                 acknowledged(said).map_err(|source| Refused { at, source })?;
             }
         }
@@ -87,7 +88,8 @@ impl Socket {
         Ok(found)
     }
 
-    /// Send one request, and pass each answer to `read`. `flags`: `NLM_F_DUMP` for all objects, `NLM_F_ACK` for one.
+    /// Sends one request and passes each response to `read`. Set `flags` to `NLM_F_DUMP` for all objects, or
+    /// to `NLM_F_ACK` for one.
     pub(super) fn ask<M: NetlinkSerializable + NetlinkDeserializable>(
         &mut self,
         message: M,
@@ -117,8 +119,8 @@ impl Socket {
 
     fn receive(&self) -> io::Result<Vec<u8>> {
         loop {
-            // As much as the kernel sends at once. With less room it would send a list in small parts, and some lists take
-            // it longer with each part.
+            // Use a buffer as large as the kernel's biggest message. A smaller one splits dumps into many
+            // parts, and some dumps get slower with each part.
             let mut answer = Vec::with_capacity(1 << 16);
             match self.inner.recv_from(&mut answer, 0).map(|_| answer) {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
@@ -150,7 +152,7 @@ fn serialized(message: impl NetlinkSerializable, flags: u16, sequence: u32) -> V
     bytes
 }
 
-/// A message that no crate describes.
+/// A raw message, for types that the netlink crates do not cover.
 pub(super) struct Raw {
     pub(super) kind: u16,
     pub(super) content: Vec<u8>,
@@ -182,7 +184,7 @@ impl NetlinkDeserializable for Raw {
 pub(super) fn messages(mut bytes: &[u8]) -> impl Iterator<Item = (NetlinkHeader, &[u8])> {
     const HEADER: usize = 16;
     std::iter::from_fn(move || {
-        // At the end the crate would format an error.
+        // Check for the end first, so that the crate does not format an error message.
         bytes.first()?;
         let header = NetlinkHeader::parse(&NetlinkBuffer::new_checked(bytes).ok()?).ok()?;
         let length = header.length as usize;
@@ -204,7 +206,7 @@ pub(super) fn attributes(mut bytes: &[u8]) -> impl Iterator<Item = (u16, &[u8])>
     })
 }
 
-/// The attribute to which these kinds lead, each within the one before.
+/// Finds a nested attribute by following a path of attribute kinds.
 pub(super) fn attribute<'a>(bytes: &'a [u8], path: &[u16]) -> Option<&'a [u8]> {
     path.iter().try_fold(bytes, |bytes, wanted| {
         attributes(bytes).find(|(kind, _)| kind == wanted).map(|(_, value)| value)

@@ -1,4 +1,4 @@
-//! Ports of the node that lead to the tasks of a service, on any node.
+//! Node ports that route to the tasks of a service, on whichever node they run.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -11,24 +11,25 @@ use super::services::{inside, slots, used_endpoints};
 /// A port of the node, and where new connections to it go.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PublicPort {
-    /// Its number.
+    /// The port number.
     pub port: u16,
-    /// For UDP instead of TCP.
+    /// Whether the port is for UDP instead of TCP.
     pub udp: bool,
-    /// The only address of the node at which it answers. Of the loopback addresses only 127.0.0.1.
+    /// If set, the port is only open on this address of the node. 127.0.0.1 is the only supported loopback
+    /// address.
     pub address: Option<Ipv4Addr>,
-    /// As in [`super::ServicePort`].
+    /// Where the ready tasks listen, as in [`super::ServicePort`].
     pub endpoints: Vec<SocketAddrV4>,
 }
 
-/// Where the public ports of an earlier agent lead. None: it had none.
+/// Returns the targets of the public ports left by an earlier agent, or `None` if it had no public ports.
 pub(super) fn left_targets(left: &Elements) -> Option<BTreeSet<SocketAddrV4>> {
     left.of(Set::Published, &[]).chain(left.of(Set::PublishedAt, &[])).next()?;
     Some(left.of(Set::Targets, &[]).filter_map(|(_, to)| target(to)).collect())
 }
 
 impl Networks {
-    /// Replace all public ports, in one step. Has no effect while services are not enabled.
+    /// Atomically replaces all public ports. Does nothing unless services are enabled.
     pub fn set_public_ports(&self, ports: &[PublicPort]) -> Result<(), Error> {
         let state = &mut *self.state.lock();
         let (Some(services), Some(table)) = (&state.services, &mut state.table) else { return Ok(()) };
@@ -49,7 +50,8 @@ impl Networks {
                 used_endpoints(node, endpoints).into_iter().map(|to| inside.get(&to).copied().unwrap_or(to));
             targets.extend(slots(table.elements(), Set::Targets, [&protocol, &port], used));
         }
-        // The earlier ones too, for the same reason as in `State::siblings`.
+        // Keep the previous targets too, so that packets routed just before the change are still translated
+        // when they leave.
         let earlier = table.elements().of(Set::Targets, &[]).map(|(_, to)| to);
         let all = earlier.chain(targets.values()).filter_map(|to| target(to));
         state.targets = (!ports.is_empty()).then(|| all.collect());

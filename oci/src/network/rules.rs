@@ -49,21 +49,22 @@ use super::expressions::{
 use super::services::{MANY_SLOTS, MAX_EXACT_SLOTS, ServiceNetwork};
 use super::subnet::Subnet;
 
-/// What the names of links to containers begin with, also of other agents on this machine.
+/// The name prefix of all container links on this machine, including those of other agents.
 pub(super) const ALL_LINKS: &str = "cv";
 
-/// On what the rules depend, other than the elements.
+/// Everything that the rules depend on, apart from set elements.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Layout {
     /// The subnet of private networks, as long as there is a container in it.
     pub(super) subnet: Option<Subnet>,
     pub(super) services: Option<ServiceNetwork>,
     pub(super) access: NodeAccess,
-    /// Some ports of the node lead to services.
+    /// Whether any node ports route to services.
     pub(super) publishes: bool,
 }
 
-/// What a table consists of. A value is all that its rules depend on.
+/// The structure of a table. A value of the implementing type holds everything that the table's rules depend
+/// on.
 pub(super) trait Schema: Clone + Default + PartialEq {
     const FAMILY: NetfilterProtoFamily;
     const SETS: &'static [SetType];
@@ -72,10 +73,10 @@ pub(super) trait Schema: Clone + Default + PartialEq {
     /// Whether no rules are needed.
     fn is_empty(&self) -> bool;
 
-    /// All rules, each with its chain. `links`: the prefix of the names of the agent's links to containers.
+    /// Returns all rules, each with its chain. `links` is the name prefix of this agent's container links.
     fn rules(&self, links: &str) -> Vec<(&'static str, Rule)>;
 
-    /// What the table needs of the kernel.
+    /// Returns the kernel feature that the table needs.
     fn feature(&self) -> Feature;
 }
 
@@ -106,7 +107,7 @@ impl Schema for Layout {
             private_rules(&mut rules, links, subnet);
             access_rules(&mut rules, links, &self.access);
         }
-        // What the uplinks did not forward before stays so.
+        // Drop unrelated traffic, which the uplinks did not forward before covey enabled forwarding.
         let foreign = [arrived_on("uplinks"), translated(false), unanswered(), discard()];
         rules.push((FORWARD, joined(foreign)));
         rules
@@ -121,9 +122,9 @@ impl Schema for Layout {
 pub(super) struct SetType {
     pub(super) set: Set,
     pub(super) name: &'static str,
-    /// The types of its fields, only for display: six bits for each.
+    /// The types of the key's fields, six bits each. They are only used for display.
     pub(super) key: u32,
-    /// In bytes.
+    /// The key length in bytes.
     pub(super) key_length: u32,
     pub(super) flags: SetFlags,
 }
@@ -133,7 +134,7 @@ pub(super) const PORT: u32 = 13;
 const INTEGER: u32 = 4;
 const PROTOCOL: u32 = 12;
 const LINK_NAME: u32 = 41;
-/// An address and a port: what all maps lead to.
+/// The value type of all maps: an address and a port.
 pub(super) const ENDPOINT: u32 = ADDRESS << 6 | PORT;
 
 /// How long new connections to a service are held, in milliseconds, while none of its endpoints is ready but one soon
@@ -183,7 +184,8 @@ const CHOOSE_PUBLISHED: &str = "choose_published";
 const FROM_LOOPBACK: &str = "from_loopback";
 const TO_LOOPBACK: &str = "to_loopback";
 
-/// NAT is 10 before its usual priority, so that it also precedes rules of others. (Only the first translation counts.)
+/// The table's chains. Most NAT chains run 10 ahead of the usual priority to precede other programs' rules,
+/// because only the first translation counts.
 pub(super) const CHAINS: [Chain; 16] = [
     (CHOOSE_PUBLISHED, None),
     (NODE_PORTS, None),
@@ -216,14 +218,16 @@ fn published_rules(rules: &mut Vec<(&'static str, Rule)>, node: Ipv4Addr) {
     for (set, has_address) in [("published", false), ("published_at", true)] {
         let asked = || port_in(set, DESTINATION_PORT, has_address.then_some(DESTINATION));
         let here = || joined([asked(), local(DESTINATION, Operator::Equal), jump(CHOOSE_PUBLISHED)]);
-        // A neighbour can send packets for 127.0.0.1.
+        // A neighbour could send packets addressed to 127.0.0.1.
         let not_loopback = || outside(DESTINATION, &Subnet::of(Ipv4Addr::LOCALHOST, 8));
-        // Twice, as for service addresses.
+        // Look up twice, because a packet that passes during a commit can miss both the old and the new
+        // elements.
         for _ in 0..2 {
             rules.extend([(PREROUTING, joined([not_loopback(), here()])), (OUTPUT, here())]);
         }
-        // The kernel sends no packet from 127.0.0.1 to another node, unless `route_localnet` is set for the uplink. That would
-        // open the node's loopback to its neighbours whenever this table is missing.
+        // Rewrite the loopback address, because the kernel only sends packets from 127.0.0.1 to another node
+        // if the uplink has `route_localnet` set. That setting would expose the node's loopback to its
+        // neighbours whenever this table is missing.
         let request = [localhost(SOURCE), localhost(DESTINATION), asked(), overwrite(SOURCE, node)];
         let answers = port_in(set, SOURCE_PORT, has_address.then_some(SOURCE));
         let answer =
@@ -238,7 +242,7 @@ fn private_rules(rules: &mut Vec<(&'static str, Rule)>, links: &str, subnet: &Su
     let gateway = Subnet::of(subnet.gateway(), 32);
     let loopback = Subnet::of(Ipv4Addr::LOCALHOST, 8);
     rules.extend([
-        // Without packets from the node itself.
+        // Masquerade packets from containers, but not from the node itself.
         (POSTROUTING, joined([within(SOURCE, subnet), outside(SOURCE, &gateway), masquerade()])),
         (POSTROUTING, joined([to_container(), within(SOURCE, &loopback), masquerade()])),
         (GUARD, joined([from_container(), outside(SOURCE, subnet), discard()])),
@@ -248,7 +252,8 @@ fn private_rules(rules: &mut Vec<(&'static str, Rule)>, links: &str, subnet: &Su
     ]);
 }
 
-/// Where clouds give the node's own credentials to who asks: most of them, Alibaba, and Azure's second address.
+/// Cloud metadata addresses, which hand out the node's credentials to anyone who asks: the range that most
+/// clouds use, Alibaba's address, and Azure's second address.
 const METADATA: [(Ipv4Addr, u8); 3] = [
     (Ipv4Addr::new(169, 254, 0, 0), 16),
     (Ipv4Addr::new(100, 100, 100, 200), 32),
@@ -269,7 +274,8 @@ fn access_rules(rules: &mut Vec<(&'static str, Rule)>, links: &str, access: &Nod
             joined([new(), protocol(libc::IPPROTO_UDP), to_port(port, Operator::Equal), unreachable()]);
         rules.extend([(TO_NODE, rule.clone()), (FORWARD, rule)]);
     }
-    // These have no connection, so the other rules do not see them. The kernel would answer some with a reset.
+    // Invalid packets belong to no connection, so the other rules miss them. The kernel would respond to some
+    // with a reset.
     rules.push((TO_NODE, joined([from_container(), invalid(), discard()])));
     rules.push((TO_NODE, joined([new(), jump(NODE_PORTS)])));
     for ports in access.ports.iter().chain([&(53..=53)]) {
@@ -294,19 +300,21 @@ fn services_rules(
     let protocols = [(libc::IPPROTO_TCP, CHOOSE_TCP), (libc::IPPROTO_UDP, CHOOSE_UDP)];
     for (number, chain) in protocols {
         for slots in (1..=MAX_EXACT_SLOTS).chain([MANY_SLOTS]) {
-            // The protocol again, since nft refuses to load a saved ruleset without it.
+            // Match the protocol again, because nft refuses to load a saved ruleset without it.
             rules.push((chain, joined([protocol(number), choose("endpoints", slots)])));
         }
     }
     for chain in [PREROUTING, OUTPUT] {
         rules.push((chain, joined([to_service(), ping(), redirect()])));
-        // Twice: a packet that passes while a change is committed can miss the old elements and the new ones.
+        // Look up twice, because a packet that passes during a commit can miss both the old and the new
+        // elements.
         for (number, choose) in [protocols, protocols].concat() {
             rules.push((chain, joined([to_service(), protocol(number), jump(choose)])));
         }
     }
     for protocol in TCP_AND_UDP.map(protocol) {
-        // Programs of the node that use 127.0.0.1 mean this very task, such as its health checks.
+        // Do not redirect connections to 127.0.0.1, such as health checks, which are meant for this
+        // particular task.
         let loopback = Subnet::of(Ipv4Addr::LOCALHOST, 8);
         let here = [outside(DESTINATION, &loopback), local(DESTINATION, Operator::Equal)];
         let late = joined([joined(here), protocol, forward_port("redirects")]);
@@ -323,13 +331,15 @@ fn services_rules(
         }
     }
     if let Some(gateway) = gateway {
-        // A UDP server that listens on all addresses answers from the one that leads to the client, here the gateway.
-        // The client would not recognize it. The resolver needs the client's own address.
+        // A UDP server bound to all addresses would reply from the gateway address, which the client would
+        // not recognize, so use the node's address as the source. The resolver is exempt because it needs the
+        // client's real address.
         let from_container = linked(MetaKey::Iifname, links, Operator::Equal);
         let to_program = joined([outside(DESTINATION, &gateway), translated(true)]);
         rules.push((INPUT, joined([from_container, to_program, come_from(services.node)])));
     }
-    // What is led from other hosts to an endpoint elsewhere must come back here.
+    // Masquerade connections that are forwarded from another host to a remote endpoint, so that replies
+    // return through this node.
     let elsewhere = || linked(MetaKey::Oifname, ALL_LINKS, Operator::NotEqual);
     let foreign = || local(SOURCE, Operator::NotEqual);
     rules.push((POSTROUTING, joined([elsewhere(), asked_for(&services.range), foreign(), masquerade()])));

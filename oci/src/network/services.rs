@@ -1,4 +1,4 @@
-//! Service addresses: one for each job, led to its ready tasks on any node.
+//! Service addresses. Each job has one, which routes to its ready tasks on any node.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,7 +14,7 @@ use super::{Attachment, Networks, conntrack, host_socket, links};
 
 /// Up to this number of endpoints, each has one slot.
 pub(super) const MAX_EXACT_SLOTS: u32 = 16;
-/// The number of slots that more endpoints share.
+/// The number of slots that are shared when there are more than `MAX_EXACT_SLOTS` endpoints.
 pub(super) const MANY_SLOTS: u32 = 256;
 
 /// What all service addresses of a node have in common.
@@ -28,13 +28,14 @@ pub struct ServiceNetwork {
     pub resolver: Option<Resolver>,
 }
 
-/// The process that resolves names. It listens on a port of its own: port 53 of the node stays free.
+/// The DNS responder. It listens on its own port, which leaves the node's port 53 free.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Resolver {
-    /// Tasks on the node's network ask port 53 of any of these addresses, those on a private network port 53 of their
-    /// gateway. A part of 127.0.0.0/8, such as 127.77.0.0/16, that no other agent on this machine uses.
+    /// A part of 127.0.0.0/8, such as 127.77.0.0/16, that no other agent on this machine uses. Tasks on the
+    /// host network query port 53 at any of these addresses, while tasks on a private network query port 53
+    /// at their gateway.
     pub addresses: Subnet,
-    /// The port on which it listens, for TCP and UDP.
+    /// The TCP and UDP port that the responder listens on.
     pub port: u16,
 }
 
@@ -43,7 +44,7 @@ pub struct Resolver {
 pub struct Service {
     /// The address.
     pub address: Ipv4Addr,
-    /// Connections to other ports are refused.
+    /// The service's ports. Connections to any other port are refused.
     pub ports: Vec<ServicePort>,
 }
 
@@ -52,15 +53,15 @@ pub struct Service {
 pub struct ServicePort {
     /// The port that clients use.
     pub port: u16,
-    /// Where ready tasks listen: the address and port of their nodes, also for tasks on a private network. With more
-    /// than 256, each node uses 256 of them.
+    /// Where the ready tasks listen, given as node address and node port even for tasks on a private network.
+    /// If there are more than 256, each node uses a subset of 256.
     pub endpoints: Vec<SocketAddrV4>,
     /// No endpoint is ready, but one soon will be: new connections are held for 5 seconds at most, not refused.
     pub waiting: bool,
 }
 
 impl ServiceNetwork {
-    /// As elements of the map `services`, from which the next agent reads it.
+    /// Encodes these settings as elements of the `services` map, so that the next agent can read them back.
     pub(super) fn elements(&self) -> BTreeMap<Key, Data> {
         let entry = |subnet: &Subnet, port| {
             (
@@ -89,8 +90,8 @@ impl ServiceNetwork {
     }
 }
 
-/// How the table has to change so that connections to this address go where `service` says. `resolve` gives the address
-/// at which this node reaches an endpoint.
+/// Adds to `change` what is needed to route the service's address to its endpoints. `resolve` returns the
+/// address at which this node reaches an endpoint.
 pub(super) fn change(
     change: &mut Change,
     now: &Elements,
@@ -118,7 +119,8 @@ pub(super) fn used_endpoints(node: Ipv4Addr, endpoints: &[SocketAddrV4]) -> Vec<
     let mut used: Vec<SocketAddrV4> =
         endpoints.iter().copied().collect::<BTreeSet<_>>().into_iter().collect();
     if used.len() > MANY_SLOTS as usize {
-        // Each node prefers others, and keeps its choice as far as possible when some come and go.
+        // Rendezvous hashing gives each node a different subset, which stays mostly stable as endpoints come
+        // and go.
         used.sort_by_cached_key(|endpoint| {
             let mut hasher = DefaultHasher::new();
             (node, endpoint).hash(&mut hasher);
@@ -129,11 +131,12 @@ pub(super) fn used_endpoints(node: Ipv4Addr, endpoints: &[SocketAddrV4]) -> Vec<
     used
 }
 
-/// The elements of `map` for one port: its slots, shared evenly among the endpoints. With N slots they begin at N × 4096: the
-/// rules try each number of slots.
+/// Returns the elements of `map` for one port, with its slots divided evenly among the endpoints. With N
+/// slots, numbering starts at N × 4096, because the rules try every possible slot count.
 ///
-/// Of [`MANY_SLOTS`], an endpoint keeps those that it has `now`, up to its share. So when one of 50 endpoints comes or goes, 5 slots
-/// change instead of all. Fewer slots depend only on the endpoints, so one that comes back gets its clients again.
+/// With [`MANY_SLOTS`], an endpoint keeps the slots that it has in `now`, up to its share. When one of 50
+/// endpoints comes or goes, only 5 slots change. With fewer slots, the assignment depends only on the
+/// endpoints, so a returning endpoint gets its clients back.
 pub(super) fn slots(
     now: &Elements,
     map: Set,
@@ -152,7 +155,7 @@ pub(super) fn slots(
         let before = now.get(map, &key).filter(|_| count == MANY_SLOTS);
         before.and_then(|to| held.get_mut(to)).unwrap_or(&mut free).push(key);
     }
-    // Where the slots cannot be divided evenly, those that have the most keep one more.
+    // If the slots do not divide evenly, the extra ones go to the endpoints that already have the most.
     endpoints.sort_by_key(|to| Reverse(held.get(to).map(Vec::len)));
     let mut wanted = BTreeMap::new();
     let mut lacking = Vec::new();
@@ -166,8 +169,8 @@ pub(super) fn slots(
     wanted
 }
 
-/// The endpoints that are containers on this machine, and their own addresses. A connection is translated only once, so
-/// that it cannot be led to the node's port first.
+/// Maps the endpoints that are containers on this machine to their private addresses. A connection is only
+/// translated once, so it cannot go through the node's port first.
 pub(super) fn inside<'a>(
     attached: impl Iterator<Item = &'a Attachment>,
     table: &mut Table,
@@ -190,14 +193,15 @@ fn not_enabled() -> io::Error {
 }
 
 impl Networks {
-    /// Lead connections to service addresses to their endpoints, as [`Networks::set_services`] says. Those that an
-    /// earlier agent has set stay. Has no effect if nothing has changed, except that it restores the route.
+    /// Starts routing service addresses to the endpoints given to [`Networks::set_services`]. Services set by
+    /// an earlier agent are kept. If nothing has changed, this only restores the route.
     pub fn enable_services(&self, network: &ServiceNetwork) -> Result<(), Error> {
         let mut state = self.state.lock();
         links::set_service_route(&mut host_socket()?, &network.range, network.node, self.metric())?;
         let earlier = state.services.replace(network.clone());
         if let Err(error) = self.write(&mut state, Change::default()) {
             if earlier.is_none() {
+                // This cleanup is best effort, and the original error matters more.
                 let _ = self.remove_routes();
             }
             state.services = earlier;
@@ -207,8 +211,8 @@ impl Networks {
         Ok(())
     }
 
-    /// Change where connections to these addresses go, in one step. A service without ports is removed. A task on a
-    /// private network of this node must be attached before it is an endpoint.
+    /// Atomically updates the endpoints of these services. A service without ports is removed. A task on this
+    /// node's private network must be attached before it becomes an endpoint.
     pub fn set_services(&self, changed: &[Service]) -> Result<(), Error> {
         let state = &mut *self.state.lock();
         let (Some(services), Some(table)) = (&state.services, &mut state.table) else {
@@ -225,11 +229,12 @@ impl Networks {
         self.write(state, change)
     }
 
-    /// Lead new connections to these ports of the node to another endpoint of the job: whoever has not yet heard that the
-    /// endpoint here stops is served nevertheless, also from outside the cell. Prefer one on this node. What led here from
-    /// other ports follows.
+    /// Redirects new connections on these node ports to another endpoint of the job, preferably one on this
+    /// node. Clients that do not yet know that the local endpoint is stopping are still served, even from
+    /// outside the cell. Existing redirects to such a port are updated too.
     ///
-    /// `None` ends a redirect, which must happen before its port is allotted again. All change in one step.
+    /// `None` removes a redirect, which must happen before its port is allocated again. All changes are
+    /// applied atomically.
     pub fn redirect(&self, changes: &[(u16, Option<SocketAddrV4>)]) -> Result<(), Error> {
         if changes.is_empty() {
             return Ok(());
@@ -247,7 +252,7 @@ impl Networks {
         for &(port, to) in changes {
             let left = [here(port), resolve(here(port))];
             let to = to.filter(|to| *to != here(port));
-            // The kernel translates a connection only once, so not from the first port to this one and then on.
+            // The kernel translates a connection only once, so redirects cannot be chained.
             let following = state.redirects.iter().filter(|(_, old)| left.contains(old));
             for from in following.map(|(from, _)| *from).chain([port]).collect::<Vec<_>>() {
                 match to {
@@ -260,12 +265,14 @@ impl Networks {
         self.write(state, Change::default())
     }
 
-    /// The ports that are redirected, and where to. After a start: what an earlier agent has set.
+    /// Returns the redirected ports and their targets. After a restart, these are the redirects set by the
+    /// earlier agent.
     pub fn redirects(&self) -> BTreeMap<u16, SocketAddrV4> {
         self.state.lock().redirects.clone()
     }
 
-    /// The addresses that have endpoints or wait for one. After a start: what an earlier agent has set.
+    /// Returns the service addresses that have endpoints or are waiting for one. After a restart, these are
+    /// the services set by the earlier agent.
     pub fn services(&self) -> BTreeSet<Ipv4Addr> {
         let state = self.state.lock();
         let elements = state.table.iter().flat_map(|table| {
@@ -274,8 +281,8 @@ impl Networks {
         elements.filter_map(|(key, _)| target(key)).map(|service| *service.ip()).collect()
     }
 
-    /// Remove all service addresses, also those that an earlier agent has left ([`Networks::adopt`] finds them). No error
-    /// if there are none.
+    /// Removes all service addresses, including any that [`Networks::adopt`] took over from an earlier agent.
+    /// Succeeds if there are none.
     pub fn disable_services(&self) -> Result<(), Error> {
         let state = &mut *self.state.lock();
         state.services = None;
@@ -292,7 +299,8 @@ impl Networks {
         self.remove_routes()
     }
 
-    /// Tells this agent's routes to services from those of others on this machine.
+    /// Returns the route metric that distinguishes this agent's service routes from those of other agents on
+    /// the machine.
     pub(super) fn metric(&self) -> u32 {
         (self.node as u32).max(1)
     }

@@ -1,7 +1,8 @@
-//! Ends TCP connections of programs on this machine. A program that only waits for an answer would not notice that the
-//! other machine is gone.
+//! Aborts TCP connections of programs on this machine. A program that is just waiting for a response would
+//! not notice that the other machine is gone.
 //!
-//! `netlink-packet-sock-diag` cannot ask for that, so the two requests are encoded here, as in `inet_diag.h`.
+//! `netlink-packet-sock-diag` does not support this, so the two requests are encoded here, following
+//! `inet_diag.h`.
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddrV4};
@@ -17,16 +18,17 @@ const DESTROY: u16 = 21;
 /// The states of TCP connections that are established, or closed by one side.
 const OPEN: [u8; 6] = [1, 4, 5, 8, 9, 11];
 
-/// Whether the kernel can look for TCP sockets. The error is `ENOENT` if it cannot.
+/// Checks that the kernel supports looking up TCP sockets. Fails with `ENOENT` if it does not.
 pub(super) fn check(socket: &mut Socket) -> io::Result<()> {
-    // All sockets in none of the states.
+    // An empty state mask makes this a dump that matches nothing.
     let mut content = vec![libc::AF_INET as u8, libc::IPPROTO_TCP as u8];
     content.resize(56, 0);
     socket.ask(Raw { kind: FIND, content }, NLM_F_DUMP, |_| {})
 }
 
-/// End the connection between these addresses with an error for the program: `ECONNABORTED`. Returns whether there was
-/// one in the socket's network namespace. One that is not yet established stays: it may find another endpoint.
+/// Aborts the connection between these addresses, so that the program gets `ECONNABORTED`. Returns whether
+/// such a connection existed in the socket's network namespace. A connection that is not yet established is
+/// left alone, because it may still reach another endpoint.
 pub(super) fn abort(socket: &mut Socket, local: SocketAddrV4, remote: SocketAddrV4) -> io::Result<bool> {
     const ANY: [u8; 8] = [u8::MAX; 8];
     let mut found = None;
@@ -56,7 +58,7 @@ pub(super) fn abort_from(
     all.iter().filter(lost).try_for_each(|found| destroy(socket, found).map(drop))
 }
 
-/// Returns whether it still existed.
+/// Destroys a socket, and returns whether it still existed.
 fn destroy(socket: &mut Socket, found: &Found) -> io::Result<bool> {
     let asked = request(DESTROY, found.local, found.remote, found.cookie);
     Ok(tolerate(libc::ENOENT, socket.ask(asked, NLM_F_ACK, |_| {}))?.is_some())
@@ -76,7 +78,7 @@ fn request(kind: u16, local: SocketAddrV4, remote: SocketAddrV4, cookie: [u8; 8]
     Raw { kind, content }
 }
 
-/// A socket, from the start of an answer.
+/// A socket, as described at the start of a response.
 struct Found {
     state: u8,
     local: SocketAddrV4,
@@ -85,7 +87,7 @@ struct Found {
 }
 
 impl Found {
-    /// None: it has IPv6 addresses.
+    /// Parses a response, or returns `None` for a socket with native IPv6 addresses.
     fn read(answer: &Raw) -> Option<Found> {
         let content = &answer.content;
         let port = |at: usize| Some(u16::from_be_bytes(*content.get(at..)?.first_chunk()?));

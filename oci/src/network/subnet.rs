@@ -3,7 +3,7 @@
 use std::net::Ipv4Addr;
 use std::str::FromStr;
 
-/// The name of a link has only four hex digits for the address.
+/// Maximum number of containers in a subnet. A link name has only four hex digits for the address.
 const MAX_CONTAINERS: u32 = 0xfff0;
 
 /// A range of IPv4 addresses, such as `10.200.16.0/20`. Its first usable address is the node's.
@@ -41,16 +41,16 @@ impl Subnet {
         Ipv4Addr::from_bits(self.base)
     }
 
-    /// The address with this number in the subnet: 0 is the network's own.
+    /// Returns the address at this offset in the subnet. Offset 0 is the network address.
     pub fn address(&self, number: u16) -> Ipv4Addr {
         Ipv4Addr::from_bits(self.base | u32::from(number) & !mask(self.prefix))
     }
 
-    /// Parses the range of service addresses: 65,536 addresses that are private, or reserved for the future
-    /// (240.0.0.0/4).
+    /// Parses the service address range, which must be a /16 in private or reserved (240.0.0.0/4) address
+    /// space.
     ///
     /// # Errors
-    /// What is wrong, for users.
+    /// Returns a message for the user if the range is invalid.
     pub fn parse_service_range(text: &str) -> Result<Subnet, String> {
         let address = text.strip_suffix("/16").and_then(|address| address.parse::<Ipv4Addr>().ok());
         let reserved = |address: &Ipv4Addr| (240..255).contains(&address.octets()[0]);
@@ -99,7 +99,8 @@ impl Subnet {
     /// A subnet that overlaps none in `taken`. The search begins at a place that depends on the node's id, so that
     /// nodes (and agents on one machine that start at the same time) choose different ones.
     pub(super) fn choose(node: u64, taken: &[Subnet]) -> Option<Subnet> {
-        // 10.128.0.0/9 in parts of 4096 addresses. It is rarely used, unlike 10.0.0.0, 172.16.0.0 and 192.168.0.0.
+        // Split 10.128.0.0/9 into blocks of 4096 addresses. This range is rarely used, unlike 10.0.0.0,
+        // 172.16.0.0 and 192.168.0.0.
         const PARTS: u64 = 1 << 11;
         (0..PARTS)
             .map(|n| node.wrapping_add(n) % PARTS)

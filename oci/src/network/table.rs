@@ -1,4 +1,4 @@
-//! The node's table in the kernel: written whole, or changed where it differs from what is wanted. Each change is one
+//! Manages the node's nftables table, either by rewriting it or by applying differences. Each change is one
 //! atomic batch.
 
 use std::io;
@@ -21,25 +21,26 @@ use super::netlink::{Raw, Socket, add_attribute, attribute, attributes};
 use super::rules::{Chain, ENDPOINT, Layout, MAX_WAIT, Schema, SetType};
 use crate::os::tolerate;
 
-/// A table of one agent. It exists in the kernel while the layout asks for any rules.
+/// One agent's table. It exists in the kernel as long as its layout needs any rules.
 pub(super) struct Table<L = Layout> {
     socket: Socket,
     name: String,
     /// The prefix of the names of all links to containers.
     links: String,
-    /// Tells this table from others of the same name. None: there is none.
+    /// The kernel's handle, which distinguishes this table from others with the same name. `None` if the
+    /// table does not exist.
     handle: Option<u64>,
     layout: L,
     elements: Elements,
 }
 
-/// What the names of the tables of all agents begin with.
+/// The name prefix of every agent's tables.
 const AGENTS: &str = "covey-";
 
 type Batch = Vec<(u16, NfTablesMessage)>;
 
 impl<L: Schema> Table<L> {
-    /// Access the kernel's packet rules, without a change. `node` is the agent's own id.
+    /// Connects to nftables without changing anything. `node` is this agent's node id.
     pub(super) fn open(node: u64) -> Result<Self, Error> {
         let open = Error::feature("access the kernel's packet rules", Feature::NFTABLES);
         let socket = Socket::open(NETLINK_NETFILTER).map_err(open)?;
@@ -52,7 +53,7 @@ impl<L: Schema> Table<L> {
         &self.elements
     }
 
-    /// Whether this agent has written it.
+    /// Whether this agent has written the table.
     pub(super) fn is_written(&self) -> bool {
         !self.layout.is_empty()
     }
@@ -89,7 +90,7 @@ impl<L: Schema> Table<L> {
             add_attribute(&mut content, kind, &[name.as_bytes(), &[0]].concat());
         }
         let answered = self.socket.ask(Raw { kind: GET, content }, NLM_F_DUMP, |answer| {
-            // The crate needs seconds for some thousand elements.
+            // Parse by hand, because the netfilter crate takes seconds for a few thousand elements.
             let lists =
                 attributes(answer.content.get(4..).unwrap_or_default()).filter(|(kind, _)| *kind == 3);
             for (_, element) in lists.flat_map(|(_, list)| attributes(list)) {
@@ -98,11 +99,11 @@ impl<L: Schema> Table<L> {
                 }
             }
         });
-        // No such table, or no such set in it.
+        // A missing table or set counts as empty.
         tolerate(libc::ENOENT, answered).map(drop)
     }
 
-    /// Change the rules and the elements in one step.
+    /// Atomically updates the rules and the elements.
     pub(super) fn update(&mut self, layout: L, change: &Change) -> Result<(), Error> {
         if layout.is_empty() {
             return self.remove();
@@ -110,8 +111,8 @@ impl<L: Schema> Table<L> {
         if self.handle.is_some() {
             let mut batch = Vec::new();
             if !self.is_written() {
-                // An adopted table, which somebody may have made dormant. The kernel refuses this if a set or chain has another
-                // definition.
+                // The table was adopted, so reset its flags in case someone made it dormant. The kernel
+                // rejects this batch if a set or chain has a different definition.
                 let name = TableAttribute::Name(self.name.clone());
                 let attributes = vec![name, TableAttribute::Flags(TableFlags::empty())];
                 batch.push((NLM_F_CREATE, NfTablesMessage::NewTable(TableMessage { attributes })));
@@ -154,7 +155,8 @@ impl<L: Schema> Table<L> {
         Ok(())
     }
 
-    /// Write the table again if it was removed, or replaced by one of the same name. Returns whether it was.
+    /// Rewrites the table if it was removed or replaced by another with the same name. Returns whether that
+    /// was necessary.
     pub(super) fn restore(&mut self) -> Result<bool, Error> {
         let found = self.find().map_err(Error::step("list the tables of packet rules"))?;
         if !self.is_written() || found == self.handle {
@@ -163,7 +165,7 @@ impl<L: Schema> Table<L> {
         self.replace(self.layout.clone(), self.elements.clone()).map(|()| true)
     }
 
-    /// Remove the whole table. A missing one is no error.
+    /// Removes the whole table. A missing table is not an error.
     fn remove(&mut self) -> Result<(), Error> {
         let gone = TableMessage { attributes: vec![TableAttribute::Name(self.name.clone())] };
         tolerate(libc::ENOENT, self.commit(vec![(NLM_F_ACK, NfTablesMessage::DeleteTable(gone))]))
@@ -172,7 +174,7 @@ impl<L: Schema> Table<L> {
         Ok(())
     }
 
-    /// The names and handles of all tables of its family.
+    /// Returns the names and handles of all tables in this table's family.
     fn tables(&mut self) -> io::Result<Vec<(String, u64)>> {
         let all = NfTablesMessage::GetTable(TableMessage { attributes: Vec::new() });
         let tables = self.socket.dump(message(L::FAMILY, all))?.into_iter().filter_map(|answer| {
@@ -217,14 +219,15 @@ impl<L: Schema> Table<L> {
             let removed: Vec<_> = change.removed.iter().filter(|gone| gone.0 == spec.set).collect();
             let added: Vec<_> = change.added.iter().filter(|new| new.0 == spec.set).collect();
             let mut send = |kind: fn(SetElementMessage) -> NfTablesMessage, elements: Vec<Element>| {
-                // An attribute has at most 64 KiB.
+                // A netlink attribute holds at most 64 KiB.
                 for part in elements.chunks(1000) {
                     batch.push((NLM_F_ACK, kind(list(&self.name, spec, part.to_vec()))));
                 }
             };
             let keys = || removed.iter().map(|(_, key)| element(spec, key, None)).collect();
             if spec.flags == SetFlags::Timeout {
-                // The kernel may have removed them already, and refuses to remove what is missing.
+                // Add the elements before deleting them, because they may have timed out and the kernel
+                // refuses to delete missing ones.
                 send(NfTablesMessage::NewSetElement, keys());
             }
             send(NfTablesMessage::DeleteSetElement, keys());
@@ -267,7 +270,7 @@ fn set(table: &str, id: u32, spec: &SetType) -> NfTablesMessage {
     match spec.set {
         Set::Endpoints => attributes.push(SetAttribute::UserData(ENDPOINT_TYPES.to_vec())),
         Set::Targets => attributes.push(SetAttribute::UserData(target_types())),
-        // Names are in the order of the host's bytes.
+        // Link names are in host byte order.
         Set::Uplinks => attributes.push(SetAttribute::UserData(vec![0, 4, 1, 0, 0, 0])),
         _ => {}
     }
@@ -284,7 +287,8 @@ const ENDPOINT_TYPES: [u8; 154] = [
     0, 0, 1, 12, 0, 4, 11, 0, 0, 0, 1, 4, 2, 0, 0, 0, 6, 4, 0, 0, 0, 0,
 ];
 
-/// The same for `targets`, whose key begins with `meta l4proto` instead of `ip daddr`. That is six bytes shorter.
+/// Returns nft's type description for `targets`. It is like `ENDPOINT_TYPES`, but the key starts with `meta
+/// l4proto` instead of `ip daddr`, which is six bytes shorter.
 fn target_types() -> Vec<u8> {
     const PROTOCOL: [u8; 16] = [0, 14, 0, 4, 9, 0, 0, 0, 1, 6, 0, 4, 16, 0, 0, 0];
     [&ENDPOINT_TYPES[..12], &[3, 74, 0, 4, 13, 0, 0, 0, 1, 66], &PROTOCOL, &ENDPOINT_TYPES[44..]].concat()
@@ -318,7 +322,7 @@ fn element(spec: &SetType, key: &Key, data: Option<&Data>) -> Element {
     ListAttribute::Element(attributes)
 }
 
-/// None for what this version does not write.
+/// Parses a set element, or returns `None` if it is not in the format that this version writes.
 fn parse(element: &[u8], spec: &SetType) -> Option<(Key, Data)> {
     let mut key = [0; 16];
     let value = attribute(element, &[1, 1]).filter(|value| value.len() == spec.key_length as usize)?;

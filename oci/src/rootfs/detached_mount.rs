@@ -22,12 +22,13 @@ impl DetachedMount {
         Ok(DetachedMount(part))
     }
 
-    /// Allow the execution of programs in it.
+    /// Allows executing programs from this mount.
     pub(crate) fn executable(self) -> io::Result<DetachedMount> {
         syscalls::allow_execution(self.0.as_fd()).map(|()| self)
     }
 
-    /// The same, writable. The topmost mount gets the id mapping, if its file system supports one; NFS does not.
+    /// Clones `path` with all mounts below it, keeping them writable. The top mount gets the id mapping if
+    /// its file system supports that, which NFS does not.
     pub(crate) fn writable(path: &Path, idmap: Option<&IdMap>) -> io::Result<DetachedMount> {
         let part = syscalls::clone_mounts(path)?;
         if let Some(idmap) = idmap {
@@ -66,12 +67,12 @@ impl DetachedMount {
         File::open(crate::os::fd_path(&self.0))
     }
 
-    /// Attach it to a file or directory in the present mount namespace.
+    /// Attaches the mount to a file or directory in the current mount namespace.
     pub(crate) fn attach(&self, target: &Path) -> io::Result<()> {
         syscalls::attach(self.0.as_fd(), target)
     }
 
-    /// The same for a target that is open.
+    /// Attaches the mount to an open file or directory.
     pub(crate) fn attach_to(&self, target: &OwnedFd) -> io::Result<()> {
         syscalls::attach_at(self.0.as_fd(), target.as_fd(), Path::new(""))
     }

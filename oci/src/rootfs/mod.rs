@@ -33,9 +33,11 @@ fn on_host(id: u32, idmap: Option<&IdMap>) -> u32 {
     }
 }
 
+/// A container's root file system could not be mounted.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The caller may mount without an idmap, and tell the user that the container then shares the host's ids.
+    /// Idmapped mounts are not supported. The caller may mount without an idmap, and tell the user that the
+    /// container then shares the host's ids.
     #[error(
         "layers under {} cannot be idmapped: {source}; user namespaces need Linux 5.19 and a filesystem that \
          supports idmapped mounts (ext4, xfs, btrfs …)",
@@ -88,7 +90,7 @@ pub fn mount(
     overlay.mount_through(&clones, Some(work))
 }
 
-/// Mount the files of an exited container read-only on `target`. Otherwise as [`mount`].
+/// Like [`mount`], but mounts the files of an exited container read-only.
 pub(crate) fn mount_exited(
     lowers: &[PathBuf],
     upper: &Path,
@@ -114,7 +116,7 @@ fn namespace_for(map: &IdMap) -> Result<OwnedFd, Error> {
 
 fn opened(lowers: &[PathBuf], clones: &BTreeMap<&Path, OwnedFd>) -> Result<Vec<OwnedFd>, Error> {
     let open = |lower: &PathBuf| {
-        // Opened by the idmapped clone, so that the layer has mapped owners.
+        // Open the layer through the idmapped clone, so that its owners are mapped.
         let mapped = parent_and_name(lower).and_then(|(dir, name)| Some((clones.get(dir)?.as_fd(), name)));
         let (dir, path) = mapped.unwrap_or((syscalls::CWD, lower.as_path()));
         syscalls::open_path(dir, path).map_err(Error::io("open the layer", lower))
@@ -139,21 +141,22 @@ pub fn restrict_mount(path: &Path) -> io::Result<()> {
 /// escaping of colons and commas.
 struct Overlay<'a> {
     lowers: Vec<OwnedFd>,
-    /// The upper and the work directory; `None`: read-only.
+    /// The upper and work directories, or `None` for a read-only overlay.
     writable: Option<(OwnedFd, OwnedFd)>,
     target: &'a Path,
 }
 
 impl Overlay<'_> {
-    /// `work` must be emptied before a second attempt.
+    /// Mounts the overlay, and retries with `clones` attached if the kernel needs that. `work` is cleared
+    /// before the retry.
     fn mount_through(&self, clones: &BTreeMap<&Path, OwnedFd>, work: Option<&Path>) -> Result<(), Error> {
         match self.mount() {
             // Before about Linux 6.14, overlayfs accepts layers only from attached mounts.
             Err(Error::Overlay { source, .. })
                 if !clones.is_empty() && source.raw_os_error() == Some(libc::EINVAL) =>
             {
-                // A failed attempt may leave the mark of a volatile overlay, which the next one would refuse as left
-                // by a crash.
+                // A failed attempt may leave the marker of a volatile overlay, which the next attempt would
+                // mistake for a crash.
                 if let Some(work) = work {
                     if_found(fs::remove_dir_all(work.join("work"))).map_err(Error::io("empty", work))?;
                 }
@@ -195,7 +198,8 @@ impl Overlay<'_> {
         syscalls::attach(mount.as_fd(), self.target).map_err(error("attach"))
     }
 
-    /// For older kernels. All options must fit into one page, which limits this to about 220 layers.
+    /// Mounts with the classic mount(2) call, for older kernels. All options must fit into one page, which
+    /// allows about 220 layers.
     fn mount_with_data(&self) -> Result<(), Error> {
         let lowers = self.lowers.iter().map(fd_path).collect::<Vec<_>>().join(":");
         let mut data = format!("lowerdir={lowers}");
@@ -226,7 +230,7 @@ fn prepare(top: &Path, upper: &Path, work: &Path, target: &Path, idmap: Option<&
         made.map_err(Error::io("make the directory", dir))?;
     }
     // The upper directory is the root directory that the container sees.
-    let root = fs::metadata(top).map_err(Error::io("look at the layer", top))?;
+    let root = fs::metadata(top).map_err(Error::io("stat the layer", top))?;
     let uid = on_host(root.uid(), idmap);
     let gid = on_host(root.gid(), idmap);
     chown(upper, Some(uid), Some(gid)).map_err(Error::io("set the owner of", upper))?;
@@ -253,7 +257,7 @@ fn idmapped_clones<'a>(lowers: &'a [PathBuf], idmap: &IdMap) -> Result<BTreeMap<
     Ok(clones)
 }
 
-/// Attach each clone over its original directory as long as this value lives.
+/// Attaches each clone over its original directory until the returned guards are dropped.
 fn attach<'a>(clones: &BTreeMap<&'a Path, OwnedFd>) -> Result<Vec<Attached<'a>>, Error> {
     let attach = |(path, clone): (&&'a Path, &OwnedFd)| {
         syscalls::attach(clone.as_fd(), path).map_err(Error::io("attach the idmapped layers on", path))?;

@@ -11,7 +11,7 @@ use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
 
 use crate::os::{done, owned};
 
-/// For calls with a directory and an absolute path.
+/// The directory argument for calls that are given an absolute path.
 // SAFETY: AT_FDCWD is a constant that the calls accept, not a descriptor that could be closed.
 pub(super) const CWD: BorrowedFd<'static> = unsafe { BorrowedFd::borrow_raw(libc::AT_FDCWD) };
 
@@ -25,7 +25,7 @@ pub(super) struct FsContext(OwnedFd);
 
 impl FsContext {
     pub(super) fn open(kind: &CStr) -> io::Result<Self> {
-        // SAFETY: a NUL-terminated string; the descriptor is new.
+        // SAFETY: `kind` is NUL-terminated, and the returned descriptor has no other owner.
         unsafe { owned(libc::syscall(libc::SYS_fsopen, kind.as_ptr(), libc::FSOPEN_CLOEXEC)) }.map(Self)
     }
 
@@ -43,7 +43,7 @@ impl FsContext {
 
     pub(super) fn mount_nodev(&self) -> io::Result<OwnedFd> {
         let fd = self.0.as_raw_fd();
-        // SAFETY: only numbers; the descriptor is new.
+        // SAFETY: the call takes no pointers, and the returned descriptor has no other owner.
         unsafe {
             owned(libc::syscall(libc::SYS_fsmount, fd, libc::FSMOUNT_CLOEXEC, libc::MOUNT_ATTR_NODEV as u32))
         }
@@ -68,7 +68,7 @@ impl FsContext {
         let fd = self.0.as_raw_fd();
         let key = pointer(key);
         let value = pointer(value);
-        // SAFETY: the pointers are null or to NUL-terminated strings.
+        // SAFETY: each pointer is null or points to a NUL-terminated string.
         done(unsafe { libc::syscall(libc::SYS_fsconfig, fd, command, key, value, 0) })
     }
 }
@@ -77,7 +77,7 @@ impl FsContext {
 pub(super) fn open_path(dir: BorrowedFd<'_>, path: &Path) -> io::Result<OwnedFd> {
     let path = c_path(path)?;
     let flags = libc::O_PATH | libc::O_DIRECTORY | libc::O_CLOEXEC;
-    // SAFETY: a NUL-terminated string; the descriptor is new.
+    // SAFETY: `path` is NUL-terminated, and the returned descriptor has no other owner.
     unsafe { owned(libc::openat(dir.as_raw_fd(), path.as_ptr(), flags)) }
 }
 
@@ -86,7 +86,8 @@ pub(super) fn clone_mount(path: &Path) -> io::Result<OwnedFd> {
     open_tree(CWD, path, 0)
 }
 
-/// The same with all mounts below it. Fails with `ELOOP` if the path leads through a symbolic link.
+/// Like `clone_mount`, but includes all mounts below `path`. Fails with `ELOOP` if the path contains a
+/// symbolic link.
 pub(super) fn clone_mounts(path: &Path) -> io::Result<OwnedFd> {
     let how =
         OpenHow::new().flags(OFlag::O_PATH | OFlag::O_CLOEXEC).resolve(ResolveFlag::RESOLVE_NO_SYMLINKS);
@@ -98,7 +99,7 @@ pub(super) fn clone_mounts(path: &Path) -> io::Result<OwnedFd> {
 fn open_tree(dir: BorrowedFd<'_>, path: &Path, more: i32) -> io::Result<OwnedFd> {
     let path = c_path(path)?;
     let flags = libc::OPEN_TREE_CLONE | (libc::O_CLOEXEC | more) as u32;
-    // SAFETY: a NUL-terminated string; the descriptor is new.
+    // SAFETY: `path` is NUL-terminated, and the returned descriptor has no other owner.
     unsafe { owned(libc::syscall(libc::SYS_open_tree, dir.as_raw_fd(), path.as_ptr(), flags)) }
 }
 
@@ -122,7 +123,7 @@ fn set_attributes(mount: BorrowedFd<'_>, set: u64, clear: u64, userns_fd: u64, m
     let fd = mount.as_raw_fd();
     let size = size_of_val(&attr);
     let flags = libc::AT_EMPTY_PATH | more;
-    // SAFETY: a NUL-terminated string, and a structure of the given size.
+    // SAFETY: the path is NUL-terminated, and `attr` has the given size.
     done(unsafe { libc::syscall(libc::SYS_mount_setattr, fd, c"".as_ptr(), flags, &raw const attr, size) })
 }
 
@@ -131,14 +132,14 @@ pub(super) fn attach(mount: BorrowedFd<'_>, target: &Path) -> io::Result<()> {
     attach_at(mount, CWD, target)
 }
 
-/// The same with a path from `dir`. An empty one is `dir` itself.
+/// Attaches a detached mount to `target`, relative to `dir`. An empty `target` means `dir` itself.
 pub(super) fn attach_at(mount: BorrowedFd<'_>, dir: BorrowedFd<'_>, target: &Path) -> io::Result<()> {
     let fd = mount.as_raw_fd();
     let dir = dir.as_raw_fd();
     let target = c_path(target)?;
     let empty = c"".as_ptr();
     let flags = libc::MOVE_MOUNT_F_EMPTY_PATH | libc::MOVE_MOUNT_T_EMPTY_PATH;
-    // SAFETY: NUL-terminated strings.
+    // SAFETY: both paths are NUL-terminated.
     done(unsafe { libc::syscall(libc::SYS_move_mount, fd, empty, dir, target.as_ptr(), flags) })
 }
 

@@ -14,9 +14,9 @@ const STACK: usize = 16 << 10;
 /// A new namespace needs a process. That process shares this one's memory, so nothing is copied. It makes two system
 /// calls on its own stack, and is killed as soon as its namespace is open.
 pub(crate) fn make(map: &IdMap) -> io::Result<OwnedFd> {
-    // u128, since the stack pointer must be aligned to 16 bytes.
+    // Use `u128` elements, because the stack pointer must be aligned to 16 bytes.
     let mut stack = vec![0u128; STACK / size_of::<u128>()];
-    // Without SIGCHLD at its end: the caller may have a handler.
+    // Do not request SIGCHLD on exit, because the caller may have a handler for it.
     let flags = libc::CLONE_VM | libc::CLONE_NEWUSER;
     // SAFETY: the child runs `wait_to_be_killed` on `stack`, which outlives it, since it is reaped before this
     // function returns. It changes neither our memory nor errno.

@@ -20,7 +20,7 @@ pub(crate) enum Error {
     /// An unsupported part of the profile.
     #[error("covey does not support {0} in a seccomp profile")]
     Unknown(String),
-    /// An error of libseccomp.
+    /// libseccomp reported an error.
     #[error("the filter cannot be compiled: {0}")]
     Compile(#[from] SeccompError),
     /// The compiled filter could not be read from libseccomp.
@@ -38,11 +38,11 @@ impl Filter {
         code(profile).map(Filter)
     }
 
-    /// The same in a child process. libseccomp leaves a fragmented heap, and each page of it costs time in every
-    /// later fork.
+    /// Compiles a profile in a child process. libseccomp leaves a fragmented heap behind, and each of its
+    /// pages would slow down every later fork.
     ///
     /// # Safety
-    /// There must be one thread.
+    /// The process must be single-threaded.
     pub(crate) unsafe fn compile_aside(profile: &LinuxSeccomp) -> Result<Filter, Error> {
         let (mut reading, mut writing) = io::pipe().map_err(Error::Export)?;
         // SAFETY: guaranteed by the caller; the child writes and exits.
@@ -54,7 +54,7 @@ impl Filter {
         drop(writing);
         let mut code = Vec::new();
         let read = reading.read_to_end(&mut code);
-        // Fails if SIGCHLD is ignored: the child is reaped already.
+        // This fails if SIGCHLD is ignored, in which case the child has already been reaped.
         let _ = waitpid(child, None);
         // If the child has failed, compile here to get the error.
         if read.is_ok() && !code.is_empty() { Ok(Filter(code)) } else { Filter::compile(profile) }
@@ -87,8 +87,8 @@ pub(super) fn by_libseccomp(profile: &LinuxSeccomp) -> Result<Vec<u8>, Error> {
     for arch in profile.architectures().iter().flatten() {
         context.add_arch(architecture(*arch)?)?;
     }
-    // A binary tree instead of a list: when the filter is installed, the kernel runs it once for each system call
-    // number.
+    // Use a binary tree instead of a list, because installing the filter makes the kernel run it once for
+    // each system call number.
     context.set_ctl_optimize(2)?;
     for rule in profile.syscalls().iter().flatten() {
         let action = action(rule.action(), rule.errno_ret())?;
@@ -104,7 +104,7 @@ pub(super) fn by_libseccomp(profile: &LinuxSeccomp) -> Result<Vec<u8>, Error> {
     export(&context)
 }
 
-/// Through a file in memory: libseccomp before 2.6 writes only to files.
+/// Exports the BPF program through a memfd, because libseccomp before 2.6 can only write to files.
 fn export(context: &ScmpFilterContext) -> Result<Vec<u8>, Error> {
     let file = memfd_create(c"filter", MemFdCreateFlag::MFD_CLOEXEC);
     let mut file = File::from(file.map_err(|errno| Error::Export(errno.into()))?);
@@ -135,7 +135,8 @@ fn architecture(arch: Arch) -> Result<ScmpArch, Error> {
     })
 }
 
-/// The mask of a masked comparison is in `valueTwo`: see [`super::profile`].
+/// Converts an argument condition for libseccomp. The mask of a masked comparison is in `valueTwo` (see
+/// [`super::profile`]).
 fn comparison(arg: &LinuxSeccompArg) -> ScmpArgCompare {
     let operator = match arg.op() {
         LinuxSeccompOperator::ScmpCmpNe => ScmpCompareOp::NotEqual,

@@ -30,7 +30,8 @@ struct Instruction {
 
 type Program = Vec<Instruction>;
 
-/// An equivalent program. `None` if that is not shorter, or `code` has an instruction that this module does not know.
+/// Returns an equivalent, shorter program. Returns `None` if the result is not shorter or `code` contains an
+/// unknown instruction.
 pub(super) fn shorten(code: &[u8]) -> Option<Vec<u8>> {
     let program = parse(code);
     let short = by_ranges(ARCHITECTURE, |architecture| {
@@ -56,7 +57,8 @@ struct Range {
 }
 
 impl Range {
-    /// Compares the first value with `k`, and drops the values that have another result.
+    /// Compares the range's first value with `k`, and narrows the range to the values that compare the same
+    /// way.
     fn compare(&mut self, k: u32) -> Ordering {
         if self.first <= k {
             self.last = self.last.min(if self.first < k { k - 1 } else { k });
@@ -65,7 +67,8 @@ impl Range {
     }
 }
 
-/// Runs the program until it returns or loads an argument, and gives that position. What follows depends on no earlier instruction.
+/// Runs the program until it returns or loads an argument, and returns that position. Execution from there on
+/// does not depend on any earlier instruction.
 fn follow(program: &[Instruction], architecture: &mut Range, number: &mut Range) -> Option<usize> {
     let mut at = 0;
     let mut loaded = None;
@@ -95,7 +98,7 @@ fn follow(program: &[Instruction], architecture: &mut Range, number: &mut Range)
 fn reachable(program: &[Instruction], start: usize) -> Option<Program> {
     let mut kept = Vec::new();
     let mut next = BTreeSet::from([start]);
-    // All jumps lead forward, so `kept` is sorted.
+    // All jumps go forward, so `kept` is sorted.
     while let Some(at) = next.pop_first() {
         let it = *program.get(at)?;
         kept.push((at, it));
@@ -115,7 +118,8 @@ fn reachable(program: &[Instruction], start: usize) -> Option<Program> {
     Some(moved.collect())
 }
 
-/// A program for all values of a field. `part` gives that for the first value of a range, and shortens the range to where it holds.
+/// Builds a program that covers all values of a field. `part` returns the program for the first value of a
+/// range, and narrows the range to the values for which that program is valid.
 fn by_ranges(field: u32, mut part: impl FnMut(&mut Range) -> Option<Program>) -> Option<Program> {
     let mut parts = Vec::new();
     let mut next = Some(0);
@@ -128,7 +132,7 @@ fn by_ranges(field: u32, mut part: impl FnMut(&mut Range) -> Option<Program>) ->
     Some([vec![Instruction { code: LOAD, skip: [0, 0], k: field }], search(&parts)].concat())
 }
 
-/// A binary search among programs, by the first value of each. There must be one.
+/// Builds a binary search that selects among `parts` by their first values. `parts` must not be empty.
 fn search(parts: &[(u32, Program)]) -> Program {
     if let [(_, only)] = parts {
         return only.clone();

@@ -18,7 +18,8 @@ use crate::bundle::{Bind, BindKind, Failure, IdMap, bind_source};
 use crate::os::unescaped;
 use crate::rootfs::DetachedMount;
 
-/// A new volume begins with what is mounted at its name in this directory of the container.
+/// The container directory for volume seeds. A new volume is initialized from whatever is mounted here under
+/// its name.
 const FILL: &str = "/.covey/fill";
 
 /// The binds of one container, with their sources on the host opened.
@@ -47,7 +48,8 @@ impl Owner {
 }
 
 impl Binds<'_> {
-    /// Must be called in the host's mount namespace: later some of its mounts are hidden.
+    /// Opens the sources of the binds. Must be called in the host's mount namespace, because some of its
+    /// mounts are hidden later.
     pub(super) fn open(binds: &[Bind], idmap: Option<IdMap>) -> Result<Binds<'_>, Failure> {
         binds.iter().map(|bind| Ok((bind, find(bind, idmap)?))).collect::<Result<_, _>>().map(Binds)
     }
@@ -61,7 +63,7 @@ impl Binds<'_> {
         let flags = MsFlags::MS_NOSUID | MsFlags::MS_NOEXEC;
         mount(Some("covey"), mounts::BINDS, Some("tmpfs"), flags, Some("mode=0755"))
             .step("mount a tmpfs for volumes")?;
-        // Volumes last: one may be filled from another bind.
+        // Mount volumes last, because they may be initialized from another bind.
         let mut all: Vec<_> = self.0.iter().enumerate().collect();
         all.sort_by_key(|(_, (_, found))| matches!(found, BindSource::Volume));
         for (n, (bind, found)) in all {
@@ -138,7 +140,7 @@ fn device(bind: &Bind, meta: &fs::Metadata) -> Result<BindSource, Failure> {
     Ok(BindSource::Device { kind, mode: meta.mode() & 0o777, number: meta.rdev() })
 }
 
-/// libcontainer would use any cgroup file system that it finds: see [`mounts`].
+/// Unmounts any cgroup file systems below a path, because libcontainer would use them. See [`mounts`].
 fn hide_cgroups(below: &Path) -> io::Result<()> {
     let mounts = fs::read_to_string("/proc/self/mountinfo")?;
     let cgroups = mounts.lines().filter_map(|line| {
@@ -152,7 +154,8 @@ fn hide_cgroups(below: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Not a bind mount of the host's node: its owner may have no id in the container.
+/// Creates a new device node. The host's node is not bind-mounted, because its owner may not be mapped in the
+/// container.
 fn make_device(path: &Path, kind: SFlag, mode: u32, number: u64, owner: Owner) -> io::Result<()> {
     mknod(path, kind, Mode::from_bits_truncate(0o600), number)?;
     let base = owner.base();

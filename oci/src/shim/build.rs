@@ -1,7 +1,8 @@
-//! The builder: from a locked bundle to a running container, or to an error with everything cleaned up.
+//! The builder turns a locked bundle into a running container, or cleans up and reports an error.
 //!
-//! It is a child of the shim, and creates the container's first process as its sibling (`CLONE_PARENT`). So the
-//! builder can join the container's cgroups before it creates that process, and need not leave them: it ends soon.
+//! It is a child of the shim and creates the container's first process as its own sibling (`CLONE_PARENT`).
+//! The builder can therefore join the container's cgroups before creating that process, and does not need to
+//! leave them, because it exits soon after.
 
 use std::ffi::c_int;
 use std::fs::{self, File};
@@ -38,18 +39,18 @@ use crate::{pidfd, rootfs};
 const CONTAINER_ID: &str = "c";
 const DISK_HINT: &str = "free some space on the data directory's disk";
 
-/// What the builder starts, and where it was created.
+/// The builder's inputs.
 pub(super) struct Start<'a> {
     pub(super) bundle: &'a Bundle,
     pub(super) config: &'a BundleConfig,
     pub(super) prewarmed: &'a Prewarmed,
-    /// The pid of its parent, the shim.
+    /// The pid of the shim, which is the builder's parent.
     pub(super) shim: u32,
     /// The builder was created in the run's cgroup of the unified hierarchy.
     pub(super) in_cgroup: bool,
 }
 
-/// Returns the builder's exit code.
+/// Runs the builder and returns its exit code.
 pub(super) fn main(start: &Start<'_>, shared: Shared, channel: OwnedFd) -> c_int {
     // The builder must not outlive the shim.
     let tied = nix::sys::prctl::set_pdeathsig(Signal::SIGKILL);
@@ -58,9 +59,11 @@ pub(super) fn main(start: &Start<'_>, shared: Shared, channel: OwnedFd) -> c_int
     }
     let started = run(start, shared);
     if let Err(failure) = &started {
-        // The error may have occurred in the private mount namespace; cgroups are in the host's.
+        // The error may have occurred in the private mount namespace, but cleanup needs the host's cgroup
+        // mounts. If this fails, the agent removes the cgroups later.
         let _ = start.prewarmed.mounts.return_to_host();
-        // While the shim holds the lock: once the lock is free, the record is complete and nothing else is left.
+        // Clean up while the shim still holds the lock, so that a free lock means the record is complete and
+        // nothing else is left.
         clean_up(start.bundle, start.config, failure);
     }
     report::announce(channel, started)
@@ -71,7 +74,8 @@ fn run(start: &Start<'_>, shared: Shared) -> Result<State, Failure> {
     bundle.reserve_exit_record().map_err(|e| failed("reserve space for the exit record", e, DISK_HINT))?;
     let spec = bundle.spec_with_secrets().step(format_args!("read the bundle {}", bundle.dir().display()))?;
     let oom_score_adj = spec.process().as_ref().and_then(|process| process.oom_score_adj());
-    // Never freed: the process ends soon, and freeing would copy each page that it touches.
+    // Leak the spec. The process exits soon, and freeing would trigger copy-on-write for every page that it
+    // touches.
     let mut spec = ManuallyDrop::new(spec);
     let unified = (!start.in_cgroup)
         .then(|| config.cgroup.unified_procs())
@@ -88,20 +92,22 @@ fn run(start: &Start<'_>, shared: Shared) -> Result<State, Failure> {
     let built = create(prepared, shared, config.log_cap_bytes)?;
     let back = || prewarmed.mounts.return_to_host().step("return to the host's mounts");
     back()?;
-    // Only informative: the limits apply without it.
+    // Let the container see its own cgroups.
     if let Some(view) = CgroupView::open(&config.cgroup, &spec) {
+        // The view is only informational, and the limits apply without it.
         let _ = view.attach(built.init);
         back()?;
     }
     config
         .cgroup
         .apply(&config.limits)
-        .map_err(|e| failed("limit the container", e, "give the task more"))?;
+        .map_err(|e| failed("limit the container", e, "raise the task's limits"))?;
     if let Some(score) = oom_score_adj {
-        // Fails only for a score below ours without CAP_SYS_RESOURCE; `spec::build` requests none then.
+        // This only fails when lowering the score without `CAP_SYS_RESOURCE`, which `spec::build` does not
+        // request.
         let _ = fs::write(format!("/proc/{}/oom_score_adj", built.init), score.to_string());
     }
-    // Recorded before the program can end.
+    // Identify the processes now, before the program has a chance to exit.
     let gone = || failed("find the container's first process", "it is gone", "");
     let state = State {
         version: VERSION,
@@ -133,7 +139,7 @@ struct Prepared {
 
 /// A created container: its init waits before it executes the program.
 struct Built {
-    /// Its pid on the host.
+    /// The host pid of the container's init.
     init: i32,
     /// libcontainer's directory, with the socket on which the init waits.
     state: OwnedFd,
@@ -143,12 +149,12 @@ struct Built {
     lock: File,
 }
 
-/// Everything before libcontainer. The process is in its own mount namespace afterwards.
+/// Does all the setup that precedes libcontainer. Afterwards, the process is in its own mount namespace.
 fn prepare(start: &Start<'_>, spec: &mut Spec, shared: &Shared, binds: &Binds) -> Result<Prepared, Failure> {
     let Start { bundle, config, prewarmed, .. } = *start;
-    // The shim cannot have been reaped while its child lives, so the pid is its own.
+    // The shim cannot have been reaped while its child is alive, so its pid has not been reused.
     let shim = pidfd::open(start.shim.cast_signed()).step("open a pidfd of the shim")?;
-    // Removed from the spec: covey installs the filter itself, see `seccomp::filter`.
+    // Take the profile out of the spec, because covey installs the filter itself (see `seccomp::filter`).
     let profile = spec.linux_mut().as_mut().and_then(|linux| linux.seccomp_mut().take());
     let filter = profile.map(|profile| prewarmed.filter(&ManuallyDrop::new(profile))).transpose()?;
     let v1_cgroups = Arc::new(config.cgroup.v1_tasks().step("join the run's cgroups")?);
@@ -160,11 +166,11 @@ fn prepare(start: &Start<'_>, spec: &mut Spec, shared: &Shared, binds: &Binds) -
     let owner = adapt(start, spec, &container_root)?;
     let late_namespace = CgroupNamespace::take(spec);
     binds.attach(&container_root, owner)?;
-    // After new volumes were filled: they get the files of the image.
+    // Mount these files after filling new volumes, which should get the image's own files.
     default_mounts::make_files(spec, &bundle.etc(), &container_root, owner.base())?;
 
     for (_, end) in &shared.output {
-        // So that the container can open `/dev/stdout`.
+        // The container must own the pipe to be able to open `/dev/stdout`.
         set_owner(end.as_fd(), owner.base() + owner.uid).step("give the container its output pipes")?;
     }
     let report = nix::unistd::pipe2(OFlag::O_CLOEXEC).step("make a pipe")?;
@@ -194,7 +200,7 @@ fn create(prepared: Prepared, shared: Shared, log_cap: u64) -> Result<Built, Fai
                 .as_sibling(true)
                 .build()
         });
-    // From now on only the container's init has it open, until execve closes it.
+    // From now on, only the container's init holds the write end, until execve closes it.
     drop(report_end);
     let init = match built {
         Ok(container) => {
@@ -229,25 +235,28 @@ fn mount_rootfs(bundle: &Bundle, config: &BundleConfig) -> Result<(), Failure> {
         }
     };
     mounted.step("mount the image")?;
-    // Overlayfs falls back to that in silence if it cannot create its work directory.
+    // Overlayfs silently falls back to read-only if it cannot create its work directory.
     match statvfs(target).step("mount the image")?.flags().contains(FsFlags::ST_RDONLY) {
         true => Err(failed("mount the image", "its writable layer is read-only", DISK_HINT)),
         false => Ok(()),
     }
 }
 
-/// After a failed start: kill, write the record, then remove the cgroups. The shim reaps the processes.
+/// Cleans up after a failed start: kills the processes, writes the exit record, and removes the cgroups. The
+/// shim reaps the processes.
 fn clean_up(bundle: &Bundle, config: &BundleConfig, failure: &Failure) {
     // Leave the run's cgroup first, so that killing it does not kill this process.
     let outside = config.cgroup.join_shims().is_ok();
     if outside {
+        // The agent kills any survivors when it removes the run.
         let _ = config.cgroup.kill();
     }
     let error = Some(failure.clone());
     let record = ExitRecord { version: VERSION, finished_at_ms: now_ms(), error, ..ExitRecord::default() };
-    // The agent also gets the error by the announcement.
+    // If this fails, the agent still gets the error from the announcement.
     let _ = bundle.write_exit_record(&record);
     if outside {
+        // The agent removes leftover cgroups when it removes the run.
         let _ = config.cgroup.remove();
     }
 }
@@ -276,7 +285,8 @@ fn adapt(start: &Start<'_>, spec: &mut Spec, container_root: &ContainerRoot) -> 
         container_root.make_dirs(process.cwd(), owner.base()).map_err(|e| {
             failed(format!("enter the working directory {}", process.cwd().display()), e, "use a directory")
         })?;
-        // libcontainer would set the score of its own process, which is inherited by the shim's.
+        // libcontainer would set the score on the calling process. The builder sets it on the container's
+        // init later.
         process.set_oom_score_adj(None);
         // libcontainer would ask the C library for the home directory, which would load code from the image.
         process.set_env(Some(user.with_home(process.env().clone().unwrap_or_default())));
@@ -289,8 +299,9 @@ fn adapt(start: &Start<'_>, spec: &mut Spec, container_root: &ContainerRoot) -> 
     Ok(owner)
 }
 
-/// Raise the limit of open files of this process, and so of its children: in a user namespace nobody may raise a hard
-/// limit. If this process may not either, the container gets the present limit.
+/// Raises this process's hard limit on open files so that the container inherits it, because hard limits
+/// cannot be raised inside a user namespace. If this process may not raise it either, returns `limit` capped
+/// to the current hard limit.
 fn reach(limit: PosixRlimit) -> PosixRlimit {
     let Ok((soft, hard)) = getrlimit(Resource::RLIMIT_NOFILE) else { return limit };
     let ours = limit.typ() == PosixRlimitType::RlimitNofile && limit.hard() > hard;

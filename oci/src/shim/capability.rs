@@ -1,13 +1,14 @@
-//! Capabilities of the calling process (capabilities(7)), by number.
+//! Changes the capabilities of the calling process (capabilities(7)).
 //!
-//! Not through the crate `caps`: for one change it makes seven system calls and six hash sets, and a start waits for this.
+//! The `caps` crate is too slow for the start path: one change costs seven system calls and six hash sets.
 
 use std::io;
 
 use nix::errno::Errno;
 
 pub(super) const SYS_ADMIN: u32 = 21;
-/// A process with it may exceed quotas, and so may all who write to a file system that it has mounted.
+/// `CAP_SYS_RESOURCE` lets a process exceed quotas, along with anyone who writes to a file system that it
+/// mounted.
 pub(super) const SYS_RESOURCE: u32 = 24;
 
 #[repr(C)]
@@ -24,19 +25,19 @@ struct Part {
     inheritable: u32,
 }
 
-/// 64 bits in two parts.
+/// The 64-bit capability sets, split into two 32-bit halves.
 type Sets = [Part; 2];
 static HEADER: Header = Header { version: 0x2008_0522, pid: 0 };
 
 fn get() -> io::Result<Sets> {
     let mut sets = Sets::default();
-    // SAFETY: both have the layout that this version of the call needs.
+    // SAFETY: the header and the sets have the layout that this version of `capget` expects.
     Errno::result(unsafe { libc::syscall(libc::SYS_capget, &raw const HEADER, sets.as_mut_ptr()) })?;
     Ok(sets)
 }
 
 fn set(sets: &Sets) -> io::Result<()> {
-    // SAFETY: as above.
+    // SAFETY: the header and the sets have the layout that this version of `capset` expects.
     Errno::result(unsafe { libc::syscall(libc::SYS_capset, &raw const HEADER, sets.as_ptr()) })?;
     Ok(())
 }

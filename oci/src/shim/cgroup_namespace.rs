@@ -16,7 +16,7 @@ use crate::spec::take_namespace;
 /// A cgroup namespace that was requested by the spec and removed from it.
 #[derive(Clone, Copy)]
 pub(super) struct CgroupNamespace {
-    /// The program itself has the capability, too.
+    /// Whether the program was granted `CAP_SYS_ADMIN` and should keep it.
     granted: bool,
 }
 
@@ -26,8 +26,9 @@ fn has_cgroup_mount(spec: &Spec) -> bool {
 }
 
 impl CgroupNamespace {
-    /// Remove the namespace from the spec, and add the capability to the permitted and effective sets; execve drops
-    /// it there. `None` if the container mounts a cgroup file system: then the namespace is needed earlier.
+    /// Removes the namespace from the spec, and adds `CAP_SYS_ADMIN` to the permitted and effective sets,
+    /// from which execve drops it. Returns `None` if the container mounts a cgroup file system, which needs
+    /// the namespace earlier.
     pub(super) fn take(spec: &mut Spec) -> Option<CgroupNamespace> {
         if has_cgroup_mount(spec) {
             return None;

@@ -27,13 +27,13 @@ const CPUSET: &str = "cpuset";
 
 /// The mounts that show a run's cgroups.
 pub(super) struct CgroupView {
-    /// By the names of controllers that are mounted together, such as `cpu,cpuacct`.
+    /// The mounts, each named after the controllers that share its hierarchy, such as `cpu,cpuacct`.
     parts: Vec<(String, DetachedMount)>,
 }
 
 impl CgroupView {
-    /// Must be called in the host's mount namespace, after the run's cgroups were created. `None` if there is nothing
-    /// to show.
+    /// Clones the run's cgroup mounts, or returns `None` if there is nothing to show. Must be called in the
+    /// host's mount namespace, after the cgroups have been created.
     pub(super) fn open(placement: &Placement, spec: &Spec) -> Option<CgroupView> {
         placement.trees.get("memory")?;
         if spec.mounts().iter().flatten().any(|mount| mount.destination() == Path::new(CGROUPS)) {
@@ -54,7 +54,8 @@ impl CgroupView {
     /// thread stays in the container's mount namespace. It must not share its root directory with other threads.
     pub(super) fn attach(self, init: i32) -> io::Result<()> {
         setns(File::open(format!("/proc/{init}/ns/mnt"))?, CloneFlags::CLONE_NEWNS)?;
-        // A volume can cover a part of the path, with links that another container changes. This process is root on the host.
+        // Make sure that the path is really on sysfs. A volume could cover part of it with links that another
+        // container controls, and this process is root on the host.
         for dir in ["/sys", "/sys/fs", CGROUPS] {
             if !fs::symlink_metadata(dir)?.is_dir() || statfs(dir)?.filesystem_type() != SYSFS_MAGIC {
                 return Err(io::ErrorKind::InvalidInput.into());
@@ -66,7 +67,7 @@ impl CgroupView {
             let target = root.join(&name);
             fs::create_dir(&target)?;
             part.attach(&target)?;
-            // Symbolic links from a single controller's name to such a directory.
+            // Link each controller's name to the combined directory.
             for single in name.split(',').filter(|single| *single != name) {
                 std::os::unix::fs::symlink(&name, root.join(single))?;
             }
@@ -78,7 +79,8 @@ impl CgroupView {
     }
 }
 
-/// Only in the usual place of the hierarchy: programs in the container look there, too.
+/// Returns this process's cpuset cgroup, but only if the hierarchy is at the standard location, where
+/// programs in the container also look.
 fn own_cpuset() -> Option<PathBuf> {
     let cgroups = fs::read_to_string("/proc/self/cgroup").ok()?;
     let own = cgroups.lines().find_map(|line| line.split_once(":cpuset:")).map(|(_, path)| path)?;

@@ -36,10 +36,10 @@ impl ContainerRoot {
         Ok(unsafe { OwnedFd::from_raw_fd(fd) })
     }
 
-    /// The text of a small regular file; `None` if it is missing, too large or no regular file.
+    /// Reads a small text file. Returns `None` if it is missing, too large or not a regular file.
     pub(super) fn read(&self, path: &Path) -> Option<String> {
         const MAX_BYTES: u64 = 1 << 20;
-        // O_NONBLOCK, in case it is a FIFO.
+        // Use `O_NONBLOCK` in case the file is a FIFO.
         let file =
             File::from(self.open_at(path, OFlag::O_RDONLY | OFlag::O_NONBLOCK | OFlag::O_NOCTTY).ok()?);
         if !file.metadata().ok().filter(|m| m.len() <= MAX_BYTES)?.is_file() {
@@ -64,7 +64,7 @@ impl ContainerRoot {
 
     /// Open a file to mount on. It is created if it is missing, and so are its parents.
     pub(super) fn make_file(&self, path: &Path, owner: u32) -> io::Result<OwnedFd> {
-        // O_PATH, since it may be a FIFO.
+        // Use `O_PATH` in case the file is a FIFO.
         if let Some(found) = if_found(self.open_at(path, OFlag::O_PATH))? {
             return Ok(found);
         }

@@ -15,12 +15,12 @@ use super::start::Step as _;
 use crate::bundle::Failure;
 use crate::rootfs::DetachedMount;
 
-/// Only the container's first process can mount it. Its directory is created here, since libcontainer would need
-/// another fifty system calls for that.
+/// The mount point for mqueue, which only the container's first process can mount. The directory is created
+/// here, because libcontainer would need another fifty system calls for that.
 const MQUEUE_DIR: &str = "/dev/mqueue";
 
-/// Remove these mounts from the spec, and make them. Must be called in the private mount namespace, with the image
-/// mounted. `base` is the id of the container's root on the host.
+/// Performs the default mounts and removes them from the spec. Must be called in the private mount namespace,
+/// with the image mounted. `base` is the host id of the container's root.
 pub(super) fn make(spec: &mut Spec, container_root: &ContainerRoot, base: u32) -> Result<(), Failure> {
     let safe = MsFlags::MS_NOSUID | MsFlags::MS_NOEXEC;
     let pseudoterminals = format!("newinstance,ptmxmode=0666,mode=0620,gid={}", base + 5);
@@ -35,7 +35,7 @@ pub(super) fn make(spec: &mut Spec, container_root: &ContainerRoot, base: u32) -
     let mut left = spec.mounts_mut().take().unwrap_or_default();
     for (target, kind, source, flags, options) in usual {
         let path = Path::new(target);
-        // Only the first one: a mount of the job at the same place comes later, and covers this one.
+        // Take only the first match. A job's own mount at the same path comes later and covers this one.
         let usual = |mount: &Mount| mount.destination() == path && mount.typ().as_deref() == Some(kind);
         let Some(index) = left.iter().position(usual) else { continue };
         left.remove(index);
@@ -55,8 +55,8 @@ pub(super) fn make(spec: &mut Spec, container_root: &ContainerRoot, base: u32) -
     Ok(())
 }
 
-/// The same for the files in `dir`, which become the container's `/etc/hosts` and so on. The container's root may have no access
-/// to that directory.
+/// Mounts the files in `dir` as the container's `/etc/hosts` and so on, and removes them from the spec. This
+/// is done here because the container's root may not have access to `dir`.
 pub(super) fn make_files(
     spec: &mut Spec,
     dir: &Path,

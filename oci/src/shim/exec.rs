@@ -43,8 +43,11 @@ pub(super) fn main() -> ExitCode {
     let Ok(control) = control else { return ExitCode::FAILURE };
     // The child must not inherit descriptors by accident, and processes in the container must not ptrace this one.
     let _ = nix::unistd::dup2(1, 0);
+    // This only fails for a process group leader, which a newly spawned helper is not.
     let _ = nix::unistd::setsid();
+    // This cannot fail with a valid argument.
     let _ = nix::sys::prctl::set_dumpable(false);
+    // The name is only cosmetic.
     let _ = nix::sys::prctl::set_name(c"covey-exec");
     nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o022));
 
@@ -56,10 +59,12 @@ pub(super) fn main() -> ExitCode {
             // If the agent has already gone, `supervise` notices that.
             let _ = message::send(&control, &HelperMessage::Started { pid: command.child.as_raw() }, &[]);
             let status = command.supervise(&control);
+            // If the agent is gone, nobody needs the exit status.
             let _ = message::send(&control, &status, &[]);
             ExitCode::SUCCESS
         }
         Err(failure) => {
+            // If the agent is gone, there is nobody to report to.
             let _ = message::send(&control, &HelperMessage::Failed(failure), &[]);
             ExitCode::FAILURE
         }
@@ -74,11 +79,11 @@ struct Command {
     ending: Ending,
 }
 
-/// How a command ends that the agent no longer wants. What is left after that is killed.
+/// How to stop a command that the agent has abandoned. Anything still running afterwards is killed.
 enum Ending {
-    /// Its input is closed, and it cleans up then (`covey cp`).
+    /// The command cleans up and exits when its input is closed (`covey cp`).
     ByItself,
-    /// As when a terminal is closed; and SIGTERM for programs that ignore SIGHUP.
+    /// Send SIGHUP as a closing terminal would, plus SIGTERM for programs that ignore SIGHUP.
     HangUp,
     ChildrenFirst,
 }
@@ -96,7 +101,7 @@ fn start(request: &ExecRequest, fds: Vec<OwnedFd>, control: &OwnedFd) -> Result<
     let live = LiveRun::find(&bundle).step("find the container")?;
     let init = live.and_then(|live| live.state).ok_or_else(gone)?.init;
     let entry = ContainerEntry::prepare(&init, &config, &spec, request)?;
-    // Checked again now that its namespaces are open: the pid may have been reused before.
+    // Check again now that the namespaces are open, in case the pid was reused in between.
     if !init.exists() {
         return Err(gone());
     }
@@ -126,7 +131,7 @@ impl Command {
         // SAFETY: this process has one thread, so that the child may run any code.
         let ForkResult::Parent { child } = unsafe { fork() }.step("make a process")? else {
             drop(errors);
-            // Only the parent removes it, even if the child panics.
+            // Only the parent may remove the cgroup, even if the child panics.
             std::mem::forget(cgroup);
             let report = Reporter::new(&errors_write);
             let Err(failure) = enter(report);
@@ -139,6 +144,7 @@ impl Command {
         let command = Command { child, cgroup, ending };
         // The pipe is closed by execve, or before a copy begins.
         let Some(failure) = report::read(errors) else { return Ok(command) };
+        // This only reaps the child, which has already reported its failure.
         let _ = waitpid(child, None);
         Err(failure)
     }
@@ -160,11 +166,13 @@ impl Command {
             let patience = match (wanted, &process) {
                 (true, Some(_)) => PollTimeout::NONE,
                 (false, Some(_)) => PollTimeout::try_from(TERM_TIMEOUT).unwrap_or(PollTimeout::ZERO),
-                // The process has ended, or the kernel is older than 5.3: poll.
+                // Without a pidfd, because the process has exited or the kernel is older than 5.3, fall back
+                // to polling.
                 (_, None) => PollTimeout::from(20u16),
             };
             let ready = poll(&mut fds, patience).unwrap_or(0);
             if !wanted && ready == 0 {
+                // The command may have exited in the meantime.
                 let _ = nix::sys::signal::kill(self.child, Signal::SIGKILL);
                 self.cgroup.iter().for_each(ExecCgroup::kill);
                 break waitpid(self.child, None);
@@ -178,7 +186,7 @@ impl Command {
                 }
             }
         };
-        // Kill what it has left running.
+        // Kill anything that the command left running.
         drop(self.cgroup);
         let (code, signal) = match status {
             Ok(WaitStatus::Exited(_, code)) => (Some(code), None),
@@ -192,7 +200,9 @@ impl Command {
         match self.ending {
             Ending::ByItself => {}
             Ending::HangUp => {
+                // The process group may already be gone.
                 let _ = killpg(self.child, Signal::SIGHUP);
+                // Anything that survives is killed after `TERM_TIMEOUT`.
                 let _ = killpg(self.child, Signal::SIGTERM);
             }
             Ending::ChildrenFirst => {
@@ -201,7 +211,7 @@ impl Command {
         }
     }
 
-    /// Returns false when the agent has closed the socket.
+    /// Handles one message from the agent. Returns `false` once the agent has closed the socket.
     fn handle_message(&self, control: &OwnedFd) -> bool {
         match message::receive::<AgentMessage>(control) {
             Ok(Some((AgentMessage::Signal(number), _))) => {

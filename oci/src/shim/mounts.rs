@@ -42,8 +42,8 @@ pub(super) struct PreparedMounts {
     host: File,
     prepared: File,
     unified: bool,
-    /// The host's `mountinfo`, and its content when the namespace was prepared. It polls as exceptional after a
-    /// change.
+    /// The host's `mountinfo`, which signals `POLLPRI` after a change. `known` holds its content from when
+    /// the namespace was prepared.
     changes: File,
     known: String,
     may_have_changed: bool,
@@ -63,8 +63,9 @@ impl PreparedMounts {
         Ok(PreparedMounts { host, prepared, unified, changes, known, may_have_changed: false })
     }
 
-    /// Whether the host's mounts have changed since: a container may need the new ones. Many changes are reverted at
-    /// once, for example when other runtimes start containers.
+    /// Whether the host's mounts have changed since the namespace was prepared, in which case a container may
+    /// need the new ones. The contents are compared because many changes are reverted immediately, for
+    /// example when other runtimes start containers.
     pub(super) fn is_outdated(&mut self) -> bool {
         let mut fds = [PollFd::new(self.changes.as_fd(), PollFlags::POLLPRI)];
         // Each change is reported only once.
@@ -77,6 +78,7 @@ impl PreparedMounts {
     pub(super) fn wait(&mut self, other: BorrowedFd<'_>) {
         let changes = PollFd::new(self.changes.as_fd(), PollFlags::POLLPRI);
         let mut fds = [changes, PollFd::new(other, PollFlags::POLLIN)];
+        // An error only ends the wait early, and the caller loops.
         let _ = poll(&mut fds, PollTimeout::NONE);
         self.may_have_changed |= fds[0].any() == Some(true);
     }
@@ -119,6 +121,7 @@ fn assemble() -> Result<bool, Failure> {
     umount2("/sys", MntFlags::MNT_DETACH).map_err(step("hide /sys"))?;
     // Containers get their own mounts there.
     for below in mounts_below(&["/dev/", "/proc/"]) {
+        // Unmounting is only an optimization, since containers do not use these mounts.
         let _ = umount2(below.as_str(), MntFlags::MNT_DETACH);
     }
     mount(Some("covey"), "/sys", Some("tmpfs"), SAFE_FLAGS, Some("mode=0755"))
@@ -149,7 +152,7 @@ fn protect_procs_file() -> io::Result<()> {
     Ok(closed?)
 }
 
-/// Deepest and latest first.
+/// Lists the mount points below `dirs`, deepest and most recent first.
 fn mounts_below(dirs: &[&str]) -> Vec<String> {
     let mountinfo = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
     let points = mountinfo.lines().rev().filter_map(|line| line.split(' ').nth(4));

@@ -14,7 +14,8 @@ use super::start::{Step as _, failed};
 use crate::bundle::Failure;
 use crate::spec::take_namespace;
 
-/// Must be called in the private mount namespace. Does nothing if the spec has no network namespace with a path.
+/// Joins the network namespace whose path is in the spec, if there is one. Must be called in the private
+/// mount namespace.
 pub(super) fn join(spec: &mut Spec) -> Result<(), Failure> {
     let made = take_namespace(spec, |it| it.typ() == LinuxNamespaceType::Network && it.path().is_some());
     let Some(path) = made.and_then(|made| made.path().clone()) else { return Ok(()) };

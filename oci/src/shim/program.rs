@@ -28,13 +28,14 @@ pub(super) struct Program {
     pub(super) shim: Arc<OwnedFd>,
     pub(super) report: Reporter,
     pub(super) filter: Option<Filter>,
-    /// Joined last, so that building the container is neither throttled nor charged. execve closes the files.
+    /// The v1 cgroups. They are joined last, so that building the container is neither throttled nor charged
+    /// to it. execve closes the files.
     pub(super) v1_cgroups: Arc<CgroupProcs>,
     pub(super) late_namespace: Option<CgroupNamespace>,
 }
 
 impl Program {
-    /// After this only the program is executed, or the error is reported.
+    /// Applies the final restrictions. After this, the process only executes the program or reports an error.
     fn confine(&self) -> Result<(), Failure> {
         self.v1_cgroups.join().step("join the run's cgroups")?;
         let entered = self.late_namespace.iter().try_for_each(CgroupNamespace::enter);
@@ -50,8 +51,8 @@ impl Executor for Program {
         if let Err(error) = nix::sys::prctl::set_pdeathsig(Signal::SIGKILL) {
             return failed(format!("cannot set the parent death signal: {error}"));
         }
-        // If the shim had died before, there would be no signal, and this process would wait for ever. (In the pid
-        // namespace the parent's pid is 0, so it cannot be compared.)
+        // If the shim has already died, no signal will come and this process would wait forever. Check the
+        // pidfd, because the parent's pid appears as 0 inside the pid namespace.
         match poll(&mut [PollFd::new(self.shim.as_fd(), PollFlags::POLLIN)], PollTimeout::ZERO) {
             Ok(0) => Ok(()),
             _ => failed("the shim has ended".into()),
@@ -68,16 +69,19 @@ impl Executor for Program {
     }
 }
 
-/// Rust ignores SIGPIPE, and signals stay ignored or blocked after execve.
+/// Resets SIGPIPE, which Rust ignores, and the signal mask. Ignored and blocked signals would otherwise stay
+/// that way across execve.
 pub(super) fn reset_signals() {
     // SAFETY: resetting to the default installs no handler.
     let _ = unsafe { signal(Signal::SIGPIPE, SigHandler::SigDfl) };
+    // This cannot fail with valid arguments.
     let _ = sigprocmask(SigmaskHow::SIG_SETMASK, Some(&SigSet::empty()), None);
 }
 
 /// Execute the program in the calling process, or return the precise reason why not.
 pub(super) fn become_program(args: &[String]) -> Result<std::convert::Infallible, Failure> {
-    // All users see the reason of a failure, and a command that was written as one string may contain a password.
+    // Show only the first word. All users can see the failure reason, and a command written as one string may
+    // contain a password.
     let whole = args.first().map_or("nothing", |a| a);
     let shown =
         whole.split_once(char::is_whitespace).map_or(whole.to_string(), |(first, _)| format!("{first} …"));

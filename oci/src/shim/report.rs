@@ -21,7 +21,7 @@ enum Line {
     Event(String),
 }
 
-/// The write end of the pipe. A number, since it is used in clones of the process.
+/// The write end of the error pipe. It is a raw descriptor because it is used in cloned processes.
 #[derive(Clone, Copy)]
 pub(super) struct Reporter(RawFd);
 
@@ -30,8 +30,9 @@ impl Reporter {
         Reporter(write.as_raw_fd())
     }
 
-    /// Forward libcontainer's error events. Once per process.
+    /// Forwards libcontainer's error events to the pipe. Call this once per process.
     pub(super) fn capture_errors(self) {
+        // This only fails if a subscriber is already set, which just makes errors less detailed.
         let _ = tracing::subscriber::set_global_default(Events(self));
     }
 
@@ -41,6 +42,7 @@ impl Reporter {
 
     /// Report success when nothing will be executed: closes the pipe, so that the reader need not wait.
     pub(super) fn done(self) {
+        // Linux releases the descriptor even if `close` reports an error.
         let _ = nix::unistd::close(self.0);
     }
 
@@ -49,13 +51,15 @@ impl Reporter {
         text.push(b'\n');
         // SAFETY: the descriptor stays open in every process that reports, until it executes or exits.
         let pipe = unsafe { BorrowedFd::borrow_raw(self.0) };
+        // If the reader is gone, there is nobody left to report to.
         let _ = nix::unistd::write(pipe, &text);
     }
 }
 
-/// Read until all writers have closed the pipe. `None`: no error.
+/// Reads until all writers have closed the pipe, and returns the reported failure, if any.
 pub(super) fn read(pipe: OwnedFd) -> Option<Failure> {
     let mut text = String::new();
+    // Reading a blocking pipe does not fail, and the writers only send UTF-8.
     let _ = File::from(pipe).read_to_string(&mut text);
     let mut first_event = None;
     for line in text.lines().filter_map(|line| serde_json::from_str(line).ok()) {

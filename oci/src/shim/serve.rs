@@ -41,8 +41,8 @@ impl Prewarmed {
         let compile = |profile: &LinuxSeccomp| unsafe { Filter::compile_aside(profile) }.ok();
         let filter = profile.and_then(|profile| compile(&profile).map(|filter| (profile, filter)));
         let mounts = mounts::PreparedMounts::make()?;
-        // Each container copies the page tables of this heap three times.
-        // SAFETY: no preconditions.
+        // Shrink the heap, because each container start copies its page tables three times.
+        // SAFETY: `malloc_trim` has no preconditions.
         unsafe { libc::malloc_trim(0) };
         Ok(Prewarmed { mounts, filter })
     }
@@ -56,14 +56,16 @@ impl Prewarmed {
     }
 }
 
-/// `cgroups`: where the server and its shims run.
+/// Runs the fork server. The server and its shims run in `cgroups`.
 pub(super) fn main(cgroups: &[PathBuf]) -> ExitCode {
     // Close whatever was inherited: containers must not get it.
     // SAFETY: nothing in this process owns a descriptor but the standard three.
     unsafe { libc::syscall(libc::SYS_close_range, 3, libc::c_uint::MAX, 0) };
     // Signals of the agent's terminal or process group must not reach the server.
     let _ = nix::unistd::setsid();
+    // This only avoids keeping the agent's working directory busy.
     let _ = nix::unistd::chdir("/");
+    // The name is only cosmetic.
     let _ = nix::sys::prctl::set_name(c"covey-shims");
     nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o022));
     // Ignoring SIGCHLD makes the kernel reap the shims.
@@ -112,7 +114,7 @@ pub(super) fn main(cgroups: &[PathBuf]) -> ExitCode {
     }
 }
 
-/// Prepare again what is outdated, or failed before.
+/// Redoes the preparation if it is outdated or failed earlier.
 fn renew(prewarmed: &mut Result<Prewarmed, Failure>) {
     match prewarmed {
         Err(_) => *prewarmed = Prewarmed::make(),
@@ -134,11 +136,12 @@ fn asked_within(ms: u16) -> bool {
     poll(&mut [PollFd::new(io::stdin().as_fd(), PollFlags::POLLIN)], ms) != Ok(0)
 }
 
-/// Undo what is specific to the server.
+/// Resets the server-specific process state in a new shim.
 fn become_child() {
     // SAFETY: no handler is installed.
     let _ = unsafe { signal(Signal::SIGCHLD, SigHandler::SigDfl) };
     if let Ok(null) = File::open("/dev/null") {
+        // This cannot fail for two valid descriptors in a single-threaded process.
         let _ = dup2(null.as_raw_fd(), libc::STDIN_FILENO);
     }
 }

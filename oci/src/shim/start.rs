@@ -23,7 +23,7 @@ pub(super) type Pipe = (OwnedFd, OwnedFd);
 
 /// What the shim shares with its builder.
 pub(super) struct Shared {
-    /// Its POSIX lock belongs to the shim alone, and survives `execve`.
+    /// The bundle's lock file. The POSIX lock belongs to the shim alone and survives `execve`.
     pub(super) lock: File,
     /// Sends a [`waiter::StartMessage`] from the builder to the waiter.
     pub(super) start_pipe: Pipe,
@@ -46,9 +46,10 @@ impl<T, E: Display> Step<T> for Result<T, E> {
     }
 }
 
-/// Runs in the shim, which shares the server's memory until it executes the waiter: all allocations must be freed
-/// before. Returns only after an error.
+/// The shim's entry point, which only returns on error. The shim shares the server's memory until it executes
+/// the waiter, so it must free all its allocations before then.
 pub(super) fn main(dir: &Path, channel: OwnedFd, prewarmed: &Prewarmed) -> c_int {
+    // This only fails for a process group leader, which a new child is not.
     let _ = nix::unistd::setsid();
     let bundle = Bundle::at(dir);
     let begun = share(&bundle).and_then(|shared| {
@@ -81,7 +82,8 @@ pub(super) fn main(dir: &Path, channel: OwnedFd, prewarmed: &Prewarmed) -> c_int
 
 /// Returns the builder's pid (`None` in the builder), and whether it was created in the run's cgroup.
 fn fork_builder(config: &BundleConfig) -> io::Result<(Option<Pid>, bool)> {
-    // Not for a container with devices: the cgroup would forbid the builder to create their nodes.
+    // For a container with devices, start the builder outside the cgroup, which would not let it create the
+    // device nodes.
     let outside = config.binds.iter().any(|bind| bind.kind == BindKind::Device);
     let cgroup_fd = if outside { None } else { config.cgroup.clone_into_cgroup_fd() };
     // SAFETY: there is one thread.
@@ -99,20 +101,21 @@ fn share(bundle: &Bundle) -> Result<Shared, Failure> {
     Ok(Shared { lock, start_pipe: pipe(0)?, output: [pipe(OUTPUT_PIPE_BYTES)?, pipe(OUTPUT_PIPE_BYTES)?] })
 }
 
-/// Large enough for bursts of output.
+/// The capacity of the output pipes, which is large enough to absorb bursts.
 const OUTPUT_PIPE_BYTES: c_int = 256 * 1024;
 
-/// The read end does not block.
+/// Creates a pipe with a non-blocking read end. A positive `room` sets its capacity in bytes.
 fn pipe(room: c_int) -> io::Result<Pipe> {
     let (read, write) = pipe2(OFlag::O_CLOEXEC)?;
     if room > 0 {
+        // The pipe also works with its default capacity.
         let _ = fcntl(read.as_raw_fd(), FcntlArg::F_SETPIPE_SZ(room));
     }
     fcntl(read.as_raw_fd(), FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;
     Ok((read, write))
 }
 
-/// Locked until the shim ends. The agent finds the holder with `F_GETLK`.
+/// Locks the bundle until the shim exits. The agent finds the lock holder with `F_GETLK`.
 fn lock(bundle: &Bundle) -> Result<File, Failure> {
     let shown = bundle.dir().display();
     let mut options = File::options();
@@ -143,7 +146,7 @@ fn become_waiter(dir: &Path, builder: Pid, shared: Shared) -> c_int {
     let inherited = [start_read.as_raw_fd(), stdout.as_raw_fd(), stderr.as_raw_fd()];
     inherited.into_iter().chain([lock.as_raw_fd()]).for_each(keep);
 
-    // On the stack, since nothing could free it.
+    // Build the arguments on the stack, because a heap allocation would leak in the server.
     let mut texts = [0u8; MAX_ARGS_BYTES];
     let mut left = &mut texts[..];
     let numbers = [builder.as_raw()].into_iter().chain(inherited);
@@ -159,16 +162,17 @@ fn become_waiter(dir: &Path, builder: Pid, shared: Shared) -> c_int {
         *arg = text;
     }
     let no_environment = [std::ptr::null()];
-    // Through `/proc/self/exe`: the file at the original path may have been replaced by another version.
+    // Execute `/proc/self/exe`, because the original path may now hold another version.
     // SAFETY: both lists end with a null pointer, and all strings are NUL-terminated.
     unsafe { libc::execve(c"/proc/self/exe".as_ptr(), args.as_ptr(), no_environment.as_ptr()) };
     1
 }
 
-/// For a path and some numbers.
+/// Space for the waiter's arguments: a path and a few numbers.
 const MAX_ARGS_BYTES: usize = super::serve::MAX_PATH_BYTES + 64;
 
 /// Keep a descriptor open across `execve`.
 fn keep(fd: RawFd) {
+    // This cannot fail for an open descriptor.
     let _ = fcntl(fd, FcntlArg::F_SETFD(FdFlag::empty()));
 }

@@ -15,7 +15,7 @@ pub(super) struct User {
 }
 
 impl User {
-    /// The environment with the user's `HOME`, unless it has one.
+    /// Adds the user's `HOME` to the environment, unless it is already set.
     pub(super) fn with_home(&self, mut env: Vec<String>) -> Vec<String> {
         if !env.iter().any(|entry| entry.starts_with("HOME=") && entry.len() > 5) {
             env.retain(|entry| !entry.starts_with("HOME="));
@@ -25,7 +25,8 @@ impl User {
     }
 }
 
-/// Names must exist. Unknown numbers are allowed, as with Docker: such a user has group 0 and the home `/`.
+/// Resolves `USER[:GROUP]` in the container. Names must exist, but unknown numeric ids are allowed, as in
+/// Docker. Such a user gets group 0 and the home directory `/`.
 pub(super) fn resolve(
     root: &ContainerRoot,
     user: Option<&str>,

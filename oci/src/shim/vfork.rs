@@ -12,7 +12,7 @@ use nix::errno::Errno;
 use nix::sys::mman::{MapFlags, ProtFlags, mmap_anonymous};
 use nix::unistd::Pid;
 
-/// The constant in `libc` does not fit into its type.
+/// `CLONE_INTO_CGROUP`, defined here because the constant in `libc` overflows its type.
 const INTO_CGROUP: u64 = 0x2_0000_0000;
 
 /// The stack size of a shim, and of the builder that is forked from it. As large as that of a main thread; only used
@@ -31,14 +31,15 @@ impl Stack {
         Ok(Stack(unsafe { mmap_anonymous(None, STACK, access, flags) }?))
     }
 
-    /// Run `child` in a new process, which must execute a program or exit. Returns after that.
+    /// Runs `child` in a new process that shares this one's memory. Returns once the child has executed a
+    /// program or exited.
     ///
     /// # Safety
-    /// There must be one thread. What `child` allocates and does not free stays allocated here. All its changes are
-    /// visible here, except descriptors and signal dispositions.
+    /// The process must be single-threaded. Anything that `child` allocates without freeing leaks here. All
+    /// its changes are visible here, except those to descriptors and signal dispositions.
     pub(super) unsafe fn borrow<F: FnOnce() -> c_int>(&self, child: F) -> io::Result<()> {
         extern "C" fn enter<F: FnOnce() -> c_int>(given: *mut c_void) -> c_int {
-            // SAFETY: it points at `given` below, which outlives this call; it is taken once.
+            // SAFETY: the pointer refers to `given` below, which outlives this call and is only taken once.
             let given = unsafe { (*given.cast::<Option<F>>()).take() };
             given.map_or(1, |child| child())
         }
@@ -52,11 +53,11 @@ impl Stack {
     }
 }
 
-/// Fork, directly into a cgroup of the unified hierarchy if one is given: moving the process later is slow. `None` in
-/// the child.
+/// Forks, and returns `None` in the child. If a cgroup of the unified hierarchy is given, the child starts in
+/// it, because moving a process later is slow.
 ///
 /// # Safety
-/// There must be one thread. Fork handlers of the C library do not run.
+/// The process must be single-threaded. The C library's fork handlers do not run.
 pub(super) unsafe fn fork(cgroup: Option<BorrowedFd<'_>>) -> io::Result<Option<Pid>> {
     // SAFETY: all zeroes is a valid value.
     let mut args: libc::clone_args = unsafe { std::mem::zeroed() };

@@ -17,8 +17,9 @@ use super::start::{Step as _, failed};
 use crate::bundle::{Bind, BindKind, Failure};
 use crate::os::{fd_path, if_found};
 
-/// Create the volume's directory if it is missing. It appears atomically with its content, which is flushed to disk
-/// before. `seed`: a directory whose content it gets instead of the image's, owned by the task's user.
+/// Creates the volume's directory if it is missing. The directory appears atomically, after its content has
+/// been flushed to disk. If `seed` is set, the content comes from that directory instead of the image, and is
+/// owned by the task's user.
 pub(super) fn fill(
     container_root: &ContainerRoot,
     bind: &Bind,
@@ -74,15 +75,15 @@ pub(super) fn fill(
     make().map_err(|e| failed(what(), e, "check the free space of the node's data directory"))
 }
 
-/// Copies from the mounted image, with the host's ids, to a directory with the container's ids.
+/// Copies from the mounted image, which has host ids, to a directory with container ids.
 ///
-/// This is the host's root, and a seed may be a volume that a running container changes. So each entry is opened once, without
-/// following a link, and is then used only by its descriptor.
+/// The copy runs as root on the host, and a seed may be a volume that a running container is modifying. Each
+/// entry is therefore opened once, without following links, and then only accessed through its descriptor.
 struct Copying {
     owner: Owner,
-    /// All files get the task's user as their owner, who may change them.
+    /// Whether to make all files owned and writable by the task's user.
     to_user: bool,
-    /// Files with several hard links, by inode: the path of the first copy.
+    /// The path of the first copy of each hard-linked file, by inode.
     links: HashMap<u64, PathBuf>,
 }
 
@@ -96,7 +97,7 @@ impl Copying {
     }
 
     fn entry(&mut self, from: &Path, to: &Path) -> io::Result<()> {
-        // Not by `File::options`: with musl that drops `O_PATH`, and would open pipes and devices.
+        // Avoid `File::options`, which drops `O_PATH` on musl and would then open pipes and devices.
         let fd = nix::fcntl::open(from, OFlag::O_PATH | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC, Mode::empty())?;
         // SAFETY: the descriptor is new and has no other owner.
         let found = unsafe { File::from_raw_fd(fd) };
@@ -122,7 +123,8 @@ impl Copying {
             self.set_owner(&meta, to)?;
             fs::set_permissions(to, Permissions::from_mode(meta.mode() & 0o7777))?;
         } else {
-            // A device would not work there, and a socket in an image has no server.
+            // Skip other types: a device would not work in a volume, and nothing listens on a socket from an
+            // image.
             return Ok(());
         }
         if meta.nlink() > 1 {
@@ -131,7 +133,8 @@ impl Copying {
         Ok(())
     }
 
-    /// The owner before the mode, since changing the owner clears setuid bits; then the times.
+    /// Copies the owner, mode and modification time. The owner comes first, because changing it clears setuid
+    /// bits.
     fn settle(&self, meta: &Metadata, to: &Path) -> io::Result<()> {
         self.set_owner(meta, to)?;
         let writable = if self.to_user { 0o200 } else { 0 };
@@ -139,7 +142,7 @@ impl Copying {
         File::open(to)?.set_times(FileTimes::new().set_modified(meta.modified()?))
     }
 
-    /// Files of ids that do not exist in the container get its root as owner.
+    /// Sets the owner of a copy. Ids that are not mapped in the container become the container's root.
     fn set_owner(&self, meta: &Metadata, to: &Path) -> io::Result<()> {
         if self.to_user {
             return lchown(to, Some(self.owner.uid), Some(self.owner.gid));

@@ -48,10 +48,13 @@ fn paths() -> Vec<Case> {
         ),
         (t().pax(&[("path", b"a\0b")]).file("a", "x"), r#", entry "a\0b": the path has a NUL byte"#),
         (t().file("", "x"), r#", entry "": the path is empty"#),
-        (t().file(".", "x"), r#", entry ".": the layer's root would become something else than a directory"#),
+        (
+            t().file(".", "x"),
+            r#", entry ".": the layer's root would become something other than a directory"#,
+        ),
         (
             t().symlink("./", "/"),
-            r#", entry "./": the layer's root would become something else than a directory"#,
+            r#", entry "./": the layer's root would become something other than a directory"#,
         ),
         (
             t().long(GNULongName, deep.as_bytes()).file("a", ""),
@@ -137,20 +140,20 @@ fn links() -> Vec<Case> {
 fn special_entries() -> Vec<Case> {
     let t = Tar::default;
     vec![
-        (t().file(".wh..", ""), r#", entry ".wh..": whiteout of ".", which is no name"#),
-        (t().file("a/.wh...", ""), r#", entry "a/.wh...": whiteout of "..", which is no name"#),
-        (t().file(".wh.", ""), r#", entry ".wh.": whiteout of "", which is no name"#),
+        (t().file(".wh..", ""), r#", entry ".wh..": whiteout of ".", which is not a valid name"#),
+        (t().file("a/.wh...", ""), r#", entry "a/.wh...": whiteout of "..", which is not a valid name"#),
+        (t().file(".wh.", ""), r#", entry ".wh.": whiteout of "", which is not a valid name"#),
         (
             t().special(Char, "dev/mem", 1, 1),
-            r#", entry "dev/mem": character device 1:1: images may not bring device nodes"#,
+            r#", entry "dev/mem": character device 1:1: images may not contain device nodes"#,
         ),
         (
             t().special(Char, "hidden", 0, 0),
-            r#", entry "hidden": character device 0:0: images may not bring device nodes"#,
+            r#", entry "hidden": character device 0:0: images may not contain device nodes"#,
         ),
         (
             t().special(Block, "dev/sda", 8, 0),
-            r#", entry "dev/sda": block device 8:0: images may not bring device nodes"#,
+            r#", entry "dev/sda": block device 8:0: images may not contain device nodes"#,
         ),
         (
             t().pax(&[("SCHILY.xattr.trusted.overlay.redirect", b"/etc")]).dir("d"),
@@ -162,7 +165,7 @@ fn special_entries() -> Vec<Case> {
         ),
         (
             t().pax(&[("uid", b"4294967295")]).file("f", ""),
-            r#", entry "f": the owner 4294967295 is no valid user or group id"#,
+            r#", entry "f": the owner 4294967295 is not a valid user or group id"#,
         ),
         (
             t().entry(sized(GNUSparse, "f", 0), b""),
@@ -224,10 +227,10 @@ fn sizes_and_headers() -> Vec<Case> {
         ),
         (
             t().entry(sized(XHeader, "f", 9), b"9 size=x\n"),
-            r#", entry "f": malformed tar: a PAX size or owner is no number"#,
+            r#", entry "f": malformed tar: a PAX size or owner is not a number"#,
         ),
         (Tar([&[0; 512][..], &[1; 512]].concat()), ": malformed tar: there is more after its end"),
-        (Tar(vec![b'x'; 1024]), ": malformed tar: a header's checksum is no number"),
+        (Tar(vec![b'x'; 1024]), ": malformed tar: a header's checksum is not a number"),
         (
             t().special(Fifo, "p", 0, 0).link(Link, "q/r", "p/x"),
             r#", entry "q/r": hard link to "p/x": the path leads through "p", which is not a directory"#,

@@ -149,10 +149,7 @@ fn missing_files_are_named() {
         error.to_string().replace(dir.path().to_str().unwrap(), "DIR")
     };
     assert_eq!(mount(&[]), "the image has no layers: nothing to mount on DIR/rootfs");
-    assert_eq!(
-        mount(&[at("missing")]),
-        "look at the layer DIR/missing: No such file or directory (os error 2)"
-    );
+    assert_eq!(mount(&[at("missing")]), "stat the layer DIR/missing: No such file or directory (os error 2)");
     let lowers = layers(dir.path(), 1);
     symlink("/", at("rootfs-elsewhere")).unwrap();
     fs::remove_dir(at("rootfs")).unwrap();

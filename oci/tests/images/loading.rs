@@ -123,8 +123,7 @@ fn several_images_in_one_file() {
     assert_eq!(images.iter().map(|image| image.reference.to_string()).collect::<Vec<_>>(), ["a:1", "b:1"]);
     let dir = files.write_dir(&world.dir.path().join("layout"));
     let error = layout::load(&world.store, &dir, Some(&reference("c")), &mut |_, _| {}).unwrap_err();
-    let expected =
-        "DIR/layout: --name fits one image, the file holds a:1, b:1; load it without to keep their names";
+    let expected = "DIR/layout: --name needs a single image, but the file holds a:1, b:1; omit --name to keep their names";
     assert_eq!(world.shown(&error), expected);
 }
 
@@ -313,7 +312,7 @@ fn wrong_content_is_named() {
     let size = image.layers[1].1.len();
     assert_eq!(
         longer(layer.hex()),
-        format!("DIR/image.tar: blobs/sha256/LAYER has {} bytes, announced are {size}", size + 1)
+        format!("DIR/image.tar: blobs/sha256/LAYER has {} bytes, expected {size}", size + 1)
     );
     let error = say(&|files| files.0[index_of("index.json")].1 = b"{".to_vec());
     assert!(error.starts_with("DIR/image.tar: index.json cannot be read: EOF"), "{error}");
@@ -322,7 +321,7 @@ fn wrong_content_is_named() {
     let error = say(&|files| files.0[index_of("oci-layout")].1 = br#"{"imageLayoutVersion":"2.0"}"#.to_vec());
     assert_eq!(error, r#"DIR/image.tar: OCI layout version "2.0" is not known, only 1.x"#);
     let error = say(&|files| files.0[index_of("index.json")].1 = vec![b' '; 5 << 20]);
-    assert_eq!(error, "DIR/image.tar: index.json has 5242880 bytes; real ones have at most 4194304");
+    assert_eq!(error, "DIR/image.tar: index.json has 5242880 bytes (limit 4194304)");
 }
 
 /// The content of an empty store.
@@ -371,7 +370,7 @@ fn wrong_descriptions_are_named() {
         "{error}"
     );
     let error = say(&sound("x:1"), &|manifest| manifest["size"] = json!(u64::MAX));
-    assert!(error.ends_with("bytes, announced are 18446744073709551615"), "{error}");
+    assert!(error.ends_with("bytes, expected 18446744073709551615"), "{error}");
     let error = say(&sound("x:1"), &|manifest| manifest["size"] = json!(-1));
     assert!(
         error.starts_with("DIR/image.tar: index.json cannot be read: invalid value: integer `-1`"),

@@ -1,7 +1,8 @@
-//! The lease of a strict singleton: the waiter kills the container at a deadline, whether the agent runs or not.
+//! Enforces the lease of a strict singleton. The waiter kills the container at the deadline, whether or not
+//! the agent is running.
 //!
-//! The agent writes the deadline to a file in the bundle before the start, and overwrites it for each renewal. The waiter reads it
-//! again only when the deadline that it knows has come.
+//! The agent writes the deadline to a file in the bundle before the start, and overwrites it on each renewal.
+//! The waiter only rereads the file when the last known deadline is reached.
 
 use core::ffi::CStr;
 use core::mem::MaybeUninit;
@@ -10,11 +11,11 @@ use crate::system::{self, Fd};
 
 /// The file with the deadline. A run without it has no lease.
 pub const FILE: &CStr = c"lease";
-/// Its name once the waiter has seen the lease end.
+/// The name that the lease file is renamed to once the waiter has seen the lease expire.
 pub const ENDED_FILE: &CStr = c"lease.ended";
 
-/// The content of the file, for a deadline in milliseconds of `CLOCK_BOOTTIME`. The number is there twice, since a read at the
-/// time of a write may see parts of both versions.
+/// Encodes a deadline in milliseconds of `CLOCK_BOOTTIME` for the lease file. The number is stored twice, so
+/// that a reader can detect a torn read during a write.
 pub fn bytes(kill_at_ms: u64) -> [u8; 16] {
     ((u128::from(kill_at_ms) << 64) | u128::from(kill_at_ms)).to_le_bytes()
 }
@@ -27,7 +28,7 @@ pub fn has_ended(bundle: i32) -> bool {
     }
 }
 
-/// 0 if it cannot be read: in doubt the lease has ended.
+/// Reads the deadline. Returns 0 if it cannot be read, so that the lease counts as expired.
 fn deadline(file: &Fd) -> u64 {
     for _ in 0..3 {
         let mut buffer = [MaybeUninit::uninit(); 16];
@@ -45,13 +46,13 @@ fn deadline(file: &Fd) -> u64 {
 pub(crate) struct Lease {
     file: Fd,
     timer: Fd,
-    /// As read last.
+    /// The deadline as last read from the file.
     kill_at_ms: u64,
     has_ended: bool,
 }
 
 impl Lease {
-    /// None: the run has no lease.
+    /// Opens the run's lease, or returns `None` if it has none.
     pub(crate) fn open(bundle: &Fd) -> Result<Option<Lease>, i32> {
         match system::open_to_read(bundle.0, FILE) {
             Ok(file) => {
@@ -62,7 +63,8 @@ impl Lease {
         }
     }
 
-    /// Readable when `enforce` must be called. Negative: never.
+    /// Returns a descriptor that becomes readable when `enforce` is due, or a negative value once the lease
+    /// has expired.
     pub(crate) fn timer(&self) -> i32 {
         if self.has_ended { -1 } else { self.timer.0 }
     }
@@ -79,7 +81,7 @@ impl Lease {
             system::kill(init, libc::SIGKILL);
         }
         if self.has_ended && !had_ended {
-            // Only for the cause of the exit.
+            // The rename only records why the container was killed.
             let _ = system::rename(bundle, FILE, ENDED_FILE);
         }
     }

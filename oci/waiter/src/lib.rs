@@ -1,17 +1,24 @@
-//! The waiter: the small process beside each running container. It copies the logs ([`pump`]), enforces a [`lease`],
-//! waits for the container's end, writes the exit record ([`record`]) and exits. The agent does everything else when it sees that
-//! exit. Begin with [`Waiter`].
+//! The waiter is the small process beside each running container. It copies the logs ([`pump`]), enforces a
+//! [`lease`], waits for the container to exit, writes the exit record ([`record`]) and then exits too. The
+//! agent does everything else once it sees that exit. The main type is [`Waiter`].
 //!
-//! A node has one waiter per container, and they sleep almost all of the time, so their memory matters. On x86-64 a
-//! waiter therefore runs before the C library is initialised and before the program's relocations are applied: these alone
-//! would dirty most of a megabyte per process. The linker makes `covey_entry` (module `processor`) the program's entry
-//! point. With a waiter's arguments it runs the waiter, otherwise it jumps to the usual `_start`. On other processors
-//! `main` calls [`run_if_waiter`].
+//! A node has one waiter per container, and they sleep almost all the time, so their memory usage is what
+//! matters. On x86-64, a waiter therefore runs before the C library is initialised and before the program's
+//! relocations are applied, which alone would dirty most of a megabyte per process. The linker makes
+//! `covey_entry` (in the `processor` module) the program's entry point. It runs the waiter if it sees the
+//! waiter's arguments, and jumps to the usual `_start` otherwise. On other architectures, `main` calls
+//! [`run_if_waiter`].
 //!
-//! The consequences for this crate: system calls are made directly; nothing of the standard or C library may be
-//! called (even `memcpy` is a jump through a table that is not filled in yet); statics hold no addresses; nothing can
-//! panic. All of this is only true in optimised code, so the crate is compiled with optimisation in every profile
-//! (see the workspace's `Cargo.toml`).
+//! This crate must therefore not rely on the C library:
+//!
+//! - System calls are made directly.
+//! - Nothing in the standard library or the C library may be called. Even `memcpy` jumps through a table that
+//!   is not filled in yet.
+//! - Statics must not hold addresses.
+//! - Nothing may panic.
+//!
+//! These properties only hold for optimised code, so the crate is optimised in every profile (see the
+//! workspace's `Cargo.toml`).
 #![no_std]
 #![no_builtins]
 
@@ -42,7 +49,7 @@ pub struct Waiter<'a> {
     pub output: [i32; 2],
 }
 
-/// Sent by the builder when the container's first process exists, and before that executes its program.
+/// Sent by the builder once the container's first process exists, before that process executes its program.
 #[repr(C)]
 #[derive(Clone, Copy)]
 pub struct StartMessage {
@@ -53,7 +60,7 @@ pub struct StartMessage {
 }
 
 impl StartMessage {
-    /// As sent through the pipe, in one write.
+    /// Encodes the message, which must be sent through the pipe in a single write.
     pub fn bytes(self) -> [u8; 16] {
         ((u128::from(self.log_cap) << 64) | u128::from(self.init)).to_le_bytes()
     }
@@ -74,7 +81,8 @@ impl Waiter<'_> {
     }
 }
 
-/// Runs the waiter and exits if these are its arguments, else returns. The first is the program's name.
+/// Runs the waiter and exits if `arguments` is a waiter's command line, and returns otherwise. The first
+/// argument is the program's name.
 ///
 /// # Safety
 /// All arguments must be NUL-terminated strings.
@@ -91,7 +99,8 @@ pub unsafe fn run_if_waiter(arguments: &[*const c_char]) {
         system::exit(2)
     };
     let mut length = 0;
-    // SAFETY: a C string that stays valid. `strlen` of the C library must not be called.
+    // SAFETY: `bundle` is a C string that stays valid. It is measured by hand because the C library's
+    // `strlen` must not be called.
     let bundle = unsafe {
         while *bundle.add(length) != 0 {
             length += 1;
@@ -104,7 +113,7 @@ pub unsafe fn run_if_waiter(arguments: &[*const c_char]) {
 fn same(found: *const c_char, text: &CStr) -> bool {
     let mut at = found;
     for &byte in text.to_bytes_with_nul() {
-        // SAFETY: not read beyond the first difference, and so not beyond the NUL.
+        // SAFETY: reading stops at the first difference, so it never goes past the NUL.
         unsafe {
             if *at.cast::<u8>() != byte {
                 return false;
@@ -119,14 +128,14 @@ fn number(text: *const c_char) -> Option<i32> {
     let mut at = text;
     let mut sum = 0i32;
     loop {
-        // SAFETY: read up to the NUL.
+        // SAFETY: `at` never moves past the string's NUL.
         let byte = unsafe { *at.cast::<u8>() };
         match byte {
             0 if at != text => return Some(sum),
             b'0'..=b'9' => sum = sum.checked_mul(10)?.checked_add(i32::from(byte - b'0'))?,
             _ => return None,
         }
-        // SAFETY: it was not the NUL.
+        // SAFETY: the current byte is not the NUL, so the string continues.
         at = unsafe { at.add(1) };
     }
 }

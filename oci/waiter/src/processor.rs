@@ -1,4 +1,5 @@
-//! What depends on the processor: how a system call is made, and whether the waiter can run before the C library.
+//! Architecture-specific code: how system calls are made, and whether the waiter can run before the C library
+//! is initialised.
 
 #[cfg(target_arch = "x86_64")]
 mod x86_64;
@@ -13,10 +14,11 @@ pub(crate) use portable::system_call;
 mod portable {
     use core::ffi::c_long;
 
-    /// Through the C library, which must be initialised. Returns the result, or the negated `errno`.
+    /// Makes a system call through the C library, which must be initialised. Returns the result, or the
+    /// negated `errno`.
     ///
     /// # Safety
-    /// The arguments must be what the call needs.
+    /// The arguments must be valid for the system call.
     pub(crate) unsafe fn system_call(number: c_long, [a, b, c, d, e, f]: [usize; 6]) -> isize {
         // SAFETY: guaranteed by the caller; each thread has its own `errno`.
         unsafe {

@@ -10,7 +10,8 @@ use core::mem::MaybeUninit;
 use crate::system::{self, Fd};
 
 const SEGMENTS: u64 = 8;
-/// Gaps make segments shorter. With this many, the oldest is deleted, whatever its size.
+/// Maximum number of segments. Gaps produce short segments, so at this count the oldest is deleted regardless
+/// of size.
 const MAX_SEGMENTS: usize = 16;
 /// At most this much is moved at once, so that one busy stream does not delay the other.
 const MAX_STEP_BYTES: u64 = 4 << 20;
@@ -22,7 +23,7 @@ const PATH_BYTES: usize = 32;
 /// Copies one stream from the container to the disk.
 pub struct Pump {
     stream: &'static [u8; 6],
-    /// Negative once all writers have closed the pipe.
+    /// The pipe's descriptor, or a negative value once all writers have closed it.
     pipe: i32,
     /// The descriptor of the bundle directory.
     bundle: i32,
@@ -129,8 +130,8 @@ impl Pump {
         }
         let room = self.segment_size().saturating_sub(self.newest().map_or(0, |segment| segment.1));
         if self.file.is_none() || room == 0 {
-            // Check the pipe before a file is created: without new output there must be none. Check for the hang-up
-            // first: all output is in the pipe then.
+            // Only create a segment if there is new output. Check for a hang-up first, because after one, all
+            // output is already in the pipe.
             let end = hung_up(self.pipe);
             if system::bytes_available(self.pipe) == 0 {
                 return if end { Moved::End } else { Moved::Nothing };
@@ -185,7 +186,7 @@ impl Pump {
         }
         let mut path = [0; PATH_BYTES];
         let path = segment_path(&mut path, self.stream, self.offset);
-        // Without O_APPEND, which splice refuses. The file position is enough for a single writer.
+        // Open without `O_APPEND`, which splice rejects. With a single writer, the file position is enough.
         let mut opened = system::open_file(self.bundle, path, true);
         if matches!(opened, Err(libc::ENOENT)) && system::make_dir(self.bundle, LOG_DIR).is_ok() {
             opened = system::open_file(self.bundle, path, true);
@@ -265,7 +266,7 @@ fn segment_path<'a>(path: &'a mut [u8; PATH_BYTES], stream: &[u8; 6], offset: u6
             _ => LOG_DIR.to_bytes().get(index).copied().unwrap_or(b'-'),
         };
     }
-    // SAFETY: its last byte is its only NUL.
+    // SAFETY: the path's only NUL is its last byte.
     unsafe { CStr::from_bytes_with_nul_unchecked(path) }
 }
 
@@ -274,7 +275,8 @@ fn hung_up(pipe: i32) -> bool {
     system::poll(&mut fds, Some(0)).is_ok() && fds.iter().any(|fd| fd.revents & libc::POLLHUP != 0)
 }
 
-/// For file systems without splice(2). Returns the number of stored bytes, and of those that were read but lost.
+/// Copies through a buffer, for file systems without splice(2). Returns how many bytes were stored, and how
+/// many were read but lost.
 #[inline(never)]
 fn copy(pipe: i32, file: &Fd, length: usize) -> Result<(usize, usize), i32> {
     let mut buffer = [MaybeUninit::uninit(); 4096];

@@ -10,15 +10,16 @@ use core::mem::MaybeUninit;
 use crate::system::{self, Fd};
 
 const RECORD: &CStr = c"exit.json";
-/// Its disk space was reserved when the run began, so that it can be written on a full disk.
+/// The temporary file for the record. Its disk space was reserved when the run started, so it can be written
+/// even on a full disk.
 const RESERVED: &CStr = c"exit.json.tmp";
 
 /// How a run ended.
 #[derive(Clone, Copy, Debug)]
 pub struct Record {
-    /// The container's first process's status, as `waitpid` returns it.
+    /// The `waitpid` status of the container's first process.
     pub status: i32,
-    /// Milliseconds since 1970.
+    /// The exit time, in milliseconds since the Unix epoch.
     pub finished_at_ms: u64,
     /// Log bytes that could not be stored, of both streams together.
     pub log_bytes_lost: u64,
@@ -61,7 +62,7 @@ impl Text {
 
     /// The text.
     pub fn bytes(&self) -> &[u8] {
-        // SAFETY: this many bytes have been written.
+        // SAFETY: the first `length` bytes are initialised.
         unsafe { core::slice::from_raw_parts(self.bytes.as_ptr().cast(), self.length) }
     }
 }
@@ -95,7 +96,7 @@ impl Record {
             let written = system::write(file.0, left)?;
             left = left.get(written..).unwrap_or_default();
         }
-        // Truncated after writing: a full disk would not give the reserved space back.
+        // Truncate only after writing, because the reserved space could not be regained on a full disk.
         system::truncate(&file, text.length)?;
         system::rename(bundle, RESERVED, RECORD)
     }

@@ -11,6 +11,7 @@ pub(crate) struct Fd(pub(crate) i32);
 
 impl Drop for Fd {
     fn drop(&mut self) {
+        // Linux releases the descriptor even if `close` reports an error.
         let _ = call(libc::SYS_close, [self.0 as usize, 0, 0, 0, 0, 0]);
     }
 }
@@ -23,6 +24,7 @@ fn call(number: c_long, args: [usize; 6]) -> Result<usize> {
 
 pub(crate) fn exit(code: u8) -> ! {
     loop {
+        // `exit_group` never returns.
         let _ = call(libc::SYS_exit_group, [code as usize, 0, 0, 0, 0, 0]);
     }
 }
@@ -53,6 +55,7 @@ pub(crate) fn make_dir(dir: i32, name: &CStr) -> Result<()> {
 }
 
 pub(crate) fn unlink(dir: i32, name: &CStr) {
+    // At worst, an old log segment stays until the run's log is deleted.
     let _ = call(libc::SYS_unlinkat, [dir as usize, name.as_ptr() as usize, 0, 0, 0, 0]);
 }
 
@@ -76,7 +79,7 @@ pub(crate) fn read(fd: i32, buffer: &mut [MaybeUninit<u8>]) -> Result<&[u8]> {
     Ok(unsafe { core::slice::from_raw_parts(start.cast(), n) })
 }
 
-/// As [`read`], from the beginning of a file.
+/// Like [`read`], but starts at the beginning of the file.
 pub(crate) fn read_start<'a>(file: &Fd, buffer: &'a mut [MaybeUninit<u8>]) -> Result<&'a [u8]> {
     call(libc::SYS_lseek, [file.0 as usize, 0, libc::SEEK_SET as usize, 0, 0, 0])?;
     read(file.0, buffer)
@@ -100,7 +103,7 @@ pub(crate) fn bytes_available(pipe: i32) -> i32 {
     waiting
 }
 
-/// Negative descriptors are ignored. `None`: no timeout.
+/// Polls `fds`, ignoring negative descriptors. A timeout of `None` waits indefinitely.
 pub(crate) fn poll(fds: &mut [libc::pollfd], timeout_ms: Option<u32>) -> Result<usize> {
     let timeout = timeout_ms
         .map(|ms| libc::timespec { tv_sec: i64::from(ms / 1000), tv_nsec: i64::from(ms % 1000) * 1_000_000 });
@@ -127,10 +130,12 @@ pub(crate) fn child_exit_signals() -> Option<Fd> {
 /// Reset the descriptor of [`child_exit_signals`] after it was readable.
 pub(crate) fn drain(ends: &Fd) {
     let mut said = [MaybeUninit::<u8>::uninit(); size_of::<libc::signalfd_siginfo>()];
+    // The read fails with `EAGAIN` if no signal is pending, which is fine.
     let _ = read(ends.0, &mut said);
 }
 
 pub(crate) fn kill(pid: i32, signal: i32) {
+    // The process may have exited already.
     let _ = call(libc::SYS_kill, [pid as usize, signal as usize, 0, 0, 0, 0]);
 }
 
@@ -148,7 +153,7 @@ pub(crate) fn now_ms() -> u64 {
     clock_ms(libc::CLOCK_REALTIME)
 }
 
-/// Milliseconds since the boot, with the time in which the machine was suspended.
+/// Returns the milliseconds since boot, including time spent suspended.
 pub(crate) fn boot_ms() -> u64 {
     clock_ms(libc::CLOCK_BOOTTIME)
 }
@@ -160,7 +165,7 @@ pub(crate) fn boot_timer() -> Result<Fd> {
     call(libc::SYS_timerfd_create, [clock, flags, 0, 0, 0, 0]).map(|fd| Fd(fd as i32))
 }
 
-/// The timer is readable from this time on, and not before.
+/// Arms the timer so that it becomes readable at `at_ms`, and no earlier.
 pub(crate) fn set_timer(timer: &Fd, at_ms: u64) -> Result<()> {
     let it_value =
         libc::timespec { tv_sec: (at_ms / 1000) as i64, tv_nsec: (at_ms % 1000) as i64 * 1_000_000 };
@@ -171,15 +176,18 @@ pub(crate) fn set_timer(timer: &Fd, at_ms: u64) -> Result<()> {
 
 fn clock_ms(clock: libc::clockid_t) -> u64 {
     let mut now = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+    // This cannot fail with a valid clock and pointer.
     let _ = call(libc::SYS_clock_gettime, [clock as usize, &raw mut now as usize, 0, 0, 0, 0]);
     now.tv_sec as u64 * 1000 + now.tv_nsec as u64 / 1_000_000
 }
 
 pub(crate) fn sleep_ms(ms: u32) {
+    // An interrupted sleep only makes the caller retry sooner.
     let _ = poll(&mut [], Some(ms));
 }
 
 /// Set the process name, which `ps` shows.
 pub(crate) fn set_name(name: &CStr) {
+    // The name is only cosmetic.
     let _ = call(libc::SYS_prctl, [libc::PR_SET_NAME as usize, name.as_ptr() as usize, 0, 0, 0, 0]);
 }

@@ -57,7 +57,7 @@ pub(crate) fn run(waiter: &Waiter<'_>) -> u8 {
     };
 
     let status = loop {
-        // Before the first poll: a child may have ended before the signalfd was created.
+        // Reap before polling, because a child may have exited before the signalfd was created.
         children.reap();
         if children.init.is_none()
             && let Some(word) = read_start_message(waiter.start_pipe)
@@ -67,7 +67,7 @@ pub(crate) fn run(waiter: &Waiter<'_>) -> u8 {
             children.set_init(word.init as i32);
         }
         if let Some(lease) = &mut lease {
-            // The pid of a process that was reaped may belong to another one.
+            // Never signal a reaped process, whose pid may have been reused.
             lease.enforce(&bundle, children.init.filter(|_| children.init_status.is_none()));
         }
         // The cap arrives with the start message, which precedes the stream's first byte.
@@ -113,7 +113,8 @@ pub(crate) fn run(waiter: &Waiter<'_>) -> u8 {
         if record.write(&bundle).is_ok() {
             return 0;
         }
-        // Its space is reserved, so this is rare. A temporary disk error may pass within a second.
+        // The record's space is reserved, so failures are rare. Retry for a second in case the disk error is
+        // transient.
         system::sleep_ms(10);
     }
     1

@@ -1,4 +1,4 @@
-//! Nodes that carry out each order.
+//! Simulated nodes that carry out every order.
 
 use alloc::{collections::BTreeSet, vec::Vec};
 use core::mem::take;
@@ -35,7 +35,7 @@ pub(super) fn finish_stop(view: &mut View, id: NodeId, key: TaskKey) {
     }
 }
 
-/// As [`carry_out`], but the copies that are [`stopped`] keep their resources until [`finish_stop`].
+/// Like [`carry_out`], but the [`stopped`] copies keep their resources until [`finish_stop`].
 pub(super) fn begin_orders(view: &mut View, plan: &Plan, next: &mut Generation) -> BTreeSet<NodeId> {
     let mut changed = BTreeSet::new();
     let mut on = |id: NodeId, order: &dyn Fn(&mut NodeView)| {
@@ -80,7 +80,8 @@ pub(super) fn begin_orders(view: &mut View, plan: &Plan, next: &mut Generation) 
     changed
 }
 
-/// Completes what connected nodes were told before. Orders that the next plan can repeat are only forgotten.
+/// Completes the orders already sent to connected nodes. Orders that the next plan can reissue are simply
+/// dropped.
 pub(super) fn finish_orders(view: &mut View, intent: &Intent) {
     view.completing.clear();
     view.sent_steps.clear();
@@ -90,7 +91,7 @@ pub(super) fn finish_orders(view: &mut View, intent: &Intent) {
         let mut victims: Vec<_> =
             node.tasks.values_mut().flat_map(|copy| take(&mut copy.waits_for)).collect();
         victims.extend(node.offers.values().flat_map(|offer| &offer.victims));
-        // The next plan repeats them, for the alloc that is there then.
+        // Drop offers for tasks in allocs. The next plan reissues them for whichever alloc exists by then.
         node.offers.retain(|_, offer| offer.alloc.is_none());
         let successors = node.tasks.values().filter_map(|copy| {
             let next = copy.successor.as_ref().filter(|next| next.failures == 0)?;
@@ -139,7 +140,7 @@ pub(super) fn set_ready(view: &mut View, id: NodeId, key: TaskKey, is_ready: boo
     }
 }
 
-/// Whether nothing says that the copy will not become ready.
+/// Whether the copy can be expected to become ready.
 fn is_well(copy: &Report) -> bool {
     match copy.state {
         State::Running => copy.healthy != Some(false),
@@ -152,7 +153,7 @@ fn change(node: &mut NodeView, key: TaskKey, change: impl FnOnce(&mut Report)) {
     node.tasks.entry(key).and_modify(change);
 }
 
-/// Adds a copy. One that it replaces on this node ends.
+/// Adds a copy to the node, and ends any copy there that it replaces.
 fn start(node: &mut NodeView, copy: Report) {
     end(node, copy.key);
     node.sent_keeps.insert(copy.key, copy.generation);

@@ -1,5 +1,5 @@
-//! The principal of a task with an identity: `OWNER/JOB/INDEX#UID#RIGHTS`. No user can have such a name, so code that does not know
-//! tasks takes it for an unknown user, and never for the owner (PROTOCOL 300).
+//! The principal of a task with an identity, written `OWNER/JOB/INDEX#UID#RIGHTS`. No user can have such a
+//! name, so code that is unaware of tasks treats it as an unknown user and never as the owner (PROTOCOL 300).
 
 use alloc::{format, string::String};
 use sha2::{Digest, Sha256};
@@ -7,16 +7,16 @@ use sha2::{Digest, Sha256};
 use super::{JobKey, Principal, TaskKey, Uid};
 use crate::text::hex;
 
-/// What the principal of a task says.
+/// The parsed parts of a task's principal.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct TaskPrincipal<'a> {
     pub(crate) job: JobKey,
     pub(crate) uid: Uid,
-    /// The [`fingerprint`] of the rights with which it was started.
+    /// The [`fingerprint`] of the rights that the task was started with.
     pub(crate) rights: &'a str,
 }
 
-/// 64 bits of the SHA-256 of rights, in hex. They must be sorted.
+/// Returns the first 64 bits of the SHA-256 hash of `rights`, in hex. The rights must be sorted.
 pub(crate) fn fingerprint<'a>(rights: impl IntoIterator<Item = &'a String>) -> String {
     let mut hash = Sha256::new();
     for right in rights {
@@ -35,27 +35,28 @@ impl Principal {
         Principal(format!("{job}/{}#{}#{}", task.index, task.uid, fingerprint(rights)))
     }
 
-    /// Whether it is a task, not a user.
+    /// Whether the principal is a task rather than a user.
     pub fn is_task(&self) -> bool {
         self.0.contains('/')
     }
 
-    /// In whose name it acts: a user in his own, a task in that of its owner.
+    /// Returns the name that the principal acts under: a user's own name, or a task's owner.
     pub fn owner(&self) -> &str {
         self.0.split_once('/').map_or(&self.0, |(owner, _)| owner)
     }
 
-    /// For people: `ann`, or `ann/controller/0`.
+    /// Returns the display name, such as `ann` or `ann/controller/0`.
     pub fn name(&self) -> &str {
         self.0.split_once('#').map_or(&self.0, |(name, _)| name)
     }
 
-    /// Whose share of a limit it uses. All tasks of an owner have one share, apart from the owner's own (PROTOCOL 304).
+    /// Returns the account that limits are charged to. All of an owner's tasks share one account, which is
+    /// separate from the owner's own (PROTOCOL 304).
     pub fn account(&self) -> Principal {
         if self.is_task() { Principal(format!("{}/*", self.owner())) } else { self.clone() }
     }
 
-    /// None: it is no task, or is malformed.
+    /// Parses a task's principal. Returns `None` if the principal is not a task or is malformed.
     pub(crate) fn task(&self) -> Option<TaskPrincipal<'_>> {
         let (owner, rest) = self.0.split_once('/')?;
         let (name, rest) = rest.split_once('/')?;

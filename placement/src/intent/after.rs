@@ -1,4 +1,4 @@
-//! The runs of a schedule, and what a name in `after` stands for.
+//! Finds the runs of a schedule, and resolves the names in `after`.
 
 use super::{DesiredJob, Intent};
 use crate::{
@@ -8,15 +8,16 @@ use crate::{
 };
 
 impl Intent {
-    /// The runs that the ledger has of a job's schedule, in no useful order.
+    /// Returns the scheduled runs of a job that are in the ledger, in no particular order.
     pub fn runs<'a>(&'a self, job: &JobKey) -> impl Iterator<Item = &'a DesiredJob> + use<'a> {
         self.jobs.range(job.runs()).map(|(_, run)| &**run)
     }
 
-    /// The job that `waiting` waits for by this name in its `after`. For a schedule that is a run, and none while it does not exist.
+    /// Resolves `name` in the `after` list of `waiting`. A scheduled job resolves to one of its runs, or to
+    /// `None` while that run does not exist yet.
     ///
     /// # Errors
-    /// It will not become ready: a sentence.
+    /// Returns an explanation if the awaited job will never become ready.
     pub(crate) fn awaited(
         &self,
         waiting: &DesiredJob,
@@ -37,7 +38,8 @@ impl Intent {
         }
     }
 
-    /// The newest run. For another run: the one for the same time, or the last before it; failing that, the first.
+    /// Selects the run of `schedule` to wait for, which is normally the newest. If `waiting` is itself a run,
+    /// this is the latest run scheduled at or before its time, or else the first run.
     fn awaited_run(&self, waiting: &DesiredJob, schedule: &DesiredJob) -> Option<&DesiredJob> {
         let time = |job: &DesiredJob| job.record.run.as_ref().map(|run| run.time.ms);
         let runs = || self.runs(&schedule.key);
@@ -51,7 +53,7 @@ impl Intent {
         }
     }
 
-    /// Why a job that has not begun waits in vain: `prep failed`.
+    /// Returns why a queued job will never be able to start, such as `prep failed`.
     pub fn failed_predecessor(&self, waiting: &DesiredJob) -> Option<PredecessorEnd> {
         let job = waiting.job.as_ref().ok().filter(|_| waiting.record.queued)?;
         job.after.iter().find_map(|name| self.awaited(waiting, name).err())
@@ -68,12 +70,12 @@ impl DesiredJob {
         self.schedule()?.calendar()?.next(state.until_ms)
     }
 
-    /// None: the job has none, or its document cannot be read.
+    /// Returns the job's schedule, or `None` if it has none or its document cannot be read.
     pub fn schedule(&self) -> Option<&crate::job::timing::Schedule> {
         self.job.as_ref().ok()?.timing.schedule.as_ref()
     }
 
-    /// Whether the job has a schedule, or can be failed for its deadline or its `after`.
+    /// Whether the job has a schedule, or can fail because of its deadline or a job in `after`.
     pub(super) fn is_timed(&self) -> bool {
         let can_fail = |job: &Job| match self.record.queued {
             true => job.timing.after_failure == AfterFailure::Fail,

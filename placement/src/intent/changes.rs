@@ -13,7 +13,7 @@ use crate::{
     ledger::{JobRecord, VersionRecord},
 };
 
-/// What copies of all other versions need to get to the version `to`.
+/// Computes the change that copies of every other version need in order to reach version `to`.
 pub(super) fn changes(
     key: &JobKey,
     record: &JobRecord,

@@ -12,7 +12,8 @@ impl DesiredJob {
         (0..self.wanted_count()).filter(|i| self.verdict(*i) == Verdict::Wanted)
     }
 
-    /// The same as ranges, and without some. Its cost does not depend on the job's count.
+    /// Returns the indexes that should run, except `others`, as ranges. The cost does not depend on the job's
+    /// count.
     pub fn indexes_without(&self, others: impl Iterator<Item = u32>) -> Vec<Range<u32>> {
         let count = self.wanted_count();
         let unwanted = self.record.finished.keys().chain(&self.record.stopped_indexes).copied();
@@ -26,7 +27,7 @@ impl DesiredJob {
         gaps.filter(|gap| !gap.is_empty()).collect()
     }
 
-    /// Those of some indexes whose template, version or node may differ from that of the others.
+    /// Returns the indexes in a range whose template, version or node may differ from the rest.
     pub(crate) fn exceptions(&self, indexes: &Range<u32>) -> impl Iterator<Item = u32> {
         let overridden =
             self.versions().flat_map(|job| job.overrides.range(indexes.clone()).map(|(index, _)| index));

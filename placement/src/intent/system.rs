@@ -4,12 +4,12 @@ use super::{DesiredJob, Verdict};
 use crate::{ids::NodeId, job::Kind, ledger::NodeUse};
 
 impl DesiredJob {
-    /// Whether it is a system job with a readable document.
+    /// Whether this is a system job with a readable document.
     pub fn is_system(&self) -> bool {
         self.job.as_ref().is_ok_and(|job| job.kind == Kind::System)
     }
 
-    /// The only node on which the index may run. None: this is no system job.
+    /// Returns the only node on which the index may run, or `None` if this is not a system job.
     pub fn node_of(&self, index: u32) -> Option<NodeId> {
         self.record.nodes.list.get(index as usize).map(|(id, _)| *id)
     }
@@ -27,7 +27,8 @@ impl DesiredJob {
         }
     }
 
-    /// Sets the count of a system job, to which `max_unavailable` and stages refer.
+    /// Sets a system job's count to its number of active nodes, which `max_unavailable` and stages are
+    /// relative to.
     pub(super) fn with_node_count(mut self) -> DesiredJob {
         let jobs = self.settled.iter_mut().map(|settled| &mut settled.job).chain([&mut self.job]).flatten();
         jobs.filter(|job| job.kind == Kind::System).for_each(|job| job.count = self.record.nodes.active());

@@ -13,7 +13,7 @@ use crate::{
 /// The images of a version, by name.
 pub(crate) type Images = BTreeMap<String, String>;
 
-/// The obstacle on a node for whose architecture the task's image has no variant (PROTOCOL 201).
+/// Returns an obstacle if the task's image has no variant for the node's architecture (PROTOCOL 201).
 pub(crate) fn missing_variant(task: &Template, images: &Images, node: &NodeView) -> Option<Infeasible> {
     Pinned(images.get(&task.image)?).lacks(node.label(ARCH)).map(Infeasible::NoVariant)
 }
@@ -24,12 +24,12 @@ impl DesiredJob {
         self.settled(index).map_or(&self.record.images, |settled| &settled.images)
     }
 
-    /// The obstacle on a node whose architecture cannot run an index.
+    /// Returns an obstacle if the index cannot run on the node's architecture.
     pub(crate) fn unsupported_on(&self, index: u32, node: &NodeView) -> Option<Infeasible> {
         missing_variant(self.template(index)?, self.images_of(index), node)
     }
 
-    /// The version to which the open update can go back.
+    /// Returns the version that the update in progress can roll back to.
     pub(crate) fn settled_version(&self) -> Option<(&Job, &Images)> {
         let settled = self.settled.as_ref()?;
         Some((settled.job.as_ref().ok()?, &settled.images))

@@ -12,23 +12,23 @@ use super::cron::Calendar;
 
 /// The keys of a job that a [`BackupPolicy`] is read from.
 pub(crate) const BACKUP_KEYS: [&str; 2] = ["backup", "before_backup"];
-/// Default of `keep`.
+/// The default for `keep`.
 pub const DEFAULT_KEPT_BACKUPS: u32 = 24;
-/// The largest `keep`.
+/// The maximum for `keep`.
 pub(crate) const MAX_KEPT_BACKUPS: u32 = 1_000;
 const DEFAULT_MAX_PAUSE_MS: u64 = 30_000;
 const MAX_SCHEDULE_BYTES: usize = 400;
 
-/// The same for all versions of a job.
+/// A job's backup settings, which are shared by all its versions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BackupPolicy {
-    /// None: only by command.
+    /// The schedule. Without one, backups are only made on request.
     pub schedule: Option<BackupSchedule>,
-    /// How many backups of each index stay.
+    /// How many backups to keep for each index.
     pub keep: u32,
     /// The longest time for which a backup freezes a task.
     pub max_pause_ms: u64,
-    /// Runs in the task first. Empty: nothing does.
+    /// A command to run in the task before each backup. Empty if there is none.
     pub before: Vec<String>,
 }
 
@@ -43,14 +43,16 @@ impl Default for BackupPolicy {
     }
 }
 
-/// The times of backups or snapshots, in UTC: what the `schedule` of a batch job may be.
+/// A schedule for backups or snapshots, in UTC. It has the same syntax as a batch job's `schedule`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(transparent)]
 pub struct BackupSchedule(pub String);
 
 impl BackupSchedule {
+    /// Parses the schedule.
+    ///
     /// # Errors
-    /// What is wrong with the text, for people.
+    /// Returns a message for the user if the schedule is invalid or never fires.
     pub fn calendar(&self) -> Result<Calendar, String> {
         if self.0.len() > MAX_SCHEDULE_BYTES {
             return Err(format!("it is longer than {MAX_SCHEDULE_BYTES} bytes"));

@@ -17,7 +17,7 @@ pub struct BadConstraint {
     pub problem: String,
 }
 
-/// Operators. A longer one comes before its own prefix.
+/// The comparison operators, ordered so that each is tried before any operator that is its prefix.
 const COMPARISONS: [(&str, Op); 6] =
     [("!=", Op::Ne), ("<=", Op::Le), (">=", Op::Ge), ("=", Op::Eq), ("<", Op::Lt), (">", Op::Gt)];
 

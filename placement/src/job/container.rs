@@ -16,34 +16,35 @@ use crate::{ids::JobKey, ledger::VolumeKey};
 /// The empty volume that marks the node of a task with `stay`.
 pub const STAY_VOLUME: &str = "host-paths";
 
-/// The settings of a container. `Container::default()` has none.
+/// The settings of a container. `Container::default()` leaves them all unset.
 #[serde_with::skip_serializing_none]
 #[serde_with::apply(BTreeMap => #[serde(skip_serializing_if = "BTreeMap::is_empty")])]
 #[serde_with::apply(bool => #[serde(skip_serializing_if = "core::ops::Not::not")])]
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Container {
-    /// `USER[:GROUP]`, by name or number. None: the image's user.
+    /// `USER[:GROUP]`, by name or number. Defaults to the image's user.
     pub user: Option<String>,
-    /// An absolute path. None: the image's working directory.
+    /// The absolute path of the working directory. Defaults to the image's.
     pub workdir: Option<String>,
     #[serde(skip_serializing_if = "Network::is_host")]
     pub network: Network,
-    /// Use the DNS servers of the node, without the names of jobs.
+    /// Whether to use the node's DNS servers, which do not resolve job names.
     pub host_dns: bool,
-    /// Port numbers inside a private network, by port name. A port that is not listed has the node's number there, too.
+    /// Port numbers inside a private network, by port name. An unlisted port has the same number as on the
+    /// node.
     pub container_ports: BTreeMap<String, u16>,
     /// Maximum number of processes and threads.
     pub pids: Option<u64>,
     #[serde(skip_serializing_if = "Io::is_unlimited")]
     pub io: Io,
-    /// None: depends on the band.
+    /// The latency class. The default depends on the band.
     pub class: Option<Class>,
-    /// Only production jobs may have one.
+    /// A health signal that protects the task from lower bands. Only production jobs may have one.
     pub signal: Option<Signal>,
-    /// Where its node reads its metrics.
+    /// Where the node scrapes the task's metrics.
     pub metrics: Option<Arc<Metrics>>,
-    /// Disk space for the log of stdout, and the same for stderr, in bytes.
+    /// Maximum disk space for each of the stdout and stderr logs, in bytes.
     pub log_bytes: Option<u64>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub volumes: Vec<Volume>,
@@ -54,27 +55,28 @@ pub struct Container {
     pub processes: Vec<Process>,
     #[serde(skip_serializing_if = "crate::is_default")]
     pub privileges: Privileges,
-    /// The rights that the job's `identity` lists. None: it has no identity.
+    /// The rights listed in the job's `identity`, or `None` if it has no identity.
     pub identity: Option<BTreeSet<String>>,
-    /// The arguments after the command, or after the image's entry point. None: those of the image, unless there is a command.
+    /// The arguments for the command or the image's entry point. Defaults to the image's arguments, unless a
+    /// command is set.
     pub args: Option<Vec<String>>,
-    /// None: `JOB-INDEX`.
+    /// The host name. Defaults to `JOB-INDEX`.
     pub hostname: Option<String>,
-    /// Further lines of `/etc/hosts`, by name: an address, `self` or `node`.
+    /// Extra `/etc/hosts` entries. Each maps a name to an address, `self` or `node`.
     pub hosts: BTreeMap<String, String>,
-    /// Settings of its own network, such as `net.core.somaxconn`.
+    /// Sysctls for the container's own network, such as `net.core.somaxconn`.
     pub sysctls: BTreeMap<String, String>,
-    /// None: that of the image.
+    /// The signal that stops the container. Defaults to the image's.
     pub stop_signal: Option<String>,
-    /// Its first process is covey's, which forwards signals and reaps orphans.
+    /// Whether to run covey's init as the first process, which forwards signals and reaps orphans.
     pub init: bool,
-    /// Its root file system is read-only.
+    /// Whether the root file system is read-only.
     pub read_only: bool,
-    /// Its named volumes are those of index 0 of this job of the same owner.
+    /// If set, the task uses the named volumes of index 0 of this job, which has the same owner.
     pub volumes_of: Option<String>,
-    /// The stack whose aliases it can look up.
+    /// The stack whose aliases the task can resolve.
     pub stack: Option<String>,
-    /// Jobs of the same owner for which each start waits.
+    /// Jobs of the same owner that the task waits for each time it starts.
     pub depends_on: BTreeMap<String, Condition>,
 }
 
@@ -87,7 +89,7 @@ impl Container {
         }
     }
 
-    /// The same as a key.
+    /// Returns the holder of the task's named volumes as a `VolumeKey`.
     pub fn volume_key(&self, job: &JobKey, index: u32) -> VolumeKey {
         let (job, index) = self.volume_holder(job, index);
         VolumeKey { job, index }
@@ -101,7 +103,7 @@ impl Container {
         })
     }
 
-    /// The task's stack, if any of its volumes belongs to that, or it stays with a path of the node.
+    /// Returns the task's stack if any of its volumes belongs to the stack or is a host path with `stay`.
     pub fn stack_of_volumes(&self) -> Option<&String> {
         self.stack.as_ref().filter(|_| self.volumes.iter().any(|volume| volume.of_stack || volume.stay))
     }
@@ -119,7 +121,7 @@ impl Container {
         })
     }
 
-    /// The images of its volumes, each with its digest.
+    /// Returns the images that are mounted as volumes, each with its digest.
     pub fn images(&self) -> impl Iterator<Item = (&str, &str)> {
         self.volumes.iter().filter_map(|volume| match &volume.source {
             Source::Image(image) => Some((image.as_str(), image.rsplit_once('@')?.1)),
@@ -127,7 +129,8 @@ impl Container {
         })
     }
 
-    /// The volumes that keep a task on its node. A path of the node does so by an empty one.
+    /// Returns the names of the volumes that tie a task to its node. A host path with `stay` is represented
+    /// by the empty `STAY_VOLUME`.
     pub fn kept_volumes(&self) -> impl Iterator<Item = &str> {
         self.volumes.iter().filter_map(|volume| match &volume.source {
             Source::Name(name) => Some(name.as_str()),
@@ -159,7 +162,7 @@ pub enum Network {
     /// The node's network. The node assigns its ports.
     #[default]
     Host,
-    /// Its own network, with its ports published on the node.
+    /// A private network, with the task's ports published on the node.
     Private,
     /// Only a loopback interface.
     None,
@@ -196,18 +199,18 @@ pub struct Volume {
     pub path: String,
     #[serde(flatten)]
     pub source: Source,
-    /// Of a path of the node: the task may change it. Needs a grant.
+    /// Whether the task may write to a host path. This needs a grant.
     pub write: bool,
-    /// Of a path of the node: the task stays on the node of its first start, also while that is gone.
+    /// Whether a host path ties the task to the node where it first started, even while that node is gone.
     pub stay: bool,
-    /// Of a path of the node: it must not have a symbolic link.
+    /// Whether a host path must be free of symbolic links.
     pub no_links: bool,
-    /// Of a named volume.
+    /// Whether a named volume is mounted read-only.
     pub read_only: bool,
-    /// Of a named volume.
+    /// What the task does when the node with a named volume is lost.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub on_node_loss: OnNodeLoss,
-    /// Of a named volume: the stack has only one volume of this name, whichever of its jobs mounts it.
+    /// Whether a named volume belongs to the stack, so that all its jobs share one volume with this name.
     pub of_stack: bool,
 }
 
@@ -215,10 +218,10 @@ pub struct Volume {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum OnNodeLoss {
-    /// It waits for the node.
+    /// The task waits for the node to return.
     #[default]
     Wait,
-    /// It starts on another node with an empty volume, if all its volumes allow that.
+    /// The task starts on another node with an empty volume, provided that all its volumes allow this.
     Empty,
 }
 
@@ -228,13 +231,14 @@ pub enum OnNodeLoss {
 pub enum Source {
     /// A named volume: a directory on the node that belongs to (job, index) and outlives the task.
     Name(String),
-    /// Memory of this size in bytes. It counts as the task's memory.
+    /// A tmpfs of this size in bytes, which counts towards the task's memory.
     Tmpfs(u64),
-    /// A path of the node, mounted read-only unless the volume says `write`. Needs a grant.
+    /// A path on the node, mounted read-only unless `write` is set. This needs a grant.
     Host(String),
-    /// A directory of the task's alloc. All its tasks that use this name see the same one. It ends with the alloc's copy.
+    /// A directory that is shared by all tasks in the alloc that use this name. It is deleted with the
+    /// alloc's copy.
     Shared(String),
-    /// `NAME@sha256:…`: what the last layer of this image has at the volume's path, read-only.
+    /// A read-only mount of what the last layer of an image (`NAME@sha256:…`) contains at the volume's path.
     Image(String),
 }
 
@@ -262,7 +266,7 @@ pub enum ProcessKind {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Privileges {
-    /// In upper case, without the prefix `CAP_`: `NET_ADMIN`.
+    /// Capability names in upper case and without the `CAP_` prefix, such as `NET_ADMIN`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub capabilities: Vec<String>,
     /// Device paths below `/dev`.

@@ -47,12 +47,12 @@ use super::{
     stack::STACK_LABEL,
 };
 
-/// The most tasks that a user may ask for in one job: one answer must be able to show all of them.
+/// Maximum number of tasks that a user may request in one job. All of them must fit into a single response.
 pub const MAX_JOB_TASKS: u32 = 10_000;
 /// The largest count that the ledger accepts.
 pub(crate) const MAX_COUNT: u32 = 100_000;
-/// Maximum size of the text in a document, keys included: it is a ledger entry, and every node stores several versions
-/// of it.
+/// Maximum size of the text in a document, including keys. A document is a ledger entry, and every node
+/// stores several versions of it.
 pub const MAX_DOCUMENT_BYTES: usize = 256 << 10;
 
 const MAX_ITEMS: usize = 1000;
@@ -63,18 +63,18 @@ const MAX_AFTER: usize = 100;
 pub(crate) const MAX_SPREAD_LABELS: usize = 8;
 /// Each override has its own template, so this and `MAX_DOCUMENT_BYTES` bound a job's memory.
 const MAX_OVERRIDES: usize = 100;
-/// The sum over `MAX_COUNT` tasks still fits into 64 bits.
+/// Maximum memory limit for a task, chosen so that the sum over `MAX_COUNT` tasks fits into 64 bits.
 const MAX_MEMORY: u64 = 16 << 40;
 const DAY_MS: u64 = 24 * 3_600_000;
 const KINDS: [(&str, Kind); 4] =
     [("service", Kind::Service), ("batch", Kind::Batch), ("system", Kind::System), ("alloc", Kind::Alloc)];
 
 impl Job {
-    /// Parses a document that a user submits. Beyond `from_document` it checks limits that were added later: documents that
-    /// the ledger already has must stay readable.
+    /// Parses a document that a user submits. This applies stricter limits than `from_document`, which must
+    /// keep accepting documents that are already in the ledger.
     pub fn from_submission(document: &Value) -> Result<Job, DocumentError> {
         let root = Field::root(document);
-        // First, so that the error names this limit and not `MAX_COUNT`.
+        // Check the count first, so that the error reports `MAX_JOB_TASKS` rather than `MAX_COUNT`.
         if let Some(count) = root.table(&JOB).ok().and_then(|table| table.get("count")) {
             count.integer_u32(0..=MAX_JOB_TASKS)?;
         }
@@ -205,7 +205,7 @@ impl VersionContent {
     }
 }
 
-/// The document of another version with the settings that the job has now.
+/// Returns the document of `version` with the job settings from the current document `now`.
 pub(crate) fn with_job_settings(version: &Value, now: &Value) -> Value {
     let mut document = version.clone();
     if let Some(map) = document.as_object_mut() {
@@ -219,12 +219,13 @@ pub(crate) fn with_job_settings(version: &Value, now: &Value) -> Value {
     document
 }
 
-/// The tables that describe tasks: each `[[override]]`, and `[task]`. For code that does not parse the document.
+/// Returns the raw tables that describe tasks, each `[[override]]` and then `[task]`, for code that does not
+/// parse the document.
 pub(crate) fn task_tables(document: &Value) -> impl Iterator<Item = &Value> + Clone {
     items(document, "override").chain([&document["task"]])
 }
 
-/// The items of a list in a table. None if the key has no list.
+/// Iterates over the list at `key` in a table. Yields nothing if the value is not a list.
 pub(crate) fn items<'a>(table: &'a Value, key: &str) -> impl Iterator<Item = &'a Value> + Clone + use<'a> {
     table[key].as_array().into_iter().flatten()
 }
@@ -321,7 +322,7 @@ fn overrides(f: &Field<'_>, base: &Template) -> Result<BTreeMap<u32, Arc<Templat
     Ok(out)
 }
 
-/// `range` is in bytes.
+/// Parses a size, which must be within `range` bytes.
 fn bytes(f: &Field<'_>, example: &str, range: RangeInclusive<u64>) -> Result<u64, DocumentError> {
     let text = f.scalar(&format!("an amount such as \"{example}\""))?;
     within(f, quantity::parse_bytes(&text).map_err(|bad| f.invalid(bad))?, range, quantity::format_bytes)

@@ -13,7 +13,7 @@ use super::{
 };
 
 const MAX_ROUTES: usize = 16;
-/// RFC 1035.
+/// Maximum length of a domain name (RFC 1035).
 pub const MAX_NAME_BYTES: usize = 253;
 /// Maximum length of a route's path.
 pub const MAX_PATH_BYTES: usize = 100;
@@ -22,11 +22,12 @@ pub const MAX_PATH_BYTES: usize = 100;
 #[derive(Debug, Clone, PartialEq, Eq, Display)]
 #[display("{name}{path}")]
 pub struct Route {
-    /// In lower case.
+    /// The domain name, in lower case.
     pub name: String,
-    /// Empty, or in lower case with `/` at the beginning and none at the end. The proxy ignores the case of paths.
+    /// The path prefix in lower case, with a leading but no trailing `/`, or empty. The proxy matches paths
+    /// case-insensitively.
     pub path: String,
-    /// The name of a port. None: see [`Route::port_of`].
+    /// The name of the target port. If absent, `Route::port_of` chooses one.
     pub port: Option<String>,
 }
 
@@ -34,7 +35,7 @@ impl Route {
     /// Parses `NAME[/PATH][=PORT]`.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// Returns a hint for the user if the name or the path is invalid.
     pub fn parse(text: &str) -> Result<Route, &'static str> {
         let (place, port) = text.split_once('=').map_or((text, None), |(place, port)| (place, Some(port)));
         let place = place.trim_end_matches('/').to_ascii_lowercase();
@@ -50,7 +51,7 @@ impl Route {
         };
         let has_top_level = name.rsplit_once('.').is_some_and(|(_, last)| last.contains(char::is_alphabetic));
         if name.contains('*') {
-            Err("covey gets no certificates for wildcards: list the names")
+            Err("covey cannot get certificates for wildcards: list the names")
         } else if name.contains(':') {
             Err("write the name without `https://` and without a port")
         } else if name.len() > MAX_NAME_BYTES || !has_top_level || !name.split('.').all(is_label) {
@@ -64,7 +65,8 @@ impl Route {
         }
     }
 
-    /// The port of the job's service address that it leads to: the named one; else `http`, the only one, or 80.
+    /// Returns the service port that this route targets. If the route names no port, this is `http`, the
+    /// task's only port, or port 80.
     pub fn port_of(&self, task: &Template) -> Option<u16> {
         let ports = &task.service_ports;
         let port = match &self.port {
@@ -96,7 +98,8 @@ pub(super) fn read(f: &Field<'_>) -> Result<Vec<Route>, DocumentError> {
     Ok(routes)
 }
 
-/// Only for a submission: when an update goes back, the old version keeps the `domain` of the new one.
+/// Checks that the job is a service and that each route targets one of its ports. This runs only at
+/// submission, because a rollback combines the old version with the new version's `domain`.
 pub(super) fn check(table: &Table<'_>, job: &Job) -> Result<(), DocumentError> {
     let Some(f) = table.get("domain") else { return Ok(()) };
     if !job.kind.is_service() {
@@ -112,5 +115,5 @@ pub(super) fn check(table: &Table<'_>, job: &Job) -> Result<(), DocumentError> {
         (None, Some(first)) => format!("name the one that speaks HTTP: \"{route}={first}\""),
         (None, None) => "add ports = [\"http\"] below [task]".to_string(),
     };
-    Err(f.hinted(format_args!("leads `{route}` to no port of the task"), hint))
+    Err(f.hinted(format_args!("cannot route `{route}` to any port of the task"), hint))
 }

@@ -8,7 +8,7 @@ use alloc::{
 
 use super::{document::MAX_ARGUMENT_BYTES, name};
 
-/// A text with invalid variables. Each message says what to write instead.
+/// The reason why the variables in a string cannot be expanded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BadExpansion {
     #[error("a lone `$` in `{text}`: write $$ for a dollar, ${{NAME}} for a variable")]
@@ -25,7 +25,7 @@ pub enum BadExpansion {
     TooLong { start: String },
 }
 
-/// Characters of a long text that an error shows.
+/// How many characters of a long string an error message shows.
 const MAX_SHOWN: usize = 20;
 
 enum Piece<'a> {
@@ -61,7 +61,8 @@ pub fn variables(text: &str) -> Result<Vec<&str>, BadExpansion> {
     Ok(names.collect())
 }
 
-/// The length of `text` without its variables, in bytes: its expansion is not shorter.
+/// Returns the length of `text` without its variables, in bytes. This is a lower bound for the expanded
+/// length.
 pub(crate) fn min_length(text: &str) -> usize {
     let text_length = |piece: &Piece<'_>| if let Piece::Text(text) = piece { text.len() } else { 0 };
     pieces(text).map_or(text.len(), |pieces| pieces.iter().map(text_length).sum())

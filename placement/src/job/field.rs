@@ -1,4 +1,4 @@
-//! Values of a document with their paths. The readers name the path in their errors.
+//! Document values that carry their paths, so that parse errors can point to them.
 
 use alloc::{
     format,
@@ -22,9 +22,10 @@ pub enum PathSegment {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct DocumentError {
-    /// Path from the root to the value, or to the unexpected key. If a key is missing: to its table.
+    /// The path from the root to the invalid value or unexpected key. For a missing key, this is the path to
+    /// its table.
     pub path: Vec<PathSegment>,
-    /// Whether the last key of `path` is wrong, not its value.
+    /// Whether the error concerns the last key of `path` rather than its value.
     pub about_key: bool,
     pub message: String,
     pub hint: Option<String>,
@@ -37,7 +38,7 @@ pub(super) struct Field<'a> {
     path: Vec<PathSegment>,
 }
 
-/// A value with its text, or with its key.
+/// A field paired with its string value (in a list) or its key (in a table).
 type Named<'a> = (&'a str, Field<'a>);
 
 /// A table and its path.
@@ -48,12 +49,12 @@ impl<'a> Field<'a> {
         Field { value, path: Vec::new() }
     }
 
-    /// An error about this value. The message continues after its path.
+    /// Creates an error about this value. `message` continues a sentence that begins with the value's path.
     pub(super) fn error(&self, message: impl fmt::Display, hint: Option<String>) -> DocumentError {
         self.located(format!("{self} {message}"), hint)
     }
 
-    /// The same with a hint.
+    /// Creates an error about this value, with a hint.
     pub(super) fn hinted(&self, message: impl fmt::Display, hint: impl Into<String>) -> DocumentError {
         self.error(message, Some(hint.into()))
     }
@@ -62,7 +63,7 @@ impl<'a> Field<'a> {
         DocumentError { path: self.path.clone(), about_key: false, message, hint }
     }
 
-    /// Like [`error`](Self::error), about the key of this value.
+    /// Creates an error that points to the key rather than the value.
     pub(super) fn key_error(&self, message: impl fmt::Display, hint: &str) -> DocumentError {
         DocumentError { about_key: true, ..self.hinted(message, hint) }
     }
@@ -84,7 +85,7 @@ impl<'a> Field<'a> {
         self.value.as_bool().ok_or_else(|| self.error("must be true or false", None))
     }
 
-    /// What one of at least two words stands for.
+    /// Looks up this string in `choices`, which must have at least two entries.
     pub(super) fn one_of<T: Copy>(&self, choices: &[(&str, T)]) -> Result<T, DocumentError> {
         let text = self.text("a string")?;
         choices.iter().find(|(word, _)| *word == text).map(|(_, value)| *value).ok_or_else(|| {
@@ -133,7 +134,7 @@ impl<'a> Field<'a> {
         self.list(wanted, most)?.into_iter().map(|item| Ok((item.text("a string")?, item))).collect()
     }
 
-    /// The same, or one string without a list.
+    /// Parses a list of strings, or a single string as a list of one.
     pub(super) fn text_or_texts(&self, wanted: &str, most: usize) -> Result<Vec<Named<'a>>, DocumentError> {
         match self.value.as_str() {
             Some(text) => Ok(Vec::from([(text, self.clone())])),
@@ -187,7 +188,7 @@ impl<'a> Table<'a> {
         self.get(key).map(|f| f.flag()).transpose()
     }
 
-    /// An error about the first of these keys that the table has.
+    /// Fails if the table has any of these keys. The error points to the first one.
     pub(super) fn refuse(&self, keys: &[&str], message: &str, hint: &str) -> Result<(), DocumentError> {
         keys.iter().find_map(|key| self.get(key)).map_or(Ok(()), |f| Err(f.key_error(message, hint)))
     }
@@ -198,7 +199,7 @@ impl<'a> Table<'a> {
     }
 }
 
-/// Keys of other tools, and what they are called here.
+/// Keys that other tools use, with their covey equivalents.
 const USUAL_KEYS: [(&str, &str); 4] =
     [("replicas", "count"), ("instances", "count"), ("environment", "env"), ("args", "command")];
 

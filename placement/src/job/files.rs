@@ -6,9 +6,9 @@ use serde::{Deserialize, Serialize};
 
 /// Where a task sees a secret that has neither `path` nor `env`.
 pub const SECRETS_DIRECTORY: &str = "/run/secrets";
-/// The longest name of a secret, in bytes: that of a domain.
+/// Maximum length of a secret's name, in bytes. It matches the limit for domain names.
 pub const MAX_SECRET_NAME: usize = 253;
-/// What [`is_secret_name`] accepts, for people.
+/// A human-readable description of the names that `is_secret_name` accepts.
 pub const SECRET_NAME_RULE: &str = "a letter or digit, then letters, digits and . _ -, at most 253";
 
 /// Whether a secret may have this name.
@@ -31,22 +31,22 @@ pub struct Files {
 /// A read-only file or directory in the container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct File {
-    /// Absolute, without `.`, `..` and empty parts.
+    /// An absolute path without `.`, `..` or empty components.
     pub path: String,
     pub content: Content,
     /// Permission bits, at most 0o777.
     pub mode: u32,
-    /// Its owner and group in the container.
+    /// The file's owner inside the container.
     pub uid: u32,
     pub gid: u32,
     pub on_change: OnChange,
 }
 
-/// What a file contains. The tasks of a job share the texts.
+/// The content of a file. The tasks of a job share one copy in memory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Content {
-    /// The other files below its path, and nothing else.
+    /// A directory that contains only the other files listed below its path.
     Directory,
     Text(Arc<str>),
     Base64(Arc<str>),
@@ -71,17 +71,17 @@ pub enum Piece {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum OnChange {
-    /// It only sees the new content.
+    /// The task sees the new content but is not notified.
     Nothing,
-    /// Its main process gets this signal: `SIGHUP`.
+    /// The task's main process receives this signal, such as `SIGHUP`.
     Signal(String),
-    /// This command runs in its container.
+    /// This command runs in the task's container.
     Command(Vec<String>),
-    /// It keeps the old content until it is restarted.
+    /// The task sees the old content until it is restarted.
     Restart,
 }
 
-/// A secret in a variable.
+/// A secret that is passed in an environment variable.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SecretVariable {
     pub variable: String,
@@ -96,7 +96,7 @@ impl File {
         self.content == Content::Directory && is_below(path, &self.path)
     }
 
-    /// Of a template. Other files have none.
+    /// Returns the pieces of a template, or an empty slice for other files.
     pub fn pieces(&self) -> &[Piece] {
         if let Content::Template(pieces) = &self.content { pieces } else { &[] }
     }
@@ -125,7 +125,7 @@ impl Files {
         self.files.iter().chain(&self.secrets)
     }
 
-    /// Those that are in no directory. Each is a mount of the container.
+    /// Returns the entries that are not inside another entry. Each becomes a mount of the container.
     pub fn mounts(&self) -> impl Iterator<Item = &File> {
         self.entries().filter(|file| !self.entries().any(|other| other.contains(&file.path)))
     }
@@ -142,7 +142,7 @@ impl Files {
             || self.variables.iter().any(|variable| variable.restart && variable.secret == secret)
     }
 
-    /// Whether a running task with these files can get `new` instead.
+    /// Whether a running task can switch from these files to `new` without a restart.
     pub(crate) fn can_become(&self, new: &Files) -> bool {
         fn mounts(files: &Files) -> BTreeSet<(&str, bool)> {
             files.mounts().map(|file| (file.path.as_str(), file.content == Content::Directory)).collect()

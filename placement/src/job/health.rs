@@ -27,7 +27,7 @@ pub enum Probe {
         http: String,
         /// Name of one of the task's ports.
         port: String,
-        /// The header `Host`. None: `ADDRESS:PORT`.
+        /// The `Host` header. Defaults to `ADDRESS:PORT`.
         #[serde(skip_serializing_if = "Option::is_none")]
         host: Option<String>,
     },
@@ -50,7 +50,7 @@ impl Health {
     }
 }
 
-/// The kinds of health checks. Each is optional. Its text is its key in the job file.
+/// The kinds of health checks, all of which are optional. Each displays as its key in the job file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, strum::Display)]
 #[strum(serialize_all = "snake_case")]
 pub enum Check {
@@ -64,5 +64,6 @@ pub enum Check {
 }
 
 impl Check {
+    /// Every kind of check.
     pub const ALL: [Check; 3] = [Check::Startup, Check::Live, Check::Ready];
 }

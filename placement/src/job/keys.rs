@@ -1,5 +1,5 @@
-//! All keys of a job file, with what they mean. A key that is not here is unknown to the readers in `document`; the schema
-//! (`covey schema`) and the reference in the documentation are made from here.
+//! All keys of a job file, with their descriptions. The parsers in `document` reject keys that are not listed
+//! here. The schema (`covey schema`) and the reference documentation are generated from these tables.
 
 mod files;
 mod job;
@@ -16,16 +16,17 @@ pub(super) use self::monitoring::{ALERT_FILE, METRICS, RECEIVER, RULE};
 #[derive(Debug)]
 pub struct Keys {
     pub known: &'static [Key],
-    /// Keys that belong into another table, and the hint that says so: TOML makes it easy to write a key below the wrong
-    /// `[table]`.
+    /// Keys that belong in another table, and a hint that says so. TOML makes it easy to put a key under the
+    /// wrong `[table]`.
     pub(super) elsewhere: (&'static Keys, &'static str),
 }
 
+/// The definition of one key of a job file.
 #[derive(Debug, Clone, Copy)]
 pub struct Key {
     pub name: &'static str,
     pub form: Form,
-    /// What it does, and its default: sentences in Markdown.
+    /// The key's description and default, in Markdown.
     pub about: &'static str,
     pub required: bool,
     /// The ledger level that a cell needs before it accepts a job with this key.
@@ -35,28 +36,28 @@ pub struct Key {
     pub is_job_setting: bool,
 }
 
-/// What a value looks like.
+/// The type of a key's value.
 #[derive(Debug, Clone, Copy)]
 pub enum Form {
     Text,
     /// `true` or `false`.
     Flag,
-    /// A whole number, 0 or more.
+    /// A non-negative integer.
     Whole,
-    /// A number, or a text with a unit or `%`.
+    /// A number, or a string with a unit or `%`.
     Amount,
-    /// A text such as `10s`.
+    /// A duration such as `10s`.
     Time,
     Choice(&'static [&'static str]),
     List(&'static Form),
-    /// A text, or a list of texts.
+    /// A string or a list of strings.
     Texts,
-    /// `true`, `false`, or a list of texts.
+    /// `true`, `false`, or a list of strings.
     FlagOrTexts,
-    /// A table, or a text that stands for one with only `name`.
+    /// A table, or a string as shorthand for a table with only `name`.
     Named(&'static Keys),
     Table(&'static Keys),
-    /// A table with keys of any name.
+    /// A table with arbitrary keys.
     Map(&'static Form),
 }
 
@@ -122,20 +123,20 @@ pub static TASK: Keys = Keys {
             Form::Map(&Form::Text),
             "Environment variables. covey adds `COVEY_CELL`, `_OWNER`, `_JOB`, `_INDEX`, `_GENERATION`, `_NODE` and `_GRACE_MS`.",
         ),
-        key("cpu", Form::Amount, "Limit in cores: `0.25` or `\"250m\"`. Default 0.1."),
-        key("memory", Form::Amount, "Limit: `\"512MiB\"`. Default 128 MiB."),
-        key("disk", Form::Amount, "Limit of written files and logs. Default: none."),
-        key("io", Form::Table(&IO), "Limits for the disk."),
-        key("pids", Form::Whole, "Limit of processes and threads."),
+        key("cpu", Form::Amount, "CPU limit in cores: `0.25` or `\"250m\"`. Default 0.1."),
+        key("memory", Form::Amount, "Memory limit: `\"512MiB\"`. Default 128 MiB."),
+        key("disk", Form::Amount, "Disk limit for written files and logs. Default: none."),
+        key("io", Form::Table(&IO), "Disk I/O limits."),
+        key("pids", Form::Whole, "Maximum number of processes and threads."),
         key(
             "class",
             Form::Choice(&["latency", "batch"]),
-            "Of production jobs: `batch` for tasks that answer nobody. Default `latency`.",
+            "For production jobs. Use `batch` for tasks that serve no requests. Default `latency`.",
         ),
         key(
             "signal",
             Form::Table(&SIGNAL),
-            "Of production jobs: a figure that says that the task suffers. Tasks of lower bands on its node then get less CPU, or end.",
+            "For production jobs. A metric that shows when the task is overloaded. Its node then throttles or evicts tasks of lower bands.",
         ),
         key("resources", Form::Map(&Form::Whole), "Countable resources that nodes declare: `{ gpu = 1 }`."),
         key(
@@ -146,12 +147,12 @@ pub static TASK: Keys = Keys {
         key(
             "network",
             Form::Choice(&["host", "private", "none"]),
-            "`host`: the node's. `private`: an address of its own. `none`: loopback only. Default `host`.",
+            "`host`: the node's network. `private`: a separate network with its own address. `none`: loopback only. Default `host`.",
         ),
         key(
             "dns",
             Form::Choice(&["cell", "host"]),
-            "`host`: the node's resolver, without the names of jobs. Default `cell`.",
+            "`host`: use the node's resolver, which does not know job names. Default `cell`.",
         ),
         key(
             "grace",
@@ -163,36 +164,44 @@ pub static TASK: Keys = Keys {
             Form::Time,
             "How long a task without health checks must run until it counts as settled. Default `3s`.",
         ),
-        key("health", Form::Table(&HEALTH), "Check whose failure restarts the task."),
+        key("health", Form::Table(&HEALTH), "Liveness check. If it fails, the task is restarted."),
         key(
             "ready",
             Form::Table(&HEALTH),
-            "Check whose failure takes the task out of the service, without a restart.",
+            "Readiness check. While it fails, the task is taken out of the service but not restarted.",
         ),
-        key("startup", Form::Table(&HEALTH), "The other checks begin once this one has succeeded."),
-        key("metrics", Form::Table(&METRICS), "Metrics of the task, for the page, alerts and Prometheus."),
+        key(
+            "startup",
+            Form::Table(&HEALTH),
+            "Startup check. The other checks begin once this one has succeeded.",
+        ),
+        key(
+            "metrics",
+            Form::Table(&METRICS),
+            "The task's metrics endpoint, for the web UI, alerts and Prometheus.",
+        ),
         key("user", Form::Amount, "`USER` or `USER:GROUP`, by name or number. Default: the image's user."),
-        key("workdir", Form::Text, "Working directory. Default: that of the image."),
-        key("hostname", Form::Text, "Default: `JOB-INDEX`."),
+        key("workdir", Form::Text, "Working directory. Default: the image's."),
+        key("hostname", Form::Text, "The container's host name. Default: `JOB-INDEX`."),
         key(
             "hosts",
             Form::Map(&Form::Text),
-            "Further names in `/etc/hosts`, each with an address, `self` for the task's own, or `node`.",
+            "Extra names in `/etc/hosts`. Each maps to an address, to `self` (the task's address) or to `node`.",
         ),
         key(
             "sysctls",
             Form::Map(&Form::Amount),
-            "Settings of its private network: `{ \"net.core.somaxconn\" = 1024 }`. Needs the right `kernel.cap.net_admin`.",
+            "Kernel settings for the task's private network: `{ \"net.core.somaxconn\" = 1024 }`. Needs the right `kernel.cap.net_admin`.",
         ),
         key(
             "stop_signal",
             Form::Amount,
-            "What asks it to stop: `\"SIGINT\"`. Default: that of the image, or SIGTERM.",
+            "The signal that stops the task: `\"SIGINT\"`. Default: the image's stop signal, or SIGTERM.",
         ),
         key(
             "init",
             Form::Flag,
-            "The first process is covey's, which forwards signals and reaps orphans. Default `false`.",
+            "Runs an init process that forwards signals and reaps orphans. Default `false`.",
         ),
         key("read_only", Form::Flag, "The root file system is read-only. Default `false`."),
         key(
@@ -203,7 +212,7 @@ pub static TASK: Keys = Keys {
         key(
             "volumes",
             Form::List(&Form::Table(&VOLUME)),
-            "Directories that outlive the container, or are the node's.",
+            "Directories to mount, such as persistent volumes and host paths.",
         ),
         key(
             "secrets",
@@ -211,19 +220,23 @@ pub static TASK: Keys = Keys {
             "Secrets of the job's owner, from `covey secret set`. A name alone is the file `/run/secrets/NAME`.",
         ),
         key("files", Form::List(&Form::Table(&FILE)), "Read-only files that come with the job."),
-        key("logs", Form::Amount, "Stored size of stdout, and of stderr. Default `64MiB`."),
+        key("logs", Form::Amount, "How much of stdout and stderr to keep, per stream. Default `64MiB`."),
         key("process", Form::List(&Form::Table(&PROCESS)), "Additional processes of the task."),
-        key("privileges", Form::Table(&PRIVILEGES), "Rights that a container lacks. Each needs a grant."),
+        key(
+            "privileges",
+            Form::Table(&PRIVILEGES),
+            "Extra privileges for the container. Each needs a grant.",
+        ),
         key(
             "estimate",
             Form::Flag,
-            "`false`: its limits are reserved in full. Needs the right `estimate.off`. Default `true`.",
+            "`false` reserves the task's full limits. Needs the right `estimate.off`. Default `true`.",
         ),
         key("provides", Form::Texts, "Contracts that the task fulfils: `\"orders/3\"`."),
         key(
             "needs",
             Form::Texts,
-            "Contracts that it needs of other jobs. An update that would break one is refused.",
+            "Contracts that the task needs from other jobs. An update that would break one is refused.",
         ),
     ],
     elsewhere: (&JOB, "it belongs above [task]"),
@@ -240,7 +253,7 @@ static OVERRIDE_KEYS: [Key; MAX_OVERRIDE_KEYS] = {
     let index = required(
         "index",
         Form::List(&Form::Whole),
-        "The tasks that it is for, from 0. All other keys are those of `task`; `env` is merged.",
+        "The task indexes to override, counted from 0. All other keys are those of `task`; `env` is merged.",
     );
     let mut keys = [index; MAX_OVERRIDE_KEYS];
     let mut i = 0;
@@ -256,21 +269,21 @@ pub(super) static UPDATE: Keys = Keys {
         key(
             "stages",
             Form::List(&Form::Amount),
-            "What gets the new version first: `3`, `\"10%\"`, `\"zone=a\"`, `\"2 of zone=a\"`, a pause `\"10m\"`, or `\"approve\"` until `covey promote`. The rest follows. Default `[1]`.",
+            "The stages of the rollout: `3`, `\"10%\"`, `\"zone=a\"`, `\"2 of zone=a\"`, a pause `\"10m\"`, or `\"approve\"` until `covey promote`. The rest follows. Default `[1]`.",
         ),
         key("watch", Form::Time, "How long a new task must be ready. Default `10s`."),
         key(
             "retries",
             Form::Whole,
-            "How often a new task may fail until its index counts as failed. Default 2.",
+            "How many times a new task may fail before its index counts as failed. Default 2.",
         ),
-        key("failures", Form::Whole, "How many indexes may fail until the update is given up. Default 0."),
+        key("failures", Form::Whole, "How many indexes may fail before the update fails. Default 0."),
         key(
             "rollback",
             Form::Flag,
-            "`false`: a failed update waits for somebody instead of going back. Default `true`.",
+            "`false`: a failed update waits for you instead of rolling back. Default `true`.",
         ),
-        key("deadline", Form::Time, "The longest time without progress. Default `10m`."),
+        key("deadline", Form::Time, "How long the update may go without progress. Default `10m`."),
         key(
             "start_first",
             Form::Flag,
@@ -283,34 +296,34 @@ pub(super) static UPDATE: Keys = Keys {
 
 pub(super) static GATE: Keys = Keys {
     known: &[
-        required("http", Form::Text, "The path that answers in Prometheus' text format."),
+        required("http", Form::Text, "The path that serves metrics in the Prometheus text format."),
         required("port", Form::Text, "Name of one of the task's ports."),
         required(
             "metric",
             Form::Text,
-            "What counts: `'http_requests_total{code=~\"5..\"}'`. Matching series are added up, counters count by their increase.",
+            "The metric to watch: `'http_requests_total{code=~\"5..\"}'`. Matching series are summed. For counters, the increase is used.",
         ),
-        key("of", Form::Text, "What it is divided by."),
-        required("above", Form::Amount, "The limit: a number, or `\"5%\"` with `of`."),
-        key("for", Form::Time, "How long it must be exceeded. Default `10s`."),
+        key("of", Form::Text, "The metric by which `metric` is divided."),
+        required("above", Form::Amount, "The threshold: a number, or `\"5%\"` with `of`."),
+        key("for", Form::Time, "How long the threshold must be exceeded. Default `10s`."),
     ],
     elsewhere: (&UPDATE, "it belongs to `update`, not to its gate"),
 };
 
 pub(super) static HEALTH: Keys = Keys {
     known: &[
-        key("http", Form::Text, "A path that must answer with a status from 200 to 399. Needs `port`."),
+        key("http", Form::Text, "A path that must respond with a status from 200 to 399. Needs `port`."),
         key("port", Form::Text, "Name of one of the task's ports."),
         key("host", Form::Text, "With `http`: the header `Host`. Default: the task's address and port."),
         key("tcp", Form::Text, "Name of a port that must accept connections."),
         key("command", TEXTS, "A program in the container that must exit with 0."),
         key("interval", Form::Time, "Time between two checks. Default `2s`."),
-        key("timeout", Form::Time, "The longest time for an answer. Default `1s`."),
+        key("timeout", Form::Time, "Timeout for each check. Default `1s`."),
         key("failures", Form::Whole, "How many checks in a row must fail. Default 3."),
         key(
             "start",
             Form::Time,
-            "Failures do not count for so long after the start, until the first success. Default `30s`.",
+            "Start period in which failures are ignored. It ends at the first success. Default `30s`.",
         ),
     ],
     elsewhere: (&TASK, "it belongs to the task, not to its health check"),
@@ -321,15 +334,15 @@ const fn of_task(known: &'static [Key]) -> Keys {
 }
 
 pub(super) static IO: Keys = of_task(&[
-    key("iops", Form::Whole, "Operations a second, of reads and of writes."),
-    key("bandwidth", Form::Amount, "Bytes a second, of reads and of writes: `\"20MiB\"`."),
+    key("iops", Form::Whole, "Operations per second, for reads and writes separately."),
+    key("bandwidth", Form::Amount, "Bytes per second, for reads and writes separately: `\"20MiB\"`."),
 ]);
 pub(super) static VOLUME: Keys = of_task(&[
-    required("path", Form::Text, "Where the task sees it."),
+    required("path", Form::Text, "The mount point in the container."),
     key(
         "name",
         Form::Text,
-        "A persistent directory of the task's index, on its node. It begins with what is mounted at `/.covey/fill/NAME`, else with what the image has at `path`.",
+        "A persistent volume for each task index, stored on its node. It is initialised from the mount at `/.covey/fill/NAME`, or else from `path` in the image.",
     ),
     key(
         "of_stack",
@@ -361,14 +374,14 @@ pub(super) static VOLUME: Keys = of_task(&[
     key(
         "stay",
         Form::Flag,
-        "With `host`: the task stays on the node of its first start, also while that is gone. The empty volume `host-paths` marks the node.",
+        "With `host`: the task stays on the node of its first start, even while that node is gone. The empty volume `host-paths` marks the node.",
     ),
     key(
         "no_links",
         Form::Flag,
         "With `host`: the task does not start if the path has a symbolic link. Required in jobs that a task submits.",
     ),
-    key("read_only", Form::Flag, "With `name`: the task cannot change it."),
+    key("read_only", Form::Flag, "With `name`: mounts the volume read-only."),
 ]);
 pub(super) static PROCESS: Keys = of_task(&[
     required("name", Form::Text, "A DNS label, not `main`."),
@@ -380,7 +393,7 @@ pub(super) static PROCESS: Keys = of_task(&[
     required("command", TEXTS, "The program and its arguments."),
 ]);
 pub(super) static PRIVILEGES: Keys = of_task(&[
-    key("capabilities", TEXTS, "Capabilities of Linux: `[\"NET_ADMIN\"]`."),
+    key("capabilities", TEXTS, "Linux capabilities: `[\"NET_ADMIN\"]`."),
     key("devices", TEXTS, "Devices of the node: `[\"/dev/kvm\"]`."),
     key("host_users", Form::Flag, "Root in the container is root on the node. Default `false`."),
 ]);
@@ -390,11 +403,11 @@ pub(super) static SIGNAL: Keys = of_task(&[
         Form::Choice(&["cpu", "memory", "io"]),
         "Share of time in which the task waits for this resource, in percent.",
     ),
-    key("http", Form::Text, "The path of the task that answers with metrics, instead of `pressure`."),
+    key("http", Form::Text, "The path at which the task serves metrics. An alternative to `pressure`."),
     key("port", Form::Text, "Name of one of the task's ports."),
     key("metric", Form::Text, "The name of the metric."),
     required("above", Form::Whole, "The threshold."),
-    key("for", Form::Time, "How long it must be exceeded. Default `3s`."),
+    key("for", Form::Time, "How long the threshold must be exceeded. Default `3s`."),
 ]);
 
 #[cfg(test)]

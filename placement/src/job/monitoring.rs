@@ -1,4 +1,4 @@
-//! The metrics of tasks (`task.metrics`), and the rules of alerts.
+//! Task metrics (`task.metrics`) and alert rules.
 
 use alloc::{string::String, vec::Vec};
 use core::fmt;
@@ -9,10 +9,11 @@ use serde::{Deserialize, Serialize};
 use super::{quantity::format_duration, update::Gate};
 use crate::text::thousandths;
 
-/// The most rules in one job. `covey alert set` may add as many about its metrics.
+/// Maximum number of rules in a job file. `covey alert set` can add the same number of metric rules for the
+/// job.
 pub(crate) const MAX_JOB_RULES: usize = 10;
 
-/// What a rule may name as its `problem`: the kinds of `covey why --json`.
+/// The valid values of a rule's `problem`: the kinds that `covey why --json` reports.
 pub const PROBLEM_KINDS: [&str; 15] = [
     "no_majority",
     "no_placer",
@@ -31,45 +32,46 @@ pub const PROBLEM_KINDS: [&str; 15] = [
     "finding",
 ];
 
-/// Where a task answers in Prometheus' text format, and what its node keeps of that.
+/// A task's Prometheus endpoint, and which of its series the node keeps.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Metrics {
-    /// A path.
+    /// The URL path of the endpoint.
     pub http: String,
     /// Name of one of the task's ports.
     pub port: String,
-    /// The time between two readings, in milliseconds.
+    /// The scrape interval, in milliseconds.
     pub interval_ms: u64,
-    /// Selectors of the series that are kept. Empty: the first ones.
+    /// Selectors for the series to keep. If empty, the node keeps the first series of the response.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub keep: Vec<String>,
 }
 
-/// Says when an alert fires.
+/// A rule that defines when an alert fires.
 #[serde_with::skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rule {
     pub name: String,
-    /// The name of a job of the rule's owner. None: all his jobs, and the nodes; for root the whole cell.
+    /// The name of one of the owner's jobs. If absent, the rule covers all their jobs and the nodes, or the
+    /// whole cell if the owner is root.
     pub job: Option<String>,
     pub condition: Condition,
     /// How long the condition must hold, in milliseconds.
     pub for_ms: u64,
-    /// None: critical for a problem that is `broken`, else a warning.
+    /// Defaults to critical for a `broken` problem, and to warning otherwise.
     pub severity: Option<AlertSeverity>,
 }
 
-/// What a rule looks at.
+/// The condition that a rule evaluates.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Condition {
-    /// A figure of one of the job's tasks is above a limit. The fields are those of a [`Gate`].
+    /// A metric of one of the job's tasks exceeds a threshold. The fields have the same meaning as in `Gate`.
     Metric { metric: String, of: Option<String>, above: u64, percent: bool },
     /// There is a problem of one of these [`PROBLEM_KINDS`].
     Problem(Vec<String>),
 }
 
-/// How urgent an alert is. Only receivers make a difference.
+/// How urgent an alert is. Only receivers act on the severity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum AlertSeverity {
@@ -79,19 +81,19 @@ pub enum AlertSeverity {
 }
 
 impl Rule {
-    /// Its condition as a gate without `http` and `port`. None: it is about problems.
+    /// Converts the condition to a gate without `http` and `port`. Returns `None` for a rule about problems.
     pub fn gate(&self) -> Option<Gate> {
         let Condition::Metric { metric, of, above, percent } = self.condition.clone() else { return None };
         Some(Gate { metric, of, above, percent, for_ms: self.for_ms, ..Gate::default() })
     }
 
-    /// Whether it is about a metric.
+    /// Whether the rule watches a metric rather than problems.
     pub fn is_about_metric(&self) -> bool {
         matches!(self.condition, Condition::Metric { .. })
     }
 }
 
-/// When it fires, for people.
+/// Describes when the rule fires.
 impl fmt::Display for Rule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.condition {
@@ -105,29 +107,30 @@ impl fmt::Display for Rule {
     }
 }
 
-/// How a receiver wants its alerts.
+/// The protocol in which alerts are sent to a receiver.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum ReceiverKind {
     /// One request when an alert fires, and one when it is resolved.
     Webhook,
-    /// Version 2 of the API of Prometheus' Alertmanager.
+    /// The Prometheus Alertmanager API, version 2.
     Alertmanager,
 }
 
-/// The file of `covey alert set`.
+/// The file that `covey alert set` reads.
 #[derive(Clone, PartialEq, Eq)]
 pub struct AlertFile {
     pub rules: Vec<Rule>,
     pub receivers: Vec<NewReceiver>,
 }
 
-/// A receiver as its file has it. It has no `Debug`, since the URL may contain a password.
+/// A receiver as written in an alert file. It does not implement `Debug`, because the URL may contain a
+/// password.
 #[derive(Clone, PartialEq, Eq)]
 pub struct NewReceiver {
     pub name: String,
     pub kind: ReceiverKind,
     pub url: String,
-    /// It gets only the alerts of these owners. Empty: all.
+    /// Restricts the receiver to these owners' alerts. If empty, it gets all alerts.
     pub owners: Vec<String>,
 }

@@ -19,7 +19,7 @@ const BYTES: [(&str, u64); 9] = [
     ("", 1),
 ];
 
-/// Units of time in milliseconds, longest first: the order in which they may follow each other.
+/// Time units in milliseconds, longest first. A duration must list its units in this order.
 const TIMES: [(&str, u64); 4] = [("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)];
 
 /// Parses `250m`, `2` or `0.5` cores into thousandths of a core.
@@ -57,7 +57,7 @@ pub fn parse_duration(text: &str) -> Result<u64, BadId> {
         let thousandths = decimal(number).ok_or_else(bad)?;
         let part = u128::from(thousandths) * u128::from(units[at].1) / 1000;
         sum = u64::try_from(part).ok().and_then(|part| sum.checked_add(part)).ok_or_else(bad)?;
-        // Each unit once and in order: `30s1m` is probably a typing error.
+        // Units must be unique and in order, because `30s1m` is probably a typo.
         units = &units[at + 1..];
         rest = tail;
     }
@@ -78,7 +78,7 @@ pub fn format_bytes(bytes: u64) -> String {
         .map_or_else(|| bytes.to_string(), |(name, size)| format!("{}{name}", bytes / size))
 }
 
-/// For instance `1m30s`. `parse_duration` reads it as the same time.
+/// Formats a duration such as `1m30s`. The result round-trips through `parse_duration`.
 pub fn format_duration(ms: u64) -> String {
     let mut rest = ms;
     let mut out = String::new();
@@ -91,7 +91,8 @@ pub fn format_duration(ms: u64) -> String {
     if out.is_empty() { "0s".to_string() } else { out }
 }
 
-/// Parses a decimal number into thousandths. None if it has more digits or is too large.
+/// Parses a decimal number into thousandths. Returns `None` if it is malformed, has more than three
+/// significant decimals, or overflows.
 pub(super) fn decimal(text: &str) -> Option<u64> {
     let (whole, fraction) = text.split_once('.').unwrap_or((text, "0"));
     let digits = |s: &str| !s.is_empty() && s.bytes().all(|b| b.is_ascii_digit());

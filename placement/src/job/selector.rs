@@ -1,5 +1,5 @@
-//! Selectors of series, in Prometheus' syntax: `http_requests_total{code=~"5.."}`. Applications write the series themselves in the
-//! same way, so one parser reads both.
+//! Series selectors in Prometheus syntax, such as `http_requests_total{code=~"5.."}`. Applications expose
+//! their series in the same syntax, so one parser handles both.
 
 use alloc::{
     format,
@@ -13,10 +13,11 @@ use regex_syntax::ast::parse::Parser;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Selector {
     pub metric: String,
-    /// All of them must match.
+    /// A series must satisfy all of these matchers.
     pub labels: Vec<LabelMatcher>,
 }
 
+/// A condition on one label of a series, such as `code=~"5.."`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LabelMatcher {
     pub label: String,
@@ -25,6 +26,7 @@ pub struct LabelMatcher {
     pub value: String,
 }
 
+/// The operator of a label matcher: `=`, `!=`, `=~` or `!~`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MatchOp {
     Equal,
@@ -33,34 +35,35 @@ pub enum MatchOp {
     NotMatches,
 }
 
-/// The longer signs first.
+/// Longer operators come first, so that `=~` is not parsed as `=`.
 const OPS: [(&str, MatchOp); 4] =
     [("=~", MatchOp::Matches), ("!~", MatchOp::NotMatches), ("!=", MatchOp::NotEqual), ("=", MatchOp::Equal)];
 
 impl Selector {
-    /// Parses a selector that a user wrote, regular expressions included.
+    /// Parses a user's selector and validates its regular expressions.
     ///
     /// # Errors
-    /// What is wrong: the end of a sentence that begins with the selector.
+    /// Describes the syntax error, as the rest of a sentence whose subject is the selector.
     pub fn parse(text: &str) -> Result<Selector, String> {
         let (selector, rest) = Selector::read(text.trim())?;
         if !rest.trim().is_empty() {
             return Err(format!("must end before `{}`", rest.trim()));
         }
         for LabelMatcher { label, op, value } in &selector.labels {
-            // Only the syntax: whether a compiled expression is too large differs between versions of the library, and all voters
-            // must accept the same documents. And classes of Unicode take milliseconds to resolve, in each change of the ledger.
+            // Check only the syntax. The size of a compiled expression depends on the library version, and
+            // all voters must accept the same documents. Resolving Unicode classes would also add
+            // milliseconds to each ledger change.
             if matches!(op, MatchOp::Matches | MatchOp::NotMatches) && Parser::new().parse(value).is_err() {
-                return Err(format!("has no regular expression for `{label}`: `{value}`"));
+                return Err(format!("has an invalid regular expression for `{label}`: `{value}`"));
             }
         }
         Ok(selector)
     }
 
-    /// Reads a selector or a series at the beginning of `text`, and returns what follows.
+    /// Parses a selector or a series at the start of `text`, and returns it with the remaining text.
     ///
     /// # Errors
-    /// As for `parse`.
+    /// Describes the syntax error, as the rest of a sentence whose subject is the selector.
     pub fn read(text: &str) -> Result<(Selector, &str), String> {
         let (metric, rest) = name(text);
         if metric.is_empty() {
@@ -93,14 +96,14 @@ impl Selector {
     }
 }
 
-/// Splits a text after the name with which it begins. Without one, the name is empty.
+/// Splits `text` into its leading name, which may be empty, and the rest.
 fn name(text: &str) -> (&str, &str) {
     let end = text.find(|c: char| !c.is_ascii_alphanumeric() && c != '_' && c != ':').unwrap_or(text.len());
     if text.starts_with(|c: char| c.is_ascii_digit()) { ("", text) } else { text.split_at(end) }
 }
 
-/// Reads a text in quotes, and returns what follows. Before other characters than quotes, `n` and itself, a backslash stays: it
-/// belongs to a regular expression.
+/// Parses a quoted string and returns it with the remaining text. A backslash escapes only quotes, `n` and
+/// itself. Other backslashes are preserved, because they belong to a regular expression.
 fn quoted(text: &str) -> Option<(String, &str)> {
     let quote = text.chars().next().filter(|c| matches!(c, '"' | '\''))?;
     let mut value = String::new();
@@ -159,7 +162,7 @@ mod tests {
             ("a{code=\"5\" x=\"1\"}", "must have `,` or `}` after the value of `code`"),
             ("a{code=\"5\"", "must have `,` or `}` after the value of `code`"),
             ("a{,}", "must have names of labels between `{` and `}`"),
-            ("a{code=~\"(5\"}", "has no regular expression for `code`: `(5`"),
+            ("a{code=~\"(5\"}", "has an invalid regular expression for `code`: `(5`"),
             ("a / b", "must end before `/ b`"),
         ] {
             assert_eq!(Selector::parse(text).unwrap_err(), why, "{text}");

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 pub struct Signal {
     #[serde(flatten)]
     pub source: SignalSource,
-    /// Threshold: the task is overloaded above it.
+    /// The threshold above which the task is overloaded.
     pub above: u64,
     /// How long the threshold must be exceeded, in milliseconds.
     pub for_ms: u64,
@@ -24,7 +24,7 @@ pub enum SignalSource {
     /// Pressure (PSI): percent of time in which a process of the task waits for the resource.
     #[display("{pressure} pressure in percent")]
     Pressure { pressure: PressureResource },
-    /// A metric of the task: the largest value of `metric` in its answer, in the text format of Prometheus.
+    /// The largest value of `metric` in the response from the task's Prometheus endpoint.
     #[display("{metric}")]
     Metric {
         /// Path, with the leading slash.

@@ -1,4 +1,4 @@
-//! What jobs of a stack need: ports on every node, and jobs that must be there before a task starts (docs/compose.md).
+//! Published ports and start dependencies for the jobs of a stack (docs/compose.md).
 
 use core::{fmt, net::Ipv4Addr, str::FromStr};
 
@@ -9,14 +9,15 @@ use serde::{Deserialize, Serialize};
 /// The label that a job gets from its key `stack`.
 pub const STACK_LABEL: &str = "stack";
 
-/// How far another job must have come. Each includes those before it. Its text completes "waits until db …".
+/// The state that a dependency must have reached. Each variant implies the earlier ones. The display text
+/// completes "waits until db …".
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema, Display)]
 #[serde(rename_all = "snake_case")]
 pub enum Condition {
-    /// One of its tasks runs.
+    /// At least one task of the job is running.
     #[display("has started")]
     Started,
-    /// One of its tasks is ready.
+    /// At least one task of the job is ready.
     #[display("is ready")]
     Ready,
     /// All tasks of a batch job have succeeded.
@@ -24,13 +25,13 @@ pub enum Condition {
     Succeeded,
 }
 
-/// A port of every node that leads to the job: `[ADDRESS:]PORT:TARGET[/udp]`.
+/// A port on every node that forwards to the job: `[ADDRESS:]PORT:TARGET[/udp]`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 pub struct Published {
     pub port: u16,
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub udp: bool,
-    /// The only address of a node at which it answers. None: all.
+    /// The node address to listen on, or `None` for all addresses.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<&str>")]
     pub address: Option<Ipv4Addr>,
@@ -39,7 +40,7 @@ pub struct Published {
 }
 
 impl Published {
-    /// What only one job of the cell can have.
+    /// Returns the port and protocol. Only one job in the cell can publish each combination.
     pub fn key(&self) -> (u16, bool) {
         (self.port, self.udp)
     }
@@ -70,7 +71,7 @@ impl FromStr for Published {
         let address = parts.next().map(str::parse::<Ipv4Addr>).transpose();
         let address = address.map_err(|_| "its address must be IPv4")?.filter(|at| !at.is_unspecified());
         if address.is_some_and(|at| at.is_loopback() && at != Ipv4Addr::LOCALHOST) {
-            return Err("of the loopback addresses only 127.0.0.1 is possible");
+            return Err("only 127.0.0.1 is supported as a loopback address");
         }
         Ok(Published { port, udp, address, target })
     }

@@ -4,31 +4,32 @@ use alloc::string::String;
 
 use super::cron::{Calendar, Cron};
 
-/// The keys that only a job with a schedule has. Its runs do not have them.
+/// The keys that are valid only with a schedule. Scheduled runs do not inherit them.
 pub(crate) const SCHEDULE_KEYS: [&str; 5] = ["schedule", "timezone", "overlap", "missed", "keep_runs"];
-/// The other keys of [`Timing`].
+/// The timing keys that any batch job can have, including a scheduled run.
 pub(crate) const RUN_KEYS: [&str; 2] = ["deadline", "after_failure"];
-/// The variables of a scheduled run's tasks: its number, and the time that it is for.
+/// The variables that give a scheduled run's tasks the run's number and scheduled time.
 pub(crate) const RUN_VARIABLES: [&str; 2] = ["COVEY_RUN_NUMBER", "COVEY_RUN_TIME"];
-/// Most runs of one schedule that have not ended.
+/// Maximum number of unfinished runs per schedule.
 pub(crate) const MAX_OPEN_RUNS: usize = 100;
 
-/// The default for all but batch jobs.
+/// The schedule and deadline of a batch job. Other kinds of jobs always have the default value.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Timing {
     pub schedule: Option<Schedule>,
-    /// The job fails if it has not ended so long after it could start.
+    /// The job fails unless it ends within this time of becoming eligible to start.
     pub deadline_ms: Option<u64>,
     pub after_failure: AfterFailure,
 }
 
-/// A job with a schedule has no tasks. Each of its times creates a *scheduled run*: the batch job `NAME.NUMBER`.
+/// The schedule of a job. Such a job has no tasks itself. At each scheduled time it creates a *scheduled
+/// run*, the batch job `NAME.NUMBER`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Schedule {
-    /// As in the job file.
+    /// The schedule as written in the job file.
     pub text: String,
     pub cron: Cron,
-    /// A name of the IANA database.
+    /// An IANA time zone name.
     pub timezone: String,
     pub overlap: Overlap,
     pub missed: Missed,
@@ -37,13 +38,14 @@ pub struct Schedule {
 }
 
 impl Schedule {
-    /// None: this version does not know the zone. The ledger never calls this, since voters may know different rules.
+    /// Returns the schedule's calendar, or `None` if this build does not know the time zone. The ledger never
+    /// calls this, because voters may have different time zone databases.
     pub fn calendar(&self) -> Option<Calendar> {
         Calendar::new(self.cron, &self.timezone)
     }
 }
 
-/// What happens to a time at which an earlier run has not ended.
+/// What to do when a run is due while an earlier run has not ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Overlap {
     Wait,
@@ -53,7 +55,7 @@ pub enum Overlap {
     Allow,
 }
 
-/// Which times still get a run if they are more than a minute ago.
+/// Which runs still start when they are more than a minute late.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Missed {
     Last,
@@ -61,7 +63,7 @@ pub enum Missed {
     Skip,
 }
 
-/// What a job does if one in its `after` has failed, or was stopped or deleted.
+/// What a job does when a job in its `after` has failed, or was stopped or deleted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum AfterFailure {
     #[default]

@@ -17,11 +17,11 @@ pub enum Share {
     Percent(u32),
 }
 
-/// The share of a job's tasks that covey may take down at a time, if its file says nothing.
+/// The share of a job's tasks that covey may take down at once, unless the job file sets `max_unavailable`.
 pub(crate) const DEFAULT_MAX_UNAVAILABLE: Share = Share::Percent(10);
 
 impl Share {
-    /// The number of tasks of a job with this count: rounded down, but at least 1.
+    /// Converts the share to a number of tasks out of `count`, rounded down but at least 1.
     pub fn of(self, count: u32) -> u32 {
         let tasks = match self {
             Share::Tasks(tasks) => tasks,
@@ -31,7 +31,7 @@ impl Share {
     }
 }
 
-/// As in the job file.
+/// Formats the share as `3 tasks` or `10%`.
 impl fmt::Display for Share {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -45,13 +45,13 @@ impl fmt::Display for Share {
 /// A stage of an update. When the last one is complete, the remaining tasks follow.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Stage {
-    /// So many tasks in all have the new version.
+    /// Updates tasks until this many in total have the new version.
     Tasks(Share),
-    /// The tasks on nodes with this label have it; with `most`, only so many of them.
+    /// Updates the tasks on nodes with this label, up to `most` if it is set.
     Label { most: Option<u32>, label: String, value: String },
-    /// Nothing changes for this time, in milliseconds.
+    /// Pauses for this many milliseconds.
     Wait(u64),
-    /// Nothing changes until a user approves it with `covey promote`.
+    /// Pauses until a user runs `covey promote`.
     Approve,
 }
 
@@ -71,17 +71,18 @@ impl fmt::Display for Stage {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UpdatePolicy {
     pub stages: Vec<Stage>,
-    /// How long a task of the new version must be ready until it counts, in milliseconds.
+    /// How long a task of the new version must stay ready to pass, in milliseconds.
     pub watch_ms: u64,
     /// How often a task of the new version may fail before its index counts as failed.
     pub retries: u32,
     /// How many indexes may fail before the update is given up.
     pub failures: u32,
-    /// Whether a failed update goes back by itself. If not, it halts and waits for a user.
+    /// Whether a failed update rolls back automatically. Otherwise it halts and waits for a user.
     pub rollback: bool,
-    /// The longest time without progress, in milliseconds.
+    /// How long the update may go without progress, in milliseconds.
     pub deadline_ms: u64,
-    /// Whether a successor runs beside the old task until it is ready. None: where that is safe.
+    /// Whether the old task keeps running until its successor is ready. If unset, it does so wherever that is
+    /// safe.
     pub start_first: Option<bool>,
     pub gate: Option<Gate>,
 }
@@ -89,28 +90,28 @@ pub struct UpdatePolicy {
 /// Judges a new version by a metric of its own tasks (`update.gate`).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema, Default)]
 pub struct Gate {
-    /// The path that answers in Prometheus' text format.
+    /// The path that serves metrics in the Prometheus text format.
     pub http: String,
     /// Name of one of the task's ports.
     pub port: String,
-    /// A [`Selector`](super::selector::Selector), as the user wrote it: a node with another version of covey may not be able to read
-    /// it, and says so in its report.
+    /// The selector, as the user wrote it. A node that runs another version of covey may fail to parse it,
+    /// and then reports the error.
     pub metric: String,
-    /// The selector of the figure by which that one is divided.
+    /// The selector for the denominator, if the gate watches a ratio.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub of: Option<String>,
-    /// The limit, in thousandths.
+    /// The threshold, in thousandths.
     pub above: u64,
-    /// The limit and the figure are percentages.
+    /// Whether the threshold and the measured value are percentages.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub percent: bool,
-    /// How long the limit must be exceeded until the task counts as failed, in milliseconds. The increase of counters is that in
-    /// the same time.
+    /// How long the threshold must be exceeded before the task counts as failed, in milliseconds. The
+    /// increase of a counter is measured over the same window.
     pub for_ms: u64,
 }
 
 impl Gate {
-    /// Compares a figure in thousandths with the limit, for people.
+    /// Describes how a measured value, in thousandths, compares with the threshold.
     pub fn describe(&self, figure: i64) -> String {
         let unit = if self.percent { "%" } else { "" };
         let number = |value: i64| {

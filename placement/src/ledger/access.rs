@@ -1,7 +1,8 @@
-//! Access: tokens, and the nodes and principals that used them.
+//! Access control: tokens, and the nodes and principals that used them.
 //!
-//! A token is a secret that a member printed. The ledger stores only its hash. Checking a token, counting its use and
-//! recording the new node or principal is one entry, so a join whose answer was lost can be repeated and counts once.
+//! A token is a secret that a member generates. The ledger stores only its hash. A single entry checks the
+//! token, counts its use and records the new node or principal, so a join whose response was lost can be
+//! retried and counts once.
 
 use alloc::{
     collections::BTreeSet,
@@ -25,13 +26,13 @@ use crate::{
 
 /// Maximum number of stored tokens: usable ones, and used-up ones until they expire.
 const MAX_TOKENS: usize = 1000;
-/// Maximum number of uses of a token. Each user is stored.
+/// Maximum number of uses of a token. The ledger records every use.
 const MAX_TOKEN_USES: u32 = 10_000;
 /// Maximum lifetime of a token: a year.
 pub const MAX_TOKEN_TTL_MS: u64 = 365 * 24 * 3_600_000;
 /// Maximum number of principals in a cell.
 const MAX_PRINCIPALS: usize = 10_000;
-/// Maximum number of logins of a principal. The oldest ends.
+/// Maximum number of logins per principal. Beyond it, the oldest login is revoked.
 const MAX_LOGINS: usize = 100;
 /// The principal of root on the local socket: an admin without a record.
 pub const ROOT: &str = "root";
@@ -54,7 +55,7 @@ pub enum Role {
 }
 
 impl Role {
-    /// Whether a machine joins with such a token. With the others, a person logs in.
+    /// Whether a token with this role lets a machine join, rather than a person log in.
     pub(crate) fn is_for_nodes(self) -> bool {
         matches!(self, Role::Node | Role::Worker)
     }
@@ -69,15 +70,16 @@ pub struct TokenRecord {
     pub name: Option<String>,
     /// How many nodes or principals may use it.
     pub uses: u32,
-    /// Who has used it: ids of nodes, or key hashes of principals. Repeated uses by the same one count once.
+    /// The node ids or principal key hashes that have used the token. Each counts as one use, however often
+    /// it retries.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub used_by: BTreeSet<String>,
     /// Wall time, milliseconds since 1970.
     pub created_ms: u64,
     pub expires_ms: u64,
-    /// Who created it.
+    /// The principal who created the token.
     pub by: Option<Principal>,
-    /// It may read metrics, and has no uses.
+    /// Whether the token only grants access to metrics. Such a token has zero `uses`.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub is_for_metrics: bool,
     /// Fields written by a later version of covey. Preserved.
@@ -100,11 +102,13 @@ pub struct PrincipalRecord {
     /// Who created the token.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub by: Option<Principal>,
-    /// The keys with which the principal has logged in, oldest first. Requests with other keys are refused. Empty: any key of a
-    /// certificate, since the login was before keys were stored.
+    /// The keys with which the principal has logged in, oldest first. Requests with other keys are rejected.
+    /// If the list is empty and `restored` is not set, the login predates key tracking, and any certified key
+    /// is accepted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub logins: Vec<Login>,
-    /// It comes from a snapshot, without its logins. No key is accepted until it logs in again.
+    /// Whether the record was restored from a snapshot, which omits logins. No key is accepted until the
+    /// principal logs in again.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub restored: bool,
     /// Granted rights beyond those of the role: see `grants`.
@@ -116,7 +120,7 @@ pub struct PrincipalRecord {
 }
 
 impl PrincipalRecord {
-    /// Without logins and grants.
+    /// Creates a record without logins or grants.
     pub(super) fn new(role: Role, created_ms: u64, by: Option<Principal>) -> PrincipalRecord {
         let (logins, grants, unknown_fields) = Default::default();
         PrincipalRecord { role, created_ms, by, logins, restored: false, grants, unknown_fields }
@@ -210,15 +214,16 @@ impl Ledger {
         let who = node.to_string();
         let role = self.usable_token(at, token_hash, &who, false)?.role;
         let known = self.roster.get(&node);
-        // Jobs choose nodes by their names.
+        // A worker must not rename itself, because jobs can select nodes by name.
         if let Some(known) = known.filter(|it| it.worker.is_some() && it.name != name) {
             return Err(AccessReason::WorkerRenamed { name: known.name.clone() }.into());
         }
-        // Else the disk of a full node that has missed a rotation would need only a token that is trusted less.
+        // Otherwise, the disk of a full node that missed a rotation could rejoin with only a less trusted
+        // worker token.
         if let Some(known) = known.filter(|it| role == Role::Worker && it.worker.is_none()) {
             return Err(AccessReason::WorkerTokenForFullNode { name: known.name.clone() }.into());
         }
-        // A worker stays one, whatever token it shows later.
+        // A worker remains a worker, whatever token it presents later.
         let is_new_worker = role == Role::Worker && known.is_none();
         let (admitted, mut changed) = self.add_member(at, node, name, addr)?;
         if is_new_worker && let Some(member) = self.roster.get_mut(&node) {
@@ -264,8 +269,8 @@ impl Ledger {
         Ok(Answer::Done { job: None, access: Some(Access::Principal { principal, role }), changed })
     }
 
-    /// The token, if `who` may use it now or has used it before. `login`: the token must be for a principal, not for a
-    /// node.
+    /// Returns the token if `who` may use it now or has used it before. If `login` is true, the token must be
+    /// for a principal rather than a node.
     fn usable_token(
         &self,
         at: &Context<'_>,
@@ -292,7 +297,8 @@ impl Ledger {
             if !login {
                 return Ok(token);
             }
-            // A login is repeated when its answer was lost. That must not undo `user rm --login`, nor renew a certificate for ever.
+            // A client retries a login if the response was lost. The retry must not undo `user rm --login` or
+            // renew a certificate indefinitely.
             if !self.has_login(&Principal(token.name.clone().unwrap_or_default()), who) {
                 return Err(AccessReason::LoginEnded.into());
             }
@@ -408,7 +414,7 @@ impl AccessReason {
                 Refusal::invalid(format_args!("a token has 1 to {MAX_TOKEN_USES} uses, not {}", uses))
             }
             Self::BadTokenLifetime => Refusal::invalid("a token's lifetime must be from 1 ms to a year"),
-            Self::TokenExists => Refusal::conflict("this token exists already", "generate another secret"),
+            Self::TokenExists => Refusal::conflict("this token already exists", "generate another secret"),
             Self::TooManyTokens => {
                 let hint = "one token may have many uses: covey token --uses N";
                 let message = format_args!("{MAX_TOKENS} tokens are unused, which is the maximum");
@@ -420,7 +426,7 @@ impl AccessReason {
             }
             Self::WorkerTokenForFullNode { name } => {
                 let message = format_args!("the token is for workers, and `{}` is a full node", name);
-                Refusal::denied(message, "it needs a token of `covey token`, without --role")
+                Refusal::denied(message, "create a token with `covey token`, without --role")
             }
             Self::BadKeyHash => {
                 Refusal::invalid("a login needs the SHA-256 of its public key, in 64 hex digits")

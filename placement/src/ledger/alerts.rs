@@ -1,5 +1,5 @@
-//! Alerts: the rules and receivers that people have set, and which alerts fire. The placer stores the latter, so that the next one
-//! continues with the same alerts, and resolves them.
+//! Alert rules, receivers, and the alerts that are firing. The placer stores the firing alerts so that the
+//! next placer can continue and resolve them.
 
 pub(crate) mod rules;
 
@@ -34,13 +34,13 @@ const MAX_RECEIVERS: usize = 32;
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Monitoring {
-    /// Creates or replaces rules of an owner, and receivers: all of them, or none.
+    /// Atomically creates or replaces receivers and an owner's rules.
     Set {
         owner: String,
         rules: Vec<Rule>,
         receivers: BTreeMap<String, Receiver>,
     },
-    /// Deletes a rule, or turns off one that is there from the start.
+    /// Deletes a rule, or disables a built-in rule.
     RemoveRule {
         owner: String,
         name: String,
@@ -48,12 +48,12 @@ pub enum Monitoring {
     RemoveReceiver {
         name: String,
     },
-    /// Creates a token that may only read metrics. `hash`: the SHA-256 of its secret.
+    /// Creates a token that may only read metrics. `hash` is the SHA-256 of its secret.
     Token {
         hash: String,
         ttl_ms: u64,
     },
-    /// The placer replaces or deletes alerts by their ids, and says which receivers fail.
+    /// Sent by the placer to replace or delete alerts by id, and to record which receivers are failing.
     Step {
         alerts: BTreeMap<String, Option<Alert>>,
         failures: BTreeMap<String, DeliveryFailure>,
@@ -61,7 +61,7 @@ pub enum Monitoring {
 }
 
 impl Monitoring {
-    /// The owner whose rules it changes, if it changes nothing else. All other entries need an admin.
+    /// Returns the owner if the entry changes only that owner's rules. All other entries require an admin.
     pub fn owner(&self) -> Option<&String> {
         match self {
             Monitoring::Set { owner, receivers, .. } if receivers.is_empty() => Some(owner),
@@ -75,7 +75,7 @@ impl Monitoring {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct AlertSettings {
-    /// By owner and name. None: a default rule is turned off.
+    /// Rules by owner and name. `None` disables a built-in rule.
     pub rules: BTreeMap<String, BTreeMap<String, Option<Rule>>>,
     pub receivers: BTreeMap<String, Receiver>,
 }
@@ -84,25 +84,27 @@ pub struct AlertSettings {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Receiver {
     pub kind: ReceiverKind,
-    /// URLs contain passwords and tokens.
+    /// Sealed, because a URL can contain a password or token.
     pub url: Sealed,
     /// The URL's scheme, host and port.
     pub origin: String,
-    /// It gets only the alerts whose [`AlertKey::audience`] is one of these. Empty: all.
+    /// Restricts the receiver to alerts whose `AlertKey::audience` is listed here. If empty, it gets all
+    /// alerts.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub owners: Vec<String>,
-    /// The entry that has set the URL.
+    /// The index of the entry that set the URL.
     #[serde(default)]
     pub index: u64,
 }
 
 impl Receiver {
-    /// Tells it from an earlier receiver of this name, so that a new URL gets the alerts that fire already.
+    /// Returns a key that distinguishes this receiver from earlier ones with the same name, so that a new URL
+    /// is sent the alerts that are already firing.
     pub fn key(&self, name: &str) -> String {
         format!("{name}@{}", self.index)
     }
 
-    /// Whether it gets this alert.
+    /// Whether this receiver should get the alert.
     pub fn wants(&self, alert: &AlertKey) -> bool {
         self.owners.is_empty() || self.owners.iter().any(|owner| owner == alert.audience())
     }
@@ -112,25 +114,25 @@ impl Receiver {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct AlertState {
-    /// By [`AlertKey::id`].
+    /// The alerts, keyed by `AlertKey::id`.
     pub alerts: BTreeMap<String, Alert>,
-    /// By [`Receiver::key`]: those whose last request has failed.
+    /// The receivers whose last delivery failed, keyed by `Receiver::key`.
     pub failures: BTreeMap<String, DeliveryFailure>,
 }
 
-/// What one rule says about one subject.
+/// The state of one rule for one subject.
 #[serde_with::skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Alert {
     pub key: AlertKey,
-    /// The condition holds, but not for long enough.
+    /// Set while the condition holds but has not yet held for long enough.
     pub pending: Option<PendingAlert>,
-    /// It fires; or it was resolved, and a receiver does not know that yet.
+    /// Set while the alert is firing, and afterwards until every receiver knows that it was resolved.
     pub episode: Option<Episode>,
 }
 
 impl Alert {
-    /// Whether it has fired, and is not resolved.
+    /// Whether the alert has fired and is not yet resolved.
     pub fn is_firing(&self) -> bool {
         self.episode.as_ref().is_some_and(|episode| episode.ended_ms.is_none())
     }
@@ -150,21 +152,23 @@ pub struct AlertKey {
 #[serde(rename_all = "snake_case")]
 pub enum Subject {
     Job(JobKey),
-    /// By its name.
+    /// The node with this name.
     Node(String),
     /// The cell, or a part of it such as `quotas`.
     Cell(String),
-    /// The jobs of this owner, or the nodes, for which a rule has no more alerts of their own.
+    /// This owner's remaining jobs, or the remaining nodes, once a rule has reached its limit of individual
+    /// alerts.
     Others(String),
 }
 
 impl AlertKey {
-    /// 16 hex digits, the same on each node and at each time. `cell`: the cell's id.
+    /// Returns a stable id of 16 hex digits that is the same on every node. `cell` is the cell's id.
     pub fn id(&self, cell: &str) -> String {
         hex(&Sha256::digest(serde_json::to_vec(&(cell, self)).unwrap_or_default())[..8])
     }
 
-    /// The owner whom it concerns: that of its job, or else that of its rule.
+    /// Returns the owner whom the alert concerns: the job's owner if there is one, otherwise the rule's
+    /// owner.
     pub fn audience(&self) -> &str {
         match &self.subject {
             Subject::Job(JobKey { owner, .. }) | Subject::Others(owner) => owner,
@@ -172,13 +176,13 @@ impl AlertKey {
         }
     }
 
-    /// Whether it is about nodes or the cell by a rule of root, so that all users may see it.
+    /// Whether all users may see the alert. This is true for root's rules about nodes or the cell.
     pub fn is_public(&self) -> bool {
         self.owner == ROOT && matches!(self.subject, Subject::Node(_) | Subject::Cell(_))
     }
 }
 
-/// Since when a condition holds, and when the alert fires. In milliseconds since 1970.
+/// When a condition started to hold and when its alert will fire, in milliseconds since 1970.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct PendingAlert {
     pub since_ms: u64,
@@ -188,24 +192,24 @@ pub struct PendingAlert {
 /// An alert from when it fires until it is resolved. Times are milliseconds since 1970.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Episode {
-    /// Since when its condition holds.
+    /// When the condition started to hold.
     pub since_ms: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended_ms: Option<u64>,
     pub severity: AlertSeverity,
-    /// What is wrong. A change of only this is not stored.
+    /// A description of the problem. A change to this field alone is not written to the ledger.
     pub text: String,
-    /// By [`Receiver::key`]: those that know its present state.
+    /// The `Receiver::key` of each receiver that has been notified of the current state.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub told: BTreeSet<String>,
 }
 
-/// Why a receiver gets no alerts.
+/// Why alerts cannot be delivered to a receiver.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeliveryFailure {
-    /// In milliseconds since 1970.
+    /// When deliveries started to fail, in milliseconds since 1970.
     pub since_ms: u64,
-    /// Without the URL.
+    /// The error message, which omits the URL.
     pub text: String,
 }
 
@@ -246,7 +250,8 @@ impl Ledger {
         Ok(store(&mut self.settings.alerts, Arc::new(new)))
     }
 
-    /// It is stored as a token without any use, so that `covey token ls` and `rm` know it, and nobody joins or logs in with it.
+    /// Creates a metrics token. It is stored as a token with zero uses, so `covey token ls` and `rm` see it
+    /// but nobody can join or log in with it.
     fn metrics_token(&mut self, at: &Context<'_>, hash: &str, ttl_ms: u64) -> Result<Answer, Rejection> {
         let answer = self.token(at, &NewToken { hash, role: Role::Node, name: None, uses: 1, ttl_ms })?;
         if let Some(token) = self.tokens.get_mut(hash) {
@@ -256,7 +261,7 @@ impl Ledger {
         Ok(answer)
     }
 
-    /// Whether the token with this hash may read metrics. `now_ms`: milliseconds since 1970.
+    /// Whether the token with this hash may read metrics at `now_ms`, in milliseconds since 1970.
     pub fn may_read_metrics(&self, hash: &str, now_ms: u64) -> bool {
         self.tokens.get(hash).is_some_and(|token| token.is_for_metrics && now_ms < token.expires_ms)
     }

@@ -19,11 +19,12 @@ use crate::{
     resources::Resources,
 };
 
-/// Most jobs in one alloc set that have not ended.
+/// Maximum number of active jobs in one alloc set.
 const MAX_JOBS_IN_SET: usize = 64;
 
 impl Ledger {
-    /// Checks the alloc sets that the new versions of these jobs concern. Each job has its record from before the entry.
+    /// Checks the alloc sets affected by the new versions of these jobs. Each job is paired with its record
+    /// from before the entry.
     pub(super) fn check_allocs(&self, jobs: &[(&JobKey, Option<Arc<JobRecord>>)]) -> Result<(), Rejection> {
         let mut sets = BTreeSet::new();
         for (key, before) in jobs {
@@ -55,8 +56,9 @@ impl Ledger {
         (self.jobs.get(&set)?.document["kind"] == "alloc").then_some(set)
     }
 
-    /// An alloc keeps its old size while its tasks need that, or while its new version fits nowhere. The ledger cannot tell how long
-    /// that takes, so it would give back quota that is still in use.
+    /// Refuses to shrink an alloc set that counts against a quota. An alloc keeps its old size while its
+    /// tasks need it or the new version fits nowhere. The ledger cannot tell how long that lasts, so it would
+    /// release quota that is still in use.
     fn check_shrinking(&self, key: &JobKey, old: &Job, new: &Job) -> Result<(), Rejection> {
         let Some(quota) = self.quotas.get(&key.owner).and_then(|bands| bands.get(&old.band)) else {
             return Ok(());
@@ -90,7 +92,7 @@ impl Ledger {
         }
         let needed = needed(&jobs);
         let Some((resource, needed, held)) = set.task.limit.first_shortage(&needed) else { return Ok(()) };
-        // The runs of a schedule have its name.
+        // Deduplicate, because scheduled runs share their schedule's name.
         let names: BTreeSet<&str> = jobs.iter().map(|job| job.name.as_str()).collect();
         Err(AllocReason::TooSmall {
             set: set.name.clone(),
@@ -103,7 +105,8 @@ impl Ledger {
     }
 }
 
-/// The largest task of each service, and the largest batch task: batch tasks can run one after the other.
+/// Returns the resources that an alloc needs: the largest task of each service, plus the single largest batch
+/// task, since batch tasks can run in turn.
 fn needed(jobs: &[Job]) -> Resources {
     let mut sum = Resources::default();
     let mut batch = Resources::default();

@@ -1,4 +1,4 @@
-//! What the ledger answers to an entry.
+//! The ledger's response to an entry.
 
 use serde::{Deserialize, Serialize};
 
@@ -10,8 +10,8 @@ use crate::ids::{Activation, Principal, RequestId, Uid, Version};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Answer {
-    /// The entry was applied. For jobs: the uid and the current version. `changed` is false if the state was like this
-    /// before.
+    /// The entry was applied. `job` is the uid and current version of the affected job, if any. `changed` is
+    /// false if the entry had no effect.
     Done {
         job: Option<(Uid, Version)>,
         /// The node or principal that got access.
@@ -32,12 +32,12 @@ pub enum Access {
     Principal { principal: Principal, role: Role },
 }
 
-/// A request that was answered, so that repeating it does nothing more.
+/// A completed request, remembered so that a retry has no further effect.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AnsweredRequest {
     #[serde(deserialize_with = "RequestId::deserialize_bounded")]
     pub id: RequestId,
-    /// The index of its entry.
+    /// The index of the request's entry.
     pub index: u64,
     pub answer: Answer,
 }

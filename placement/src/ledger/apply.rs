@@ -21,17 +21,19 @@ pub(super) struct Context<'a> {
     /// The proposer's wall clock.
     pub(super) ms: u64,
     pub(super) by: Option<&'a Principal>,
-    /// The node that the client asked.
+    /// The node that received the client's request.
     pub(super) node: Option<NodeId>,
     /// Position of the job in the entry.
     pub(super) part: u32,
 }
 
 impl Ledger {
-    /// Applies the entry at `index` of the log. Every entry gets an answer, whatever it contains: no entry stops the
-    /// state machine. A repeated request gets its first answer. An index that was applied before changes nothing.
+    /// Applies the entry at `index` of the log. Every entry gets a response, so no entry can halt the state
+    /// machine. A retried request gets its original response, and an index that was already applied changes
+    /// nothing.
     ///
-    /// Every voter must compute the same: what is new has a higher level (see [`super::level`]).
+    /// Every voter must compute the same result, so new behaviour requires a higher ledger level (see the
+    /// `level` module).
     pub fn apply(&mut self, index: u64, entry: &Entry) -> Answer {
         let previous = entry.request.as_ref().and_then(|stamp| self.previous_answer(stamp)).cloned();
         if index <= self.applied {
@@ -55,7 +57,7 @@ impl Ledger {
         answer
     }
 
-    /// Applies a command as the next entry. Only for copies of the ledger.
+    /// Applies a command as the next entry. Use this only on a scratch copy of the ledger.
     pub(crate) fn try_command(&mut self, at_ms: u64, command: Command) -> Result<Answer, Rejection> {
         self.applied += 1;
         self.command(self.applied, &Entry::new(None, at_ms, command))
@@ -85,13 +87,13 @@ impl Ledger {
         if let (Some(before), Ok(answer)) = (before, &mut answer) {
             self.note_asked(&at, &entry.command, &before, answer);
         }
-        // The jobs of one entry have one owner.
+        // All jobs in an entry have the same owner.
         match jobs.first() {
             _ if is_due => self.shrink_all(),
             Some(job) if answer.is_ok() => self.shrink_ended(&job.owner),
             _ => {}
         }
-        // Else the index would keep the old records in memory.
+        // Otherwise the index would keep the old records in memory.
         self.update_index();
         answer
     }
@@ -125,13 +127,14 @@ impl Ledger {
         let by_uid = self.update_index().by_uid.clone();
         let mut changed = false;
         for done in done {
-            // An unknown uid belongs to a deleted job, or to one whose name is used by a later job (PROTOCOL 1).
+            // Tasks are identified by job uid (PROTOCOL 1). An unknown uid belongs to a job that was deleted
+            // or whose name was reused.
             if let Some(job) = by_uid.get(&done.uid).and_then(|key| self.jobs.get_mut(key)).map(Arc::make_mut)
                 && job.complete(done)
             {
                 changed = true;
                 if job.finished.len() >= job.count() as usize {
-                    // From then on its age counts.
+                    // The age of an ended job is measured from its completion.
                     job.changed_ms = at.ms;
                 }
             }
@@ -141,7 +144,7 @@ impl Ledger {
 }
 
 impl Answer {
-    /// For an entry that concerns no single job.
+    /// The response to an entry that is not about a single job.
     pub(super) const fn done(changed: bool) -> Answer {
         Answer::Done { job: None, access: None, changed }
     }
@@ -150,7 +153,8 @@ impl Answer {
 pub(super) const CHANGED: Answer = Answer::done(true);
 pub(super) const UNCHANGED: Answer = Answer::done(false);
 
-/// Replaces a part of the ledger, and answers whether that is a change. An equal value stays, since clones may share it.
+/// Replaces a part of the ledger and reports whether it changed. An equal value is left in place, because
+/// clones may share it.
 pub(super) fn store<T: PartialEq>(place: &mut T, new: T) -> Answer {
     if *place == new {
         return UNCHANGED;

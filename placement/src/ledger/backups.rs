@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::{Answer, Ledger, Refusal, Rejection, RestorePart, Sealed, apply::Context, refusal::excerpt};
 use crate::job::backup::{BackupSchedule, MAX_KEPT_BACKUPS};
 
-/// A part of the cell's settings.
+/// The cell's backup settings.
 #[serde_with::skip_serializing_none]
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -22,9 +22,9 @@ pub struct BackupSettings {
 /// Where backups go.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupStore {
-    /// For people: `sealed` has it too.
+    /// The store's URL, for display only. `sealed` contains it too.
     pub url: String,
-    /// All that opens it, with its password.
+    /// Everything needed to open the store, including its password.
     pub sealed: Sealed,
 }
 
@@ -32,17 +32,17 @@ pub struct BackupStore {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SnapshotSchedule {
     pub schedule: BackupSchedule,
-    /// How many stay.
+    /// How many snapshots to keep.
     pub keep: u32,
 }
 
-/// An entry of an admin.
+/// An admin's command to configure backups or restore a snapshot.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum BackupStep {
-    /// None: the cell forgets its store.
+    /// Sets the store, or removes it from the settings if `None`.
     Store(Option<BackupStore>),
-    /// None: no snapshots are scheduled.
+    /// Sets the snapshot schedule, or disables it if `None`.
     Snapshots(Option<SnapshotSchedule>),
     Restore(Box<RestorePart>),
 }

@@ -1,4 +1,5 @@
-//! Bounds: the share of an owner in the ledger, which every node has in memory. Like a quota they refuse only growth.
+//! Bounds limit each owner's share of the ledger, which every node holds in memory. Like quotas, they reject
+//! only growth.
 
 use alloc::{format, string::String, sync::Arc};
 use schemars::JsonSchema;
@@ -10,12 +11,13 @@ use crate::{
     job::{document::memory_bytes, name, quantity::format_bytes},
 };
 
-/// Most owners whose bounds are not the default.
+/// Maximum number of owners with custom bounds.
 const MAX_OWNERS: usize = 10_000;
-/// Most ended jobs of an owner, with those that volumes or an `after` keep. Each has one of the cell's 65,534 service addresses.
+/// Maximum number of ended jobs per owner, including jobs retained for their volumes or for an `after`. Each
+/// occupies one of the cell's 65,534 service addresses.
 const MAX_KEPT_JOBS: u64 = 10_000;
-/// What a job or a version takes without its document, and what the state of one index takes. Fixed numbers, since all voters must
-/// compute the same whatever fields they know.
+/// The bytes charged for a job or version, excluding its document. This and `INDEX_BYTES`, the charge for the
+/// state of one index, are constants so that all voters agree, whichever fields they know.
 pub(super) const RECORD_BYTES: u64 = 512;
 const INDEX_BYTES: u64 = 128;
 
@@ -25,18 +27,19 @@ const INDEX_BYTES: u64 = 128;
 pub struct Share {
     /// Jobs that have not ended.
     pub jobs: u64,
-    /// The sum of their counts.
+    /// The total task count of the jobs that have not ended.
     pub tasks: u64,
-    /// Their documents, of all versions. An ended job counts as its summary, to which it shrinks when room is needed.
+    /// The size of the job documents, across all versions. An ended job is charged only for its summary,
+    /// because it shrinks to that when space is needed.
     pub ledger_bytes: u64,
 }
 
 impl Share {
-    /// The bounds of an owner for whom none were set.
+    /// The bounds that apply unless an admin sets others.
     const DEFAULT_BOUNDS: Share = Share { jobs: 1_000, tasks: 200_000, ledger_bytes: 64 << 20 };
 }
 
-/// New bounds. Absent ones keep their value.
+/// A change to an owner's bounds. Absent fields keep their current value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct NewBounds {
     pub jobs: Option<u64>,
@@ -45,7 +48,7 @@ pub struct NewBounds {
 }
 
 impl JobRecord {
-    /// About how many bytes the job has in the ledger.
+    /// Estimates the job's size in the ledger, in bytes.
     pub(super) fn bytes(&self) -> u64 {
         let origins = self.versions.iter().filter_map(|old| old.origin.as_ref());
         let versions = self.versions.iter().map(|old| old.document.charged_bytes);
@@ -53,7 +56,8 @@ impl JobRecord {
             + origins.map(|origin| origin.text_bytes() as u64).sum::<u64>()
     }
 
-    /// The same for the states of its indexes. While the job runs, the bound on tasks limits them.
+    /// Estimates the size of the job's per-index state, in bytes. While the job runs, the bound on tasks
+    /// limits this size.
     pub(super) fn index_bytes(&self) -> u64 {
         let states = self.finished.len() + self.restarts.len() + self.stopped_indexes.len();
         INDEX_BYTES * (states + self.nodes.list.len()) as u64
@@ -61,18 +65,18 @@ impl JobRecord {
 }
 
 impl Ledger {
-    /// The jobs of an owner, also those that have ended.
+    /// Returns an owner's jobs, including ended ones.
     pub fn jobs_of<'a>(&'a self, owner: &'a str) -> impl Iterator<Item = (&'a JobKey, &'a Arc<JobRecord>)> {
         let first = JobKey { owner: owner.into(), name: String::new() };
         self.jobs.range(first..).take_while(move |(key, _)| key.owner == owner)
     }
 
-    /// What an owner may have.
+    /// Returns the bounds that apply to an owner.
     pub fn bounds_of(&self, owner: &str) -> Share {
         self.bounds.get(owner).copied().unwrap_or(Share::DEFAULT_BOUNDS)
     }
 
-    /// What an owner has.
+    /// Returns an owner's current usage of the ledger.
     pub fn share_of(&self, owner: &str) -> Share {
         self.index().owner(owner).share(self.roster.len())
     }
@@ -118,7 +122,7 @@ impl Ledger {
     }
 }
 
-/// Refuses a name that no owner can have.
+/// Rejects an invalid owner name.
 pub(super) fn check_owner(owner: &str) -> Result<(), Rejection> {
     match name::is_label(owner) {
         true => Ok(()),
@@ -154,7 +158,7 @@ impl BoundsReason {
             Self::Tasks { owner, now, most } => {
                 let message =
                     format!("the jobs of `{owner}` would have {} tasks; the maximum is {}", now, most);
-                over_bounds(owner, &message, "`covey scale` gives some back", "--tasks N")
+                over_bounds(owner, &message, "reduce a count with `covey scale`", "--tasks N")
             }
             Self::LedgerBytes { owner, now, most } => {
                 let now = now.div_ceil(1024);
@@ -164,7 +168,7 @@ impl BoundsReason {
                 over_bounds(
                     owner,
                     &message,
-                    "`covey stop JOB` and `covey rm JOB` give some back",
+                    "`covey stop JOB` and `covey rm JOB` free some space",
                     "--ledger SIZE",
                 )
             }

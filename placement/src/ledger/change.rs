@@ -30,8 +30,9 @@ use crate::{
 const MAX_VERSIONS: usize = 20;
 
 impl Ledger {
-    /// Creates or changes a job. A change starts stopped indexes again and retries failed ones; successful ones stay.
-    /// The document is stored as submitted, unless it is equivalent to the present one.
+    /// Creates or changes a job. A change restarts stopped indexes and retries failed ones, but leaves
+    /// successful ones alone. The document is stored as submitted, unless it is equivalent to the current
+    /// one.
     pub(super) fn submit(
         &mut self,
         at: &Context<'_>,
@@ -48,7 +49,7 @@ impl Ledger {
             None => {
                 let service_address = self.assign_service_address(key);
                 let record = JobRecord::new(at, document.clone(), images, service_address);
-                // With a schedule, the runs wait for `after`.
+                // For a scheduled job, each run waits for `after`, not the job itself.
                 let mut record =
                     JobRecord { queued: record.queued && schedule.is_none(), schedule, ..record };
                 if record.is_system() {
@@ -70,7 +71,7 @@ impl Ledger {
                     for index in record.failed() {
                         record.restart(index, at.index);
                     }
-                    // The old version was submitted again.
+                    // Resubmitting the old version is a rollback, so the rest of the group rolls back too.
                     if let Some(Update { state: UpdateState::Back, group, .. }) = record.update {
                         self.go_back_together(group, at.ms, &key.name);
                     }
@@ -80,7 +81,7 @@ impl Ledger {
         }
     }
 
-    /// Gives a job the record that it had before a refused change.
+    /// Restores the record that a job had before a rejected change.
     pub(super) fn put_back(&mut self, key: &JobKey, before: Option<Arc<JobRecord>>) {
         match before {
             Some(record) => self.jobs.insert(key.clone(), record),
@@ -105,7 +106,7 @@ impl Ledger {
             Some(index) => {
                 record.check_has_tasks(key)?;
                 record.has(key, index)?;
-                // Another one takes its place in the stage, so it returns as the old version.
+                // Another index takes its place in the stage, so this one comes back with the old version.
                 if let Some(update) = &mut record.update {
                     update.released.remove(&index);
                 }
@@ -122,7 +123,8 @@ impl Ledger {
         Ok(answer)
     }
 
-    /// Deletes a job that has ended. Copies that still stop are of an unknown uid then, so they are stopped further.
+    /// Deletes a job that has ended. Copies that are still stopping then have an unknown uid, so the placer
+    /// continues to stop them.
     pub(super) fn delete(&mut self, key: &JobKey) -> Result<Answer, Rejection> {
         let record = self.jobs.get(key).ok_or_else(|| Rejection::no_job(key))?;
         if !record.is_ended() {
@@ -136,8 +138,8 @@ impl Ledger {
         Ok(answer)
     }
 
-    /// Restarts one index or all. Stopped and failed indexes run again. A success is final (PROTOCOL 24): a request for
-    /// that index alone is refused, else the index is skipped.
+    /// Restarts one index or all of them, including stopped and failed ones. A success is final (PROTOCOL
+    /// 24), so a successful index is skipped, and a request for only that index is rejected.
     pub(super) fn restart(
         &mut self,
         at: &Context<'_>,
@@ -173,7 +175,7 @@ impl Ledger {
         Ok(record.answer(!indexes.is_empty()))
     }
 
-    /// Changes the count in the job's document. A completed batch job may grow: its successes stay.
+    /// Changes the count in the job's document. A completed batch job may grow, and keeps its successes.
     pub(super) fn scale(
         &mut self,
         at: &Context<'_>,
@@ -200,7 +202,7 @@ impl Ledger {
         if count > record.count() && (record.is_finished() || record.count() == 0) {
             record.begin(at);
         }
-        // The version stays.
+        // Scaling does not create a new version.
         set_count(&mut record.document, count);
         record.changed(at.ms);
         record.forget_indexes_beyond_count();
@@ -276,9 +278,9 @@ impl JobRecord {
         record
     }
 
-    /// The next version (PROTOCOL 4).
+    /// Adds a new version, identified by the cell generation and the next number (PROTOCOL 4).
     pub(super) fn change(&mut self, at: &Context<'_>, document: Value, images: BTreeMap<String, String>) {
-        // After an update went back, the newest version is not the present one.
+        // After a rollback, the current version is not the newest.
         let newest = self.versions.last().map_or(0, |newest| newest.version.number);
         let number = self.version.number.max(newest).saturating_add(1);
         self.version = Version { cell: at.cell, number };
@@ -380,12 +382,12 @@ impl JobReason {
                 Refusal::conflict(format_args!("job {key} is stopped"), hint)
             }
             Self::IndexSucceeded { key, index } => {
-                let hint = "`covey run FILE` runs the job anew once it has ended";
+                let hint = "`covey run FILE` runs the job again once it has ended";
                 let message = format_args!("{key}/{index} has succeeded, which is final");
                 Refusal::conflict(message, hint)
             }
             Self::AllSucceeded { key } => {
-                let hint = "`covey run FILE` runs the job anew once it has ended";
+                let hint = "`covey run FILE` runs the job again once it has ended";
                 let message = format_args!("every index of {key} has succeeded, which is final");
                 Refusal::conflict(message, hint)
             }

@@ -38,14 +38,15 @@ pub enum Command {
         node: NodeId,
         name: String,
     },
-    /// Removes a node from the roster for good. `proof` is the authority's signature of the removal, in hex, which
-    /// convinces the node itself.
+    /// Permanently removes a node from the roster. `proof` is the authority's signature in hex, which proves
+    /// the removal to the node itself.
     Remove {
         node: NodeId,
         #[serde(default, skip_serializing_if = "Option::is_none")]
         proof: Option<String>,
     },
-    /// Starts a drain: the node's tasks move to other nodes, and it gets no new ones. With `on: false` ends it.
+    /// Starts a drain, or ends it if `on` is false. A draining node's tasks move to other nodes, and it gets
+    /// no new ones.
     Drain {
         node: NodeId,
         on: bool,
@@ -84,8 +85,8 @@ pub enum Command {
         uses: u32,
         ttl_ms: u64,
     },
-    /// A new node joins with a token. Checks the token, counts its use and admits the node, or changes nothing. If the
-    /// same node repeats it with the same token, it gets the same answer.
+    /// Atomically checks a token, counts its use and admits a new node. A retry by the same node with the
+    /// same token gets the same response.
     Join {
         node: NodeId,
         name: String,
@@ -106,7 +107,7 @@ pub enum Command {
         #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
         take: BTreeSet<String>,
     },
-    /// Sets what the tasks of an owner may ask for in a band.
+    /// Sets an owner's resource quota in a band.
     SetQuota {
         owner: String,
         band: Band,
@@ -121,14 +122,14 @@ pub enum Command {
         owner: String,
         bounds: NewBounds,
     },
-    /// Ends a user's access. The jobs go on, and the name stays taken as long as there are any.
+    /// Revokes a user's access. Their jobs keep running, and their name stays reserved while any job exists.
     RemoveUser {
         principal: Principal,
-        /// Only this login: the beginning of its key's hash.
+        /// Revokes only the login whose key hash starts with this prefix.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         login: Option<String>,
     },
-    /// Nobody can use this token any more.
+    /// Revokes a token.
     RemoveToken {
         hash: String,
     },
@@ -143,15 +144,15 @@ pub enum Command {
         #[serde(default, skip_serializing_if = "crate::is_default")]
         domains: DomainSettings,
     },
-    /// Freezes the cell, for so long after the entry's `at_ms` or until `Thaw`.
+    /// Freezes the cell for `for_ms` after the entry's `at_ms`, or until `Thaw`.
     Freeze {
         for_ms: Option<u64>,
     },
-    /// Ends the freeze. The placer names the `Freeze::until_ms` that has passed.
+    /// Ends the freeze. When the placer ends an expired freeze, it passes that freeze's `until_ms`.
     Thaw {
         until_ms: Option<u64>,
     },
-    /// All voters know entries and rules up to this level: from now on they may be used.
+    /// Enables the entries and rules up to this level, which all voters now support.
     RaiseLevel {
         level: u32,
     },
@@ -166,19 +167,19 @@ pub enum Command {
     /// Creates or changes a job.
     Submit {
         job: JobKey,
-        /// As submitted, unknown keys included.
+        /// The document as submitted, including unknown keys.
         document: Value,
         /// The digest of each image at submission: reference → digest.
         images: BTreeMap<String, String>,
         expect: Expect,
-        /// Also if this version was taken back before.
+        /// Accept this version even if it was rolled back before.
         #[serde(default, skip_serializing_if = "core::ops::Not::not")]
         again: bool,
-        /// Also if another job needs what it does not provide any more.
+        /// Accept this version even if it drops a contract that another job needs.
         #[serde(default, skip_serializing_if = "core::ops::Not::not")]
         force: bool,
     },
-    /// Creates or changes several jobs, or none of them.
+    /// Atomically creates or changes several jobs.
     SubmitAll {
         jobs: Vec<Submission>,
         #[serde(default, skip_serializing_if = "core::ops::Not::not")]
@@ -186,12 +187,12 @@ pub enum Command {
         #[serde(default, skip_serializing_if = "core::ops::Not::not")]
         force: bool,
     },
-    /// A user pauses, resumes, approves or undoes the update of a job.
+    /// A user pauses, resumes, approves or rolls back a job's update.
     ControlUpdate {
         job: JobKey,
         verb: UpdateVerb,
     },
-    /// The placer goes on with the update `update` of the job, at its step number `seq`.
+    /// The placer advances the job's update `update` from step number `seq`.
     StepUpdate {
         uid: Uid,
         update: u64,
@@ -227,12 +228,13 @@ pub enum Command {
         count: u32,
         expect: Expect,
     },
-    /// Creates a secret, or its next version. `bytes`: the size of the value.
+    /// Creates a secret or a new version of it. `bytes` is the size of the value.
     SetSecret {
         secret: SecretKey,
         sealed: Sealed,
         bytes: u64,
-        /// `covey run` sets it from a Compose file, and submits the jobs next. A rollback of those jobs restores the replaced value.
+        /// Whether `covey run` is setting the secret from a Compose file before it submits the jobs. A
+        /// rollback of those jobs restores the previous value.
         #[serde(default, skip_serializing_if = "core::ops::Not::not")]
         by_run: bool,
     },
@@ -240,19 +242,19 @@ pub enum Command {
     RemoveSecret {
         secret: SecretKey,
     },
-    /// Rules, receivers and the state of alerts; tokens for metrics.
+    /// Changes alert rules, receivers or alert state, or creates a metrics token.
     Monitoring(Monitoring),
     /// Sets `Ledger::rebalancing`. Only the placer proposes it.
     Rebalancing(bool),
-    /// What follows a recovery.
+    /// A follow-up step after a recovery.
     Recovery(RecoveryStep),
-    /// An admin sets the store of backups, or restores a snapshot.
+    /// An admin configures backups or restores a snapshot.
     Backup(BackupStep),
     /// The placer ends and grants leases of strict singletons.
     Leases(LeaseChanges),
     /// Changes the records of where volumes are.
     Volumes(VolumeStep),
-    /// The placer orders or stores the certificate of a name.
+    /// The placer orders or stores a domain's certificate.
     Domain(String, DomainStep),
     /// Indexes of batch jobs that have completed.
     Complete {
@@ -310,7 +312,7 @@ impl Command {
         }
     }
 
-    /// The jobs that may ask for more after this command. Rollbacks have a rule of their own.
+    /// Returns the jobs whose resource requests this command can increase. Rollbacks are checked separately.
     pub(super) fn growing_jobs(&self) -> Vec<&JobKey> {
         match self {
             Command::Submit { job, .. } | Command::Scale { job, .. } | Command::Restart { job, .. } => {
@@ -321,7 +323,7 @@ impl Command {
         }
     }
 
-    /// The values that it sets.
+    /// Returns the sealed values that this command stores.
     pub(super) fn sealed(&self) -> Vec<&Sealed> {
         match self {
             Command::SetSecret { sealed, .. } => [sealed].into(),
@@ -334,7 +336,7 @@ impl Command {
         }
     }
 
-    /// The jobs that it submits.
+    /// Returns the jobs that this command submits, with their documents.
     pub(super) fn documents(&self) -> Vec<(&JobKey, &Value)> {
         match self {
             Command::Submit { job, document, .. } => Vec::from([(job, document)]),
@@ -459,7 +461,7 @@ pub enum Expect {
     Any,
     /// There is no job of this name, or it has ended.
     Absent,
-    /// The job has this uid and this version. `revision`: and nobody has changed it since; 0: not checked.
+    /// The job has this uid and version. Unless `revision` is 0, the job's revision must match too.
     Version {
         uid: Uid,
         version: Version,

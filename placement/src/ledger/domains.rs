@@ -1,6 +1,7 @@
-//! Domains: who has which name, and the orders and certificates of the names (PROTOCOL 170 to 174).
+//! Domain ownership, ACME orders and certificates (PROTOCOL 170 to 174).
 //!
-//! The jobs alone say who has a name. Certificates are the cell's: no owner sees their keys.
+//! The jobs alone determine who owns a domain. Certificates belong to the cell, and owners never see their
+//! keys.
 
 use alloc::{
     collections::BTreeMap,
@@ -21,34 +22,37 @@ use super::{
 };
 use crate::{ids::JobKey, job::domain::Route};
 
-/// Routes of all jobs together. The proxy's configuration, with all certificates, is one secret of at most 1 MiB.
+/// Maximum number of routes in the cell. The proxy's configuration, including all certificates, must fit in
+/// one secret of 1 MiB.
 pub const MAX_CELL_ROUTES: usize = 100;
-/// Routes of an owner other than root.
+/// Maximum number of routes per owner. Root is exempt.
 const MAX_OWNER_ROUTES: usize = 50;
-/// A certificate and its intermediates, as PEM. Those of Let's Encrypt have 3 to 5 KiB.
+/// Maximum size of a PEM certificate chain. Chains from Let's Encrypt are 3 to 5 KiB.
 pub const MAX_CHAIN_BYTES: usize = 8 << 10;
 const MAX_FAILURE_BYTES: usize = 400;
 
 const DEFAULT_ACME: &str = "https://acme-v02.api.letsencrypt.org/directory";
-/// The digest is that of the official image's index. docs/domains.md says where it comes from, and what another image must have.
+/// Pinned to the digest of the official image's index. docs/domains.md explains where the digest comes from
+/// and what a replacement image must provide.
 const DEFAULT_PROXY_IMAGE: &str =
     "caddy:2.11.4-alpine@sha256:5f5c8640aae01df9654968d946d8f1a56c497f1dd5c5cda4cf95ab7c14d58648";
 
-/// The cell's settings for domains. None: the default. In a command: no change, and an empty text restores the default.
+/// The cell's settings for domains. In the ledger, `None` means the default. In a command, `None` means no
+/// change, and an empty string restores the default.
 #[serde_with::skip_serializing_none]
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct DomainSettings {
     /// The URL of the ACME server's directory.
     pub acme: Option<String>,
-    /// The authorities that the ACME server's own certificate is checked with, as PEM. None: those of the node.
+    /// The CA certificates, in PEM, that verify the ACME server itself. Defaults to the node's trust store.
     pub acme_ca: Option<String>,
     /// An image with Caddy 2.7 or newer.
     pub proxy_image: Option<String>,
 }
 
 impl DomainSettings {
-    /// The ACME server that counts.
+    /// Returns the configured ACME directory URL, or the default.
     pub fn acme(&self) -> &str {
         self.acme.as_deref().unwrap_or(DEFAULT_ACME)
     }
@@ -81,29 +85,30 @@ impl DomainSettings {
     }
 }
 
-/// What the ledger has of a name.
+/// The ledger's record of a domain.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct DomainRecord {
-    /// The last one.
+    /// The most recent order.
     pub order: Order,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub certificate: Option<Certificate>,
 }
 
-/// An order of a certificate.
+/// One attempt to obtain a certificate.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Order {
-    /// Who had the name.
+    /// The domain's owner at the time of the order.
     pub owner: String,
     /// The directory of the ACME server.
     pub server: String,
-    /// Milliseconds since 1970.
+    /// When the order began, in milliseconds since 1970.
     pub began_ms: u64,
-    /// Orders in a row at this server without a certificate, this one included. 0: it has succeeded.
+    /// The number of consecutive orders at this server that produced no certificate, including this one.
+    /// Reset to 0 on success.
     pub attempts: u32,
-    /// None: it has succeeded, is open, or its placer was lost.
+    /// Absent if the order succeeded, is still open, or lost its placer.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub failure: Option<OrderFailure>,
 }
@@ -112,37 +117,38 @@ pub struct Order {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OrderFailure {
     pub text: String,
-    /// The ACME server did not get the cell's answer to its challenge at that name.
+    /// Whether the ACME server failed to get the cell's challenge response at this domain.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub leads_elsewhere: bool,
 }
 
-/// The certificate of a name.
+/// A domain's certificate.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Certificate {
-    /// With its intermediates, as PEM.
+    /// The certificate and its intermediates, in PEM.
     pub chain: String,
-    /// Its private key, as PEM.
+    /// The private key, in PEM.
     pub key: Sealed,
-    /// The directory of the ACME server that has issued it.
+    /// The directory URL of the issuing ACME server.
     pub server: String,
-    /// When it is valid, in milliseconds since 1970.
+    /// The start of the validity period, in milliseconds since 1970.
     pub from_ms: u64,
     pub until_ms: u64,
 }
 
-/// What the placer does about a name.
+/// A step that the placer takes to manage a domain's certificate.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum DomainStep {
-    /// Begins an order. `after_ms` is `began_ms` of the last one, or 0: of two orders that follow the same one, the second is refused.
+    /// Begins an order. `after_ms` is the previous order's `began_ms`, or 0. If two orders name the same
+    /// predecessor, the second is rejected.
     Order {
         owner: String,
         server: String,
         after_ms: u64,
     },
     Issued(Certificate),
-    /// The old certificate stays.
+    /// The order failed. The old certificate stays in use.
     Failed(OrderFailure),
     /// Deletes the record.
     Forget,
@@ -154,26 +160,28 @@ pub struct JobRoute {
     pub route: Route,
     pub job: JobKey,
     pub is_stopped: bool,
-    /// The port of the job's service address. None: the job went back to a version without it.
+    /// The port on the job's service address, or `None` if the job was rolled back to a version without that
+    /// port.
     pub port: Option<u16>,
     /// When the job was last changed or restarted, in milliseconds since 1970.
     pub changed_ms: u64,
 }
 
-/// Read directly from the document, like its count.
+/// Reads the routes directly from the document, without parsing the whole job.
 fn routes_in(document: &Value) -> impl Iterator<Item = Route> {
     let items =
         document["domain"].as_array().map_or(core::slice::from_ref(&document["domain"]), Vec::as_slice);
     items.iter().filter_map(|item| Route::parse(item.as_str()?).ok())
 }
 
-/// Whether the job has a domain. `domain = []` is none.
+/// Whether the job has at least one route, which `domain = []` does not.
 pub(super) fn has_routes(document: &Value) -> bool {
     routes_in(document).next().is_some()
 }
 
 impl Ledger {
-    /// The routes of all jobs, also of stopped ones. If a recovery has given a name to two owners, the older job has it.
+    /// Returns the routes of all jobs, including stopped ones. If a recovery gave a domain to two owners, the
+    /// older job wins.
     pub fn routes(&self) -> Vec<JobRoute> {
         let index = self.index();
         let mut jobs: Vec<_> =
@@ -194,7 +202,7 @@ impl Ledger {
         all
     }
 
-    /// Checks that these jobs may have their routes, beside those of all other jobs.
+    /// Checks that these jobs' routes stay within the limits and do not conflict with other jobs.
     pub(super) fn check_domains(&self, jobs: &[(&JobKey, &Value)]) -> Result<(), Rejection> {
         let mut new =
             jobs.iter().flat_map(|&(key, document)| routes_in(document).map(move |it| (key, it))).peekable();
@@ -297,7 +305,7 @@ impl DomainReason {
             }
             Self::RouteTaken { route, other } => {
                 let hint = format!("give one of them a path, or stop that job: covey stop {other}");
-                Refusal::conflict(format_args!("{route} leads to the job {other}"), &hint)
+                Refusal::conflict(format_args!("{route} is already routed to the job {other}"), &hint)
             }
             Self::TooManyRoutes { route } => {
                 let message = format_args!(

@@ -1,6 +1,7 @@
-//! The freeze: the placer does only what users ask for from then on (docs/freeze.md, PROTOCOL 240).
+//! The freeze, during which the placer does only what users explicitly request (docs/freeze.md, PROTOCOL
+//! 240).
 //!
-//! The ledger notes in each job what was asked for, so that every placer can tell a new task from a lost one.
+//! The ledger records these requests in each job, so that any placer can tell a new task from a lost one.
 
 use alloc::{collections::BTreeSet, sync::Arc, vec::Vec};
 use serde::{Deserialize, Serialize};
@@ -14,32 +15,33 @@ use crate::{
     shared_map::SharedMap,
 };
 
-/// Allowed lengths of a freeze that ends by itself: a second to a year.
+/// The valid durations of a timed freeze: one second to one year.
 const LENGTH_RANGE_MS: core::ops::RangeInclusive<u64> = 1_000..=366 * 24 * 3_600_000;
 
-/// The cell is frozen. Times are milliseconds since 1970.
+/// An active freeze. Times are milliseconds since 1970.
 #[serde_with::skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Freeze {
     pub since_ms: u64,
-    /// When the placer ends it. None: only `covey thaw` does.
+    /// When the placer ends the freeze. If absent, it lasts until `covey thaw`.
     pub until_ms: Option<u64>,
     pub by: Option<Principal>,
 }
 
-/// What commands have asked of a job during the freeze. It is removed when all these tasks run.
+/// What users have requested for a job during the freeze. The record is removed once all the requested tasks
+/// are running.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Asked {
-    /// The ledger index of the last such command.
+    /// The ledger index of the latest request.
     pub at: u64,
     /// All indexes from this one on may be started, replaced and restarted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub from: Option<u32>,
-    /// So may these.
+    /// Individual indexes that may be started, replaced and restarted.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub indexes: BTreeSet<u32>,
-    /// The job may begin, and its update may go on or back.
+    /// Whether the job may start, and its update may proceed or roll back.
     #[serde(skip_serializing_if = "core::ops::Not::not")]
     pub update: bool,
 }
@@ -54,7 +56,7 @@ impl Asked {
         Asked { from: Some(0), update: true, ..Asked::default() }
     }
 
-    /// What a change of a job asks for. None: it starts no task.
+    /// Returns the tasks that a change to a job requests, or `None` if it starts no task.
     fn by_change(old: Option<&JobRecord>, new: &JobRecord) -> Option<Asked> {
         let Some(old) = old.filter(|old| (old.uid, old.version) == (new.uid, new.version)) else {
             return Some(Asked::whole_job());
@@ -69,12 +71,12 @@ impl Asked {
 }
 
 impl JobRecord {
-    /// Whether a freeze lets the job begin, and its update go on.
+    /// Whether the job may start, and its update may proceed, despite a freeze.
     pub fn is_update_asked(&self) -> bool {
         self.asked.as_ref().is_some_and(|asked| asked.update)
     }
 
-    /// Whether the step must wait while the cell is frozen. Those that only note a fact do not.
+    /// Whether the step must wait while the cell is frozen. Steps that only record a fact never wait.
     pub(crate) fn step_waits_for_thaw(&self, step: &UpdateStep) -> bool {
         let changes_tasks = match step {
             UpdateStep::Passed { .. }
@@ -92,7 +94,7 @@ impl JobRecord {
         changes_tasks && !self.is_update_asked()
     }
 
-    /// Whether it has an update that would go on by itself, and does not while the cell is frozen.
+    /// Whether the job has an update that would proceed automatically if the cell were not frozen.
     pub fn update_waits_for_thaw(&self) -> bool {
         let state = self.open_update().map(|update| update.state);
         matches!(state, Some(UpdateState::Moving | UpdateState::Queued))
@@ -100,7 +102,7 @@ impl JobRecord {
             && !self.stopped
     }
 
-    /// The time of the freeze does not count against the deadline of an update that had to wait.
+    /// Resets the deadline of an update that had to wait, so that the freeze does not count against it.
     fn release_update(&mut self, now_ms: u64) {
         let has_waited = self.update_waits_for_thaw();
         if let Some(update) = self.update.as_mut().filter(|_| has_waited) {
@@ -123,7 +125,7 @@ impl JobRecord {
 }
 
 impl Ledger {
-    /// Freezes the cell. If it is frozen, only the end changes.
+    /// Freezes the cell. If it is already frozen, only the end time changes.
     pub(super) fn begin_freeze(
         &mut self,
         at: &Context<'_>,
@@ -137,7 +139,8 @@ impl Ledger {
         Ok(store(&mut self.freeze, Some(Freeze { until_ms, ..begun })))
     }
 
-    /// Ends the freeze. With `until_ms` only one that ends then: a user may have prolonged it since the placer looked.
+    /// Ends the freeze. If `until_ms` is given, it must match the freeze's end time, because a user may have
+    /// extended the freeze since the placer checked.
     pub(super) fn thaw(&mut self, at: &Context<'_>, until_ms: Option<u64>) -> Answer {
         if self.freeze.take_if(|freeze| until_ms.is_none() || freeze.until_ms == until_ms).is_none() {
             return UNCHANGED;
@@ -154,7 +157,8 @@ impl Ledger {
         CHANGED
     }
 
-    /// Notes what a command has asked for during the freeze. `before`: the jobs before it.
+    /// Records what a command requested during the freeze. `before` holds the jobs as they were before the
+    /// command.
     pub(super) fn note_asked(
         &mut self,
         at: &Context<'_>,

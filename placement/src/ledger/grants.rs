@@ -26,31 +26,33 @@ pub const MAX_RIGHTS: usize = 200;
 pub(crate) const ADMIN_JOBS: &str = "admin.jobs";
 /// See the environment, commands, logs and versions of all jobs.
 pub const READ_JOBS: &str = "read.jobs";
-/// Prefix, followed by the owner of jobs that may be changed.
+/// Prefix of the right to change the jobs of the named owner.
 pub const JOBS: &str = "jobs:";
-/// Prefix, followed by a band of production: its tasks may run there without quota.
+/// Prefix of the right to run tasks in the named prod band without a quota.
 const BAND: &str = "band.";
 /// Run containers without a user namespace: root in the container is root on the node.
 const HOST_USERS: &str = "kernel.host_users";
-/// Use the network of nodes, where the cell's settings make that a right; and forward any port of it.
+/// Use a node's network, if the cell's settings restrict that, and forward any of its ports.
 pub const HOST_NETWORK: &str = "kernel.host_network";
 /// Reserve the full limits of tasks, whatever they use.
 const NO_ESTIMATE: &str = "estimate.off";
-/// Give tasks a `grace` above [`MAX_GRACE_MS`]. Tasks that stop hold their resources, but count for no quota.
+/// Give tasks a `grace` above `MAX_GRACE_MS`. This is restricted because stopping tasks hold their resources
+/// without counting against a quota.
 const LONG_GRACE: &str = "grace.long";
 const MAX_GRACE_MS: u64 = 300_000;
-/// Prefix, followed by the name of a capability in lower case, or `*`.
+/// Prefix of the right to use a capability, named in lower case or as `*`.
 const CAPABILITY: &str = "kernel.cap.";
-/// Prefix, followed by the path of a device.
+/// Prefix of the right to use the device at a path.
 const DEVICE: &str = "kernel.device:";
-/// Prefix, followed by a path of the node. Everything below it may be read.
+/// Prefix of the right to read everything below a host path.
 pub const HOST_PATH: &str = "host.path:";
-/// The same for reading and writing.
+/// Prefix of the right to read and write everything below a host path.
 pub const HOST_WRITE: &str = "host.write:";
-/// Publish ports below 1024, on which only root could listen.
+/// Publish privileged ports, which are those below 1024.
 const LOW_PORTS: &str = "host.low_ports";
 
-/// Every right that can be granted, and what it allows. The help of `covey grant` and the documentation are made from it.
+/// Every right that can be granted, with its description. The help of `covey grant` and the documentation are
+/// generated from this table.
 pub const RIGHTS: [(&str, &str); 14] = [
     ("jobs:OWNER", "change the jobs of OWNER, and see what they contain: a team has jobs in common"),
     ("read.jobs", "see the environment, commands, logs and versions of all jobs"),
@@ -162,7 +164,7 @@ impl Ledger {
         Ok(store(&mut record.grants, rights))
     }
 
-    /// Whether a principal has a right. Admins have all.
+    /// Whether a principal has a right. Admins have every right.
     pub fn has_right(&self, principal: &Principal, right: &str) -> bool {
         if principal.is_task() {
             return self.task_has_right(principal, right);
@@ -183,17 +185,18 @@ impl Ledger {
         if job.band.is_prod() && !has_quota {
             needed.insert(format!("{BAND}{}", job.band));
         }
-        // A band is a matter of the owner: who works for a team may do what it may. A task has of its owner only what it lists.
+        // Band rights follow the owner, so a team member may use the team's bands. A task inherits from its
+        // owner only the rights that its job lists.
         let is_own = principal.owner() == owner;
         let owner = Principal(owner.into());
         let owner_may = |right: &String| !is_own && right.starts_with(BAND) && self.has_right(&owner, right);
         needed.into_iter().filter(|right| !self.has_right(principal, right) && !owner_may(right)).collect()
     }
 
-    /// Whether the principal has all rights that the job's containers need.
+    /// Checks that the principal has every right that the job's containers need.
     ///
     /// # Errors
-    /// `denied`, with the missing rights and the command that grants them.
+    /// Returns `denied` with the missing rights and the command that grants them.
     pub(super) fn authorize_job(&self, principal: &Principal, owner: &str, job: &Job) -> Result<(), Refusal> {
         if let Some(listed) = &job.task.container.identity {
             self.authorize_identity(principal, owner, &job.name, listed)?;

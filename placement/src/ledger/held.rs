@@ -1,7 +1,9 @@
-//! Held changes: what a node had in its ledger, and the copy from which the cell was recovered had not (PROTOCOL 116). They have no
-//! effect until an operator adopts them.
+//! Held changes: changes that a node's ledger had, but the copy from which the cell was recovered did not.
+//! The node reports them when it gives way (PROTOCOL 116), and they have no effect until an operator adopts
+//! them.
 //!
-//! The node compares three states: its own, the recovered one, and the digests of the state from which both come.
+//! The node finds them by a three-way comparison of its own state, the recovered state, and the digests of
+//! their common ancestor.
 
 use alloc::{
     collections::BTreeMap,
@@ -23,9 +25,9 @@ use crate::{
     job::Band,
 };
 
-/// The most held changes. Nodes keep further ones until there is room.
+/// Maximum number of held changes. Nodes keep any others until there is room.
 const MAX_HELD: usize = 1_000;
-/// A held job with more completions than these is reported without them, so that it fits into an entry.
+/// A held job with more completions than this is reported without them, so that it fits in an entry.
 const MAX_HELD_COMPLETIONS: usize = 10_000;
 
 /// A change that waits for an operator.
@@ -33,9 +35,10 @@ const MAX_HELD_COMPLETIONS: usize = 10_000;
 pub struct Held {
     pub item: Item,
     pub change: HeldChange,
-    /// The node that has reported it.
+    /// The node that reported the change.
     pub node: NodeId,
-    /// The cell generation and the last index of that node's ledger. Of two reports the later one counts.
+    /// The cell generation and last index of the reporting node's ledger. A later report supersedes an
+    /// earlier one.
     pub as_of: (u64, u64),
 }
 
@@ -57,7 +60,7 @@ pub enum Item {
     User(Principal, PrincipalRecord),
     /// The quotas of an owner.
     Quota(String, BTreeMap<Band, Quota>),
-    /// By its hash.
+    /// A token, identified by its hash.
     Token(String, TokenRecord),
     Settings(Settings),
     Secret(SecretKey, Arc<SecretRecord>),
@@ -73,7 +76,7 @@ pub struct Surplus {
 }
 
 impl Item {
-    /// The name by which an operator adopts or drops it.
+    /// Returns the name by which an operator adopts or drops the item.
     pub fn name(&self) -> String {
         match self {
             Item::Job(key, _) => key.to_string(),
@@ -86,7 +89,7 @@ impl Item {
         }
     }
 
-    /// Covers what people have asked for, and nothing that changes by itself.
+    /// Hashes what users have requested, leaving out any state that changes automatically.
     fn digest(&self) -> u64 {
         let content = match self {
             Item::Job(_, job) if job.stopped => digest(&job.uid),
@@ -110,7 +113,7 @@ impl Item {
         self
     }
 
-    /// Whether it has no effect any more. `now_ms`: milliseconds since 1970.
+    /// Whether the item no longer has any effect at `now_ms`, in milliseconds since 1970.
     fn has_ended(&self, now_ms: u64) -> bool {
         match self {
             Item::Job(_, job) => job.is_ended(),
@@ -136,7 +139,8 @@ impl Held {
         digest(&(self.item.digest(), self.change == HeldChange::Removed))
     }
 
-    /// With the generation: the same change may be made and lost again after a later recovery.
+    /// Identifies the decision about this change. It includes the generation, because the same change can be
+    /// made and lost again in a later recovery.
     fn decision(&self) -> u64 {
         digest(&(self.digest(), self.as_of.0))
     }
@@ -148,7 +152,8 @@ fn digest(value: &impl Serialize) -> u64 {
 }
 
 impl Ledger {
-    /// Without the runs of schedules, which no user has asked for one by one.
+    /// Returns all items to compare. Scheduled runs are left out, because users do not request them
+    /// individually.
     fn items(&self) -> impl Iterator<Item = Item> {
         let jobs = self.jobs.iter().filter(|(_, job)| job.run.is_none());
         let jobs = jobs.map(|(key, job)| Item::Job(key.clone(), job.clone()));
@@ -160,19 +165,20 @@ impl Ledger {
             .chain([Item::Settings(self.settings.clone())])
     }
 
-    /// For each item: the digest of its name, and that of its content.
+    /// Returns two digests for each item: one of its name and one of its content.
     pub(super) fn digests(&self) -> impl Iterator<Item = u64> {
         self.items().flat_map(|item| [digest(&item.name()), item.digest()])
     }
 
-    /// What this ledger of `node` has got since it separated from the ledger `recovered`, and that one lacks.
+    /// Returns the changes that this ledger, which belongs to `node`, has gained since it diverged from
+    /// `recovered`, and that `recovered` lacks.
     pub fn surplus(&self, node: NodeId, recovered: &Ledger) -> Surplus {
         let fork = self.recoveries.fork(&recovered.recoveries).filter(|fork| self.applied > fork.index);
         fork.map(|fork| self.surplus_since(fork, node, recovered)).unwrap_or_default()
     }
 
-    /// The same for a ledger that has lost entries up to the time `lost_ms`, and went on without them (PROTOCOL 143). Its index says
-    /// nothing, and what it lacks or has in an older state is no change.
+    /// Like `surplus`, for a ledger that lost committed entries up to `lost_ms` (PROTOCOL 143) and continued
+    /// without them. Its index is meaningless, and missing or outdated items do not count as changes.
     pub fn surplus_after_loss(&self, node: NodeId, recovered: &Ledger, lost_ms: u64) -> Surplus {
         let Some(fork) = self.recoveries.fork(&recovered.recoveries) else { return Surplus::default() };
         let mut surplus = self.surplus_since(fork, node, recovered);
@@ -186,7 +192,8 @@ impl Ledger {
     }
 
     fn surplus_since(&self, fork: &Recovery, node: NodeId, recovered: &Ledger) -> Surplus {
-        // A ledger that ends within the entries that may not have been committed has not seen all that they created.
+        // A ledger that ends among the possibly uncommitted entries has not seen everything that they
+        // created.
         let base =
             fork.committed.as_ref().filter(|_| self.applied < fork.last_index).unwrap_or(&fork.digests);
         let now_ms = self.clock_ms;
@@ -199,7 +206,7 @@ impl Ledger {
             let change = match (&item, &other) {
                 _ if base.contains(&content) || fork.digests.contains(&content) => continue,
                 (_, Some(other)) if item.has_ended(now_ms) && other.has_ended(now_ms) => continue,
-                // Only the summary of a job that has finished is left.
+                // The job has merely finished and shrunk to its summary.
                 (Item::Job(_, job), Some(Item::Job(_, other)))
                     if job.uid == other.uid && job.summary.is_some() && !job.stopped =>
                 {
@@ -252,7 +259,8 @@ impl Ledger {
         })
     }
 
-    /// Whether a reported change is neither in effect, nor decided, nor held in this or a later state.
+    /// Whether a reported change is new: it is not in effect, has not been decided, and is not already held
+    /// in the same or a later state.
     pub fn is_news(&self, held: &Held) -> bool {
         let wanted = (held.change != HeldChange::Removed).then(|| held.item.digest());
         let is_newer = |known: &Arc<Held>| known.as_of < held.as_of && known.digest() != held.digest();
@@ -261,10 +269,10 @@ impl Ledger {
             && self.recoveries.held.get(&held.item.name()).is_none_or(is_newer)
     }
 
-    /// Whether one more change can be held.
+    /// Checks that there is room for another held change.
     ///
     /// # Errors
-    /// `conflict`: an operator has to decide on others first.
+    /// Returns `conflict` if an operator must first adopt or drop other changes.
     pub fn check_room_to_hold(&self) -> Result<(), Rejection> {
         if self.recoveries.held.len() < MAX_HELD {
             return Ok(());
@@ -272,7 +280,7 @@ impl Ledger {
         Err(HeldReason::TooMany.into())
     }
 
-    /// Returns whether the ledger has changed.
+    /// Holds a reported change if it is new. Returns whether the ledger changed.
     pub(super) fn hold(&mut self, held: &Arc<Held>) -> Result<bool, Rejection> {
         if !self.is_news(held) {
             return Ok(false);
@@ -336,7 +344,7 @@ impl Ledger {
         }
     }
 
-    /// What is gone already needs no removal, so refusals are ignored.
+    /// Adopts the removal of an item. Refusals are ignored, because the item may already be gone.
     fn adopt_removal(&mut self, at: &Context<'_>, item: &Item) {
         match item {
             Item::Job(key, _) => drop((self.stop(at, key, None), self.delete(key))),
@@ -367,7 +375,7 @@ impl Ledger {
         }
     }
 
-    /// The job keeps its uid and its version, so that its tasks go on.
+    /// Adopts a job with its uid and version intact, so that its tasks keep running.
     fn adopt_job(&mut self, at: &Context<'_>, key: JobKey, mut job: JobRecord) {
         let present = self.jobs.get(&key).cloned();
         let is_free = |address: &u16| self.jobs.values().all(|other| other.service_address != Some(*address));
@@ -376,7 +384,8 @@ impl Ledger {
             _ => self.assign_service_address(&key),
         };
         if let Some(present) = present.filter(|present| present.uid == job.uid) {
-            // Copies of a version that the record lacks would stay (PROTOCOL 29).
+            // Merge the versions, because the placer keeps copies whose version is newer than the ledger's
+            // (PROTOCOL 29).
             job.versions.extend(present.versions.iter().cloned());
             job.versions.sort_by_key(|known| known.version);
             job.versions.dedup_by_key(|known| known.version);
@@ -392,7 +401,8 @@ impl Ledger {
         self.jobs.insert(key, Arc::new(job));
     }
 
-    /// Copies of a dropped version stay until the job has a newer one (PROTOCOL 29). This gives it one, with the present document.
+    /// Creates a new version from the current document. Copies of the dropped version would otherwise be
+    /// kept, because they are newer than the ledger's version (PROTOCOL 29).
     fn supersede(&mut self, at: &Context<'_>, key: &JobKey, dropped: &JobRecord) {
         let is_behind = |job: &&Arc<JobRecord>| {
             job.uid == dropped.uid

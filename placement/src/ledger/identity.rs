@@ -1,4 +1,5 @@
-//! The rights of tasks with an identity, and what keeps a task or a teammate from getting more through a job (PROTOCOL 301 to 303).
+//! The rights of tasks with an identity, and the checks that stop a task or a teammate from escalating
+//! privileges through a job (PROTOCOL 301 to 303).
 
 use alloc::{
     collections::BTreeSet,
@@ -27,7 +28,7 @@ use crate::{
 const OWN_PREFIX: &str = "covey-";
 
 impl Ledger {
-    /// The job of a task, if it has an identity now.
+    /// Returns the task's job if that job currently has an identity.
     pub(super) fn job_with_identity(&self, principal: &Principal) -> Option<&JobRecord> {
         let task = principal.task()?;
         let record = self.jobs.get(&task.job).filter(|record| record.uid == task.uid)?;
@@ -37,7 +38,8 @@ impl Ledger {
         (has_identity && !is_removed).then_some(&**record)
     }
 
-    /// The rights that the job of a task lists. None: the task has no identity, or was started with another list.
+    /// Returns the rights that the task's job lists, or `None` if the task has no identity or was started
+    /// with a different list.
     pub fn listed_rights(&self, principal: &Principal) -> Option<BTreeSet<String>> {
         let listed = identity_in(&self.job_with_identity(principal)?.document)?;
         (fingerprint(&listed) == principal.task()?.rights).then_some(listed)
@@ -59,7 +61,7 @@ impl Ledger {
         listed
     }
 
-    /// Why a principal without a role has none.
+    /// Returns a refusal that explains why the principal has no role.
     pub fn unknown_principal(&self, principal: &Principal) -> Refusal {
         let who = principal.name();
         if !principal.is_task() {
@@ -73,7 +75,7 @@ impl Ledger {
         Refusal::new(ErrorCode::Denied, format_args!("the identity of the task {who} has ended: {why}"), None)
     }
 
-    /// The refusal for missing rights, with the advice that fits a task. `what` needs them.
+    /// Returns the refusal for a task that lacks the `rights` that `what` needs.
     pub fn task_lacks(&self, principal: &Principal, what: &str, rights: &[String]) -> Refusal {
         let who = principal.name();
         let names = rights.join(" ");
@@ -82,7 +84,7 @@ impl Ledger {
         Refusal::denied(format_args!("the task {who} lacks rights that {what} needs: {names}"), &hint)
     }
 
-    /// The owner of a job must have the rights that its `identity` lists, and so must who submits it.
+    /// Checks that both the job's owner and its submitter have the rights that its `identity` lists.
     pub(super) fn authorize_identity(
         &self,
         principal: &Principal,
@@ -103,7 +105,7 @@ impl Ledger {
             }
             if self.role(who).is_none() {
                 let message =
-                    format_args!("{what} lists rights, but its owner `{owner}` is no user and has none");
+                    format_args!("{what} lists rights, but its owner `{owner}` is not a user and has none");
                 return Err(Refusal::denied(message, "write identity = true, or let a user own the job"));
             }
             return Err(self.lacks(who, &what, &missing));
@@ -111,7 +113,8 @@ impl Ledger {
         Ok(())
     }
 
-    /// What a command needs because of identities, beyond the right to change the owner's jobs.
+    /// Checks the additional rights that a command needs because of identities, beyond the right to change
+    /// the owner's jobs.
     pub(super) fn authorize_identities(
         &self,
         principal: &Principal,
@@ -125,7 +128,7 @@ impl Ledger {
             touched.push((key, Some(document)));
         }
         match command.right() {
-            // A teammate gains nothing by it.
+            // A teammate gains no rights by stopping a job.
             Right::EndJob(_) if !principal.is_task() => {}
             Right::EndJob(job) => touched.push((job, None)),
             Right::ChangeJobs(jobs) => touched.extend(jobs.into_iter().map(|job| (job, None))),
@@ -139,18 +142,19 @@ impl Ledger {
         })
     }
 
-    /// Whether a principal who may change the owner's jobs may enter this one, or change its volumes.
+    /// Checks that a principal who may change the owner's jobs may also enter this job or change its volumes.
     ///
     /// # Errors
-    /// `denied`: the job, or one with which it shares volumes, has rights that the principal lacks.
+    /// Returns `denied` if the job, or a job that shares volumes with it, has rights that the principal
+    /// lacks.
     pub fn authorize_entry(&self, principal: &Principal, job: &JobKey) -> Result<(), Refusal> {
         self.authorize_linked(principal, &job.owner, [(job, None)].into_iter())
     }
 
-    /// The same for the container that runs, whose version this ledger may not know yet.
+    /// Checks that a principal may enter a running container, whose version this ledger may not know yet.
     ///
     /// # Errors
-    /// `denied`, with the missing rights.
+    /// Returns `denied` with the missing rights.
     pub fn authorize_container(
         &self,
         principal: &Principal,
@@ -169,12 +173,13 @@ impl Ledger {
         Ok(())
     }
 
-    /// Whether no job of the owner can give the principal more than he has.
+    /// Whether the principal already has every right that the owner's jobs could give them.
     fn has_all_of(&self, principal: &Principal, owner: &str) -> bool {
         principal.0 == owner || self.role(principal) == Some(Role::Admin)
     }
 
-    /// Checks the jobs, and those that share a volume or an alloc with them. Each has its new document, if it gets one.
+    /// Checks the jobs, and all jobs that share a volume or an alloc with them. Each job is paired with its
+    /// new document, if any.
     fn authorize_linked<'a>(
         &self,
         principal: &Principal,
@@ -190,7 +195,7 @@ impl Ledger {
             if principal.is_task() {
                 check_not_own(key)?;
             }
-            // A submission replaces a job that has ended. A restart lets it run again.
+            // A submission replaces an ended job, but a restart revives it, so its rights still matter.
             even_if_ended.extend(new.is_none().then_some(key));
             let old = self.jobs.get(key).map(|record| &record.document);
             names.extend(
@@ -204,7 +209,8 @@ impl Ledger {
         linked.try_for_each(|(key, record)| self.authorize_versions(principal, key, record))
     }
 
-    /// A secret can be a program or a configuration of the jobs that use it.
+    /// Checks the rights of every job that uses the secret, because a secret can hold code or configuration
+    /// for those jobs.
     fn authorize_secret(&self, principal: &Principal, secret: &JobKey) -> Result<(), Refusal> {
         if self.has_all_of(principal, &secret.owner) {
             return Ok(());
@@ -217,8 +223,9 @@ impl Ledger {
         users.try_for_each(|(key, record)| self.authorize_versions(principal, key, record))
     }
 
-    /// A task needs all rights of a job, and a teammate those of its identity. All versions count: each may still run, or run again
-    /// with the settings of another.
+    /// Checks that a task has all of a job's rights, or that a teammate has the rights in its identity. Every
+    /// version is checked, because any of them may still be running or may run again with another version's
+    /// settings.
     fn authorize_versions(
         &self,
         principal: &Principal,
@@ -266,13 +273,15 @@ impl Ledger {
     }
 }
 
-/// The names of a job, of those whose volumes it uses, and of its alloc set. Two jobs with a name in common can share files.
+/// Returns the job's own name, the jobs whose volumes it uses, and its alloc set. Two jobs that have one of
+/// these names in common can share files.
 fn links<'a>(key: &'a JobKey, document: &'a Value) -> impl Iterator<Item = &'a str> {
     let others = task_tables(document).map(|task| &task["volumes_of"]).chain([&document["alloc"]]);
     others.filter_map(Value::as_str).chain([base_name(&key.name)])
 }
 
-/// A task of root gets neither the proxy nor the keys of certificates.
+/// Rejects covey's own jobs and secrets, so that a task owned by root cannot reach the proxy or the
+/// certificate keys.
 fn check_not_own(key: &JobKey) -> Result<(), Refusal> {
     if key.owner != ROOT || !key.name.starts_with(OWN_PREFIX) {
         return Ok(());
@@ -281,7 +290,7 @@ fn check_not_own(key: &JobKey) -> Result<(), Refusal> {
     Err(Refusal::denied(message, "choose another name"))
 }
 
-/// What a job that a task submits must not have.
+/// Checks the extra restrictions on a job that a task submits.
 pub(super) fn check_job_of_task(key: &JobKey, job: &Job) -> Result<(), Refusal> {
     for Template { container, .. } in job.templates() {
         for name in container.files.secret_names() {
@@ -292,7 +301,8 @@ pub(super) fn check_job_of_task(key: &JobKey, job: &Job) -> Result<(), Refusal> 
     Ok(())
 }
 
-/// The node follows a link with the rights of the owner, and the task may have made the link. `what` has this container.
+/// Requires `no_links` on every host path. The node follows symlinks with the owner's rights, and the task
+/// may have created one. `what` names the container's job in the error.
 fn check_no_links(what: &str, container: &Container) -> Result<(), Refusal> {
     let mut volumes = container.volumes.iter();
     let Some(volume) = volumes.find(|it| matches!(it.source, Source::Host(_)) && !it.no_links) else {

@@ -1,6 +1,7 @@
-//! What entries need to know about all jobs, so that they read only the jobs that they change. It follows from the jobs, and is not stored.
+//! An index over all jobs, so that applying an entry reads only the jobs that it changes. The index is
+//! derived from the jobs and is not persisted.
 //!
-//! Code that changes jobs does not have to tell the index: it finds the changes by itself, whenever it is used.
+//! Code that changes jobs does not need to notify the index, which detects the changes whenever it is used.
 
 use alloc::{collections::BTreeMap, string::String, sync::Arc};
 use core::{cmp::Reverse, fmt};
@@ -13,17 +14,18 @@ use crate::{
     shared_map::SharedMap,
 };
 
-/// A cache within a [`Ledger`]. All are equal.
+/// A cache inside a `Ledger`. All instances compare equal, so the cache never affects ledger equality.
 #[derive(Clone, Default)]
 pub struct JobIndex {
-    /// The jobs that it describes.
+    /// The jobs as of the last update of the index.
     jobs: SharedMap<JobKey, Arc<JobRecord>>,
     pub(super) by_uid: SharedMap<Uid, JobKey>,
-    /// The service addresses in use, and the jobs that an `after` names. Each with the number of its uses.
+    /// Reference counts of the service addresses in use. `awaited` likewise counts the jobs that an `after`
+    /// names.
     pub(super) addresses: SharedMap<u16, u32>,
     pub(super) awaited: SharedMap<JobKey, u32>,
     pub(super) with_domain: SharedMap<JobKey, ()>,
-    /// The jobs with the key `alert` that are not stopped, without scheduled runs.
+    /// The jobs that define alert rules, excluding stopped jobs and scheduled runs.
     pub(super) with_alerts: SharedMap<JobKey, ()>,
     owners: SharedMap<String, OwnerIndex>,
 }
@@ -33,20 +35,22 @@ pub(super) type Age = (Reverse<(u64, Uid)>, String);
 
 #[derive(Clone, Default)]
 pub(super) struct OwnerIndex {
-    /// Without the tasks of system jobs, whose number depends on the roster.
+    /// The owner's usage, excluding the tasks of system jobs, whose number depends on the roster.
     share: Share,
     system_jobs: u64,
     pub(super) ended: SharedMap<Age, ()>,
-    /// The ended jobs that are no summaries, with the bytes that they have beyond a summary.
+    /// The ended jobs that have not shrunk to summaries, with the bytes that shrinking would save.
     pub(super) complete: SharedMap<Age, u64>,
-    /// The jobs that have not ended and whose demand depends on others or on the roster: schedules, their runs, and system jobs.
+    /// The active jobs whose demand depends on other jobs or on the roster: schedules, scheduled runs and
+    /// system jobs.
     pub(super) dependent: SharedMap<JobKey, ()>,
-    /// The demand of all other jobs, by band and resource. None until a quota needs it, since it takes parsing.
+    /// The demand of the jobs outside `dependent`, by band and resource. It is computed only once a quota
+    /// needs it, because that requires parsing the jobs.
     demand: Option<BTreeMap<(Band, String), u128>>,
 }
 
 impl JobIndex {
-    /// Empty for an owner without jobs.
+    /// Returns an owner's index, which is empty if they have no jobs.
     pub(super) fn owner(&self, owner: &str) -> OwnerIndex {
         self.owners.get(&owner.into()).cloned().unwrap_or_default()
     }
@@ -141,7 +145,8 @@ impl OwnerIndex {
 }
 
 impl Ledger {
-    /// The index of the present jobs. Takes time only for those that have changed since [`Ledger::update_index`].
+    /// Returns an up-to-date index. The cost depends only on the jobs that changed since the last
+    /// `Ledger::update_index`.
     pub(super) fn index(&self) -> JobIndex {
         let mut index = self.index.clone();
         index.update(&self.jobs);
@@ -153,7 +158,7 @@ impl Ledger {
         &self.index
     }
 
-    /// The index of an owner, with its demand. That is kept up to date from now on.
+    /// Returns an owner's index including their demand, which is maintained incrementally from then on.
     pub(super) fn index_with_demand(&mut self, owner: &str) -> OwnerIndex {
         let mut index = self.update_index().owner(owner);
         if index.demand.is_none() && index.share.jobs > 0 {

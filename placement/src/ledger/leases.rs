@@ -1,6 +1,7 @@
-//! The leases of strict singletons: which copy of an index may run, and with which fencing token (PROTOCOL 27, 120).
+//! The leases of strict singletons: which copy of an index may run, and with which fencing token (PROTOCOL
+//! 27, 120).
 //!
-//! When a lease ends is not stored: only the placer's clock says that.
+//! Expiry times are not stored, because only the placer's clock determines them.
 
 use alloc::{collections::BTreeMap, sync::Arc, vec::Vec};
 use serde::{Deserialize, Serialize};
@@ -11,14 +12,17 @@ use super::{
 };
 use crate::ids::{Activation, Generation, JobKey, NodeId, TaskKey};
 
-/// A token is the cell generation times this, plus the index of an entry. People can read both in it.
+/// A fencing token is the cell generation times this factor, plus an entry's index. Both parts stay legible
+/// in decimal.
 const TOKENS_PER_CELL_GENERATION: u64 = 1_000_000_000_000;
 /// JSON parsers that use floating point numbers are exact below this.
 const TOKEN_LIMIT: u64 = 1 << 53;
-/// A restored cell skips the tokens of so many generations: the old cell may have been recovered after its snapshot.
+/// How many generations of tokens a restored cell skips, in case the old cell was recovered after the
+/// snapshot.
 const SKIPPED_GENERATIONS: u64 = 10;
 
-/// An index by the name of its job. A lease outlives its job, so that a later job of the name waits for it (PROTOCOL 2).
+/// Identifies a task by job name and index. A lease outlives its job, so that only one copy runs at a time
+/// even if a later job reuses the name (PROTOCOL 2).
 pub type IndexName = (JobKey, u32);
 
 /// The copy that may run an index.
@@ -28,16 +32,18 @@ pub struct Holder {
     pub key: TaskKey,
     pub generation: Generation,
     pub node: NodeId,
-    /// The length of its lease.
+    /// The duration of the lease.
     pub lease_ms: u64,
 }
 
 impl Holder {
+    /// Returns the job name and task index that the lease covers.
     pub fn index(&self) -> IndexName {
         (self.job.clone(), self.key.index)
     }
 }
 
+/// The permission for one copy of a strict singleton to run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lease {
     pub holder: Holder,
@@ -72,37 +78,40 @@ impl From<Leases> for Vec<Lease> {
     }
 }
 
-/// An entry of the placer.
+/// The placer's command to end and grant leases.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseChanges {
-    /// The entry has no effect once there is another placer: that one may have renewed what this one has seen end.
+    /// The proposing placer. The entry has no effect once another placer is active, because that placer may
+    /// have renewed a lease that the proposer saw expire.
     pub placer: Activation,
-    /// Their processes have certainly ended.
+    /// The leases whose processes have certainly ended.
     pub ended: Vec<Lease>,
-    /// Each gets a lease, unless its index has one.
+    /// The copies that get a lease, unless their index already has one.
     pub granted: Vec<Holder>,
 }
 
-/// None: it would not be below 2⁵³, or not grow. Then nothing starts.
+/// Computes a fencing token. Returns `None` if it would reach 2⁵³ or break the ordering of tokens, in which
+/// case no lease is granted.
 fn token(cell: u64, index: u64) -> Option<u64> {
     let token = cell.checked_mul(TOKENS_PER_CELL_GENERATION)?.checked_add(index)?;
     (index < TOKENS_PER_CELL_GENERATION && token < TOKEN_LIMIT).then_some(token)
 }
 
-/// The same, plus an offset.
+/// Computes a fencing token and adds `offset`. Returns `None` if the result is out of range.
 fn raised(cell: u64, index: u64, offset: u64) -> Option<u64> {
     token(cell, index)?.checked_add(offset).filter(|token| *token < TOKEN_LIMIT)
 }
 
 impl Ledger {
-    /// No fencing token that it has given out is higher.
+    /// Returns an upper bound for the fencing tokens that this ledger has issued.
     pub(crate) fn last_fencing_token(&self) -> u64 {
         let generation = self.cell.as_ref().map_or(0, |cell| cell.generation);
         raised(generation, self.applied, self.fencing_offset).unwrap_or(TOKEN_LIMIT)
     }
 
-    /// Makes all later tokens higher than those of a cell whose snapshot had `last`, and that went on after it. The time is added too,
-    /// so that they are also above those of a cell that was restored from that snapshot earlier.
+    /// Makes future tokens exceed those of the cell whose snapshot had `last`, even if that cell kept
+    /// running. The current time is added so that they also exceed the tokens of any earlier restore of the
+    /// same snapshot.
     pub(super) fn continue_tokens_above(&mut self, at: &Context<'_>, last: u64) -> Result<(), Rejection> {
         let generation = last / TOKENS_PER_CELL_GENERATION + SKIPPED_GENERATIONS;
         let (Some(first), Some(next)) = (raised(generation, 0, at.ms), token(at.cell, at.index)) else {

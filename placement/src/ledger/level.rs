@@ -44,17 +44,18 @@ pub struct EntryLevel {
 }
 
 impl Entry {
-    /// `at_ms`: the proposer's wall clock, milliseconds since 1970.
+    /// Creates an entry at its command's level. `at_ms` is the proposer's wall clock, in milliseconds since
+    /// 1970.
     pub fn new(request: Option<RequestStamp>, at_ms: u64, command: Command) -> Entry {
         Entry { request, at_ms, level: command.level(), command }
     }
 }
 
 impl Ledger {
-    /// Whether an entry may be proposed: all voters know its level.
+    /// Checks that all voters support the entry's level, so that it may be proposed.
     ///
     /// # Errors
-    /// `unsupported`: the upgrade of the cell has to be finished first.
+    /// Returns `unsupported` if the cell's upgrade must be finished first.
     pub fn supports(&self, entry: &Entry) -> Result<(), Rejection> {
         if entry.level <= self.level {
             return Ok(());

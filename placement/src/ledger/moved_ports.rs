@@ -1,7 +1,7 @@
-//! Ports whose number changes between two versions of a job (PROTOCOL 181).
+//! Routing to ports whose number changes between two versions of a job (PROTOCOL 181, on published ports).
 //!
-//! `publish` and `domain` belong to the job, and its ports to a version. So they may lead to a port that the old tasks do not
-//! have: during an update, and after it went back.
+//! `publish` and `domain` belong to the job, whereas ports belong to a version. During an update and after a
+//! rollback, they can therefore target a port that the old tasks do not have.
 
 use alloc::{collections::BTreeSet, vec::Vec};
 
@@ -9,8 +9,8 @@ use super::{JobRecord, VersionRecord};
 use crate::job::{Job, domain::Route};
 
 impl JobRecord {
-    /// Pairs of a port to which `job` leads a published port or a domain, and the port that the old version has instead.
-    /// `job`: the present document.
+    /// Pairs each moved target of a published port or domain with the port that the old version uses instead.
+    /// `job` is the current document.
     pub(crate) fn moved_ports(&self, job: &Job) -> Vec<(u16, u16)> {
         if self.versions.len() < 2 || job.publish.is_empty() && job.domain.is_empty() {
             return Vec::new();
@@ -23,12 +23,14 @@ impl JobRecord {
         });
         let routed = job.domain.iter().filter_map(|new| Some((new.port_of(&job.task)?, port_in(&old, new))));
         let all: BTreeSet<_> = published.chain(routed).filter(|(new, _)| !old.has_port(*new)).collect();
-        // All that lead to the new port must have led to the same old one. Otherwise clients would reach what was closed to them.
+        // All routes to the new port must have targeted the same old port. Otherwise clients could reach a
+        // port that was closed to them.
         let unique = all.iter().filter(|(new, _)| all.iter().filter(|(other, _)| other == new).count() == 1);
         unique.filter_map(|&(new, old)| Some((new, old?))).collect()
     }
 
-    /// The port of a route. After an update went back, it may be the one that the old version was submitted with.
+    /// Returns a route's target port. After a rollback, this may be the port with which the old version was
+    /// submitted.
     pub(super) fn port_of_route(&self, job: &Job, route: &Route) -> Option<u16> {
         route.port_of(&job.task).or_else(|| port_in(&self.version_record(self.version)?.job()?, route))
     }

@@ -1,4 +1,4 @@
-//! Where the documents of jobs come from: which configuration, with which arguments.
+//! Records the configuration and arguments from which a job's document was rendered.
 
 use alloc::{collections::BTreeMap, string::String, vec::Vec};
 use schemars::JsonSchema;
@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::JobRecord;
 
-/// In bytes: names, digest and arguments together.
+/// Maximum combined size of an origin's names, digest and arguments, in bytes.
 pub const MAX_ORIGIN_BYTES: usize = 16 << 10;
 
 /// The configuration that a job's document was rendered from.
@@ -19,13 +19,15 @@ pub struct Origin {
     /// The values of all arguments, defaults included.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub arguments: BTreeMap<String, String>,
-    /// The arguments with a set of values, such as `env`: for each value the file describes other jobs.
+    /// The arguments that have a fixed set of values, such as `env`. Each value selects a different set of
+    /// jobs.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub selectors: Vec<String>,
 }
 
 impl Origin {
-    /// Of all texts. At most [`MAX_ORIGIN_BYTES`], since each version of each job has one.
+    /// Returns the total length of all strings. It is limited to `MAX_ORIGIN_BYTES`, because every version of
+    /// every job stores an origin.
     pub fn text_bytes(&self) -> usize {
         let arguments = self.arguments.iter().flat_map(|(name, value)| [name, value]);
         let texts = [&self.file, &self.digest].into_iter().chain(arguments).chain(&self.selectors);

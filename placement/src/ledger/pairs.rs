@@ -1,4 +1,4 @@
-//! Serializes a map with keys that are not text as a list of pairs.
+//! Serializes a map with non-string keys as a list of pairs.
 
 use alloc::vec::Vec;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};

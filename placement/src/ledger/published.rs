@@ -15,13 +15,14 @@ use crate::{
     job::{document::items, stack::Published},
 };
 
-/// Each takes a socket and packet rules on every node.
+/// Limited because each published port needs a socket and packet rules on every node.
 const MAX_PUBLISHED_IN_CELL: usize = 1_000;
-/// So that one owner cannot take them all.
+/// Prevents one owner from using up the cell's published ports.
 const MAX_PUBLISHED_OF_OWNER: usize = 250;
 
 impl Ledger {
-    /// Refuses a submission that publishes a port of another job that is not stopped. One that has finished can be restarted.
+    /// Rejects a submission that publishes another job's port, unless that job is stopped. A finished job
+    /// keeps its ports, because it can be restarted.
     pub(super) fn check_published(&self, jobs: &[(&JobKey, &Value)]) -> Result<(), Rejection> {
         let jobs: BTreeMap<&JobKey, &Value> = jobs.iter().copied().collect();
         if jobs.values().all(|document| document.get("publish").or(document.get("domain")).is_none()) {
@@ -62,7 +63,7 @@ impl Ledger {
     }
 }
 
-/// Read directly from the document: parsing all jobs would take too long.
+/// Reads the published ports directly from the document, because parsing every job would be too slow.
 fn published(document: &Value) -> Vec<Published> {
     items(document, "publish").filter_map(|text| text.as_str()?.parse().ok()).collect()
 }
@@ -86,7 +87,7 @@ impl PortReason {
             }
             Self::NeededByProxy { job, port } => {
                 let message =
-                    format_args!("job {job} publishes the port {port}, which the proxy of domains needs");
+                    format_args!("job {job} publishes the port {port}, which the domain proxy needs");
                 Refusal::conflict(message, "give that job a `domain` instead, or publish another port")
             }
             Self::TooMany => Refusal::invalid(format_args!(

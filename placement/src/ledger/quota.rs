@@ -1,9 +1,10 @@
-//! Quota: what the tasks of an owner may ask for together, by band. As in Borg it is decided at submission, not at placement: who
-//! is within his quota is admitted, and what was admitted is never asked again (Verma et al., "Large-scale cluster management at
-//! Google with Borg", section 2.5).
+//! Quotas limit the total resources that an owner's tasks may request in each band. As in Borg, quota is
+//! checked at submission rather than at placement, and an admitted job is never checked again (Verma et al.,
+//! "Large-scale cluster management at Google with Borg", section 2.5).
 //!
-//! It is judged when an entry is applied, so that two submissions at the same moment cannot both take what is left. Only growth is
-//! judged: a quota that shrinks or expires ends nothing, and who is over it can still scale down or go back.
+//! The check runs when an entry is applied, so two concurrent submissions cannot both take the remaining
+//! quota. Only growth is checked: a quota that shrinks or expires stops nothing, and an owner who is over
+//! quota can still scale down or roll back.
 
 use alloc::{
     collections::{BTreeMap, BTreeSet},
@@ -27,40 +28,40 @@ use crate::{
     resources::{CPU, DISK, MEMORY, Resources},
 };
 
-/// Most quotas of a cell.
+/// Maximum number of owners with a quota.
 const MAX_QUOTAS: usize = 10_000;
-/// Most resources that a quota names.
+/// Maximum number of resources in one quota.
 const MAX_RESOURCES: usize = 16;
 
-/// What the tasks of an owner in a band may ask for. What it does not name is unbounded.
+/// The resources that an owner's tasks may request in a band. Unlisted resources are unlimited.
 #[serde_with::skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Quota {
     pub limits: Resources,
-    /// Wall time, milliseconds since 1970. From then on nothing more is admitted.
+    /// When the quota expires, in milliseconds since 1970. No growth is admitted after that.
     pub until_ms: Option<u64>,
-    /// An admin has set it although the cell has less than it promises.
+    /// Whether an admin set the quota even though it overcommits the cell.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub forced: bool,
     pub set_ms: u64,
     pub by: Option<Principal>,
-    /// None: it has replaced no quota.
+    /// The quotas that this one replaced, if any.
     pub earlier: Option<EarlierQuotas>,
     /// Fields written by a later version of covey. Preserved.
     #[serde(flatten)]
     pub unknown_fields: UnknownFields,
 }
 
-/// The quotas that one has replaced. Rollbacks are judged by them.
+/// A summary of the quotas that the current one replaced. Rollbacks are checked against it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EarlierQuotas {
-    /// When the first was set, in milliseconds since 1970.
+    /// When the first quota was set, in milliseconds since 1970.
     pub since_ms: u64,
     pub highest: Resources,
 }
 
 impl Quota {
-    /// This one together with the earlier ones.
+    /// Summarises this quota together with those that it replaced.
     fn so_far(&self) -> EarlierQuotas {
         let mut highest = self.limits.clone();
         let Some(earlier) = &self.earlier else { return EarlierQuotas { since_ms: self.set_ms, highest } };
@@ -73,23 +74,25 @@ impl Quota {
     }
 }
 
-/// A new quota, as an entry has it.
+/// The arguments of a command that sets a quota.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct NewQuota {
     pub limits: Resources,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub until_ms: Option<u64>,
-    /// Also if the cell has less than it promises.
+    /// Set the quota even if it overcommits the cell.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub force: bool,
-    /// The capacity of all nodes, as the placer saw it: the ledger does not contain it.
+    /// The total capacity of all nodes. The placer supplies it, because the ledger does not store it.
     pub capacity: Resources,
 }
 
 impl JobRecord {
-    /// The limits of all tasks that should run, by band. While an update is open, each index counts with the greater of both versions:
-    /// else others could take what the new version gives back, and the job could not go back.
-    /// A system job counts once for each of the `members`.
+    /// Sums the limits of all tasks that should run, by band. A system job counts once for each of the
+    /// `members`.
+    ///
+    /// During an update, each index is charged for the larger of its two versions. Otherwise other jobs could
+    /// take the quota that the new version frees, and this job could not roll back.
     pub fn demand(&self, members: usize) -> BTreeMap<Band, Resources> {
         // For a job in an alloc set, that set is charged instead.
         let jobs: Vec<Job> = self.versions_in_use().filter(|job| job.alloc.is_none()).collect();
@@ -127,12 +130,13 @@ impl Ledger {
         self.jobs_of(owner).any(|(_, record)| !record.is_ended())
     }
 
-    /// What an owner's tasks ask for, by band. A schedule counts as one run, or as its runs if they ask for more.
+    /// Returns the resources that an owner's tasks request, by band. A schedule is charged for one run, or
+    /// for its active runs if they request more.
     pub fn demand(&self, owner: &str) -> BTreeMap<Band, Resources> {
         self.add_demand(BTreeMap::new(), self.jobs_of(owner))
     }
 
-    /// The same by the index. Empty for an owner without a quota.
+    /// Computes an owner's demand from the index. The result is empty if the owner has no quota.
     fn judged_demand(&mut self, owner: &str) -> BTreeMap<Band, Resources> {
         if !self.quotas.contains_key(owner) {
             return BTreeMap::new();
@@ -149,7 +153,8 @@ impl Ledger {
         mut sum: BTreeMap<Band, Resources>,
         jobs: impl Iterator<Item = (&'a JobKey, &'a Arc<JobRecord>)>,
     ) -> BTreeMap<Band, Resources> {
-        // What schedules hold and their runs have not taken. A schedule comes before its runs.
+        // The resources charged to each schedule that its runs have not used yet. A schedule sorts before its
+        // runs.
         let mut held: BTreeMap<(&str, Band), Resources> = BTreeMap::new();
         for (key, record) in jobs.filter(|(_, record)| !record.is_ended()) {
             for (band, mut demand) in record.demand(self.roster.len()) {
@@ -166,7 +171,7 @@ impl Ledger {
         sum
     }
 
-    /// Makes a change of these jobs, and takes it back if their owners ask for more than before and than they may.
+    /// Applies a change to these jobs, and undoes it if an owner's usage grows beyond their quota or bounds.
     pub(super) fn within_quota(
         &mut self,
         jobs: &[&JobKey],
@@ -198,8 +203,9 @@ impl Ledger {
         Ok(answer)
     }
 
-    /// A task goes on in its old version while the new one fits on no node. So lower limits or another band give no quota back, until
-    /// the placer says that all are replaced. An update from that version counts its limits itself.
+    /// Keeps charging the old version's limits until the placer reports that all its tasks are replaced. A
+    /// task keeps running the old version while the new one fits on no node, so lowering limits or changing
+    /// the band must not free quota yet. An open update from the old version already accounts for this.
     fn keep_earlier_limits(&mut self, key: &JobKey, before: &JobRecord) {
         let (Some(quotas), Some(record)) = (self.quotas.get(&key.owner), self.jobs.get_mut(key)) else {
             return;
@@ -223,8 +229,9 @@ impl Ledger {
         }
     }
 
-    /// Checks the records that jobs of one owner have after a rollback. A quota that was set, has shrunk or has expired since the version was
-    /// submitted does not prevent it. But an owner cannot give room back, use it for another job, and take it again.
+    /// Checks the quota for one owner's jobs, given their records after a rollback. A quota that was set,
+    /// reduced or expired since the version was submitted does not block the rollback. However, an owner
+    /// cannot free quota, spend it on another job, and then reclaim it by rolling back.
     pub(super) fn check_rollback(&self, jobs: &[(&JobKey, &JobRecord)]) -> Result<(), Rejection> {
         let Some((job, _)) = jobs.first() else { return Ok(()) };
         if !self.quotas.contains_key(&job.owner) {
@@ -244,7 +251,8 @@ impl Ledger {
         self.check_quota(&job.owner, &before, &after, submitted_ms)
     }
 
-    /// `back_to_ms`: for a rollback, when its version was submitted.
+    /// Rejects demand that grows beyond the quota. For a rollback, `back_to_ms` is when the target version
+    /// was submitted.
     fn check_quota(
         &self,
         owner: &str,
@@ -285,8 +293,8 @@ impl Ledger {
         Ok(())
     }
 
-    /// Sets the quota of an owner in a band. Those of production and monitoring promise capacity, so together they may not exceed what
-    /// the cell has.
+    /// Sets an owner's quota in a band. Production and monitoring quotas promise capacity, so their sum must
+    /// not exceed the cell's capacity unless forced.
     pub(super) fn set_quota(
         &mut self,
         at: &Context<'_>,
@@ -357,7 +365,7 @@ impl Ledger {
         Ok(CHANGED)
     }
 
-    /// What the quotas of production and monitoring promise together.
+    /// Returns the sum of all unexpired production and monitoring quotas.
     pub fn promised(&self) -> Resources {
         let prod = self.quotas.values().flatten().filter(|(band, _)| band.is_prod());
         prod.filter(|(_, quota)| !quota.has_expired(self.clock_ms)).map(|(_, quota)| &quota.limits).sum()
@@ -409,7 +417,7 @@ impl QuotaReason {
             }
             Self::FreeBand => {
                 let hint =
-                    "free tasks run in what others leave; set the quota of batch, production or monitoring";
+                    "free tasks use only spare capacity; set the quota of batch, production or monitoring";
                 Refusal::invalid("the band free needs no quota").with_hint(hint)
             }
             Self::BadResourceCount => {

@@ -1,8 +1,8 @@
-//! The jobs of the ledger, and queries on them.
+//! The jobs in the ledger, and queries on them.
 //!
-//! Count and kind are read directly from the document, without validating the rest. The state machine needs no more. So
-//! it computes the same on a build that considers a stored document invalid, for instance because a later version wrote
-//! its keys.
+//! The count and kind are read directly from the document, without validating the rest, because the state
+//! machine needs nothing more. It therefore computes the same result on a build that considers a stored
+//! document invalid, for example because the document has keys from a later version.
 
 use alloc::{
     boxed::Box,
@@ -34,17 +34,17 @@ pub struct JobRecord {
     pub version: Version,
     pub document: Value,
     pub images: BTreeMap<String, String>,
-    /// Raised by each change that a user makes.
+    /// Incremented by every change that a user makes.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub revision: u64,
     /// The update that is open, or the last one.
     pub update: Option<Update>,
-    /// It is new, and starts after other jobs (`after`).
+    /// Whether the job is new and is waiting for the jobs in its `after`.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub queued: bool,
-    /// What commands have asked of it while the cell is frozen.
+    /// What users have requested for this job during the current freeze.
     pub asked: Option<Box<Asked>>,
-    /// Of a system job.
+    /// The nodes on which a system job should run.
     #[serde(default, skip_serializing_if = "SystemNodes::is_default")]
     pub nodes: SystemNodes,
     /// All versions, oldest first. Bounded.
@@ -54,48 +54,51 @@ pub struct JobRecord {
     /// Indexes that were stopped by `covey stop JOB/I`.
     #[serde(default)]
     pub stopped_indexes: BTreeSet<u32>,
-    /// For each index the ledger index of its last requested restart.
+    /// For each task index, the ledger index of its last requested restart.
     #[serde(default)]
     pub restarts: BTreeMap<u32, u64>,
     /// Indexes of batch jobs that have completed.
     #[serde(default)]
     pub finished: BTreeMap<u32, Completion>,
-    /// The job has a schedule, and no tasks of its own.
+    /// Set if the job has a schedule, and therefore no tasks of its own.
     pub schedule: Option<ScheduleState>,
-    /// The job is a run of a schedule.
+    /// Set if the job is a scheduled run.
     pub run: Option<ScheduledRun>,
-    /// When the tasks of a batch job could start, if that was after its creation.
+    /// When a batch job's tasks became eligible to start, if that was after its creation.
     pub began_ms: Option<u64>,
-    /// For a batch job under a quota: the highest limits of a task that later versions have lowered, by band.
+    /// For a batch job under a quota, the highest per-task limits that later versions have lowered, by band.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub earlier_limits: BTreeMap<Band, Resources>,
     /// Why the placer has failed the indexes that had not ended.
     pub failure: Option<BatchFailure>,
     pub created_ms: u64,
     pub changed_ms: u64,
-    /// The number of its service address in the cell's range (see `service_address`). Later jobs of this name keep it.
+    /// The position of the job's service address in the cell's range (see `service_address`). Later jobs with
+    /// this name inherit it.
     pub service_address: Option<u16>,
-    /// The job has ended, and only this is kept of it.
+    /// Set once the job has ended and its record has shrunk to a summary.
     pub summary: Option<Summary>,
     /// Fields written by a later version of covey. Preserved.
     #[serde(flatten)]
     pub unknown_fields: UnknownFields,
 }
 
+/// One submitted version of a job.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct VersionRecord {
     pub version: Version,
     pub at_ms: u64,
     pub by: Option<Principal>,
-    /// The node through which it was submitted.
+    /// The node through which the version was submitted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<NodeId>,
     pub document: StoredDocument,
     pub images: BTreeMap<String, String>,
-    /// One of its tasks was ready, and its update, if it had one, was completed. Updates can go back to it.
+    /// Whether one of the version's tasks became ready and its update, if any, completed. Later updates can
+    /// roll back to such a version.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub passed: bool,
-    /// Why it was taken back.
+    /// Why the version was rolled back.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub went_back: Option<UpdateCause>,
     /// The configuration that its document was rendered from, at the last submission.
@@ -106,12 +109,13 @@ pub struct VersionRecord {
     pub unknown_fields: UnknownFields,
 }
 
+/// The final result of one index of a batch job.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Completion {
     pub uid: Uid,
     pub index: u32,
     pub exit: Exit,
-    /// False: it failed and has no retries left.
+    /// False if the task failed and has no retries left.
     pub success: bool,
     /// The last requested restart that this run included (`TaskSpec::restart_at`). A failure from before the last
     /// restart is ignored; a success always counts.
@@ -120,14 +124,14 @@ pub struct Completion {
 }
 
 impl VersionRecord {
-    /// The job as it was submitted. None: it cannot be read.
+    /// Returns the job as submitted, or `None` if its document cannot be parsed.
     pub(crate) fn job(&self) -> Option<Job> {
         Job::from_document(&self.document.value()).ok()
     }
 }
 
 impl JobRecord {
-    /// The indexes that would run if a user had not stopped them one by one.
+    /// Returns the indexes that would be running if a user had not stopped them individually.
     pub fn stopped_tasks(&self) -> impl Iterator<Item = u32> {
         self.stopped_indexes.iter().copied().filter(move |index| {
             !self.stopped
@@ -137,17 +141,18 @@ impl JobRecord {
         })
     }
 
-    /// Parses the job's document. An error concerns this job alone: show the job as blocked, with the message.
+    /// Parses the job's document. An error affects only this job, which callers should show as blocked with
+    /// the error message.
     pub fn job(&self) -> Result<Job, DocumentError> {
         Job::from_document(&self.document)
     }
 
-    /// The version to which the open update can go back, and the present one, as far as they can be read.
+    /// Returns the open update's rollback target and the current version, skipping any that cannot be parsed.
     pub(super) fn versions_in_use(&self) -> impl Iterator<Item = Job> {
         self.settled_record().and_then(VersionRecord::job).into_iter().chain(self.job().ok())
     }
 
-    /// All indexes are below it.
+    /// Returns the number of task indexes.
     pub fn count(&self) -> u32 {
         if self.is_system() {
             return self.nodes.list.len() as u32;
@@ -156,7 +161,7 @@ impl JobRecord {
         count.and_then(|count| u32::try_from(count).ok()).unwrap_or(0).min(MAX_COUNT)
     }
 
-    /// Whether the ports of its tasks refuse clients outside the cell.
+    /// Whether the tasks' ports reject clients outside the cell.
     pub fn is_closed(&self) -> bool {
         self.document["public"] != true
     }
@@ -165,7 +170,7 @@ impl JobRecord {
         self.document.get("kind").and_then(Value::as_str) == Some("batch")
     }
 
-    /// Whether it is a batch job and every index has succeeded or failed.
+    /// Whether this is a batch job whose indexes have all succeeded or failed.
     pub fn is_finished(&self) -> bool {
         if let Some(Summary { count, succeeded, failed, .. }) = self.summary {
             return count > 0 && succeeded.saturating_add(failed) == count;
@@ -174,31 +179,34 @@ impl JobRecord {
         self.is_batch() && count > 0 && self.finished.range(..count).count() == count as usize
     }
 
-    /// Stopped or finished: a new submission under its name creates another job (PROTOCOL 1).
+    /// Whether the job is stopped or finished. Submitting its name again then creates a job with a new uid
+    /// (PROTOCOL 1).
     pub fn is_ended(&self) -> bool {
         self.stopped || self.is_finished()
     }
 
-    /// The indexes that should run: all below the count, without stopped and completed ones. None for a stopped job.
+    /// Returns the indexes that should run: those below the count that are neither stopped nor completed. A
+    /// stopped job has none.
     pub fn desired_indexes(&self) -> impl Iterator<Item = u32> + '_ {
         let count = if self.stopped || self.schedule.is_some() { 0 } else { self.count() };
         let active = (0..count).filter(|index| !self.nodes.is_inactive(*index));
         active.filter(|index| !self.stopped_indexes.contains(index) && !self.finished.contains_key(index))
     }
 
-    /// The ledger index of the last requested restart. 0: none.
+    /// Returns the ledger index of the last requested restart, or 0 if there was none.
     pub fn restart_at(&self, index: u32) -> u64 {
         self.restarts.get(&index).copied().unwrap_or(0)
     }
 
-    /// Restarts `index`, also if it failed or was stopped. Not for an index that succeeded.
+    /// Restarts `index`, even if it failed or was stopped. Must not be called for an index that succeeded.
     pub(super) fn restart(&mut self, index: u32, entry: u64) {
         self.stopped_indexes.remove(&index);
         self.finished.remove(&index);
         self.restarts.insert(index, entry);
     }
 
-    /// An index that is removed and added again later starts as if it were new, unless it has succeeded. No bound counts such indexes.
+    /// Drops the state of indexes beyond the count, which no bound accounts for. If such an index is added
+    /// again, it starts afresh unless it had succeeded.
     pub(super) fn forget_indexes_beyond_count(&mut self) {
         let count = self.count();
         self.stopped_indexes.retain(|index| *index < count);
@@ -224,7 +232,7 @@ impl JobRecord {
         }
     }
 
-    /// The count for people: of a summary, the one that the job had.
+    /// Returns the count to display. For a summary, this is the count that the job last had.
     pub fn last_count(&self) -> u32 {
         let now = || if self.is_system() { self.nodes.active() } else { self.count() };
         self.summary.as_ref().map_or_else(now, |summary| summary.count)
@@ -235,7 +243,7 @@ impl JobRecord {
         self.finished.range(..self.last_count()).map(|(_, done)| done).find(|done| !done.success)
     }
 
-    /// Why a batch job has failed, or will: a sentence.
+    /// Returns a sentence that explains why a batch job has failed or is going to fail.
     pub fn failure_text(&self) -> Option<String> {
         let done = self.first_failure()?;
         let failure = self.failure.as_ref().map(ToString::to_string);
@@ -262,13 +270,13 @@ impl JobRecord {
 }
 
 impl Ledger {
-    /// The job with this uid. None if a later job has its name.
+    /// Returns the job with this uid, or `None` if it was deleted or a later job took its name.
     pub fn job_by_uid(&self, uid: Uid) -> Option<(&JobKey, &JobRecord)> {
         let key = self.index().by_uid.get(&uid)?.clone();
         self.jobs.range(key..).next().map(|(key, record)| (key, &**record))
     }
 
-    /// The job's record, to change it. Clones of the ledger keep the old one.
+    /// Returns the job's record for modification. Clones of the ledger keep the old record.
     pub(super) fn job_mut(&mut self, key: &JobKey) -> Option<&mut JobRecord> {
         self.jobs.get_mut(key).map(Arc::make_mut)
     }

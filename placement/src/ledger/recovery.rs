@@ -1,5 +1,5 @@
-//! Recoveries: a survivor continues the ledger from its copy under a new cell generation (PROTOCOL 28 to 31, 114 to 119). `held` has
-//! what the copy lacked.
+//! Recovery, in which a surviving node continues the ledger from its own copy under a new cell generation
+//! (PROTOCOL 28 to 31, 114 to 119). The `held` module handles changes that the copy lacked.
 
 use alloc::{
     collections::{BTreeMap, BTreeSet},
@@ -13,19 +13,21 @@ use serde::{Deserialize, Serialize};
 use super::{Answer, Held, Ledger, Refusal, Rejection, apply::Context};
 use crate::ids::{NodeId, Uid};
 
-/// A recovery skips so many indexes for each number of a generation. Nodes remember indexes of lost entries, also of those of a rival
-/// generation, such as that of a restart (PROTOCOL 33).
+/// How many ledger indexes a recovery skips per generation number. Nodes remember the indexes of lost
+/// entries, even from a rival generation. For example, a restart is identified by its ledger index (PROTOCOL
+/// 33).
 const SKIPPED_INDEXES: u64 = 1_000_000;
-/// So many recoveries keep their digests. For a node from before them, each difference is held.
+/// How many recent recoveries keep their digests. If a node predates them, all its differences are held.
 const MAX_WITH_DIGESTS: usize = 4;
-/// The most decisions that are remembered. A change whose decision is forgotten can be held again.
+/// Maximum number of remembered decisions. A change can be held again once its decision is forgotten.
 const MAX_DECISIONS: usize = 10_000;
 
-/// Names a cell generation (PROTOCOL 31). Each has a Raft log of its own.
+/// Identifies a cell generation, so that one of two concurrent recoveries wins (PROTOCOL 31). Each generation
+/// has its own Raft log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct CellGeneration {
     pub number: u64,
-    /// The node that has recovered the cell. None: the first generation.
+    /// The node that recovered the cell, or `None` for the first generation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub by: Option<NodeId>,
 }
@@ -43,7 +45,8 @@ impl Default for CellGeneration {
     }
 }
 
-/// A node's signature of the number of the cell generation that it has begun (PROTOCOL 116). Both parts are in hex.
+/// A node's signature over the number of the cell generation that it began, to which other nodes give way
+/// (PROTOCOL 116). The key and signature are in hex.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RecoveryProof {
     pub number: u64,
@@ -55,7 +58,7 @@ pub struct RecoveryProof {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Recoveries {
-    /// Oldest first.
+    /// All recoveries, oldest first.
     pub(super) list: Vec<Recovery>,
     pub(super) unheard: BTreeSet<NodeId>,
     /// Changes that wait for an operator, by their names.
@@ -64,7 +67,7 @@ pub struct Recoveries {
     pub(super) decided: BTreeSet<u64>,
     /// Jobs that this ledger has known, although they were created after the index of a recovery.
     pub(super) known_jobs: BTreeSet<Uid>,
-    /// One for each recovery, oldest first.
+    /// One proof per recovery, oldest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub proofs: Vec<RecoveryProof>,
 }
@@ -72,12 +75,13 @@ pub struct Recoveries {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct Recovery {
     pub(super) generation: CellGeneration,
-    /// The number of the copy's generation, and the copy's last entry that was known to be committed.
+    /// The generation of the copy from which the cell was recovered. `index` is the copy's last entry that
+    /// was known to be committed.
     from: u64,
     pub(super) index: u64,
     /// Wall time, milliseconds since 1970.
     at_ms: u64,
-    /// The digests of all that the copy contained. They show which side has changed something since.
+    /// The digests of every item in the copy. They show which side has changed an item since.
     pub(super) digests: Arc<BTreeSet<u64>>,
     /// The copy's last entry.
     pub(super) last_index: u64,
@@ -89,13 +93,14 @@ pub(super) struct Recovery {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RecoveryStep {
-    /// The node has given way, and has reported its tasks and all that it alone had.
+    /// The node has given way, and has reported its tasks and the changes that only it had.
     Returned(NodeId),
-    /// An operator says that these nodes are off.
+    /// An operator declares these nodes to be off.
     Off(BTreeSet<NodeId>),
     /// A node that has given way reports a change.
     Hold(Arc<Held>),
-    /// An operator adopts or drops held changes. `jobs`: held tasks of these jobs end, unless their job is adopted.
+    /// An operator adopts or drops held changes. The held tasks of `jobs` are stopped unless their job is
+    /// adopted.
     Decide { names: BTreeSet<String>, adopt: bool, jobs: BTreeSet<Uid> },
 }
 
@@ -105,13 +110,15 @@ impl Recoveries {
         self.list.is_empty()
     }
 
-    /// Whether the ledger has had this job of another cell generation. If it lacks the job now, the job was deleted.
+    /// Whether the ledger has ever contained this job from another cell generation. If so, the job's absence
+    /// means that it was deleted.
     pub(crate) fn has_known(&self, job: Uid) -> bool {
         self.known_jobs.contains(&job)
             || self.list.iter().any(|recovery| recovery.from == job.cell && job.index <= recovery.index)
     }
 
-    /// The first recovery that separates two ledgers of a cell. None: they have the same generation.
+    /// Returns the recovery at which two ledgers of a cell diverged, or `None` if they have the same
+    /// generation.
     pub(super) fn fork<'a>(&'a self, other: &'a Recoveries) -> Option<&'a Recovery> {
         let pairs = self.list.iter().zip(&other.list);
         let common = pairs.take_while(|(a, b)| a.generation == b.generation).count();
@@ -131,8 +138,9 @@ impl Ledger {
         self.recoveries.unheard.difference(&self.removed).copied().collect()
     }
 
-    /// The first state of the cell generation `number`, which the node `by` begins with this ledger. `committed`: this ledger without the
-    /// last entries of which it is not known whether they were committed. `at_ms`: milliseconds since 1970.
+    /// Returns the initial state of cell generation `number`, which the node `by` starts from this ledger.
+    /// `committed` is this ledger without the trailing entries that may be uncommitted. `at_ms` is in
+    /// milliseconds since 1970.
     pub fn recovered(
         &self,
         committed: &Ledger,

@@ -1,4 +1,4 @@
-//! The end of users, logins and tokens.
+//! Revokes users, logins and tokens.
 
 use alloc::{
     format,
@@ -19,7 +19,8 @@ use crate::{
 };
 
 impl Ledger {
-    /// Ends a login, which is named by the beginning of its key's hash. Not the last one: without any, all keys would be accepted.
+    /// Revokes the login whose key hash starts with `id`. The last login cannot be revoked, because an empty
+    /// list would accept every key.
     fn remove_login(&mut self, principal: &Principal, id: &str) -> Result<Answer, Rejection> {
         let who = &principal.0;
         let logins = &mut self.principals.get_mut(principal).ok_or_else(|| no_user(principal))?.logins;
@@ -36,8 +37,8 @@ impl Ledger {
         }
     }
 
-    /// Ends a user's access, or only one login. The record of the jobs' owner goes, too: its name stays taken as long as there are
-    /// jobs.
+    /// Revokes a user's access, or only one login. A removed user's record is deleted, but their name stays
+    /// reserved while they have jobs.
     pub(super) fn remove_user(
         &mut self,
         principal: &Principal,
@@ -48,12 +49,12 @@ impl Ledger {
         }
         self.principals.remove(principal).ok_or_else(|| no_user(principal))?;
         self.removed_users.insert(principal.clone());
-        // Else whoever has one could log in again.
+        // Otherwise anyone with one of the user's tokens could log in again.
         self.tokens.retain(|_, token| token.name.as_ref() != Some(&principal.0));
         Ok(CHANGED)
     }
 
-    /// Whoever gets the name of a removed user would get his jobs.
+    /// Rejects the name of a removed user who still owns something, because a new user would inherit it.
     pub(super) fn check_removed(&self, name: &str) -> Result<(), Rejection> {
         if !self.removed_users.contains(&Principal(name.into())) {
             return Ok(());
@@ -75,7 +76,7 @@ impl Ledger {
         }
     }
 
-    /// The members that joined with a token, also after it has expired or was removed.
+    /// Returns the members that joined with a token, even if it has since expired or been removed.
     pub fn nodes_of_token(&self, hash: &str) -> Vec<NodeId> {
         let has_used = |node: &NodeId| {
             self.tokens.get(hash).is_some_and(|token| token.used_by.contains(&node.to_string()))
@@ -137,8 +138,9 @@ impl RemovalReason {
                 Refusal::not_found(message, "`covey user ls` lists them")
             }
             Self::JobsStillRun { name } => {
-                let message =
-                    format_args!("the user `{name}` was removed, and his jobs still run: the name is taken");
+                let message = format_args!(
+                    "the user `{name}` was removed, and their jobs still run: the name is taken"
+                );
                 let hint = format!("`covey jobs` lists them; stop them first: covey stop {name}/JOB");
                 Refusal::conflict(message, &hint)
             }

@@ -1,16 +1,16 @@
-//! Answers to earlier requests. They make requests idempotent.
+//! Remembers the responses to recent requests, which makes retries idempotent.
 
 use alloc::sync::Arc;
 
 use super::{Answer, AnsweredRequest, Ledger, RequestStamp};
 
-/// Remembered requests for each principal. A client repeats only its last few.
+/// How many requests are remembered per principal. A client retries only its last few.
 pub(super) const MAX_REQUESTS_PER_PRINCIPAL: usize = 1024;
-/// Principals whose requests are remembered. Beyond it, the one whose last request is oldest is dropped.
+/// How many principals have their requests remembered. Beyond this, the least recently active one is dropped.
 pub(super) const MAX_PRINCIPALS: usize = 256;
 
 impl Ledger {
-    /// The first answer to this request.
+    /// Returns the original response if this request was already applied.
     pub fn previous_answer(&self, stamp: &RequestStamp) -> Option<&Answer> {
         let mine = self.requests.get(&stamp.principal.account())?;
         mine.iter().rev().find(|known| known.id == stamp.id).map(|known| &known.answer)

@@ -1,6 +1,7 @@
-//! Restores a snapshot, in parts that fit into entries. `plan` makes them.
+//! Restores a snapshot in parts that each fit in one entry. The `plan` module creates the parts.
 //!
-//! Its jobs are new submissions. They were admitted once, so quota and bounds are not asked again.
+//! The snapshot's jobs become new submissions. They were admitted before, so quotas and bounds are not
+//! checked again.
 
 mod key_changes;
 mod plan;
@@ -30,7 +31,7 @@ use crate::{
     task::{Cause, Exit},
 };
 
-/// It takes effect completely or not at all, in the order of its fields.
+/// One entry of a restore. It is applied atomically, in the order of its fields.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RestorePart {
@@ -42,50 +43,55 @@ pub struct RestorePart {
     pub jobs: Vec<RestoredJob>,
 }
 
-/// All but the jobs. Users and owners that it does not name keep what they have.
+/// Everything that a restore sets apart from jobs. Users and owners who are not listed are left unchanged.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RestoredCell {
-    /// Its store and its receivers of alerts are not used: their passwords are sealed to one cell.
+    /// The backup store and the alert receivers are not restored, because their passwords are sealed to one
+    /// cell.
     pub settings: Settings,
     pub quotas: BTreeMap<String, BTreeMap<Band, Quota>>,
     pub bounds: BTreeMap<String, Share>,
     pub users: BTreeMap<Principal, RestoredUser>,
     pub removed_users: BTreeSet<Principal>,
-    /// No fencing token of the snapshot's cell was higher at its time. None: this ledger continues that cell's.
+    /// An upper bound for the fencing tokens issued before the snapshot, or `None` if this ledger already
+    /// continues that sequence.
     pub last_fencing_token: Option<u64>,
 }
 
-/// A user without his logins.
+/// A user without their logins.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestoredUser {
     pub role: Role,
     pub grants: BTreeSet<String>,
 }
 
-/// A job. All fields but the first count only if it is created.
+/// A job to restore. The fields other than `submission` apply only if the job is created.
 #[serde_with::apply(bool => #[serde(default, skip_serializing_if = "crate::is_default")])]
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct RestoredJob {
     pub submission: Submission,
-    /// It does not wait for its `after`: it had started, and one of those jobs has ended.
+    /// Whether the job skips waiting for its `after`, because it had already started and one of those jobs
+    /// has ended.
     pub released: bool,
-    /// Its schedule is paused.
+    /// Whether the job's schedule is paused.
     pub paused: bool,
-    /// The number of its schedule's newest run.
+    /// The number of the job's latest scheduled run.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub runs: u64,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub stopped_indexes: Vec<u32>,
-    /// A success is final (PROTOCOL 24).
+    /// The indexes that had succeeded. They do not run again, because a success is final (PROTOCOL 24).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub succeeded: Vec<u32>,
 }
 
 impl Ledger {
-    /// What a snapshot keeps: what people have asked for (PROTOCOL 267). Users still have their logins.
+    /// Reduces the ledger to what users have requested, because a snapshot must not identify members
+    /// (PROTOCOL 267). Users keep their logins.
     ///
-    /// The members in `numbers` stay as machines for `covey whatif`, each under its number, with what a plan looks at.
+    /// The members in `numbers` are kept for `covey whatif`, under their new numbers and with the fields that
+    /// planning needs.
     pub fn without_members(self, numbers: &BTreeMap<NodeId, NodeId>) -> Ledger {
         let Ledger { cell, applied, level, settings, freeze, fencing_offset, clock_ms, mut jobs, .. } = self;
         let Ledger { principals, removed_users, quotas, bounds, roster, leases, .. } = self;
@@ -115,7 +121,7 @@ impl Ledger {
         let mut new = self.clone();
         part.cell.iter().try_for_each(|cell| new.restore_cell(at, cell))?;
         for job in &part.stop {
-            // It may have been deleted since.
+            // Stopping fails only if the job has been deleted since the restore was planned.
             let _ = new.stop(at, job, None);
         }
         let documents = part.jobs.iter().map(|job| (&job.submission.job, &job.submission.document));
@@ -157,7 +163,7 @@ impl Ledger {
         cell.last_fencing_token.map_or(Ok(()), |token| self.continue_tokens_above(at, token))
     }
 
-    /// A user whom this cell has removed stays removed, and one who has another role here keeps it.
+    /// Restores a user, unless this cell has removed them or given them a different role.
     fn restore_user(
         &mut self,
         at: &Context<'_>,

@@ -1,4 +1,4 @@
-//! Rights: which principal may change the ledger how, and whose jobs he may change or read.
+//! Authorization: which commands a principal may propose, and whose jobs they may change or read.
 
 use alloc::{
     collections::BTreeSet,
@@ -23,16 +23,16 @@ impl Ledger {
     pub fn role(&self, principal: &Principal) -> Option<Role> {
         match self.principals.get(principal) {
             Some(record) => Some(record.role),
-            // A task is a plain user, whatever its owner is.
+            // A task is a plain user, whatever its owner's role.
             None if principal.is_task() => self.job_with_identity(principal).map(|_| Role::User),
             None => (principal.0 == ROOT).then_some(Role::Admin),
         }
     }
 
-    /// Whether the principal may propose this command. Checked before the command is proposed.
+    /// Checks that the principal may issue this command, before it is proposed.
     ///
     /// # Errors
-    /// `denied`, with who may do it.
+    /// Returns `denied`, with a hint about who may issue it.
     pub fn authorize(&self, principal: &Principal, command: &Command) -> Result<(), Refusal> {
         let role = self.role(principal).ok_or_else(|| self.unknown_principal(principal))?;
         self.may(principal, role, command)?;
@@ -50,7 +50,8 @@ impl Ledger {
         self.authorize_identities(principal, command)
     }
 
-    /// Whether a principal may change the jobs of an owner: his own, those of a team, or all.
+    /// Whether a principal may change an owner's jobs, as that owner, as a team member, or with the right to
+    /// change all jobs.
     pub fn may_change(&self, principal: &Principal, owner: &str) -> bool {
         let of_owner = || self.has_right(principal, &format!("{}{owner}", grants::JOBS));
         let known = self.role(principal).is_some_and(|role| !role.is_for_nodes());
@@ -62,7 +63,7 @@ impl Ledger {
         self.may_change(principal, owner) || self.has_right(principal, grants::READ_JOBS)
     }
 
-    /// The owners whose jobs [`Ledger::may_read`] lets a principal see. None: all.
+    /// Returns the owners whose jobs the principal may read, or `None` if they may read all jobs.
     pub fn readable_owners(&self, principal: &Principal) -> Option<BTreeSet<String>> {
         if self.has_right(principal, grants::READ_JOBS) || self.has_right(principal, grants::ADMIN_JOBS) {
             return None;
@@ -80,7 +81,8 @@ impl Ledger {
         })
     }
 
-    /// More tasks need what a new job needs, in each version that they may get: a right may have been taken away.
+    /// Checks that adding tasks is authorized like a new job, for each version that they might run. A right
+    /// may have been revoked since the submission.
     pub(super) fn authorize_growth(
         &self,
         principal: &Principal,
@@ -92,7 +94,7 @@ impl Ledger {
         record.versions_in_use().try_for_each(|job| self.authorize_job(principal, &key.owner, &job))
     }
 
-    /// A version that does not run any more needs its rights again.
+    /// Checks the rights again for a rollback to a version that is no longer running.
     pub(super) fn authorize_rollback(
         &self,
         principal: &Principal,
@@ -104,7 +106,8 @@ impl Ledger {
                 self.jobs.get(key).filter(|record| to.is_some() || record.open_update().is_none())?;
             let version = record.version_that_ran(key, to).ok()?;
             let mut job = record.version_record(version)?.job()?;
-            // The quota decides about the band, also one that has expired.
+            // If the band has a quota, even an expired one, the quota check decides instead of the band
+            // right.
             if self.quotas.get(&key.owner).is_some_and(|bands| bands.contains_key(&job.band)) {
                 job.band = Band::Batch;
             }

@@ -22,26 +22,27 @@ const MAX_PROOF_BYTES: usize = 144;
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Member {
     pub name: String,
-    /// Index of the entry that admitted it (PROTOCOL 8).
+    /// The index of the entry that admitted the node, which determines its initial promise (PROTOCOL 8).
     pub admitted: u64,
-    /// The hash of the token with which it joined.
+    /// The hash of the token with which the node joined.
     pub token: Option<String>,
-    /// SHA-256 of its public key, in hex. Its id has only 64 bits, so a search can find another key with the same id.
+    /// The SHA-256 of the node's public key, in hex. A node id has only 64 bits, so a brute-force search
+    /// could find another key with the same id.
     pub key_hash: Option<String>,
-    /// Set by operators. They override the labels that the agent detects.
+    /// Labels set by operators. They override the labels that the agent detects.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
     /// Last known address, `IP:PORT`.
     pub addr: Option<String>,
-    /// It is being drained: its tasks move to other nodes, and it gets no new ones.
+    /// Whether the node is draining: its tasks move to other nodes, and it gets no new ones.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub draining: bool,
     /// Tasks that have not moved by this time are stopped. Milliseconds since 1970.
     pub drain_deadline_ms: Option<u64>,
-    /// It is about to leave the cell, or to become a worker, so it must not vote.
+    /// Whether the node is about to leave the cell or become a worker, and so must not vote.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub leaving: bool,
-    /// None: it is a full node.
+    /// Set for a worker, and `None` for a full node.
     pub worker: Option<Worker>,
     /// Fields written by a later version of covey. Preserved.
     #[serde(flatten)]
@@ -49,13 +50,13 @@ pub struct Member {
 }
 
 impl Ledger {
-    /// The name of a node. One outside of the roster has its id.
+    /// Returns a node's name, or its id if it is not in the roster.
     pub fn member_name(&self, node: NodeId) -> String {
         self.roster.get(&node).map_or_else(|| format!("{node}"), |member| member.name.clone())
     }
 
-    /// Admits a node. A member that returns with another name is renamed; its `admitted` index stays (PROTOCOL 8).
-    /// Returns the index of the entry that admitted the node, and whether anything changed.
+    /// Admits a node. A member that returns with another name is renamed, but keeps the `admitted` index on
+    /// which its promise is based (PROTOCOL 8). Returns that index, and whether anything changed.
     pub(super) fn add_member(
         &mut self,
         at: &Context<'_>,

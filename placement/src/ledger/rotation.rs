@@ -1,5 +1,5 @@
-//! Rotations: the cell replaces its certificate authority while it runs (PROTOCOL 290 to 297). The ledger has no private key of either
-//! authority.
+//! Rotation replaces the cell's certificate authority while the cell runs (PROTOCOL 290 to 297). The ledger
+//! never contains either authority's private key.
 
 use alloc::{
     collections::BTreeSet,
@@ -16,26 +16,27 @@ use super::{
 };
 use crate::ids::{CellId, NodeId, Principal};
 
-/// Allowed values of [`Rotation::grace_ms`]. Connected users need a moment, and each certificate of a node has three days left.
+/// The valid range of `Rotation::grace_ms`. Connected users need a moment to get new certificates, and a
+/// node's certificate is only guaranteed to last three more days.
 const GRACE_RANGE_MS: core::ops::RangeInclusive<u64> = 1_000..=48 * 3_600_000;
 
-/// The newest rotation: all that a node has to know of it.
+/// Everything that a node needs to know about the latest rotation.
 #[serde_with::apply(BTreeSet => #[serde(default, skip_serializing_if = "BTreeSet::is_empty")])]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rotation {
-    /// The index of the entry that has started it.
+    /// The index of the entry that started the rotation.
     pub id: u64,
     pub by: Option<Principal>,
-    /// Milliseconds since 1970.
+    /// When the rotation started, in milliseconds since 1970.
     pub started_ms: u64,
     pub stage: RotationStage,
-    /// When that stage began, in milliseconds since 1970.
+    /// When the current stage began, in milliseconds since 1970.
     pub stage_ms: u64,
-    /// How long the stage `Switch` lasts at least, so that users can connect.
+    /// The minimum duration of the `Switch` stage, which gives users time to connect.
     pub grace_ms: u64,
     /// The fingerprint of the authority that is replaced.
     pub old: CellId,
-    /// None: the placer has not made it yet.
+    /// The new authority, once the placer has created it.
     pub new: Option<NewAuthority>,
     /// The nodes that have not completed this stage.
     pub waiting: BTreeSet<NodeId>,
@@ -45,11 +46,12 @@ pub struct Rotation {
     pub missed: BTreeSet<NodeId>,
 }
 
-/// How far a rotation is.
+/// The stage of a rotation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum RotationStage {
-    /// Nodes get certificates of the new authority, and voters its key. They still use the old one.
+    /// Nodes get certificates from the new authority, and voters get its key. The old authority is still in
+    /// use.
     Prepare,
     /// Nodes use the new authority, and still accept the old one. Users get new certificates, and values are sealed again.
     Switch,
@@ -61,12 +63,12 @@ pub enum RotationStage {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewAuthority {
     pub fingerprint: CellId,
-    /// PEM.
+    /// The authority's certificate, in PEM.
     pub certificate: String,
 }
 
-/// An entry about a rotation. Admins propose the first two, the placer all others. One that names another rotation or authority than the
-/// present one changes nothing.
+/// A step of a rotation. Admins propose `Start` and `Finish`, and the placer proposes the rest. A step that
+/// names a stale rotation or authority has no effect.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RotationStep {
@@ -74,13 +76,14 @@ pub enum RotationStep {
     Start { old: CellId, grace_ms: u64 },
     /// Shortens the grace period to its minimum.
     Finish,
-    /// Names the new authority. A placer without the key of an earlier offer replaces it.
+    /// Announces the new authority. A placer that lacks the key of an earlier offer replaces that offer.
     Offer { id: u64, new: NewAuthority },
     /// These nodes have completed the stage.
     Reached { new: CellId, stage: RotationStage, nodes: BTreeSet<NodeId> },
-    /// Begins the stage `Switch`, and ends all tokens for joins and logins.
+    /// Begins the `Switch` stage and revokes all join and login tokens.
     Switch { new: CellId },
-    /// Replaces values by their [`Sealed::id`]. One that was set meanwhile has another id, and stays.
+    /// Replaces sealed values, identified by `Sealed::id`. A value that has changed in the meantime has a
+    /// different id and is left alone.
     Reseal { new: CellId, values: Vec<(String, Sealed)> },
     /// Begins the stage `Done`, unless a value is still sealed to the old authority.
     End { new: CellId },
@@ -102,14 +105,14 @@ impl Rotation {
         self.new_fingerprint() == Some(authority) || self.is_running() && self.old == *authority
     }
 
-    /// When the grace period ends, in milliseconds since 1970. None: it has not begun, or the rotation is done.
+    /// Returns when the grace period ends, in milliseconds since 1970, or `None` outside the `Switch` stage.
     pub fn grace_ends_ms(&self) -> Option<u64> {
         (self.stage == RotationStage::Switch).then(|| self.stage_ms.saturating_add(self.grace_ms))
     }
 }
 
 impl Ledger {
-    /// The rotation, unless it is done.
+    /// Returns the rotation in progress, if any.
     pub fn running_rotation(&self) -> Option<&Rotation> {
         self.rotation.as_deref().filter(|rotation| rotation.is_running())
     }
@@ -120,7 +123,8 @@ impl Ledger {
         missed.copied().filter(|node| self.roster.contains_key(node)).collect()
     }
 
-    /// Refuses a value that is sealed to the authority which the last rotation has retired: nobody could open it.
+    /// Rejects a value that is sealed to the authority that the last rotation retired, because nobody could
+    /// decrypt it.
     pub(super) fn check_sealed(&self, command: &Command) -> Result<(), Rejection> {
         let retired = self.rotation.as_ref().filter(|rotation| !rotation.is_running());
         if retired.is_some_and(|rotation| command.sealed().iter().any(|it| it.authority == rotation.old)) {
@@ -156,13 +160,13 @@ impl Ledger {
                 }
             }
             RotationStep::Switch { new } if is_at(new, RotationStage::Prepare) => {
-                // They have joined with a certificate of the old authority.
+                // Nodes that joined during the rotation got their certificates from the old authority.
                 let joined = self.roster.iter().filter(|(_, member)| member.admitted > rotation.id);
                 rotation.behind.extend(joined.map(|(node, _)| *node).collect::<Vec<_>>());
                 rotation.stage = RotationStage::Switch;
                 rotation.stage_ms = at.ms;
                 rotation.waiting = members();
-                // Their secrets may have been sent to whoever has the old key.
+                // The tokens' secrets may have been sent to whoever holds the old key.
                 self.tokens.retain(|_, token| token.is_for_metrics);
             }
             RotationStep::Reseal { new, values } if is_at(new, RotationStage::Switch) => {
@@ -225,7 +229,7 @@ impl RotationReason {
             }
             Self::BadGrace => Refusal::invalid("the grace period of a rotation is from 1 s to 48 h"),
             Self::Running { by } => {
-                let hint = "`covey cell rotate --finish` waits for its end; then another one can begin";
+                let hint = "`covey cell rotate --finish` waits for it to end; then you can start another";
                 Refusal::conflict(format_args!("a rotation that {by} has started is running"), hint)
             }
         }

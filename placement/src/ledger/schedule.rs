@@ -1,5 +1,6 @@
-//! Schedules and deadlines of batch jobs (PROTOCOL 110 to 113). The placer reads the clock and the time zones (`crate::timed`). Its
-//! steps name the state that they were computed from, so each takes effect once.
+//! Schedules and deadlines of batch jobs (PROTOCOL 110 to 113). Only the placer reads the clock and the time
+//! zone database (`crate::timed`). Each of its steps names the state from which it was computed, so it takes
+//! effect at most once.
 
 use alloc::{collections::BTreeSet, format, string::String, sync::Arc, vec::Vec};
 use core::cmp::Reverse;
@@ -22,28 +23,29 @@ use crate::{
 };
 
 const MAX_SKIPPED: usize = 5;
-/// So many of the last failed runs stay, however many successes follow them.
+/// How many recent failed runs are kept, however many successes follow them.
 const MAX_KEPT_FAILURES: usize = 5;
-/// Most schedules of an owner with more than one time in a minute. Each run is two entries of the ledger.
+/// Maximum number of schedules per owner that fire more than once a minute. Each run costs two ledger
+/// entries.
 const MAX_FAST_SCHEDULES: usize = 10;
 
-/// How far a schedule has got. Times are milliseconds since 1970.
+/// The progress of a schedule. Times are milliseconds since 1970.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ScheduleState {
-    /// All times up to this one have a run, or were skipped.
+    /// Every scheduled time up to this one has had a run or was skipped.
     pub until_ms: u64,
     /// The number of the newest run.
     pub runs: u64,
     pub paused: bool,
-    /// The last times without a run, oldest first.
+    /// The most recently skipped times, oldest first.
     pub skipped: Vec<Skipped>,
     /// Fields written by a later version of covey. Preserved.
     #[serde(flatten)]
     pub unknown_fields: UnknownFields,
 }
 
-/// Consecutive times of a schedule that have no run.
+/// A range of consecutive scheduled times that were skipped.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Skipped {
     pub first_ms: u64,
@@ -98,32 +100,34 @@ pub enum PredecessorEnd {
     Failed { name: String },
 }
 
-/// What a job has that a schedule has created.
+/// The details of a job that a schedule created.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScheduledRun {
-    /// From 1.
+    /// The run number, starting at 1.
     pub number: u64,
     #[serde(flatten)]
     pub time: RunTime,
-    /// It was started by `covey trigger`.
+    /// Whether `covey trigger` started the run.
     pub manual: bool,
 }
 
-/// The time that a run is for.
+/// The scheduled time of a run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunTime {
     /// Milliseconds since 1970.
     pub ms: u64,
-    /// RFC 3339, in the schedule's zone.
+    /// The time in RFC 3339 format, in the schedule's time zone.
     pub local: String,
 }
 
-/// What the placer does with a job because a time has come, or another job has failed.
+/// An action that the placer takes on a job because a scheduled time or deadline has arrived, or another job
+/// has failed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TimedStep {
     pub job: JobKey,
     pub uid: Uid,
-    /// The step counts only while the job has this revision and this [`JobRecord::timed_since_ms`].
+    /// The step applies only if the job still has this revision and `JobRecord::timed_since_ms` still equals
+    /// `since_ms`.
     pub revision: u64,
     pub since_ms: u64,
     pub action: TimedAction,
@@ -137,14 +141,14 @@ pub enum TimedAction {
     Skip(Skipped),
     /// Stops the schedule's runs that have not ended.
     StopRuns,
-    /// All indexes that have not ended fail.
+    /// Fails all unfinished indexes.
     Fail {
         reason: BatchFailure,
     },
 }
 
 impl ScheduledRun {
-    /// The environment variables of its tasks.
+    /// Returns the environment variables for the run's tasks.
     pub(crate) fn variables(&self) -> impl Iterator<Item = (String, String)> {
         RUN_VARIABLES.map(String::from).into_iter().zip([format!("{}", self.number), self.time.local.clone()])
     }
@@ -162,10 +166,11 @@ impl ScheduleState {
         self.until_ms = new.last_ms;
     }
 
-    /// Returns whether that is a change. The times of a pause get no runs.
+    /// Pauses or resumes the schedule, and returns whether that changed anything. Times that fall within a
+    /// pause get no runs.
     pub(super) fn set_paused(&mut self, paused: bool, now_ms: u64) -> bool {
         if self.paused && !paused {
-            // Also backwards, which repairs what a placer with a wrong clock has done.
+            // This can move backwards, which repairs the damage from a placer with a wrong clock.
             self.until_ms = now_ms;
         }
         core::mem::replace(&mut self.paused, paused) != paused
@@ -173,12 +178,13 @@ impl ScheduleState {
 }
 
 impl JobRecord {
-    /// The time after which its schedule goes on, or from which its deadline counts. Milliseconds since 1970.
+    /// Returns the time from which the job's schedule continues or its deadline counts, in milliseconds since
+    /// 1970.
     pub fn timed_since_ms(&self) -> u64 {
         self.schedule.as_ref().map(|state| state.until_ms).or(self.began_ms).unwrap_or(self.created_ms)
     }
 
-    /// The tasks of a batch job may start, or start again after it has ended.
+    /// Records that a batch job's tasks may now start, either for the first time or after the job has ended.
     pub(super) fn begin(&mut self, at: &Context<'_>) {
         if self.is_batch() {
             self.began_ms = Some(at.ms);
@@ -186,7 +192,7 @@ impl JobRecord {
         }
     }
 
-    /// Refuses what concerns tasks if the job has a schedule.
+    /// Rejects an operation on tasks if the job has a schedule, because only its runs have tasks.
     pub fn check_has_tasks(&self, key: &JobKey) -> Result<(), Rejection> {
         let Some(_) = self.schedule else { return Ok(()) };
         Err(ScheduleReason::HasNoTasks { key: key.clone() }.into())
@@ -209,7 +215,7 @@ fn is_fast(document: &Value) -> bool {
 }
 
 impl Ledger {
-    /// Checks a submission, and returns the state that the job's schedule has after it. None: it has no schedule.
+    /// Validates a submission and returns the resulting schedule state, or `None` if the job has no schedule.
     pub(super) fn next_schedule(
         &self,
         at: &Context<'_>,
@@ -268,7 +274,7 @@ impl Ledger {
         Answer::done(!owners.is_empty())
     }
 
-    /// Starts a run for a user, also while the schedule is paused.
+    /// Starts a run at a user's request, even while the schedule is paused.
     pub(super) fn trigger(
         &mut self,
         at: &Context<'_>,
@@ -276,7 +282,7 @@ impl Ledger {
         time: &RunTime,
     ) -> Result<Answer, Rejection> {
         let answer = self.start_run(at, key, time, true)?;
-        // A step on its way does not know of this run.
+        // Invalidate any step in flight, because it was computed without this run.
         self.jobs.get_mut(key).into_iter().for_each(|record| Arc::make_mut(record).revision += 1);
         self.shrink_ended(&key.owner);
         Ok(answer)
@@ -315,7 +321,7 @@ impl Ledger {
         run.version = parent.version;
         run.versions.iter_mut().for_each(|first| first.version = parent.version);
         let name = key.run(number);
-        // The schedule holds the quota of one run.
+        // The schedule is already charged for one run, so only overlapping runs need a quota check.
         let judged = if open.is_empty() { Vec::new() } else { Vec::from([&name]) };
         let answer = self.within_quota(&judged, |ledger| {
             let answer = run.answer(true);
@@ -406,7 +412,7 @@ impl ScheduleReason {
             }
             Self::CountIsZero { key } => {
                 let message = format_args!("job {key} has the count 0");
-                Refusal::conflict(message, "`covey scale` sets another")
+                Refusal::conflict(message, "raise it with `covey scale`")
             }
             Self::Overlaps { run } => {
                 let message =

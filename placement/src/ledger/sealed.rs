@@ -1,30 +1,30 @@
-//! All places of the ledger that have a [`Sealed`] value. A rotation finds and replaces the values here (PROTOCOL 294).
+//! Finds and replaces every `Sealed` value in the ledger, so that a rotation can reseal them (PROTOCOL 294).
 
 use alloc::{collections::BTreeMap, string::String, sync::Arc, vec::Vec};
 
 use super::{DomainRecord, Held, Item, Ledger, Sealed, SecretRecord, Settings};
 use crate::ids::CellId;
 
-/// So many characters at the end of a file of age contain its last tag, which is random.
+/// The last this many characters of an age file include its final tag, which is random.
 const ID_CHARS: usize = 64;
 
 /// Returns the replacement of a value, if it has one.
 pub(super) type Replace<'a> = &'a dyn Fn(&Sealed) -> Option<Sealed>;
 
 impl Sealed {
-    /// Tells this ciphertext from all others.
+    /// Returns an id that is unique to this ciphertext.
     pub fn id(&self) -> &str {
         self.text.get(self.text.len().saturating_sub(ID_CHARS)..).unwrap_or(&self.text)
     }
 
-    /// Stands for a value that no authority can open.
+    /// A placeholder for a value that no authority can decrypt.
     pub fn lost() -> Sealed {
         Sealed { authority: CellId(String::new()), text: String::new() }
     }
 }
 
 impl Ledger {
-    /// All values that this authority can open.
+    /// Returns all values that are sealed to this authority.
     pub fn sealed_to<'a>(&'a self, authority: &'a CellId) -> impl Iterator<Item = &'a Sealed> {
         let secrets = self.secrets.iter().flat_map(|(_, record)| record.all_sealed());
         let keys = self.domains.values().filter_map(key_of);
@@ -33,8 +33,8 @@ impl Ledger {
         all.filter(move |sealed| sealed.authority == *authority)
     }
 
-    /// Replaces values of the authority `old` by their ids. Versions and indexes stay, so no task or receiver notices it. Returns whether
-    /// one was replaced.
+    /// Replaces the values sealed to `old`, matching them by id. Versions and indexes are preserved, so tasks
+    /// and receivers notice nothing. Returns whether any value was replaced.
     pub(super) fn reseal(&mut self, old: &CellId, values: &[(String, Sealed)]) -> bool {
         let by_id: BTreeMap<&str, &Sealed> = values.iter().map(|(id, new)| (id.as_str(), new)).collect();
         if !self.sealed_to(old).any(|sealed| by_id.contains_key(sealed.id())) {
@@ -60,7 +60,7 @@ impl Ledger {
         true
     }
 
-    /// A reported change without the values that only a retired authority opens.
+    /// Returns a reported change in which the values sealed to a retired authority are marked as lost.
     pub(super) fn without_retired(&self, held: &Arc<Held>) -> Arc<Held> {
         let is_retired =
             |sealed: &Sealed| self.rotation.as_ref().is_some_and(|it| !it.accepts(&sealed.authority));
@@ -109,7 +109,7 @@ fn replace_in_settings(settings: &mut Settings, replace: Replace<'_>) {
     }
 }
 
-/// None: it has no value with a replacement.
+/// Returns a copy of `held` with its sealed values replaced, or `None` if there is nothing to replace.
 fn replaced(held: &Held, replace: Replace<'_>) -> Option<Arc<Held>> {
     of_held(held).into_iter().find_map(replace)?;
     let mut held = held.clone();

@@ -9,9 +9,9 @@ use serde::{Deserialize, Serialize};
 use super::{Command, Ledger, Sealed, SecretKey, SecretRecord, Submission, UpdateStep, apply::Context};
 use crate::ids::{JobKey, Uid, Version};
 
-/// The most earlier values of one secret.
+/// Maximum number of earlier values per secret.
 const MAX_EARLIER_VALUES: usize = 5;
-/// The most bytes in the earlier values of one owner.
+/// Maximum total size of an owner's earlier values, in bytes.
 const MAX_EARLIER_BYTES: u64 = 16 << 20;
 /// The most restored secrets that an update records. Its explanation has no room for more.
 const MAX_NOTED_SECRETS: usize = 16;
@@ -21,9 +21,10 @@ const MAX_NOTED_SECRETS: usize = 16;
 pub struct EarlierValue {
     pub sealed: Sealed,
     pub bytes: u64,
-    /// As [`SecretRecord::by_run`].
+    /// Whether the value came from a Compose file (see `SecretRecord::by_run`).
     pub by_run: bool,
-    /// The versions that came with the next value. Empty until `covey run` has submitted its jobs.
+    /// The job versions that were submitted with the next value. Empty until `covey run` has submitted its
+    /// jobs.
     pub replaced_for: Vec<JobVersion>,
 }
 
@@ -35,11 +36,11 @@ pub struct JobVersion {
 }
 
 impl Ledger {
-    /// The earlier values of a secret after `covey run` has replaced its present one.
+    /// Returns the earlier values that a secret will have once `covey run` replaces its current value.
     pub(super) fn earlier_values_after_run(&self, key: &SecretKey) -> Vec<EarlierValue> {
         let Some(old) = self.secrets.get(key) else { return Vec::new() };
         let mut earlier = old.earlier.clone();
-        // If an interrupted run has set the present value, no version of a job belongs to it.
+        // If an interrupted `covey run` set the current value, no job version depends on it.
         if !old.awaits_submission() {
             let sealed = old.sealed.clone();
             earlier.push(EarlierValue {
@@ -60,7 +61,8 @@ impl Ledger {
         earlier
     }
 
-    /// To be called after each command that has succeeded.
+    /// Links new secret values to job versions, and restores old values after a rollback. Call this after
+    /// every successful command.
     pub(super) fn follow_versions_with_secrets(&mut self, at: &Context<'_>, command: &Command) {
         let job = match command {
             _ if self.secrets.is_empty() => None,
@@ -74,7 +76,7 @@ impl Ledger {
             }
             _ => None,
         };
-        // Jobs that go back together have one owner.
+        // Jobs that roll back together have the same owner.
         let Some(owner) = job.map(|job| job.owner.clone()) else { return };
         let secrets = self.secrets.of(&owner).filter(|(_, record)| !record.earlier.is_empty());
         for key in secrets.map(|(key, _)| key).collect::<Vec<_>>() {
@@ -110,7 +112,7 @@ impl Ledger {
         }
     }
 
-    /// Undoes the newest changes of a secret, as far as a job has gone back to a version before them.
+    /// Undoes the latest changes to a secret if a job has rolled back to a version that predates them.
     fn restore_secret(&mut self, at: &Context<'_>, key: &SecretKey) {
         let Some(present) = self.secrets.get(key).cloned() else { return };
         let went_back = |JobVersion { uid, version }: &JobVersion| {

@@ -1,4 +1,4 @@
-//! Secrets. The ledger has only their ciphertext (PROTOCOL 160).
+//! Secrets. The ledger stores only their ciphertext (PROTOCOL 160).
 
 use alloc::{
     collections::BTreeMap,
@@ -25,11 +25,11 @@ use crate::{
     },
 };
 
-/// The largest value, in bytes.
+/// Maximum size of a secret's value, in bytes.
 pub const MAX_SECRET_BYTES: usize = 1 << 20;
-/// The most secrets of one owner.
+/// Maximum number of secrets per owner.
 const MAX_SECRETS: usize = 1000;
-/// The most bytes in the values of one owner.
+/// Maximum total size of an owner's secret values, in bytes.
 const MAX_OWNER_BYTES: u64 = 16 << 20;
 
 /// Secrets are named like jobs: by an owner and a name.
@@ -38,22 +38,22 @@ pub type SecretKey = JobKey;
 /// A value that only the holders of the cell's authority can read.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sealed {
-    /// The fingerprint of that authority.
+    /// The fingerprint of the authority to which the value is sealed.
     pub authority: CellId,
-    /// A file of age, in base64.
+    /// The ciphertext: an age file in Base64.
     pub text: String,
 }
 
 /// The present version of a secret.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SecretRecord {
-    /// Counts from 1.
+    /// The version number, starting at 1.
     pub version: u64,
-    /// The entry that has set it. Unlike the version, it is never used again.
+    /// The index of the entry that set the value. Unlike a version number, an index is never reused.
     pub index: u64,
     /// Wall time, milliseconds since 1970.
     pub at_ms: u64,
-    /// None: covey itself.
+    /// Who set the value, or `None` if covey itself did.
     pub by: Option<Principal>,
     /// The size of the value.
     pub bytes: u64,
@@ -73,7 +73,7 @@ impl SecretRecord {
     }
 }
 
-/// All secrets. A clone shares them, and is compared at once.
+/// All secrets. Clones share the data, so comparing them takes constant time.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Secrets(Arc<BTreeMap<String, BTreeMap<String, Arc<SecretRecord>>>>);
 
@@ -86,12 +86,12 @@ impl Secrets {
         self.0.get(&key.owner)?.get(&key.name)
     }
 
-    /// By owner and name.
+    /// Iterates over all secrets, ordered by owner and name.
     pub fn iter(&self) -> impl Iterator<Item = (SecretKey, &Arc<SecretRecord>)> {
         self.0.keys().flat_map(|owner| self.of(owner))
     }
 
-    /// Those of one owner.
+    /// Iterates over one owner's secrets.
     pub fn of<'a>(&'a self, owner: &'a str) -> impl Iterator<Item = (SecretKey, &'a Arc<SecretRecord>)> {
         let key = |name: &String| SecretKey { owner: owner.into(), name: name.clone() };
         self.0.get(owner).into_iter().flatten().map(move |(name, record)| (key(name), record))
@@ -121,7 +121,7 @@ fn has_files(document: &Value) -> bool {
     task_tables(document).any(|table| table.get("files").is_some() || table.get("secrets").is_some())
 }
 
-/// The different templates of a job.
+/// Returns a job's distinct task templates.
 fn templates(job: &Job) -> impl Iterator<Item = &Template> {
     let overrides: BTreeMap<_, _> = job.overrides.values().map(|task| (Arc::as_ptr(task), &**task)).collect();
     overrides.into_values().chain([&job.task])
@@ -135,13 +135,14 @@ fn secrets_in(document: &Value) -> Vec<String> {
 }
 
 impl JobRecord {
-    /// Whether one of its versions needs the secret: a task of each may still run.
+    /// Whether any stored version needs the secret. A task of any version may still be running.
     pub fn has_needed_secret(&self, name: &str) -> bool {
         let needs = |document: &Value| secrets_in(document).iter().any(|needed| needed == name);
         needs(&self.document) || self.versions.iter().rev().any(|old| needs(&old.document.value()))
     }
 
-    /// The names of the secrets that it needs now, or if its update goes back. A name may be repeated.
+    /// Returns the names of the secrets that the job needs now or would need after a rollback. The list may
+    /// contain duplicates.
     pub fn needed_secrets(&self) -> Vec<String> {
         if self.is_ended() {
             return Vec::new();
@@ -195,7 +196,7 @@ impl Ledger {
         let record =
             SecretRecord { version, index: at.index, at_ms: at.ms, by, bytes, sealed, by_run, earlier };
         self.secrets.insert(key, record);
-        // Tasks wait for the first version, so it restarts none.
+        // Tasks wait for a secret's first version, so that version restarts nothing.
         if version > 1 {
             self.restart_for(at, key);
         }

@@ -1,13 +1,13 @@
-//! Service addresses: each job has a number that stands for an IPv4 address in the cell's range. Connections to it are led
-//! to the job's ready tasks.
+//! Service addresses. Each job has a number that maps to an IPv4 address in the cell's range. Connections to
+//! that address are routed to the job's ready tasks.
 //!
-//! Programs keep addresses for as long as they run. So a job keeps its number, also when it is stopped and run again, and
-//! the number of a deleted job is assigned to another one only after all others were used.
+//! Programs can cache an address for as long as they run. A job therefore keeps its number even if it is
+//! stopped and run again, and a deleted job's number is reused only after all the others.
 
 use super::Ledger;
 use crate::ids::JobKey;
 
-/// 0 and 65,535 would be the network's and the broadcast address.
+/// The highest usable number. 0 and 65,535 would be the network and broadcast addresses.
 const LAST: u16 = u16::MAX - 1;
 
 impl Ledger {

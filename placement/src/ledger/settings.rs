@@ -10,12 +10,13 @@ use super::{
     apply::store,
 };
 
-/// Allowed values of `lost_after_ms`. Shorter ones would move tasks after each short network failure; longer ones are
-/// typing errors.
+/// The valid range of `lost_after_ms`. Shorter values would move tasks after every network glitch, and longer
+/// ones are probably typos.
 const LOST_AFTER_RANGE_MS: core::ops::RangeInclusive<u64> = 100..=24 * 3_600_000;
-/// With a shorter `recover_after_ms`, an election or the restart of an agent would lead to a recovery.
+/// With a shorter `recover_after_ms`, an election or an agent restart could trigger a recovery.
 const MIN_RECOVER_AFTER_MS: u64 = 5_000;
 
+/// The cell-wide settings that admins can change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Settings {
@@ -38,23 +39,24 @@ pub struct Settings {
     pub unknown_fields: UnknownFields,
 }
 
-/// What the placer does when nodes are lost and return. None: the default; in a command, no change.
+/// How the placer reacts when nodes are lost and return. `None` means the default in the ledger, and no
+/// change in a command.
 #[serde_with::skip_serializing_none]
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct NodeLossSettings {
-    /// So many nodes lost within a minute turn the brake on.
+    /// The brake engages when this many nodes are lost within a minute.
     pub brake_nodes: Option<u32>,
-    /// Tasks that are replaced in a second while it is on.
+    /// How many tasks per second are replaced while the brake is on.
     pub brake_rate: Option<u32>,
     /// How long a node must be back before spreads are restored.
     pub rebalance_after_ms: Option<u64>,
-    /// After so long without a majority, a node recovers the cell by itself. 0: never.
+    /// How long a node waits without a quorum before it recovers the cell automatically. 0 means never.
     pub recover_after_ms: Option<u64>,
 }
 
 impl NodeLossSettings {
-    /// The same with a value in each field that has a default.
+    /// Returns a copy with the defaults filled in.
     pub fn with_defaults(&self) -> NodeLossSettings {
         NodeLossSettings {
             brake_nodes: Some(self.brake_nodes()),
@@ -64,12 +66,12 @@ impl NodeLossSettings {
         }
     }
 
-    /// The brake goes on when so many nodes are lost within a minute.
+    /// The brake engages when this many nodes are lost within a minute.
     pub fn brake_nodes(&self) -> u32 {
         self.brake_nodes.unwrap_or(6)
     }
 
-    /// How many tasks a second are replaced while the brake is on.
+    /// How many tasks per second are replaced while the brake is on.
     pub fn brake_rate(&self) -> u32 {
         self.brake_rate.unwrap_or(20)
     }
@@ -79,20 +81,21 @@ impl NodeLossSettings {
         self.rebalance_after_ms.unwrap_or(30_000)
     }
 
-    /// After how many milliseconds without a majority a node recovers the cell by itself. None: never.
+    /// How many milliseconds a node waits without a quorum before it recovers the cell, or `None` if
+    /// automatic recovery is off.
     pub fn recover_after_ms(&self) -> Option<u64> {
         self.recover_after_ms.filter(|ms| *ms > 0)
     }
 }
 
-/// Who may use the network of a node, with the services on its loopback address.
+/// Who may use a node's network, which includes the services on its loopback address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema, Default)]
 #[serde(rename_all = "snake_case")]
 pub enum HostNetwork {
     /// Every user.
     #[default]
     All,
-    /// Those with the right `kernel.host_network`.
+    /// Only users with the right `kernel.host_network`.
     Granted,
 }
 

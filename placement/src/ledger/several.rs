@@ -1,5 +1,5 @@
-//! Several jobs at once: they are accepted together or not at all, released in the order of their `after`, and those that `after`
-//! connects go back together (docs/protocol.md, 70).
+//! Submits several jobs atomically. They start in the order that `after` defines, and jobs that `after`
+//! connects roll back together (docs/protocol.md, 70).
 
 use alloc::{
     collections::{BTreeMap, BTreeSet},
@@ -30,7 +30,8 @@ pub struct Submission {
 }
 
 impl Ledger {
-    /// Checks the domains, contracts and published ports of new documents. `force`: not the contracts.
+    /// Checks the domains, contracts and published ports of new documents against other jobs. `force` skips
+    /// the contracts.
     pub(super) fn check_against_others(
         &self,
         jobs: &[(&JobKey, &Value)],
@@ -58,7 +59,8 @@ impl Ledger {
         let mut changed = false;
         for (part, Submission { job, document, images, expect, origin }) in (0..).zip(jobs) {
             let at = &Context { part, ..*at };
-            // A migration that has succeeded does not run twice because the jobs beside it change.
+            // A migration that has succeeded must not run again just because the jobs submitted with it
+            // changed.
             let done = self.jobs.get(job).is_some_and(|record| {
                 record.is_finished() && record.all_succeeded() && record.is_made_of(document, images)
             });
@@ -74,7 +76,7 @@ impl Ledger {
                 }
             }
             if let Some(record) = self.jobs.get_mut(job) {
-                // Also for a job that is unchanged: it belongs to the file that describes it now.
+                // Even an unchanged job now belongs to the file that describes it.
                 Arc::make_mut(record).set_origin(origin.as_ref());
             }
         }
@@ -84,7 +86,7 @@ impl Ledger {
         Ok(Answer::done(changed))
     }
 
-    /// Marks the updates of jobs that `after` connects, so that they go back together.
+    /// Groups the updates of jobs that `after` connects, so that they roll back together.
     fn join_updates(&mut self, at: &Context<'_>, names: &BTreeSet<&JobKey>) {
         let mut joined: BTreeSet<JobKey> = BTreeSet::new();
         for job in names {
@@ -102,12 +104,13 @@ impl Ledger {
         }
     }
 
-    /// Checks that the jobs after which these start exist, and do not wait for them. No job is named twice.
+    /// Checks that the jobs in each `after` exist and do not form a cycle. `jobs` must not contain
+    /// duplicates.
     pub(super) fn check_order<'a>(
         &self,
         jobs: impl IntoIterator<Item = &'a JobKey>,
     ) -> Result<(), Rejection> {
-        // The jobs get numbers first: the search may follow 100,000 edges for each of 1,000 jobs.
+        // Number the jobs first, because the search may follow 100,000 edges for each of 1,000 jobs.
         let mut keys: Vec<JobKey> = jobs.into_iter().cloned().collect();
         let mut numbers: BTreeMap<JobKey, usize> = keys.iter().cloned().zip(0..).collect();
         let count = keys.len();
@@ -151,7 +154,7 @@ impl Ledger {
         Ok(())
     }
 
-    /// The group of the job's update. 0: it has none, or all its updates have ended.
+    /// Returns the group of the job's update, or 0 if there is no group or all its updates have ended.
     pub(super) fn open_group(&self, job: &JobKey) -> u64 {
         let group =
             self.jobs.get(job).and_then(|record| record.update.as_ref()).map_or(0, |update| update.group);
@@ -159,8 +162,8 @@ impl Ledger {
         if open.any(|update| update.group == group) { group } else { 0 }
     }
 
-    /// The update of a job went back: the others that were submitted with it and are connected with it go back, too, unless all of them
-    /// were complete.
+    /// After `job` has rolled back, rolls back the other updates in its group. Does nothing if `group` is 0,
+    /// as it is once all of them have completed.
     pub(super) fn go_back_together(&mut self, group: u64, now_ms: u64, job: &str) {
         if group == 0 {
             return;
@@ -177,20 +180,21 @@ impl Ledger {
                 }
             }
         }
-        // Their old versions hold no quota any more. If other jobs have taken it, they keep the new ones.
+        // A completed update no longer holds quota for its old version. If other jobs have taken that quota,
+        // these jobs keep their new versions.
         if self.check_rollback(&complete.iter().map(|(key, next)| (key, next)).collect::<Vec<_>>()).is_ok() {
             self.jobs.extend(complete.into_iter().map(|(key, next)| (key, Arc::new(next))));
         }
     }
 }
 
-/// The jobs after which this one starts. Read directly from the document, like its count.
+/// Returns the jobs in this job's `after`, read directly from the document without parsing the rest.
 pub(super) fn after(job: &JobKey, record: &JobRecord) -> Vec<JobKey> {
     let key = |name: &str| JobKey { owner: job.owner.clone(), name: name.to_string() };
     items(&record.document, "after").filter_map(Value::as_str).map(key).collect()
 }
 
-/// What a job may rely on, and what others need: a refusal names a job that would be left without it.
+/// Rejects a submission that drops a contract which another job needs. The refusal names that job.
 fn check_contracts(ledger: &Ledger, jobs: &[(&JobKey, &Value)]) -> Result<(), Rejection> {
     let mut index = None;
     for &(job, document) in jobs {
@@ -201,7 +205,7 @@ fn check_contracts(ledger: &Ledger, jobs: &[(&JobKey, &Value)]) -> Result<(), Re
         }
         let [providers, users] =
             &*index.get_or_insert_with(|| ["provides", "needs"].map(|key| by_contract(ledger, key)));
-        // Anybody can claim to provide a contract.
+        // Only a job of the same owner can take over, because anyone can claim to provide a contract.
         let replaces = |other: &&JobKey| *other != job && other.owner == job.owner;
         let broken = lost
             .iter()
@@ -220,7 +224,7 @@ fn check_contracts(ledger: &Ledger, jobs: &[(&JobKey, &Value)]) -> Result<(), Re
     Ok(())
 }
 
-/// The jobs that have not ended, by the contracts in their `key`.
+/// Groups the active jobs by the contracts that they list under `key`.
 fn by_contract<'a>(ledger: &'a Ledger, key: &str) -> BTreeMap<String, Vec<&'a JobKey>> {
     let mut jobs: BTreeMap<String, Vec<&JobKey>> = BTreeMap::new();
     for (job, record) in ledger.jobs.iter().filter(|(_, record)| !record.is_ended()) {
@@ -239,7 +243,7 @@ fn contracts(document: &Value, key: &str) -> BTreeSet<String> {
     }
 }
 
-/// Whether an update waits for other jobs when it begins.
+/// Returns an update's initial state, which is `Queued` if it must wait for other jobs.
 pub(super) fn first_state(document: &Value) -> UpdateState {
     if items(document, "after").next().is_some() { UpdateState::Queued } else { UpdateState::Moving }
 }

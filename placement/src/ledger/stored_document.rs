@@ -1,4 +1,5 @@
-//! The document of a version. A job has up to 20, which are rarely read, and parsed they take ten times the memory of their text.
+//! Stores a version's document as text. A job keeps up to 20 versions, which are rarely read and would take
+//! ten times the memory if parsed.
 
 use alloc::{string::ToString, sync::Arc};
 use derive_more::Display;
@@ -7,12 +8,13 @@ use serde_json::Value;
 
 use crate::job::document::memory_bytes;
 
-/// A job's document as JSON text. Clones share it. It is serialized as the document, not as a string.
+/// A job's document as JSON text, shared between clones. It serializes as the document itself, not as a
+/// string.
 #[derive(Debug, Clone, PartialEq, Eq, Display)]
 #[display("{text}")]
 pub struct StoredDocument {
     text: Arc<str>,
-    /// What it counts against the bounds of its owner: its [`memory_bytes`].
+    /// The size charged against the owner's bounds, as computed by `memory_bytes`.
     pub(super) charged_bytes: usize,
 }
 
@@ -21,14 +23,14 @@ impl StoredDocument {
         StoredDocument { text: document.to_string().into(), charged_bytes: memory_bytes(document) }
     }
 
-    /// Whether its JSON contains this text. Cheaper than parsing it.
+    /// Whether the JSON contains this text. This is cheaper than parsing the document.
     pub(super) fn mentions(&self, text: &str) -> bool {
         self.text.contains(text)
     }
 
-    /// Parses it.
+    /// Parses the document.
     pub fn value(&self) -> Value {
-        // The text was written from a value that had been parsed.
+        // Parsing cannot fail, because the text was serialized from a parsed value.
         serde_json::from_str(&self.text).unwrap_or_default()
     }
 }

@@ -1,5 +1,6 @@
-//! Ended jobs shrink to a summary: their result and the hash of their document. `after` and repeated submissions still go
-//! by it. It happens while entries are applied, by the entries' time, so all voters compute the same.
+//! Ended jobs shrink to a summary of their result and their document's hash, which is enough for `after` and
+//! for detecting repeated submissions. Shrinking happens while entries are applied and uses their timestamps,
+//! so all voters compute the same result.
 
 use alloc::{
     collections::{BTreeMap, BTreeSet},
@@ -20,11 +21,12 @@ use crate::{
     text::hex,
 };
 
-/// How long an ended job stays complete, if its owner has room.
+/// How long an ended job keeps its full record, if its owner has room.
 const MAX_ENDED_AGE_MS: u64 = 7 * 24 * 3_600_000;
-/// How often all owners' jobs are checked for their age.
+/// How often the ages of all ended jobs are checked.
 pub(super) const SHRINK_INTERVAL_MS: u64 = 3_600_000;
-/// Most ended jobs of an owner that are complete, and most with the summaries. One answer must be able to list all jobs.
+/// Maximum number of ended jobs per owner that keep their full record. `MAX_ENDED_JOBS` also counts
+/// summaries. A single response must be able to list all jobs.
 const MAX_COMPLETE_JOBS: usize = 1_000;
 pub(super) const MAX_ENDED_JOBS: usize = 5_000;
 
@@ -40,7 +42,8 @@ pub struct Summary {
     pub failed: u32,
 }
 
-/// `images` may contain those of other jobs.
+/// Hashes a document and the digests of its images. `images` may also contain other jobs' images, which are
+/// ignored.
 fn hash(document: &Value, images: &BTreeMap<String, String>) -> String {
     let mut hash = Sha256::new_with_prefix(document.to_string());
     if let Ok(job) = Job::from_document(document) {
@@ -58,7 +61,7 @@ impl JobRecord {
         }
     }
 
-    /// Refuses what needs the job's document if only its summary is left.
+    /// Rejects an operation that needs the job's document if only a summary is left.
     pub(super) fn check_complete(&self, key: &JobKey) -> Result<(), Rejection> {
         let Some(_) = self.summary else { return Ok(()) };
         Err(SummaryReason::OnlyResultKept { key: key.clone() }.into())
@@ -73,7 +76,7 @@ impl JobRecord {
             succeeded: self.finished.range(..count).filter(|(_, done)| done.success).count() as u32,
             failed: self.failed().len() as u32,
         };
-        // Still a valid document, so that lists show the job as before.
+        // Keep a valid document, so that lists show the job as before.
         let mut document = json!({"count": 0, "task": {"image": old["task"]["image"]}});
         for key in ["name", "kind", "band", "priority", "labels", "stack", "domain"] {
             if let Some(value) = old.get(key) {
@@ -96,8 +99,8 @@ impl Ledger {
         owners.iter().for_each(|owner| self.shrink_ended(owner));
     }
 
-    /// Shrinks the ended jobs of an owner that are old, or for which he has no room. Deletes the oldest of too many, unless
-    /// domains or other jobs depend on them.
+    /// Shrinks an owner's ended jobs that are old or do not fit within their bounds. If there are too many,
+    /// deletes the oldest, unless domains or other jobs depend on them.
     pub(super) fn shrink_ended(&mut self, owner: &str) {
         let index = self.update_index().owner(owner);
         let key = |(_, name): &Age| JobKey { owner: owner.into(), name: name.clone() };
@@ -111,7 +114,7 @@ impl Ledger {
             }
         }
         let awaited = self.update_index().awaited.clone();
-        // Not those that have just become summaries.
+        // Spare the jobs that have only just become summaries.
         for (age, ()) in
             index.ended.iter().skip(MAX_ENDED_JOBS).filter(|(age, ())| !index.complete.contains_key(age))
         {

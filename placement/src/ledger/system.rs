@@ -18,11 +18,11 @@ const MAX_INHERITED_INDEXES: u32 = 20_000;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum NodeUse {
-    /// A task runs there.
+    /// A task runs on the node.
     Active,
-    /// A task that is there stays as it is, and does not count.
+    /// An existing task on the node is left as it is, but is not counted.
     Suspended,
-    /// No task runs there.
+    /// No task runs on the node.
     #[default]
     Unused,
 }
@@ -30,9 +30,10 @@ pub enum NodeUse {
 /// The nodes on which a system job runs or has run.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct SystemNodes {
-    /// By index. A node keeps its index, and so its volumes, as long as it is a member.
+    /// The node for each task index. A node keeps its index, and therefore its volumes, for as long as it is
+    /// a member.
     pub list: Vec<(NodeId, NodeUse)>,
-    /// The number of the last step that has changed it.
+    /// The sequence number of the last step that changed the list.
     pub seq: u32,
 }
 
@@ -79,7 +80,7 @@ impl JobRecord {
         self.document.get("kind").and_then(Value::as_str) == Some("system")
     }
 
-    /// Applies `UpdateStep::Nodes`. New nodes get the indexes of those that have left the cell first.
+    /// Applies `UpdateStep::Nodes`. New nodes first reuse the indexes of nodes that have left the cell.
     pub(crate) fn change_nodes(
         &mut self,
         changes: &BTreeMap<NodeId, NodeUse>,
@@ -92,7 +93,7 @@ impl JobRecord {
             if let Some(update) =
                 self.update.as_mut().filter(|update| update.stage == 0 && *used != NodeUse::Active)
             {
-                // Another one takes its place in the stage, so it returns as the old version.
+                // Another index takes its place in the stage, so this one comes back with the old version.
                 update.released.remove(&index);
             }
         }

@@ -1,7 +1,8 @@
-//! Updates: how the tasks of a job get from one version to the next (docs/protocol.md, Updates).
+//! Updates move a job's tasks from one version to the next (docs/protocol.md, Updates).
 //!
-//! An update is a list of indexes that have the new version; all others have the old one, wherever they start. The placer adds to
-//! the list step by step (`crate::update`), and to go back is to drop it: one entry, which nothing can hold up.
+//! An update is a list of the indexes that have the new version. All other indexes run the old version,
+//! wherever they start. The placer extends the list step by step (`plan::update_step`). A rollback simply
+//! drops the list, in a single entry that nothing can block.
 
 mod cause;
 mod deadlines;
@@ -37,9 +38,9 @@ pub use verbs::UpdateVerb;
 #[serde_with::skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Update {
-    /// The ledger index of the entry that began it.
+    /// The ledger index of the entry that began the update.
     pub id: u64,
-    /// The version to go back to: the last one that passed.
+    /// The rollback target, which is the last version that passed.
     pub from: Version,
     pub to: Version,
     pub state: UpdateState,
@@ -48,34 +49,36 @@ pub struct Update {
     /// The names of the first secrets that got their earlier values back with the rollback.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub restored_secrets: Vec<String>,
-    /// The index that had failed when it was halted or went back.
+    /// The index whose failure caused the halt or rollback.
     pub failed: Option<u32>,
-    /// The indexes that are to have the new version.
+    /// The indexes that should run the new version.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub released: BTreeSet<u32>,
-    /// Position in the job's stages. Beyond them: the remaining tasks follow.
+    /// The current position in the job's stages. Past the last stage, the remaining tasks are updated.
     #[serde(default)]
     pub stage: u32,
     /// Number of the next step.
     #[serde(default)]
     pub seq: u32,
-    /// The ledger index of the entry that began it, if it began together with others that `after` connects with it. 0: alone.
+    /// Identifies the updates that were submitted together and are connected by `after`, by the index of
+    /// their entry. 0 if the update stands alone.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub group: u64,
-    /// For each index whose failures a user has forgiven by resuming the update: the ledger index of that. Only its tasks of the new
-    /// version start again.
+    /// For each failed task index that a user retried by resuming the update, the ledger index of that
+    /// request. Only tasks of the new version restart.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub retried: BTreeMap<u32, u64>,
     /// Versions of earlier updates that this one replaced. Their healthy tasks stay until they are released.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub given_up: BTreeSet<Version>,
-    /// Nodes that were lost while a task of the new version was in its watch there, and the newest such copy of each.
+    /// The nodes that were lost during the watch period of a task of the new version, each with the newest
+    /// such copy.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub lost_nodes: BTreeMap<NodeId, Generation>,
-    /// How many such losses count. A user who resumes the update forgives those before.
+    /// How many node losses count against the update. Resuming the update resets the count.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub losses: u32,
-    /// Wall time of its begin, its last progress and its end, in milliseconds since 1970.
+    /// When the update began, in milliseconds since 1970. `progress_ms` and `ended_ms` use the same clock.
     pub began_ms: u64,
     pub progress_ms: u64,
     pub ended_ms: Option<u64>,
@@ -87,55 +90,59 @@ pub struct Update {
     pub unknown_fields: UnknownFields,
 }
 
+/// Whether an update is in progress, and if not, why.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum UpdateState {
-    /// It waits for other jobs (`after`).
+    /// Waiting for the jobs in `after`.
     Queued,
     #[default]
     Moving,
-    /// By a user. Nothing is changed, what runs stays.
+    /// Paused by a user. Running tasks are left as they are.
     Paused,
-    /// It has failed and waits for a user.
+    /// Failed, and waiting for a user.
     Halted,
     Done,
-    /// All tasks have the old version again.
+    /// Rolled back: every index has the old version again.
     Back,
 }
 
 impl UpdateState {
+    /// Whether the update has neither completed nor rolled back.
     pub fn is_open(self) -> bool {
         !matches!(self, UpdateState::Done | UpdateState::Back)
     }
 }
 
-/// What the placer does next with an update. It names the update and the number of the step, since a user may have changed it
-/// meanwhile.
+/// The placer's next step in an update. The command also names the update and the step number, because a user
+/// may have changed the update in the meantime.
 #[serde_with::skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum UpdateStep {
-    /// The version has passed without an update: one of its tasks was ready. Later updates can go back to it.
+    /// The version passed without an update, because one of its tasks became ready. Later updates can roll
+    /// back to it.
     Passed {
         version: Version,
     },
-    /// No task has other limits than those of this version, so quota need not count earlier ones.
+    /// Every task now has this version's limits, so earlier limits no longer count against the quota.
     Replaced {
         version: Version,
     },
-    /// All tasks run that were asked for during the freeze, up to the entry `at`.
+    /// All tasks requested during the freeze, up to entry `at`, are running.
     Served {
         at: u64,
     },
-    /// The jobs after which it was to start are ready.
+    /// The jobs in `after` are ready.
     Begin,
-    /// These indexes are to have the new version, and those not any more.
+    /// Gives `indexes` the new version, and returns `withdrawn` to the old one.
     Release {
         indexes: BTreeSet<u32>,
         #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
         withdrawn: BTreeSet<u32>,
     },
-    /// These nodes were lost while a task of the new version, the copy of this generation, was in its watch there.
+    /// These nodes were lost during the watch period of a task of the new version. Each is listed with that
+    /// copy's generation.
     LostNodes {
         nodes: BTreeMap<NodeId, Generation>,
     },
@@ -157,7 +164,7 @@ pub enum UpdateStep {
 }
 
 impl Ledger {
-    /// Applies a step of the placer. A step of an update that has changed meanwhile does nothing.
+    /// Applies a step from the placer. The step has no effect if the update has changed in the meantime.
     pub(super) fn step_update(
         &mut self,
         at: &Context<'_>,
@@ -212,7 +219,7 @@ impl Ledger {
                 let to = update.to;
                 let released = update.released.clone();
                 update.end(UpdateState::Done, at.ms, None);
-                // Its tasks may have been stopped meanwhile. Then nothing has tried it.
+                // If the released tasks have been stopped in the meantime, nothing has tested the version.
                 if record.desired_indexes().any(|index| released.contains(&index)) {
                     record.mark_passed(to);
                 }
@@ -238,7 +245,7 @@ impl Update {
         Update { id: at.index, from, to, given_up, began_ms: at.ms, progress_ms: at.ms, ..Update::default() }
     }
 
-    /// Whether the loss of a node with this copy is counted.
+    /// Whether the loss of this copy's node has already been counted.
     pub(crate) fn knows_loss(&self, node: NodeId, copy: Generation) -> bool {
         self.lost_nodes.get(&node).is_some_and(|newest| *newest >= copy)
     }
@@ -258,6 +265,7 @@ impl Update {
 }
 
 impl JobRecord {
+    /// Returns the job's update unless it has completed or rolled back.
     pub fn open_update(&self) -> Option<&Update> {
         self.update.as_ref().filter(|update| update.state.is_open())
     }
@@ -266,7 +274,7 @@ impl JobRecord {
         self.versions.iter().find(|record| record.version == version)
     }
 
-    /// The version to which the open update can go back.
+    /// Returns the version to which the open update can roll back.
     pub(crate) fn settled_record(&self) -> Option<&VersionRecord> {
         self.version_record(self.open_update()?.from)
     }
@@ -283,7 +291,8 @@ impl JobRecord {
         known.find(|known| known.passed).map(|known| known.version)
     }
 
-    /// Applies a step that belongs to no update, and returns whether it has changed something. None: the step is of an update.
+    /// Applies a step that is independent of any update, and returns whether it changed anything. Returns
+    /// `None` for a step that belongs to an update.
     fn step_without_update(&mut self, at: &Context<'_>, id: u64, step: &UpdateStep) -> Option<bool> {
         Some(match *step {
             UpdateStep::Passed { version } => {
@@ -298,13 +307,14 @@ impl JobRecord {
         })
     }
 
-    /// Returns whether it had not passed before.
+    /// Marks a version as passed, and returns whether that is a change.
     fn mark_passed(&mut self, version: Version) -> bool {
         let record = self.versions.iter_mut().find(|record| record.version == version);
         record.is_some_and(|record| !core::mem::replace(&mut record.passed, true))
     }
 
-    /// Gives all tasks the old version again, also if the update is complete. The settings of the job stay as they are now.
+    /// Rolls all tasks back to the old version, even if the update has completed. Job-level settings keep
+    /// their current values.
     pub(super) fn go_back(&mut self, now_ms: u64, reason: &UpdateCause) {
         let Some(update) = self.update.as_mut().filter(|update| update.state != UpdateState::Back) else {
             return;
@@ -315,7 +325,7 @@ impl JobRecord {
         self.set_version(from, to, reason);
     }
 
-    /// Makes `version` the present one, instead of `left`.
+    /// Makes `version` current, and marks `left` as rolled back.
     fn set_version(&mut self, version: Version, left: Version, reason: &UpdateCause) {
         if let Some(record) = self.versions.iter_mut().find(|record| record.version == left) {
             record.went_back = Some(reason.bounded());
@@ -328,7 +338,8 @@ impl JobRecord {
         self.images = images;
     }
 
-    /// Changes an existing job. Its tasks get another version through an update, if there is one to go back to.
+    /// Changes an existing job. A new version is rolled out by an update if there is a version to roll back
+    /// to.
     pub(super) fn submit_again(
         &mut self,
         at: &Context<'_>,
@@ -391,7 +402,7 @@ impl JobRecord {
         Ok(self.answer(true))
     }
 
-    /// The images ([`crate::image::Pinned`]) that its tasks need, also after it went back.
+    /// Returns the pinned images that the job's tasks need now or would need after a rollback.
     pub fn needed_images(&self) -> impl Iterator<Item = &String> {
         let needed = self.needed_versions();
         let versions = self.versions.iter().filter(move |record| needed.contains(&record.version));
@@ -418,7 +429,7 @@ impl VersionReason {
         match self {
             Self::RolledBack { key, number, cause } => {
                 let why = cause.text();
-                let message = format!("this is version {number} of job {key}, which was taken back: {why}");
+                let message = format!("this is version {number} of job {key}, which was rolled back: {why}");
                 Refusal::conflict(message, "`covey run FILE --again` tries it again")
             }
         }

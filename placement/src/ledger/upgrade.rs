@@ -1,5 +1,6 @@
-//! The upgrade of the cell's agents (docs/upgrades.md). The ledger says which binary an admin has chosen, and whose turn it is.
-//! So a new placer goes on with it, and no node runs a binary only because another node asks for that (PROTOCOL 260).
+//! Upgrades of the cell's agents (docs/upgrades.md). The ledger records which binary an admin chose and whose
+//! turn it is. This lets a new placer continue an upgrade, and ensures that no node runs a binary merely
+//! because another node asks it to (PROTOCOL 260).
 
 use alloc::{collections::BTreeSet, string::String, sync::Arc, vec::Vec};
 use core::fmt;
@@ -23,15 +24,15 @@ const MAX_REASON_BYTES: usize = 600;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Release {
     pub version: String,
-    /// The newest ledger level that it knows.
+    /// The highest ledger level that the release supports.
     pub level: u32,
     pub binaries: Vec<Binary>,
 }
 
-/// An executable file of covey.
+/// A covey executable.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Binary {
-    /// As images name it: `amd64`.
+    /// The architecture as images name it, such as `amd64`.
     pub arch: String,
     /// `sha256:` and 64 hex digits.
     pub digest: String,
@@ -49,16 +50,16 @@ impl Release {
 /// The newest upgrade.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Upgrade {
-    /// The index of the entry that has started it.
+    /// The index of the entry that started the upgrade.
     pub id: u64,
     pub release: Release,
-    /// The node that has got the binaries from the client.
+    /// The node that received the binaries from the client.
     pub source: Option<NodeId>,
     pub by: Option<Principal>,
-    /// Milliseconds since 1970.
+    /// When the upgrade started, in milliseconds since 1970.
     pub started_ms: u64,
     pub state: UpgradeState,
-    /// Why it has failed.
+    /// Why the upgrade failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<UpgradeFailure>,
     pub turn: Turn,
@@ -102,15 +103,15 @@ impl fmt::Display for UpgradeFailure {
     }
 }
 
-/// The nodes that change their binary now.
+/// The nodes that are currently switching binaries.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Turn {
     pub nodes: BTreeSet<NodeId>,
-    /// How long the new agent of each must run before it counts as well.
+    /// How long each new agent must run before it counts as healthy.
     pub watch_ms: u64,
 }
 
-/// Whether an upgrade goes on, or how it has ended.
+/// Whether an upgrade is running, or how it ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum UpgradeState {
@@ -120,22 +121,22 @@ pub enum UpgradeState {
     Aborted,
 }
 
-/// A change of the upgrade. `well`: the nodes of the present turn that have passed their watch.
+/// A step of an upgrade. `well` lists the nodes of the current turn that have passed their watch period.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum UpgradeStep {
-    /// An admin starts one.
+    /// An admin starts an upgrade.
     Start { release: Release, source: Option<NodeId> },
     /// The placer names the next nodes.
     Turn { id: u64, well: BTreeSet<NodeId>, next: Turn },
-    /// The placer ends it.
+    /// The placer ends the upgrade.
     End { id: u64, well: BTreeSet<NodeId>, failure: Option<UpgradeFailure> },
-    /// An admin ends it, or gives up one that has failed.
+    /// An admin aborts a running or failed upgrade.
     Abort,
 }
 
 impl Ledger {
-    /// The upgrade, while it runs.
+    /// Returns the upgrade in progress, if any.
     pub fn running_upgrade(&self) -> Option<&Upgrade> {
         self.upgrade.as_deref().filter(|upgrade| upgrade.state == UpgradeState::Running)
     }
@@ -145,10 +146,11 @@ impl Ledger {
         self.running_upgrade().is_some_and(|upgrade| upgrade.turn.nodes.contains(&node))
     }
 
-    /// Whether an upgrade to this release may start.
+    /// Checks that an upgrade to this release may start.
     ///
     /// # Errors
-    /// `conflict`: an upgrade to another release runs, or the release does not know the ledger's level.
+    /// Returns `conflict` if an upgrade to another release is running, or the release does not support the
+    /// ledger's level.
     pub fn check_release(&self, release: &Release) -> Result<(), Rejection> {
         if release.level < self.level {
             return Err(UpgradeReason::ReleaseTooOld {
@@ -164,7 +166,7 @@ impl Ledger {
         }
     }
 
-    /// Raises the level, but not while an upgrade runs: that may be a downgrade.
+    /// Raises the ledger level. This is refused while an upgrade is running, because it might be a downgrade.
     pub(super) fn finish_upgrade(&mut self, level: u32) -> Result<Answer, Rejection> {
         match self.running_upgrade() {
             Some(upgrade) => Err(upgrade.in_the_way()),
@@ -237,7 +239,7 @@ impl UpgradeReason {
                     "covey {} knows ledger level {}, and the cell has level {}: it could not read the ledger",
                     version, known, present
                 );
-                Refusal::conflict(message, "a finished upgrade cannot be taken back")
+                Refusal::conflict(message, "a finished upgrade cannot be rolled back")
             }
             Self::Running { version } => {
                 let message = format_args!("the upgrade to covey {} has not ended", version);

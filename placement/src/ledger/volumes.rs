@@ -29,7 +29,8 @@ use crate::{
     shared_map::SharedMap,
 };
 
-/// The most bytes of a job's name that are kept in the name of volumes that are set aside. The rest of a name's 63 is for `-old-N`.
+/// How many bytes of a job's name are kept when its volumes are set aside. The rest of the 63-byte limit is
+/// for `-old-N`.
 const MAX_STEM_BYTES: usize = 50;
 
 /// A restored job waits for the volumes of at most this many indexes, because each needs a record.
@@ -49,7 +50,8 @@ pub struct VolumeKey {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeCopy {
     pub node: NodeId,
-    /// The generation of the last task that is known to have used them. The copy with the highest generation is the current one.
+    /// The generation of the last task known to have used the volumes. The copy with the highest generation
+    /// is the current one.
     pub generation: Generation,
     /// Empty if a task was sent to the node, and the node has not reported any volume yet.
     pub names: BTreeSet<String>,
@@ -59,15 +61,15 @@ pub struct VolumeCopy {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeRecord {
     pub copy: VolumeCopy,
-    /// For messages, also after the node has been removed.
+    /// The node's name, so that messages can show it even after the node is removed.
     pub node_name: String,
     /// The stack to which the volumes belong.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stack: Option<String>,
-    /// The task from which they were set aside.
+    /// The task from which the volumes were set aside.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub set_aside_from: Option<VolumeKey>,
-    /// Their node may still have them under an earlier name.
+    /// Whether the node may still have the volumes under an earlier name.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub renaming: bool,
     /// The index of the last entry that changed this record.
@@ -79,7 +81,7 @@ pub struct VolumeRecord {
 pub struct Volumes {
     #[serde(with = "pairs")]
     records: SharedMap<VolumeKey, Arc<VolumeRecord>>,
-    /// The new name, by the old name and the node.
+    /// Maps an old name and a node to the new name.
     #[serde(with = "pairs")]
     renames: SharedMap<(VolumeKey, NodeId), VolumeKey>,
 }
@@ -102,7 +104,7 @@ pub enum VolumeStep {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct VolumeUpdate {
     pub key: VolumeKey,
-    /// `None`: there is no record.
+    /// The expected revision, or `None` if the record should not exist yet.
     pub revision: Option<u64>,
     pub change: VolumeChange,
 }
@@ -121,7 +123,7 @@ pub enum VolumeChange {
     Renamed,
     /// Another service of the stack takes the volumes over.
     HandOver(VolumeKey),
-    /// The node does not have the volumes, and no task can miss them.
+    /// Drops the record, because the node does not have the volumes and no task needs them.
     Forget,
 }
 
@@ -134,7 +136,7 @@ impl VolumeKey {
 }
 
 impl VolumeCopy {
-    /// Stands for the node of volumes that a restored job had before, and that no node of this cell has yet.
+    /// A placeholder node for the volumes of a restored job that no node of this cell has yet.
     pub const NOT_RESTORED: NodeId = NodeId(0);
 }
 
@@ -309,7 +311,7 @@ impl Ledger {
         self.volumes.get(key).cloned().ok_or_else(missing)
     }
 
-    /// Returns whether the update was applied.
+    /// Applies one of the placer's updates, and returns whether it took effect.
     fn update_volumes(&mut self, at: &Context<'_>, update: &VolumeUpdate) -> bool {
         let VolumeUpdate { key, revision, change } = update;
         let present = self.volumes.get(key).cloned();
@@ -357,7 +359,8 @@ impl Ledger {
         true
     }
 
-    /// `None`: the copy cannot have this name, because its node is no member or has to rename it.
+    /// Creates a record for `copy`. Returns `None` if its node is not a member, or still has to rename the
+    /// volumes with this name.
     fn new_volume_record(
         &self,
         at: &Context<'_>,
@@ -387,7 +390,7 @@ impl Ledger {
         self.volumes.insert_renamed(key, aside, record);
     }
 
-    /// The first of `JOB-old-1`, `JOB-old-2` … that neither a job nor volumes have.
+    /// Returns the first of `JOB-old-1`, `JOB-old-2`, … that no job or volume uses.
     fn name_for_setting_aside(&self, key: &VolumeKey) -> VolumeKey {
         let stem: String = key.job.name.chars().take(MAX_STEM_BYTES).collect();
         let mut number = 1_u32;
@@ -450,7 +453,8 @@ impl Ledger {
         CHANGED
     }
 
-    /// Lets a job from a snapshot wait until its volumes are restored too. Otherwise it would start with empty ones.
+    /// Makes a job from a snapshot wait until its volumes are restored too. Otherwise it would start with
+    /// empty ones.
     pub(super) fn await_restored_volumes(&mut self, at: &Context<'_>, name: &JobKey) {
         let Some(record) = self.jobs.get(name).filter(|record| !record.is_system()).cloned() else { return };
         let Ok(job) = record.job() else { return };

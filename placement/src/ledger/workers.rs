@@ -21,20 +21,20 @@ use crate::{
     task::TaskSpec,
 };
 
-/// A node keeps the logs of so many ended runs.
+/// The number of ended runs whose logs a node keeps.
 const MAX_ENDED: usize = 200;
-/// Beyond so many jobs with volumes on one worker, those that were deleted are forgotten.
+/// Once more than this many jobs have volumes on a worker, the deleted jobs are forgotten.
 const MAX_JOBS_WITH_VOLUMES: usize = 1_000;
-/// The most resources in the capacity of a worker.
+/// Maximum number of resources in a worker's capacity.
 pub const MAX_WORKER_RESOURCES: usize = 32;
 
-/// What the roster has of a worker. Both values are those of its first report, until an admin changes them.
+/// A worker's roster entry. Both values come from its first report, until an admin changes them.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Worker {
-    /// The most that it counts with. None: it has not reported yet.
+    /// The most capacity that the worker is credited with, or `None` before its first report.
     pub capacity: Option<Resources>,
-    /// Its label `arch`.
+    /// The worker's `arch` label.
     pub arch: Option<String>,
 }
 
@@ -45,7 +45,8 @@ pub struct Entrusted {
     pub tasks: BTreeMap<TaskKey, Arc<EntrustedTask>>,
     /// The tasks that were withdrawn last, each with its newest generation. The worker may still have their logs.
     pub ended: VecDeque<(TaskKey, Generation)>,
-    /// By job (`OWNER/NAME`) and index: the newest generation that may have used such volumes there.
+    /// The newest generation that may have used each task's volumes on the worker, by job (`OWNER/NAME`) and
+    /// index.
     pub volumes: BTreeMap<String, BTreeMap<u32, Generation>>,
 }
 
@@ -54,22 +55,22 @@ pub struct Entrusted {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EntrustedTask {
     pub job: JobKey,
-    /// The highest that it was offered.
+    /// The highest generation that the worker was offered.
     pub generation: Generation,
     pub version: Version,
-    /// As in the last offer. A task in an alloc has no limit here.
+    /// The band and limit come from the last offer. The limit is empty for a task in an alloc.
     pub band: Band,
     pub limit: Resources,
     pub grace_ms: u64,
-    /// The longest lease, of a strict singleton.
+    /// The longest lease, if the task is a strict singleton.
     pub lease_ms: Option<u64>,
-    /// The names of its owner's secrets that it needs.
+    /// The names of the owner's secrets that the task needs.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub secrets: BTreeSet<String>,
-    /// Its images and those of its volumes: each name with the text of a `Pinned`.
+    /// The images of the task and its volumes, as pairs of a name and the text of a `Pinned`.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub images: BTreeSet<(String, String)>,
-    /// The job and the index to which its named volumes belong.
+    /// The job and index that own the task's named volumes.
     pub volumes: Option<(JobKey, u32)>,
 }
 
@@ -79,22 +80,22 @@ pub struct EntrustedTask {
 pub enum WorkerStep {
     /// A voter is about to become a worker, and must not vote any more.
     GiveUpVote,
-    /// A full node becomes a worker, and keeps what it has.
+    /// A full node becomes a worker, and keeps its tasks and volumes.
     Demote { worker: Worker, entrusted: Entrusted },
     /// A worker becomes a full node.
     Promote,
-    /// The placer stores what the worker has reported first.
+    /// The placer stores the values from the worker's first report.
     Pin(Worker),
-    /// An admin changes these resources of its capacity.
+    /// An admin changes these resources in the worker's capacity.
     SetCapacity(Resources),
-    /// The placer is about to offer it these tasks, or to update them.
+    /// The placer is about to offer these tasks to the worker, or to update them.
     Entrust(BTreeMap<TaskKey, EntrustedTask>),
-    /// These tasks are over there, unless a newer generation was entrusted.
+    /// These tasks have ended on the worker. A task stays entrusted if it has a newer generation.
     Withdraw(Vec<(TaskKey, Generation)>),
 }
 
 impl EntrustedTask {
-    /// What an offer of this index needs.
+    /// Returns what a worker must be entrusted with to be offered this index.
     pub fn of(index: u32, (generation, version): (Generation, Version), spec: &TaskSpec) -> EntrustedTask {
         let container = &spec.container;
         let own = (!spec.digest.is_empty()).then(|| (spec.image.as_str(), spec.pinned().0));
@@ -132,7 +133,7 @@ impl Entrusted {
             || self.ended.iter().any(|(ended, newest)| *ended == key && *newest >= generation)
     }
 
-    /// Adds a task or replaces it, unless a newer generation is there.
+    /// Adds or replaces a task, unless a newer generation is already entrusted.
     pub fn add(&mut self, key: TaskKey, task: &EntrustedTask) {
         if self.tasks.get(&key).is_some_and(|known| known.generation > task.generation) {
             return;
@@ -153,13 +154,14 @@ impl Entrusted {
     }
 }
 
-/// The job with this name, `OWNER/NAME`.
+/// Parses `OWNER/NAME` into a job key.
 fn job_named(text: &str) -> Option<JobKey> {
     text.split_once('/').map(|(owner, name)| JobKey { owner: owner.into(), name: name.into() })
 }
 
 impl Member {
-    /// Makes it a worker, or with None a full node. The label says the same to jobs.
+    /// Makes the member a worker, or a full node if `worker` is `None`. Also updates the role label that jobs
+    /// can select on.
     pub(super) fn set_worker(&mut self, worker: Option<Worker>) {
         match worker {
             Some(_) => self.labels.insert(ROLE.into(), WORKER.into()),
@@ -170,18 +172,18 @@ impl Member {
 }
 
 impl Ledger {
-    /// Whether a node is a worker, or was one when it was removed. A node that this ledger does not know is none.
+    /// Whether a node is a worker, or was one when it was removed. Returns false for an unknown node.
     pub fn is_worker(&self, node: NodeId) -> bool {
         let was_one = || self.removed.contains(&node) && self.entrusted.contains_key(&node);
         self.roster.get(&node).map_or_else(was_one, |member| member.worker.is_some())
     }
 
-    /// The members that are no workers.
+    /// Returns the members that are not workers.
     pub fn full_nodes(&self) -> impl Iterator<Item = (&NodeId, &Member)> + Clone {
         self.roster.iter().filter(|(_, member)| member.worker.is_none())
     }
 
-    /// What is entrusted to a node. Empty for one that is no worker.
+    /// Returns what is entrusted to a node, which is nothing unless it is a worker.
     pub fn entrusted_to(&self, node: NodeId) -> Arc<Entrusted> {
         self.entrusted.get(&node).cloned().unwrap_or_default()
     }
@@ -272,8 +274,8 @@ impl WorkerReason {
                 Refusal::invalid(format_args!("a worker has at most {MAX_WORKER_RESOURCES} resources"))
             }
             Self::NoCapacity { name } => {
-                let message = format_args!("{} is no worker, or has not reported its capacity yet", name);
-                Refusal::conflict(message, "a full node has what its agent says: covey agent --capacity")
+                let message = format_args!("{} is not a worker, or has not reported its capacity yet", name);
+                Refusal::conflict(message, "set a full node's capacity on its agent: covey agent --capacity")
             }
             Self::LastFullNode => {
                 let hint = "first add a node with `covey token`, or run `covey node promote NODE`";

@@ -1,4 +1,4 @@
-//! Amounts of resources, in units for people.
+//! Formats resource amounts in human-readable units.
 
 use alloc::{
     format,
@@ -11,7 +11,7 @@ use crate::{
     text::thousandths,
 };
 
-/// "memory: needs 9 GiB, 3.2 GiB free": for a node whose capacity is not known to the caller.
+/// Describes a shortage without the node's capacity, as in "memory: needs 9 GiB, 3.2 GiB free".
 pub fn shortage_text(resource: &str, wanted: u64, free: u64) -> String {
     let (name, unit) = units(resource);
     if wanted <= free {

@@ -1,5 +1,6 @@
-//! Tasks in allocs (docs/allocs.md). Index i of a job runs in index i of its alloc set, so there is no search: the alloc can take the
-//! task, or it waits. The alloc itself is placed like any task.
+//! Places tasks in allocs (docs/allocs.md). Index i of a job runs in index i of its alloc set, so there is no
+//! search: either the alloc can take the task or the task waits. The alloc itself is placed like any other
+//! task.
 
 use alloc::{
     collections::{BTreeMap, BTreeSet},
@@ -30,11 +31,11 @@ use crate::{
     volume_affinity::Affinity,
 };
 
-/// What this plan has left free in the allocs that it has looked at.
+/// The resources still free in each alloc that this plan has considered.
 type Rooms = BTreeMap<Generation, Resources>;
 
-/// Offers the missing tasks of jobs in alloc sets. Services come first, so that one that is replaced gets its room back; then the
-/// highest priority.
+/// Offers the missing tasks of jobs in alloc sets. Services come first, so that a replaced task gets its
+/// resources back. After that, higher priorities come first.
 pub(super) fn place(jobs: &mut [JobProgress<'_>], plan: &mut Plan) {
     let mut queue = Vec::new();
     for (at, now) in jobs.iter().enumerate() {
@@ -68,7 +69,7 @@ pub(super) fn place(jobs: &mut [JobProgress<'_>], plan: &mut Plan) {
     }
 }
 
-/// Removes the offers for allocs that this plan ends.
+/// Drops the offers into allocs that this plan stops or preempts.
 pub(super) fn drop_futile_offers(plan: &mut Plan) {
     let victims = plan.victims().map(|victim| victim.generation);
     let ending: BTreeSet<_> = plan.stops.iter().map(|stop| stop.generation).chain(victims).collect();
@@ -76,7 +77,8 @@ pub(super) fn drop_futile_offers(plan: &mut Plan) {
         .retain(|offer| offer.spec.alloc.as_ref().is_none_or(|alloc| !ending.contains(&alloc.generation)));
 }
 
-/// Where the successor of a copy will run, or why it cannot. None: not in an alloc.
+/// Returns where a copy's successor will run, or why it cannot. Returns `None` if the job is not in an alloc
+/// set.
 pub(super) fn node_of_successor(now: &JobProgress<'_>, copy: &Copy<'_>) -> Option<Result<NodeId, Obstacle>> {
     let index = copy.report.key.index;
     let job = now.wanted.job_of(index).ok().filter(|job| job.alloc.is_some())?;
@@ -90,10 +92,10 @@ pub(super) fn node_of_successor(now: &JobProgress<'_>, copy: &Copy<'_>) -> Optio
     }))
 }
 
-/// What an update in place to these limits needs of the copy's node.
+/// Returns the additional node resources needed to update a copy in place to these limits.
 ///
 /// # Errors
-/// The copy's alloc is too small.
+/// Fails if the copy's alloc is too small.
 pub(super) fn growth_on_node(copy: &Copy<'_>, limit: &Resources) -> Result<Resources, Obstacle> {
     let Some(alloc) = copy.node.alloc_of(copy.report) else { return Ok(growth(&copy.report.limit, limit)) };
     fits(alloc, &free_in(copy.node, alloc, Some(copy.report)), limit).map(|()| Resources::default())
@@ -121,7 +123,8 @@ fn set_of<'a>(cell: Cell<'a>, owner: &str, job: &Job, index: u32) -> Result<&'a 
     }))
 }
 
-/// If the first of these indexes has no alloc on any node: the end of those with the same reasons, and the reasons.
+/// Checks whether the alloc of the first of these indexes is unplaced. If so, returns the end of the range of
+/// indexes that share its obstacles, and those obstacles.
 fn without_alloc(
     now: &JobProgress<'_>,
     job: &Job,
@@ -166,7 +169,7 @@ fn ready_alloc<'a>(now: &JobProgress<'a>, job: &Job, index: u32) -> Result<Copy<
     }
 }
 
-/// What the tasks and open offers in an alloc leave free. `without`: a copy that does not count.
+/// Returns the resources that an alloc's tasks and open offers leave free, ignoring the copy `without`.
 fn free_in(node: &NodeView, alloc: &Report, without: Option<&Report>) -> Resources {
     let mut free = alloc.limit.clone();
     let tasks = node.tasks_in(alloc).filter(|task| without.is_none_or(|copy| copy.key != task.key));

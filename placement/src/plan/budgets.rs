@@ -1,4 +1,5 @@
-//! The disruptions of all jobs in one plan, for orders that concern several jobs: preemptions, and moves of allocs.
+//! Tracks the disruption budgets of all jobs during one plan. Preemptions and alloc moves need this, because
+//! they affect several jobs.
 
 use alloc::{collections::BTreeMap, format};
 
@@ -17,9 +18,9 @@ use crate::{
 
 pub(super) struct Budgets<'j, 'a> {
     pub(super) cell: Cell<'a>,
-    /// Sorted by name.
+    /// The open jobs, sorted by name.
     pub(super) open: &'j mut [JobProgress<'a>],
-    /// Of the jobs of which nothing was down before this plan.
+    /// The disruptions of jobs that had no task down before this plan.
     others: BTreeMap<Uid, Disruptions>,
 }
 
@@ -33,7 +34,7 @@ impl<'j, 'a> Budgets<'j, 'a> {
         self.open.binary_search_by_key(&job, |now| &now.wanted.key).ok()
     }
 
-    /// The job of a task, and what is down of it. None: the task should not run.
+    /// Returns a task's job and that job's disruptions, or `None` if the task should not run.
     pub(super) fn of(&mut self, key: TaskKey) -> Option<(&'a DesiredJob, &mut Disruptions)> {
         let wanted =
             self.cell.intent.by_uid(key.uid).filter(|wanted| wanted.verdict(key.index) == Verdict::Wanted)?;
@@ -43,7 +44,8 @@ impl<'j, 'a> Budgets<'j, 'a> {
         })
     }
 
-    /// Counts a copy as down; of an alloc, also its tasks. This plan does nothing else with them.
+    /// Counts a copy as down, along with its tasks if it is an alloc. The rest of this plan leaves them
+    /// alone.
     pub(super) fn charge(&mut self, node: &NodeView, copy: &Report) {
         for &Report { key, .. } in node.tasks_in(copy).chain([copy]) {
             let Some((wanted, down)) = self.of(key) else { continue };

@@ -9,20 +9,21 @@ use crate::{
     search::Nodes,
 };
 
-/// Indexes of one job that are alike, and need a place.
+/// A range of equivalent indexes of one job that need to be placed.
 struct Waiting {
-    /// The priority; and false for those that were stopped to be replaced, which get their place back, and for those of
-    /// system jobs, which have no choice.
+    /// The sort key: the priority, then whether the tasks are new. Replaced tasks go first so that they get
+    /// their place back, as do tasks of system jobs, which have no choice of node.
     order: (Reverse<u32>, bool),
-    /// The position of their job.
+    /// The job's position in the list of open jobs.
     at: usize,
     indexes: Range<u32>,
     /// The last copy has ended, and its node still has the record.
     has_ended: bool,
 }
 
-/// Chooses a node for each missing task, or records why there is none. The highest priority chooses first (rule P7). Within a
-/// priority, owners take turns task by task, so that a large job of one owner does not delay the others.
+/// Chooses a node for each missing task, or records why there is none. The highest priority chooses first
+/// (PROTOCOL 81). Within a priority, owners take turns task by task, so that one owner's large job does not
+/// delay the others.
 pub(super) fn choose(jobs: &mut [JobProgress<'_>], nodes: &mut Nodes, plan: &mut Plan) {
     for equals in queue(jobs).chunk_by_mut(|a, b| a.order == b.order) {
         let owner = |waiting: &Waiting| &jobs[waiting.at].wanted.key.owner;
@@ -32,7 +33,7 @@ pub(super) fn choose(jobs: &mut [JobProgress<'_>], nodes: &mut Nodes, plan: &mut
             let waiting = &mut all[0];
             let now = &mut jobs[waiting.at];
             if let Err(obstacles) = place_first(waiting, &mut request, now, nodes, plan) {
-                // Free capacity only shrinks while places are chosen, so the others need not try.
+                // Free capacity only shrinks during this loop, so the rest of the range would fail too.
                 let indexes = core::mem::take(&mut waiting.indexes);
                 if !waiting.has_ended {
                     now.down.add_all(indexes.clone(), DownCause::Unplaced);
@@ -44,7 +45,7 @@ pub(super) fn choose(jobs: &mut [JobProgress<'_>], nodes: &mut Nodes, plan: &mut
                 continue;
             }
             if all.get(1).is_none_or(|next| next.at != all[0].at) {
-                // It needs memory for each node.
+                // Free the spread early, because its size grows with the number of nodes.
                 now.spread = None;
             }
             if all.len() > 1 {
@@ -54,7 +55,7 @@ pub(super) fn choose(jobs: &mut [JobProgress<'_>], nodes: &mut Nodes, plan: &mut
     }
 }
 
-/// All that needs a place, by order, owner, job and index.
+/// Returns everything that needs to be placed, sorted by `order`, owner, job and index.
 fn queue(jobs: &[JobProgress<'_>]) -> Vec<Waiting> {
     let mut queue = Vec::new();
     for (at, now) in jobs.iter().enumerate() {
@@ -73,7 +74,8 @@ fn queue(jobs: &[JobProgress<'_>]) -> Vec<Waiting> {
     queue
 }
 
-/// Places the first of the indexes, and removes it from them. `kept` is their request, once it is made.
+/// Places the first waiting index and removes it from the range. `kept` caches the range's request between
+/// calls.
 fn place_first<'a>(
     waiting: &mut Waiting,
     kept: &mut Option<Box<Request<'a>>>,
@@ -107,7 +109,8 @@ fn place_first<'a>(
     }
     request.take(&place, now, nodes);
     waiting.indexes.start += 1;
-    // Otherwise it is offered once its node has forgotten the last copy. Until then nobody else gets the place.
+    // A task whose last copy has ended is offered only after its node has forgotten that copy. Until then its
+    // place is just reserved.
     if !waiting.has_ended {
         if request.spec.restart_at != wanted.restart_at(index) {
             Arc::make_mut(&mut request.spec).restart_at = wanted.restart_at(index);
@@ -126,7 +129,7 @@ fn place_first<'a>(
     Ok(())
 }
 
-/// For the event of a preemption. `considered` includes the chosen node.
+/// Describes the alternatives for a preemption's event. `considered` includes the chosen node.
 fn alternatives(considered: usize) -> String {
     match considered.saturating_sub(1) {
         0 => "no other node can run it".into(),

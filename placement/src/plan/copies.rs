@@ -1,4 +1,5 @@
-//! Copies and unanswered offers, by job name and index (PROTOCOL 2) and then by task key.
+//! Looks up copies and open offers by job name and index, of which only one copy may run at a time (PROTOCOL
+//! 2), and then by task key.
 
 use alloc::vec::Vec;
 
@@ -10,7 +11,7 @@ use crate::{
     view::{NodeStatus, NodeView, OpenOffer, View},
 };
 
-/// What a plan is made from.
+/// The inputs of a plan.
 #[derive(Clone, Copy)]
 pub(super) struct Cell<'a> {
     pub(super) intent: &'a Intent,
@@ -45,12 +46,12 @@ impl Copy<'_> {
         self.node.status == NodeStatus::Live
     }
 
-    /// A stop was sent for it, or it is preempted. Neither is ever withdrawn (PROTOCOL 16).
+    /// Whether the copy was sent a stop or is being preempted. Neither is ever withdrawn (PROTOCOL 16).
     pub(super) fn is_stopping(&self) -> bool {
         self.node.is_leaving(self.report)
     }
 
-    /// Its node is being drained. A task in an alloc does not move by itself (PROTOCOL 104).
+    /// Whether the copy must leave a draining node. A task in an alloc never moves by itself (PROTOCOL 104).
     pub(super) fn is_drained(&self) -> bool {
         self.node.draining && self.report.alloc.is_none()
     }
@@ -59,24 +60,25 @@ impl Copy<'_> {
         self.report.state.is_final()
     }
 
-    /// It is running and healthy. Without health checks: it has been running for the job's `settle`.
+    /// Whether the copy is running and healthy. Without health checks, it must have run for the job's
+    /// `settle` time.
     pub(super) fn is_settled(&self, checked: bool) -> bool {
         self.is_healthy(checked) && self.report.settling_ms.is_none()
     }
 
-    /// Its node says that it is ready.
+    /// Whether the node reports the copy as ready.
     pub(super) fn serves(&self) -> bool {
         self.is_healthy(false) && self.report.ready
     }
 
-    /// It is running and healthy, but may not have settled yet.
+    /// Whether the copy is running and healthy, although it may not have settled yet.
     pub(super) fn is_healthy(&self, checked: bool) -> bool {
         self.report.state == State::Running && !self.is_stopping() && self.report.healthy.unwrap_or(!checked)
     }
 }
 
 impl<'a> Cell<'a> {
-    /// As `View::all_reported`.
+    /// Whether every node has reported or is gone, like `View::all_reported`.
     pub(super) fn all_reported(self) -> bool {
         self.directory.not_reported.is_empty()
     }
@@ -86,7 +88,8 @@ impl<'a> Cell<'a> {
         self.all_reported() || !self.view.older_jobs.contains(&wanted.key.base())
     }
 
-    /// Everything of an index, including that of older jobs of the name. Nodes that are gone are ignored.
+    /// Returns all copies and offers of an index, including those of older jobs with the same name. Nodes
+    /// that are gone are ignored.
     pub(super) fn copies(self, locations: &Locations, index: u32) -> Vec<(TaskKey, KeyCopies<'a>)> {
         let mut all: Vec<(TaskKey, KeyCopies<'a>)> = Vec::new();
         let from = locations.range((index, Uid::default(), NodeId(0))..);

@@ -1,4 +1,4 @@
-//! Which nodes have what of a job, so that a plan never searches all nodes for it.
+//! An index from jobs to the nodes that have their tasks, so that a plan never scans all nodes.
 
 use alloc::{
     collections::{BTreeMap, BTreeSet},
@@ -13,10 +13,11 @@ use crate::{
     view::{NodeStatus, NodeView},
 };
 
-/// The view, inverted.
+/// An inverted index of the view.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Directory {
-    /// The copies and open offers by job name (PROTOCOL 2). Nodes that are gone are left out.
+    /// The copies and open offers by job name, because only one copy per name and index may run (PROTOCOL 2).
+    /// Nodes that are gone are left out.
     jobs: BTreeMap<Arc<JobKey>, Locations>,
     on_node: BTreeMap<NodeId, Vec<(TaskKey, Arc<JobKey>)>>,
     pub(super) not_reported: BTreeSet<NodeId>,
@@ -24,14 +25,14 @@ pub(super) struct Directory {
     pub(super) slow: BTreeSet<NodeId>,
     pub(super) failures: NodesBy<Uid>,
     pub(super) refusals: NodesBy<TaskKey>,
-    /// By `OWNER/NAME` and index.
+    /// The nodes that have volumes, by `OWNER/NAME` and index.
     pub(super) volumes: NodesBy<(String, u32)>,
 }
 
-/// Index, uid and node; and whether something there has not ended.
+/// Maps an index, uid and node to whether that copy or offer is still live.
 pub(super) type Locations = BTreeMap<(u32, Uid, NodeId), bool>;
 
-/// The nodes that have something with a key.
+/// A multimap from keys to nodes.
 #[derive(Debug, Clone, Default)]
 pub(super) struct NodesBy<K> {
     pairs: BTreeSet<(K, NodeId)>,
@@ -39,7 +40,8 @@ pub(super) struct NodesBy<K> {
 }
 
 impl Directory {
-    /// Reads a node again. None: it was removed. Calls `touched` for each index that was or is there, and says whether it has come or gone.
+    /// Re-indexes a node, or removes it if `node` is `None`. Calls `touched` for each index that was or is on
+    /// the node, with a flag that says whether it appeared or disappeared.
     pub(super) fn read(
         &mut self,
         id: NodeId,

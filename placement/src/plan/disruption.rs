@@ -1,4 +1,5 @@
-//! The limit for disruptions: how many tasks of a job covey takes down at a time, whatever for (docs/protocol.md, 60).
+//! The disruption limit: how many of a job's tasks covey takes down at once. Updates, restarts and drains
+//! share this budget (PROTOCOL 65).
 
 use alloc::collections::BTreeMap;
 use core::ops::Range;
@@ -9,15 +10,16 @@ use crate::{intent::DesiredJob, task::State, view::View};
 /// Why a task is down, or will be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum DownCause {
-    /// It was ordered to stop or to start, was evicted, or its node was lost.
+    /// The task was told to stop or start, was evicted, or lost its node.
     Ordered,
-    /// It has a node, and waits for room there.
+    /// The task has a node, and is waiting for room there.
     Displaced,
-    /// It fails by itself, and may still recover.
+    /// The task is failing on its own, and may still recover.
     Failing,
-    /// It fails by itself, in a version that will be replaced: the update may be the cure.
+    /// The task is failing on its own, and is due to be replaced or has no retries left. An update may be the
+    /// fix.
     Ill,
-    /// No node has a place for it.
+    /// No node has room for the task.
     Unplaced,
 }
 
@@ -28,7 +30,7 @@ pub(super) enum Purpose {
     /// A drain or a restart.
     Move,
     Preemption {
-        /// Tasks that fail by themselves count, too.
+        /// Whether tasks that fail on their own count too.
         counts_ill: bool,
     },
 }
@@ -36,7 +38,8 @@ pub(super) enum Purpose {
 /// The tasks of a job that are down.
 #[derive(Debug, Default)]
 pub(super) struct Disruptions {
-    /// By the first of some indexes, with their number. Only indexes without a copy are not alone.
+    /// Ranges of indexes, keyed by their first index and stored with their length. Only indexes without a
+    /// copy form ranges longer than one.
     down: BTreeMap<u32, (DownCause, usize)>,
 }
 
@@ -57,8 +60,8 @@ impl Disruptions {
         self.down.contains_key(&index)
     }
 
-    /// The first of the tasks that must be ready before this one may be taken down. None: it may be now. One that is down already
-    /// may always.
+    /// Returns the first task that must become ready before `index` may be taken down, or `None` if nothing
+    /// blocks it. A task that is already down is never blocked.
     pub(super) fn blocker(&self, index: u32, purpose: Purpose, limit: u32) -> Option<u32> {
         if self.contains(index) {
             return None;
@@ -67,7 +70,8 @@ impl Disruptions {
             (Purpose::Move, _) | (_, DownCause::Ordered) => true,
             (Purpose::Update, _) => matches!(cause, DownCause::Displaced | DownCause::Failing),
             (Purpose::Preemption { counts_ill }, DownCause::Failing | DownCause::Ill) => counts_ill,
-            // Otherwise one victim without a place would protect the rest of its job for ever (rule P8).
+            // Otherwise one unplaced victim would shield the rest of its job from preemption forever
+            // (PROTOCOL 82).
             (Purpose::Preemption { .. }, DownCause::Displaced | DownCause::Unplaced) => false,
         };
         let counted = self.down.iter().filter(|(_, (cause, _))| counts(*cause));
@@ -87,7 +91,7 @@ pub(super) fn cause(copy: &Copy<'_>, is_replaced: bool, wanted: &DesiredJob, vie
     let is_ill = report.healthy == Some(false)
         || report.failures > 0
         || node_avoidance::failure_of(copy).is_some()
-        // Whatever keeps it: an update may end that.
+        // Whatever has kept the task unready for so long, an update may fix it.
         || unready_ms.is_some_and(|for_ms| for_ms > half_deadline);
     let is_evicted =
         report.state != State::Running && node_avoidance::failure_of(copy).is_some_and(|f| f.reclaimed);

@@ -1,4 +1,5 @@
-//! When quota need not count the limits of a job's earlier versions any more (`JobRecord::earlier_limits`).
+//! Decides when the limits of a job's earlier versions stop counting against its quota
+//! (`JobRecord::earlier_limits`).
 
 use super::directory::Locations;
 use crate::{change::Change, ids::TaskKey, intent::DesiredJob, view::View};
@@ -7,7 +8,7 @@ pub(super) fn has_earlier_limits(wanted: &DesiredJob) -> bool {
     !wanted.record.earlier_limits.is_empty() && !wanted.record.is_ended()
 }
 
-/// Whether no copy and no offer differs from the job's present version.
+/// Whether every copy and offer matches the job's current version.
 pub(super) fn is_replaced(view: &View, wanted: &DesiredJob, locations: &Locations) -> bool {
     locations.keys().filter(|(_, uid, _)| *uid == wanted.uid()).all(|&(index, uid, id)| {
         let (Some(node), key) = (view.nodes.get(&id), TaskKey { uid, index }) else { return true };

@@ -1,4 +1,5 @@
-//! What a plan leaves undone while the cell is frozen: all that no command has asked for since (docs/freeze.md).
+//! While the cell is frozen, a plan defers everything that no user has requested since the freeze began
+//! (docs/freeze.md).
 
 use alloc::vec::Vec;
 
@@ -20,7 +21,8 @@ fn is_asked(wanted: &DesiredJob, index: u32) -> bool {
     wanted.record.asked.as_ref().is_some_and(|asked| asked.covers(index))
 }
 
-/// Whether an index without a copy waits for the thaw. One that was stopped for a move does not, nor one that has no choice of a node.
+/// Whether an index without a copy must wait for the thaw. Tasks that were stopped for a move, or that have
+/// no choice of node, do not wait.
 pub(super) fn holds_placement(cell: Cell<'_>, wanted: &DesiredJob, index: u32) -> bool {
     cell.intent.freeze.is_some()
         && !is_asked(wanted, index)
@@ -29,7 +31,7 @@ pub(super) fn holds_placement(cell: Cell<'_>, wanted: &DesiredJob, index: u32) -
         && wanted.job_of(index).is_ok_and(|job| job.alloc.is_none())
 }
 
-/// Takes the copies out of the jobs' lists that must stay as they are.
+/// Removes the copies that must stay unchanged from the jobs' work lists.
 pub(super) fn hold_copies(jobs: &mut [JobProgress<'_>], plan: &mut Plan) {
     for now in jobs {
         let wanted = now.wanted;
@@ -51,7 +53,7 @@ pub(super) fn hold_copies(jobs: &mut [JobProgress<'_>], plan: &mut Plan) {
     }
 }
 
-/// `Asked::at` of the job, if all that was asked of it is done.
+/// Returns the job's `Asked::at` if everything that was requested for it is done.
 pub(super) fn served(cell: Cell<'_>, wanted: &DesiredJob, locations: &Locations) -> Option<u64> {
     let record = &wanted.record;
     let asked = record.asked.as_ref().filter(|_| !record.queued)?;

@@ -12,8 +12,8 @@ use crate::{
     view::{NodeStatus, NodeView},
 };
 
-/// The nodes that were lost while a copy of the new version was in its watch there, and are not in the ledger yet. A node that
-/// has returned says so itself.
+/// Returns the nodes that were lost during the watch period of a copy of the new version, and that the ledger
+/// has not recorded yet. A node that has returned reports the loss itself.
 pub(super) fn lost_nodes(
     wanted: &DesiredJob,
     update: &Update,

@@ -1,5 +1,5 @@
-//! `max_per`: the most tasks of a job in each domain of a label. An index counts wherever it has a copy or an offer, until that has
-//! ended. So the limit also holds while tasks move.
+//! Enforces `max_per`, the maximum number of a job's tasks per value of a label. An index counts wherever it
+//! has a live copy or an offer, so the limit also holds while tasks move.
 
 use alloc::{
     collections::{BTreeMap, BTreeSet},
@@ -21,13 +21,13 @@ pub(super) struct Occupancy<'a>(BTreeMap<&'a str, Counts>);
 
 struct Counts {
     domains: Arc<Domains>,
-    /// Pairs of index and domain, and their number by domain.
+    /// The occupied pairs of index and domain. `tasks` counts them per domain.
     present: BTreeSet<(u32, u32)>,
     tasks: Vec<u32>,
 }
 
 impl<'a> Occupancy<'a> {
-    /// Counts the copies and offers, unless that is done.
+    /// Counts the job's copies and offers, unless they have been counted already.
     pub(super) fn read(&mut self, wanted: &'a DesiredJob, locations: &Locations, nodes: &mut Nodes) {
         for label in wanted.versions().flat_map(|job| job.max_per.keys()) {
             self.0.entry(label).or_insert_with(|| {
@@ -46,7 +46,7 @@ impl<'a> Occupancy<'a> {
         self.0.values_mut().for_each(|counts| counts.add(index, row));
     }
 
-    /// The rows whose domain has at least `most` other indexes than this one.
+    /// Returns the rows whose domain already has at least `most` indexes other than this one.
     pub(super) fn full(&self, table: &Table, label: &str, most: u32, index: u32) -> RowSet {
         let Some(Counts { domains, present, tasks }) = self.0.get(label) else { return RowSet::empty(table) };
         let mut others = tasks.clone();

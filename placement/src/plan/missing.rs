@@ -1,4 +1,5 @@
-//! The wanted indexes that have neither a copy nor an offer: which are alike, and which may not start yet.
+//! Handles the desired indexes that have neither a copy nor an offer. It groups equivalent ones, and finds
+//! those that may not start yet.
 
 use alloc::collections::BTreeSet;
 use core::ops::Range;
@@ -9,7 +10,8 @@ use super::{
 };
 use crate::obstacle::{FrozenStep, Infeasible, Obstacle};
 
-/// Cuts the indexes into ranges in which all are alike, and adds each to those that need a place or to the pending ones.
+/// Splits the indexes into ranges of equivalent ones, and either queues each range for placement or marks it
+/// as pending.
 pub(super) fn add(now: &mut JobProgress<'_>, indexes: &Range<u32>, plan: &mut Plan) {
     let ends = exceptions(now, indexes).into_iter().flat_map(|index| [index, index + 1]).chain([indexes.end]);
     let mut start = indexes.start;
@@ -26,7 +28,7 @@ pub(super) fn add(now: &mut JobProgress<'_>, indexes: &Range<u32>, plan: &mut Pl
     }
 }
 
-/// The indexes of which anything is known that is not true of all.
+/// Returns the indexes that have individual state, and so cannot be handled as part of a range.
 fn exceptions(now: &JobProgress<'_>, indexes: &Range<u32>) -> BTreeSet<u32> {
     let wanted = now.wanted;
     let view = now.cell.view;
@@ -46,7 +48,7 @@ fn exceptions(now: &JobProgress<'_>, indexes: &Range<u32>) -> BTreeSet<u32> {
         let leased = view.leases.range((wanted.key.clone(), first)..=(wanted.key.clone(), last));
         all.extend(leased.map(|((_, index), _)| *index));
     }
-    // The others wait for its volumes.
+    // With `volumes_of`, the other indexes wait for the volumes of index 0.
     all.extend(
         (first == 0 && wanted.template(0).is_some_and(|task| task.container.volumes_of.is_some()))
             .then_some(0),
@@ -55,7 +57,7 @@ fn exceptions(now: &JobProgress<'_>, indexes: &Range<u32>) -> BTreeSet<u32> {
     all
 }
 
-/// Why an index must not start now, wherever there is room.
+/// Returns why an index must not start yet, regardless of free capacity.
 fn must_wait(now: &mut JobProgress<'_>, index: u32) -> Option<Pending> {
     let wanted = now.wanted;
     let cell = now.cell;
@@ -67,7 +69,7 @@ fn must_wait(now: &mut JobProgress<'_>, index: u32) -> Option<Pending> {
         Pending::because(Obstacle::on_many(reason, names, silent.len()))
     };
     if cell.view.completing.contains(&key) {
-        // Its record may be deleted already. The proposed completion may still be applied.
+        // The task's record may already be deleted, but the proposed completion can still be applied.
         everywhere(Infeasible::RecordingCompletion)
     } else if wanted.record.queued {
         let job = wanted.job.as_ref().ok().and_then(|job| job.after.first()).cloned().unwrap_or_default();
@@ -79,7 +81,7 @@ fn must_wait(now: &mut JobProgress<'_>, index: u32) -> Option<Pending> {
             false => Pending { unknown: true, ..unheard(Infeasible::MayRunThere) },
         })
     } else if wanted.is_untried(index) && !wanted.is_system() && !cell.view.moving.contains_key(&key) {
-        // Its node was lost, maybe because of the new version.
+        // The task's node was lost, possibly because of the new version.
         now.down.add(index, DownCause::Ordered);
         everywhere(Infeasible::Untried)
     } else if !cell.knows_copies(wanted) {

@@ -16,12 +16,12 @@ pub fn current_failure<'a>(node: &'a NodeView, wanted: &DesiredJob) -> Option<&'
 pub fn is_current(failure: &FailureRecord, wanted: &DesiredJob) -> bool {
     let index = failure.key.index;
     failure.key.uid == wanted.uid()
-        // With other limits it may succeed.
+        // The task may succeed with different limits.
         && wanted.change(failure.version, index) < Change::InPlace
         && failure.restart_at >= wanted.restart_at(index)
 }
 
-/// Whether this copy failed so often that another node should be tried. Not if it was repaired since, by an update in place.
+/// Whether this copy has failed often enough to try another node, and has not been updated in place since.
 pub(super) fn is_unwanted(copy: &Copy<'_>, wanted: &DesiredJob) -> bool {
     wanted.node_of(copy.report.key.index).is_none()
         && copy.report.alloc.is_none()

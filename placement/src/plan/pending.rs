@@ -1,4 +1,5 @@
-//! The tasks that wait, by ranges of indexes: a million that wait for the same cost as much as one.
+//! Pending tasks, stored as index ranges so that a million tasks with the same obstacles cost no more than
+//! one.
 
 use alloc::{collections::BTreeMap, sync::Arc, vec::Vec};
 use core::ops::Range;
@@ -8,10 +9,11 @@ use crate::{
     obstacle::Obstacle,
 };
 
-/// Why a task is on no node.
+/// Why a task has not been placed.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Pending {
-    /// It may be running on a node that has not reported yet (PROTOCOL 11). Shown as `unknown` instead of `pending`.
+    /// Whether the task may be running on a node that has not reported yet (PROTOCOL 11). It is then shown as
+    /// `unknown` instead of `pending`.
     pub unknown: bool,
     /// Shared by all tasks with the same obstacles.
     pub obstacles: Arc<Vec<Obstacle>>,
@@ -26,21 +28,22 @@ impl Pending {
 /// A map from tasks to the reasons why they wait.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct PendingTasks {
-    /// By the first task of each range, with the index after its last.
+    /// Keyed by the first task of each range. The value holds the range's exclusive end.
     ranges: BTreeMap<TaskKey, (u32, Pending)>,
 }
 
 impl PendingTasks {
-    /// The range must not overlap an earlier one.
+    /// Marks a range of indexes as pending. It must not overlap an existing range.
     pub(super) fn insert(&mut self, uid: Uid, indexes: Range<u32>, pending: Pending) {
         self.ranges.insert(TaskKey { uid, index: indexes.start }, (indexes.end, pending));
     }
 
+    /// Returns why a task is pending, or `None` if it is not.
     pub fn get(&self, key: &TaskKey) -> Option<&Pending> {
         self.range_with(key).map(|(_, pending)| pending)
     }
 
-    /// The same, with the index after the last of the task's range.
+    /// Returns the exclusive end of the range that contains the task, and why that range is pending.
     pub(super) fn range_with(&self, key: &TaskKey) -> Option<(u32, &Pending)> {
         let (first, (end, pending)) = self.ranges.range(..=key).next_back()?;
         (first.uid == key.uid && key.index < *end).then_some((*end, pending))
@@ -59,17 +62,18 @@ impl PendingTasks {
         self.ranges.is_empty()
     }
 
-    /// Indexes of one job that wait for the same.
+    /// Iterates over ranges of indexes that belong to one job and share their obstacles.
     pub fn ranges(&self) -> impl Iterator<Item = (Uid, Range<u32>, &Pending)> {
         self.ranges.iter().map(|(first, (end, pending))| (first.uid, first.index..*end, pending))
     }
 
-    /// The same for one job.
+    /// Iterates over the pending ranges of one job.
     pub fn ranges_of(&self, uid: Uid) -> impl Iterator<Item = (Range<u32>, &Pending)> {
         let ranges = self.ranges.range(TaskKey { uid, index: 0 }..=TaskKey { uid, index: u32::MAX });
         ranges.map(|(first, (end, pending))| (first.index..*end, pending))
     }
 
+    /// Iterates over every pending task individually.
     pub fn keys(&self) -> impl Iterator<Item = TaskKey> {
         self.ranges().flat_map(|(uid, indexes, _)| indexes.map(move |index| TaskKey { uid, index }))
     }

@@ -1,6 +1,7 @@
-//! What the planner keeps between plans, so that what has not changed costs nothing.
+//! The state that the planner keeps between plans, so that unchanged jobs and nodes cost nothing.
 //!
-//! A plan looks only at *open* indexes. An index that added nothing to a plan is closed, until its job or one of its nodes changes.
+//! A plan considers only *open* indexes. An index that contributed nothing to a plan is closed until its job
+//! or one of its nodes changes.
 
 use alloc::{
     collections::{BTreeMap, BTreeSet},
@@ -28,8 +29,8 @@ use crate::{
     view::View,
 };
 
-/// Makes the same plans as [`plan`](super::plan), if it is told of each node and job that has changed since the last one. Changes of
-/// the view's other fields need no notice.
+/// An incremental planner. It produces the same plans as the `plan` function, provided that it is notified of
+/// every changed node and job. Changes to the view's other fields need no notification.
 #[derive(Debug, Clone, Default)]
 pub struct Planner {
     /// False before the first plan, which reads everything.
@@ -37,32 +38,33 @@ pub struct Planner {
     changed_nodes: BTreeSet<NodeId>,
     directory: Directory,
     system: SystemJobs,
-    /// None while it has to be made anew. That happens when a plan needs it: once, however many nodes have joined.
+    /// The node table, or `None` if it must be rebuilt. It is rebuilt lazily, so that happens only once
+    /// however many nodes have joined.
     nodes: Option<Nodes>,
     open: BTreeMap<Arc<JobKey>, OpenJob>,
     /// Whether all nodes had reported. Every job depends on that.
     all_reported: bool,
 }
 
-/// A job name at which the next plan looks.
+/// A job name that the next plan must consider.
 #[derive(Debug, Clone, Default)]
 pub(super) struct OpenJob {
     /// The job itself has changed, so all its indexes are open.
     has_changed: bool,
     /// Open indexes that have copies or offers.
     pub(super) indexes: BTreeSet<u32>,
-    /// The wanted indexes that have none, and whether they have to be found again.
+    /// The desired indexes without a copy or offer. They must be recomputed if `has_moved` is set.
     pub(super) missing: Vec<Range<u32>>,
     has_moved: bool,
 }
 
 impl Planner {
-    /// The node was added to the view, changed or removed.
+    /// Notifies the planner that a node in the view was added, changed or removed.
     pub fn node_changed(&mut self, id: NodeId) {
         self.changed_nodes.insert(id);
     }
 
-    /// The job was added to the intent, changed or removed.
+    /// Notifies the planner that a job in the intent was added, changed or removed.
     pub fn job_changed(&mut self, job: &JobKey) {
         self.open.entry(Arc::new(job.clone())).or_default().has_changed = true;
     }
@@ -129,7 +131,7 @@ impl Planner {
         self.directory.failures.get(job)
     }
 
-    /// What a plan begins with.
+    /// Brings the caches up to date and returns the inputs of a plan.
     pub(super) fn prepare<'a>(&'a mut self, intent: &'a Intent, view: &'a View) -> (Cell<'a>, &'a mut Nodes) {
         self.read_changes(intent, view);
         (

@@ -1,4 +1,5 @@
-//! Decides when the victims of preemptions end: at once, unless a `max_unavailable` that their job's file names is spent (rules P8, P9).
+//! Decides when preemption victims are stopped. They stop at once, unless their job sets `max_unavailable`
+//! explicitly and that budget is spent (PROTOCOL 82, 83).
 
 use alloc::{format, vec::Vec};
 use core::cmp::Reverse;
@@ -6,7 +7,8 @@ use core::cmp::Reverse;
 use super::{Plan, PlannedStop, budgets::Budgets, copies::Copy, disruption::Purpose};
 use crate::{ids::TaskKey, preemption::Victim, view::NodeView};
 
-/// The longest wait for a `max_unavailable`. The victims' owner chooses their checks and deadlines, so those cannot be the bound.
+/// The longest that a preemptor waits for a `max_unavailable`. The victims' own checks and deadlines cannot
+/// bound the wait, because their owner chooses them.
 const MAX_WAIT_MS: u64 = 600_000;
 
 /// Stops the next victims of the tasks that wait for room, and defers those of new offers that must not end yet.
@@ -14,7 +16,7 @@ pub(super) fn end_victims(budgets: &mut Budgets<'_, '_>, plan: &mut Plan) {
     let mut waiting: Vec<Copy<'_>> = budgets.open.iter().flat_map(|now| &now.preempting).copied().collect();
     waiting.sort_by_key(|copy| Reverse(copy.report.priority));
     let cell = budgets.cell;
-    // In how many milliseconds a victim may end although nothing else changes.
+    // The time until a victim may be stopped even if nothing else changes.
     let mut wake_in_ms = None;
     for Copy { id, node, report } in waiting {
         let waited_ms =
@@ -43,8 +45,9 @@ pub(super) fn end_victims(budgets: &mut Budgets<'_, '_>, plan: &mut Plan) {
     }
 }
 
-/// Counts a victim as down, if its job allows that; of an alloc, also the jobs of its tasks. `waited_ms`: how long its preemptor has
-/// been waiting; None: it is being offered.
+/// Charges a victim to its job's disruption budget, and returns false if the budget does not allow that. For
+/// an alloc, the jobs of its tasks are charged too. `waited_ms` is how long the preemptor has waited, or
+/// `None` if it is being offered now.
 fn spend(
     budgets: &mut Budgets<'_, '_>,
     node: &NodeView,
@@ -62,11 +65,12 @@ fn spend(
         if until_forced_ms == 0 {
             break;
         }
-        // It may be ready again when the order arrives. Only a stop can say that it must stay then (PROTOCOL 72).
+        // The victim may be ready again by the time the offer arrives. Only a stop can be made conditional on
+        // the task still being down (PROTOCOL 72).
         if waited_ms.is_none() && down.contains(key.index) {
             return false;
         }
-        // Tasks that are ill by themselves protect their job for one deadline only.
+        // Tasks that fail on their own protect their job for only one deadline.
         let left_ms = job.update.deadline_ms.saturating_sub(waited_ms.unwrap_or(0));
         let purpose = Purpose::Preemption { counts_ill: left_ms > 0 };
         if !cell.knows_copies(wanted) || down.blocker(key.index, purpose, job.disruption_limit()).is_some() {

@@ -1,4 +1,5 @@
-//! What a change of a job would do to each of its tasks, by the same rules as the plan. Nothing is carried out.
+//! Previews what a change to a job would do to each of its tasks, using the planner's own rules. Nothing is
+//! carried out.
 
 use alloc::{
     collections::{BTreeMap, BTreeSet},
@@ -28,6 +29,7 @@ use crate::{
     view::View,
 };
 
+/// What a change to a job would do to one task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum TaskChange {
@@ -39,22 +41,23 @@ pub enum TaskChange {
     Stop,
 }
 
+/// The previewed effect of a change on one task.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct TaskDiff {
     pub index: u32,
     pub change: OpenEnum<TaskChange>,
-    /// The node on which it runs.
+    /// The node on which the task runs now.
     pub node: Option<String>,
-    /// The node on which it will run. None: no node has a place for it.
+    /// The node on which the task would run, if any has room for it.
     pub to: Option<String>,
-    /// The tasks that it would evict: `OWNER/JOB/INDEX`.
+    /// The tasks that would be preempted, as `OWNER/JOB/INDEX`.
     pub evicts: Vec<String>,
-    /// The change, or what prevents it: a sentence.
+    /// A sentence that describes the change, or what prevents it.
     pub text: String,
 }
 
-/// The effects on all tasks of a job. `next` has the job as it would be, without an update.
+/// Previews the effect on every task of a job. `next` contains the changed job, without an open update.
 pub fn preview(next: &Intent, view: &View, job: &JobKey) -> Vec<TaskDiff> {
     let with_nodes = super::system::with_nodes(next, view, job);
     let next = with_nodes.as_ref().unwrap_or(next);

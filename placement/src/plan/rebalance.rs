@@ -1,7 +1,7 @@
-//! Restores the spread of the jobs in `View::rebalancing` (PROTOCOL 106).
+//! Restores the spread of the jobs in `View::rebalancing`.
 //!
-//! A task moves only to a node that is less crowded than its own is without it. Each move makes the job's distribution more even, so
-//! the moves end.
+//! A task moves only if the spread gets strictly better (PROTOCOL 106): the target must be less crowded than
+//! the task's own node would be without it. Rebalancing therefore always terminates.
 
 use alloc::{format, vec::Vec};
 use core::cmp::Reverse;
@@ -29,12 +29,13 @@ pub(super) fn rebalance(budgets: &mut Budgets<'_, '_>, nodes: &mut Nodes, plan: 
     }
 }
 
-/// The job, if its tasks may be moved. Those of a batch job would lose their work.
+/// Returns the job if its tasks may be moved. Batch tasks are never moved, because they would lose their
+/// work.
 fn movable(wanted: &DesiredJob) -> Option<&Job> {
     wanted.job.as_ref().ok().filter(|job| job.rebalance && matches!(job.kind, Kind::Service | Kind::Alloc))
 }
 
-/// Whether the copy may be moved, with the tasks in it.
+/// Whether the copy may be moved, including its tasks if it is an alloc.
 fn may_move(cell: Cell<'_>, copy: &Copy<'_>) -> bool {
     copy.is_connected()
         && copy.report.alloc.is_none()
@@ -44,7 +45,8 @@ fn may_move(cell: Cell<'_>, copy: &Copy<'_>) -> bool {
             .all(|task| cell.intent.by_uid(task.key.uid).and_then(movable).is_some())
 }
 
-/// Moves as many tasks of the job at this position as may be down. Returns whether the job has to be looked at again.
+/// Moves as many tasks of the job at position `at` as its disruption limit allows. Returns whether the job
+/// needs another pass.
 fn improve(budgets: &mut Budgets<'_, '_>, at: usize, nodes: &mut Nodes, plan: &mut Plan) -> bool {
     let now = &mut budgets.open[at];
     let cell = now.cell;
@@ -84,7 +86,7 @@ fn improve(budgets: &mut Budgets<'_, '_>, at: usize, nodes: &mut Nodes, plan: &m
     moves > 0
 }
 
-/// A less crowded row. The job's spread does not count the copy.
+/// Finds a less crowded row for a copy. The caller must have removed the copy from the job's spread.
 fn better_place<'a>(
     now: &mut JobProgress<'a>,
     from: usize,
@@ -97,7 +99,8 @@ fn better_place<'a>(
     (spread.crowd(table, place.row) < spread.crowd(table, from)).then_some((request, place))
 }
 
-/// The best other row, if it has room, its node is not slow, and the job prefers it no less.
+/// Finds the best other row, provided that it has room, is not slow, and satisfies every preference that the
+/// current row does.
 pub(super) fn other_place<'a>(
     now: &mut JobProgress<'a>,
     from: usize,
@@ -105,7 +108,8 @@ pub(super) fn other_place<'a>(
     nodes: &mut Nodes,
 ) -> Option<(Request<'a>, Place)> {
     let mut request = Request::new(now, copy.report.key.index, Some(from), nodes).ok()?;
-    // Also after the pause: the task would be stopped again and again for a node that refuses it.
+    // Exclude these nodes even after the refusal's backoff. Otherwise the task would be stopped repeatedly
+    // for a node that refuses it.
     let refusals = now.cell.directory.refusals.range(now.wanted.task(0)..=now.wanted.task(u32::MAX));
     let unsuitable = refusals.map(|(_, id)| id).chain(&now.cell.directory.slow);
     for row in unsuitable.filter_map(|id| nodes.table.row_of(*id)) {

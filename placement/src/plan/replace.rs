@@ -1,6 +1,6 @@
-//! Replaces copies of old versions and restarts copies, within each job's limit for disruptions. Nothing is stopped whose
-//! successor fits on no node. Copies that fail repeatedly move if another
-//! node has enough free capacity.
+//! Replaces outdated copies and restarts copies, within each job's disruption limit. A copy is not stopped
+//! unless its successor fits on some node. Copies that fail repeatedly move if another node has enough free
+//! capacity.
 
 use alloc::{format, sync::Arc, vec::Vec};
 use core::cmp::Reverse;
@@ -25,16 +25,19 @@ use crate::{
 };
 
 pub(super) fn replace(budgets: &mut Budgets<'_, '_>, nodes: &mut Nodes, plan: &mut Plan) {
-    // The highest priority chooses first (rule P7). Otherwise a task is stopped for a place that it then loses.
+    // The highest priority chooses first (PROTOCOL 81). Otherwise a task could be stopped for a place that it
+    // then loses.
     let mut order: Vec<usize> = (0..budgets.open.len()).collect();
     order.sort_by_cached_key(|at| {
         Reverse(budgets.open[*at].wanted.job.as_ref().map_or(0, |job| job.priority))
     });
-    // Their successors start once they have ended. Until then their place is not free for the successors of others, which would
-    // be stopped with nowhere to go.
+    // Reserve places for the successors of copies that are already stopping. Otherwise other copies would
+    // count on those places, and be stopped with nowhere to go.
     for at in &order {
         let now = &mut budgets.open[*at];
         for copy in core::mem::take(&mut now.stopping) {
+            // If the successor fits nowhere, there is nothing to reserve. A later plan reports the obstacles
+            // once the copy has ended.
             let _ = reserve_for_successor(now, &copy, Target::HereFirst, nodes);
         }
     }
@@ -42,12 +45,12 @@ pub(super) fn replace(budgets: &mut Budgets<'_, '_>, nodes: &mut Nodes, plan: &m
     for at in &order {
         let now = &mut budgets.open[*at];
         shutdown::evacuate(now, nodes, plan);
-        // PROTOCOL 11: a replacement is a new generation, too.
+        // A replacement is a new generation, so it must wait until every node has reported (PROTOCOL 11).
         let may_start = now.cell.knows_copies(now.wanted);
         let may_leave = |copy: &&Copy<'_>| may_start && copy.is_connected();
         let mut outdated = core::mem::take(&mut now.outdated);
         let restart = core::mem::take(&mut now.restart);
-        // Those that a deadline stops count against the limit of the others.
+        // Copies past a drain deadline go first, so that they count against the limit for the others.
         outdated.sort_by_key(|copy| !copy.node.is_overdue(now.cell.view.wall_ms));
         for copy in outdated.iter().filter(may_leave) {
             replace_copy(now, copy, nodes, plan);
@@ -75,7 +78,8 @@ pub(super) fn replace(budgets: &mut Budgets<'_, '_>, nodes: &mut Nodes, plan: &m
     }
 }
 
-/// If the job at this position is an alloc set: replaces those of its allocs whose tasks may all be disrupted (PROTOCOL 104).
+/// If the job at position `at` is an alloc set, replaces the outdated allocs whose tasks may all be disrupted
+/// (PROTOCOL 104).
 fn replace_allocs(budgets: &mut Budgets<'_, '_>, at: usize, nodes: &mut Nodes, plan: &mut Plan) {
     let now = &mut budgets.open[at];
     if now.outdated.first().is_none_or(|copy| copy.report.kind != Kind::Alloc)
@@ -143,7 +147,7 @@ fn replace_copy(now: &mut JobProgress<'_>, copy: &Copy<'_>, nodes: &mut Nodes, p
         }
         Err(obstacles) => {
             plan.blocked.insert(key, obstacles);
-            // It cannot leave the drained node, so a restart that was requested happens there.
+            // The copy cannot leave the draining node, so a requested restart happens there.
             let at = wanted.restart_at(key.index);
             let sent = copy.node.sent_restarts.get(&key).is_some_and(|sent| *sent >= at);
             let is_current = wanted.change(copy.report.version, key.index) == Change::None;
@@ -189,13 +193,13 @@ fn start_beside(now: &mut JobProgress<'_>, copy: &Copy<'_>, nodes: &mut Nodes, p
 /// Where the successor of a copy may run.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Target {
-    /// On the node of the copy, as if that had ended, or on any other.
+    /// On the copy's node, as if the copy had ended, or failing that on any other node.
     HereFirst,
-    /// Neither there nor on a node where a task of the job failed.
+    /// Neither on the copy's node nor on a node where a task of the job has failed.
     Elsewhere,
 }
 
-/// Allocates resources for the successor of a copy. Its victims, if it needs any, end only when it is offered.
+/// Reserves resources for a copy's successor. Any victims are preempted only when the successor is offered.
 pub(super) fn reserve_for_successor(
     now: &mut JobProgress<'_>,
     copy: &Copy<'_>,

@@ -1,4 +1,4 @@
-//! The request for a place: a search, narrowed by what is known of one index. That is its volumes, the nodes that refused it, and the
+//! A placement request: a search that is narrowed by one index's volumes, the nodes that refused it, and the
 //! stage of its update.
 
 use alloc::{string::String, sync::Arc, vec::Vec};
@@ -14,28 +14,29 @@ use crate::{
     volume_affinity::Affinity,
 };
 
-/// For one index, and all that are alike (`missing::add`).
+/// The request for one index, or for a range of equivalent indexes (see `missing::add`).
 pub(super) struct Request<'a> {
     job: &'a Job,
     /// The index that gets the next place.
     index: u32,
-    /// For each entry of `max_per`: the rows on which it is reached.
+    /// For each entry of `max_per`, the rows on which that limit is reached.
     full: Vec<RowSet>,
     pub(super) spec: Arc<TaskSpec>,
     pub(super) search: Search,
     /// A remark for the owner if the task starts without its data.
     pub(super) data_loss: Option<String>,
-    /// The nodes of which obstacles speak. None: all.
+    /// The nodes for which obstacles are reported, or `None` for all nodes.
     scope: Option<RowSet>,
-    /// What its class does not know.
+    /// The obstacles that are specific to this request, in addition to those of its class.
     obstacles: Vec<Obstacle>,
 }
 
 impl<'a> Request<'a> {
-    /// `failed_on`: the row of a copy that fails there. Then neither that node is used, nor one where a task of the job has failed.
+    /// Builds the request for an index. `failed_on` is the row of a failing copy. If it is set, that node is
+    /// excluded, as is every node where a task of the job has failed.
     ///
     /// # Errors
-    /// The index has no specification.
+    /// Fails if no task specification can be built for the index.
     pub(super) fn new(
         now: &mut JobProgress<'a>,
         index: u32,
@@ -96,7 +97,7 @@ impl<'a> Request<'a> {
         Ok(request)
     }
 
-    /// A task of a system job has one node, and so has a task whose volumes exist.
+    /// Restricts the request to a single node if the task belongs to a system job or already has volumes.
     fn limit_scope(&mut self, now: &JobProgress<'_>, table: &Table) {
         if let Some(id) = now.wanted.node_of(self.index) {
             self.scope = Some(RowSet::of(table, table.row_of(id)));
@@ -146,7 +147,7 @@ impl<'a> Request<'a> {
     /// The best place for one task.
     pub(super) fn best(&mut self, now: &mut JobProgress<'a>, nodes: &mut Nodes) -> Option<Place> {
         now.spread.take_if(|(job, _)| job.spread != self.job.spread);
-        // Counting the tasks of a large job costs more than this.
+        // This check is cheaper than computing the spread of a large job.
         if now.spread.is_none() && !nodes.may_have_place(&mut self.search) {
             return None;
         }
@@ -161,7 +162,8 @@ impl<'a> Request<'a> {
                 self.obstacles.push(Obstacle::everywhere(Infeasible::Frozen(FrozenStep::Preemption)));
                 return None;
             }
-            // Its older copies may still have a lower priority. They end only by the rules of its update.
+            // A job must not preempt its own older copies, which may have a lower priority. Only its update
+            // may stop them.
             if place.victims.iter().all(|victim| victim.key.uid != now.wanted.uid()) {
                 return Some(place);
             }
@@ -169,7 +171,8 @@ impl<'a> Request<'a> {
         }
     }
 
-    /// This row, if the task may run and fits there, and the node is available or is not for this very reason.
+    /// Returns a place on this row if the task is allowed and fits there. The node must be available or, if
+    /// `but` is set, unavailable for exactly that reason.
     pub(super) fn on_row(&mut self, row: usize, but: Option<Infeasible>, nodes: &mut Nodes) -> Option<Place> {
         let demand = self.search.demand();
         let fits = nodes.table.rows[row].unavailable[demand.side] == but
@@ -177,7 +180,7 @@ impl<'a> Request<'a> {
         (fits && nodes.allows(&mut self.search, row)).then(|| Place { row, victims: Vec::new() })
     }
 
-    /// Takes the place for the rest of this plan.
+    /// Reserves the place for the rest of this plan.
     pub(super) fn take(&mut self, place: &Place, now: &mut JobProgress<'_>, nodes: &mut Nodes) {
         nodes.table.claim(place.row, &place.victims);
         nodes.table.allocate(place.row, self.search.demand());
@@ -190,7 +193,7 @@ impl<'a> Request<'a> {
         }
     }
 
-    /// Why there is no place.
+    /// Returns the reasons why no place was found.
     pub(super) fn into_obstacles(mut self, nodes: &mut Nodes) -> Arc<Vec<Obstacle>> {
         for ((label, most), rows) in self.job.max_per.iter().zip(self.full) {
             let rows = rows.and(|block| self.scope.as_ref().map_or(u64::MAX, |scope| scope.0[block]));

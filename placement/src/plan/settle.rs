@@ -30,32 +30,33 @@ pub(super) struct JobProgress<'a> {
     pub(super) wanted: &'a DesiredJob,
     pub(super) cell: Cell<'a>,
     pub(super) locations: &'a Locations,
-    /// Have no copy. The indexes of each range are alike.
+    /// The indexes without a copy, in ranges of equivalent indexes.
     pub(super) missing: Vec<Range<u32>>,
-    /// Are starting, not healthy, or without a place.
+    /// The indexes that are starting, unhealthy or unplaced.
     pub(super) down: Disruptions,
-    /// Run an old version and can be updated in place.
+    /// Copies of an old version that can be updated in place.
     pub(super) update: Vec<Copy<'a>>,
-    /// Run an old version and must be replaced.
+    /// Copies of an old version that must be replaced.
     pub(super) outdated: Vec<Copy<'a>>,
-    /// Must be restarted in place.
+    /// Copies that must be restarted in place.
     pub(super) restart: Vec<Copy<'a>>,
-    /// Failed repeatedly on their node.
+    /// Copies that have failed repeatedly on their node.
     pub(super) failing: Vec<Copy<'a>>,
-    /// Should leave a node that has become slow.
+    /// Copies that should leave a node that has become slow.
     pub(super) on_slow_nodes: Vec<Copy<'a>>,
-    /// Are on a node that is shutting down, and have no data there.
+    /// Copies that have no data on their node, which is shutting down.
     pub(super) evacuating: Vec<Copy<'a>>,
-    /// Are being stopped, and their successors have no place yet.
+    /// Copies that are stopping, and whose successors have no place yet.
     pub(super) stopping: Vec<Copy<'a>>,
-    /// Have ended or are ending on a drained node, and start again once their nodes have forgotten them.
+    /// Indexes whose copy has ended, or is stopping on a draining node. They start again once the node has
+    /// forgotten that copy.
     pub(super) ended: Vec<u32>,
-    /// Wait on their node for victims to end.
+    /// Copies that are waiting on their node for victims to stop.
     pub(super) preempting: Vec<Copy<'a>>,
     pub(super) occupancy: Occupancy<'a>,
     /// The rows that this plan has chosen for the job.
     pub(super) placed: Vec<usize>,
-    /// Counts those and its copies, by the labels of this version. None until it is needed.
+    /// The spread of the job's copies and of `placed`, over this version's labels. Computed on demand.
     pub(super) spread: Option<(&'a Job, Spread)>,
 }
 
@@ -82,7 +83,7 @@ impl<'a> JobProgress<'a> {
         }
     }
 
-    /// The number of copies with which something has to be done.
+    /// Returns the number of copies that need some action.
     fn listed(&self) -> usize {
         let lists =
             [&self.update, &self.outdated, &self.restart, &self.failing, &self.stopping, &self.preempting];
@@ -94,7 +95,8 @@ impl<'a> JobProgress<'a> {
     }
 }
 
-/// Looks at the open indexes of a job name, and closes those that add nothing to the plan. None: the ledger has no such job.
+/// Examines the open indexes of a job name, and closes those that add nothing to the plan. Returns `None` if
+/// the ledger has no such job.
 pub(super) fn settle<'a>(
     cell: Cell<'a>,
     wanted: Option<&'a DesiredJob>,
@@ -121,7 +123,7 @@ pub(super) fn settle<'a>(
     Some(now)
 }
 
-/// Ends what is not wanted of a key: its copies, or the gates that no open update needs.
+/// Stops a task's copies if they are unwanted, and ends any gates that no open update needs.
 fn end_unwanted(
     cell: Cell<'_>,
     of_name: Option<&DesiredJob>,
@@ -179,7 +181,8 @@ fn forget(copy: &Copy<'_>, plan: &mut Plan) {
     }
 }
 
-/// Handles a wanted index of which something exists. Returns whether it stays open.
+/// Handles a desired index that has copies or offers, possibly of an older job. Returns whether the index
+/// stays open.
 fn settle_name<'a>(
     now: &mut JobProgress<'a>,
     index: u32,
@@ -191,7 +194,8 @@ fn settle_name<'a>(
     let pending = match of_name.iter().find(|(other, _)| *other == key) {
         Some((_, here)) => settle_index(now, key, here, plan),
         None => {
-            // An older job of this name still has this index (PROTOCOL 2).
+            // An older job with this name still has the index, and only one copy may run at a time (PROTOCOL
+            // 2).
             let nodes = of_name
                 .iter()
                 .flat_map(|(_, h)| h.copies.iter().map(|c| c.node).chain(h.offers.iter().map(|o| o.node)));
@@ -278,8 +282,8 @@ fn settle_copy<'a>(
     if copy.report.machine_lost
         && let Some(is_known) = now.wanted.knows_loss(copy.id, copy.report)
     {
-        // The new version may be the reason. The index starts again like that of a node that is lost: as the old version if no task
-        // of the new one has passed.
+        // The new version may have brought the machine down. The index restarts as if its node were lost,
+        // with the old version unless a task of the new one has passed.
         now.down.add(key.index, DownCause::Ordered);
         if is_known && !now.wanted.is_untried(key.index) {
             stop(copy, "its machine went down soon after the new version had started", plan);
@@ -287,7 +291,7 @@ fn settle_copy<'a>(
         return Some(Obstacle::on(Infeasible::Untried, &copy.node.name));
     }
     if copy.report.replaces.is_some() {
-        // Its predecessor has not ended yet.
+        // The copy's predecessor has not ended yet.
         now.down.add(key.index, DownCause::Ordered);
     }
     if copy.has_ended() {
@@ -295,7 +299,7 @@ fn settle_copy<'a>(
             && copy.report.state == State::Failed
             && copy.report.exit.as_ref().is_none_or(|e| e.cause != Cause::Stopped)
             && copy.report.restart_at >= now.wanted.restart_at(key.index)
-            // With other limits it may succeed.
+            // The task may succeed with different limits.
             && change < Change::InPlace;
         if failed_for_good {
             complete(key, here, copy, now.cell, plan);
@@ -305,7 +309,8 @@ fn settle_copy<'a>(
     }
     if copy.has_ended() || copy.is_stopping() {
         now.down.add(key.index, DownCause::Ordered);
-        // What leaves a drained node keeps its turn, so that a task that ends sooner does not take its place.
+        // A task that is leaving a draining node keeps its turn, so that a task that stops sooner cannot take
+        // its place.
         match copy.has_ended() || copy.node.draining {
             true => now.ended.push(key.index),
             false => now.stopping.push(*copy),
@@ -313,11 +318,11 @@ fn settle_copy<'a>(
         return Some(Obstacle::on(Infeasible::StoppingCopy { generation: newest }, &copy.node.name));
     }
     if copy.node.is_named(copy.report) {
-        // No drain may count on the place that it will take.
+        // Reserve a place for this victim, so that no drain counts on the same place.
         now.stopping.push(*copy);
         now.down.add(key.index, DownCause::Ordered);
     } else if copy.node.is_shutting_down() {
-        // Its node is stopping it, so there is nothing to update or restart until the node is back.
+        // The node is stopping the copy, so there is nothing to update or restart until the node is back.
         now.down.add(key.index, DownCause::Ordered);
         if shutdown::may_move(now.wanted, copy) {
             now.evacuating.push(*copy);
@@ -328,7 +333,8 @@ fn settle_copy<'a>(
     None
 }
 
-/// Handles the newest copy of an index, which was not told to end. `is_kept`: it stays in another version for now.
+/// Handles an index's newest copy when it has not been told to stop. `is_kept` means that it stays on a
+/// different version for now.
 fn settle_staying<'a>(
     now: &mut JobProgress<'a>,
     here: &KeyCopies<'a>,
@@ -344,7 +350,7 @@ fn settle_staying<'a>(
     let restart_at = now.wanted.restart_at(key.index);
     let refused = copy.node.needs_restart(key, wanted_version, restart_at);
     let cannot_update = refused.is_some();
-    // Nothing ends for a version that has failed.
+    // Never stop a copy in favour of a version that has failed.
     let has_failed = refused.is_some_and(|refused| refused.failed) && now.wanted.is_tried(wanted_version);
     let outdated = change == Change::Restart || change == Change::InPlace && cannot_update && !has_failed;
     // Whether an outdated version has health checks is not known here.
@@ -353,8 +359,8 @@ fn settle_staying<'a>(
         now.preempting.push(*copy);
     }
     let only = here.copies.iter().filter(|c| !c.has_ended()).count() + here.offers.len() == 1;
-    // A service restarts without a `Keep`, unless its node's data directory was restored from a backup (PROTOCOL 22).
-    // A version that was taken back may be the reason why the machine went down.
+    // A service restarts without a `Keep`, unless its node's data directory was restored from a backup
+    // (PROTOCOL 22). A version that was rolled back gets no `Keep` if it may have brought the machine down.
     let is_barred = copy.report.machine_lost && now.wanted.was_taken_back(copy.report.version);
     let waits_for_keep = batch || copy.report.state == State::Starting && !is_barred;
     if waits_for_keep
@@ -363,7 +369,8 @@ fn settle_staying<'a>(
         && now.cell.all_reported()
         && copy.node.sent_keeps.get(&key) != Some(&newest)
     {
-        // PROTOCOL 23: for the only copy. Whether it is the only one is not known before all nodes have reported.
+        // Only the sole copy may get a `Keep` (PROTOCOL 23), and that cannot be known until all nodes have
+        // reported.
         plan.keeps.push(PlannedKeep { node: copy.id, key, generation: newest });
     }
     let restarting = copy.report.restart_at < restart_at
@@ -375,7 +382,7 @@ fn settle_staying<'a>(
         now.down.add(key.index, disruption::cause(copy, replaced, now.wanted, now.cell.view));
     }
     if replaced {
-        // While another copy ends, a successor beside this one would be the third.
+        // While another copy is stopping, a successor beside this one would be a third copy.
         if only {
             now.outdated.push(*copy);
         }
@@ -395,7 +402,7 @@ fn settle_staying<'a>(
     }
 }
 
-/// Stops everything of the key except for the generation that stays.
+/// Stops all copies and offers of the task except the generation `stays`.
 fn end_others(key: TaskKey, here: &KeyCopies<'_>, stays: Option<Generation>, why: &str, plan: &mut Plan) {
     for copy in here.copies.iter().filter(|c| Some(c.report.generation) != stays) {
         match copy.report.state {

@@ -21,7 +21,8 @@ pub(super) fn may_move(wanted: &DesiredJob, copy: &Copy<'_>) -> bool {
     !has_data && !is_in_alloc && !wanted.is_system()
 }
 
-/// Stops the copies that have a place on another node. The limit for disruptions does not apply: they are down anyway.
+/// Stops the copies that have a place on another node. The disruption limit does not apply, because they are
+/// down anyway.
 pub(super) fn evacuate(now: &mut JobProgress<'_>, nodes: &mut Nodes, plan: &mut Plan) {
     let copies = core::mem::take(&mut now.evacuating);
     if !now.cell.knows_copies(now.wanted) {

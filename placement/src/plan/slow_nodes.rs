@@ -1,4 +1,4 @@
-//! Latency-sensitive tasks leave nodes that have become slow, within the limit of their job (docs/placement.md).
+//! Moves latency-sensitive tasks off slow nodes, within their job's disruption limit (docs/placement.md).
 
 use alloc::format;
 
@@ -15,7 +15,7 @@ use crate::{
     search::Nodes,
 };
 
-/// Whether the copy is on a slow node, and is to move if there is a place.
+/// Whether the copy is on a slow node and should move if there is room elsewhere.
 pub(super) fn should_leave(copy: &Copy<'_>, wanted: &DesiredJob) -> bool {
     let index = copy.report.key.index;
     let is_movable = |job: &Job| {
@@ -38,7 +38,8 @@ pub(super) fn leave(jobs: &mut [JobProgress<'_>], nodes: &mut Nodes, plan: &mut 
     }
 }
 
-/// None: there is no place on a node that is not slow, and the copy stays.
+/// Moves a copy to a node that is not slow. Returns `None` and leaves the copy alone if there is no such
+/// place.
 fn move_copy(now: &mut JobProgress<'_>, copy: &Copy<'_>, nodes: &mut Nodes, plan: &mut Plan) -> Option<()> {
     let from = nodes.table.row_of(copy.id)?;
     let finding = copy.node.slowness()?;

@@ -1,5 +1,6 @@
-//! Start first: the successor of a copy runs beside it, on the same node, and takes over once it is ready (docs/protocol.md, Start
-//! first). So a bad version takes nothing down, and a job of one task loses no request.
+//! Start-first replacement: a copy's successor runs beside it on the same node, and takes over once it is
+//! ready (docs/protocol.md, Successors). A bad version therefore takes nothing down, and a job with a single
+//! task drops no requests.
 
 use alloc::{boxed::Box, sync::Arc};
 
@@ -18,17 +19,17 @@ pub(super) enum Start {
     /// After the copy has ended, here or elsewhere.
     StopFirst,
     Beside(Box<PlannedOffer>),
-    /// Not now, for this reason. The copy stays.
+    /// The successor cannot start yet, for this reason. The copy keeps running.
     Later(Obstacle),
 }
 
-/// Whether a copy has a successor that may still take over.
+/// Returns the copy's successor if it may still take over.
 pub(super) fn on_trial<'a>(copy: &Copy<'a>) -> Option<&'a Successor> {
     copy.report.successor.as_ref().filter(|next| next.state != State::Failed)
 }
 
-/// Whether a requested restart may start a successor, too. Only if the job's file says so: a restart in place keeps the files of volumes
-/// that only the image declares, for instance those of a database.
+/// Whether a requested restart may also use a successor. The job must opt in, because only a restart in place
+/// keeps the volumes that the image alone declares, such as a database's.
 pub(super) fn may_restart(wanted: &DesiredJob) -> bool {
     wanted.job.as_ref().is_ok_and(|job| job.update.start_first == Some(true))
 }
@@ -47,7 +48,7 @@ pub(super) fn start(wanted: &DesiredJob, copy: &Copy<'_>, table: &mut Table, now
     let task = job.template(key.index);
     let chosen = settings.update.start_first;
     let is_safe = chosen == Some(true) || chosen.is_none() && is_safe(job, task, key.index);
-    // Beside a copy that does not serve nothing is gained.
+    // Starting first gains nothing if the current copy is not serving.
     if !job.kind.is_service() || !is_safe || !copy.is_settled(false) || copy.node.draining {
         return Start::StopFirst;
     }
@@ -66,7 +67,7 @@ pub(super) fn start(wanted: &DesiredJob, copy: &Copy<'_>, table: &mut Table, now
         let offer = PlannedOffer::new(copy.id, key, version, Arc::new(spec));
         return Start::Beside(Box::new(PlannedOffer { beside: Some(report.generation), ..offer }));
     }
-    // A copy that serves does not end for a version that has failed beside it.
+    // Never stop a serving copy for a version that has already failed beside it.
     let has_failed = report.successor.as_ref().is_some_and(|next| next.version == version);
     match shortage {
         Some(shortage) if chosen == Some(true) || has_failed => {
@@ -76,7 +77,8 @@ pub(super) fn start(wanted: &DesiredJob, copy: &Copy<'_>, table: &mut Table, now
     }
 }
 
-/// Whether two copies of the index can run at the same time: nothing that only one of them may have is named.
+/// Whether two copies of the index can safely run at once, because the task uses nothing that must be
+/// exclusive.
 fn is_safe(job: &Job, task: &Template, index: u32) -> bool {
     let names_index = |text: &str| variables(text).unwrap_or_default().contains(&"COVEY_INDEX");
     let mut texts = task.command.iter().chain(&task.container.args).flatten().chain(task.env.values());
@@ -91,7 +93,8 @@ fn is_safe(job: &Job, task: &Template, index: u32) -> bool {
         && !texts.any(|text| names_index(text))
 }
 
-/// Whether a successor on trial must end: the index is to have another version, or its copy has to leave.
+/// Whether a successor on trial must be cancelled, because the index needs another version or restart, or its
+/// copy must leave the node.
 pub(super) fn is_outdated(wanted: &DesiredJob, copy: &Copy<'_>, next: &Successor) -> bool {
     let index = copy.report.key.index;
     let paused = wanted.record.open_update().is_some_and(|update| update.state == UpdateState::Paused);

@@ -1,4 +1,5 @@
-//! When a strict singleton may be offered (PROTOCOL 27, 124). Whether it may start is decided when its node asks for the lease.
+//! Decides when a strict singleton may be offered: not while an earlier lease may be valid, or a recovery has
+//! unheard nodes (PROTOCOL 27, 124). Whether it may start is decided when its node requests the lease.
 
 use alloc::{
     string::{String, ToString},
@@ -12,7 +13,8 @@ use crate::{
     obstacle::{Infeasible, Obstacle},
 };
 
-/// Why an index without a copy gets none yet. An offer would end a copy whose node returns within the lease.
+/// Returns why an index without a copy cannot get one yet. An early offer would stop a copy whose node
+/// returns before the lease expires.
 pub(super) fn obstacle(cell: Cell<'_>, wanted: &DesiredJob, index: u32) -> Option<Obstacle> {
     wanted.job_of(index).ok()?.lease_ms?;
     let name = |id: &NodeId| cell.view.nodes.get(id).map_or_else(|| id.to_string(), |node| node.name.clone());

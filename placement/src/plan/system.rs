@@ -22,20 +22,20 @@ use crate::{
     view::{NodeStatus, NodeView, View},
 };
 
-/// The most nodes in one entry of the ledger.
+/// Maximum number of nodes in one ledger entry.
 const MAX_STEP_NODES: usize = 1_000;
 
 /// What has to change in the ledger, by job.
 pub(super) type Changes<'a> = BTreeMap<Uid, (&'a DesiredJob, BTreeMap<NodeId, NodeUse>)>;
 
-/// What the planner keeps about the system jobs that have not ended.
+/// The planner's cached state for active system jobs.
 #[derive(Debug, Clone, Default)]
 pub(super) struct SystemJobs(BTreeMap<JobKey, KnownNodes>);
 
 #[derive(Debug, Clone)]
 struct KnownNodes {
     in_ledger: BTreeMap<NodeId, NodeUse>,
-    /// The nodes that may need another use.
+    /// The nodes whose `NodeUse` may have to change.
     open: BTreeSet<NodeId>,
 }
 
@@ -72,7 +72,7 @@ impl KnownNodes {
         })
     }
 
-    /// Closes the nodes that need no change.
+    /// Returns the required changes, and closes the nodes that need none.
     fn changes(&mut self, wanted: &DesiredJob, intent: &Intent, view: &View) -> BTreeMap<NodeId, NodeUse> {
         let mut changes = BTreeMap::new();
         self.open.retain(|id| {
@@ -94,21 +94,21 @@ fn next_use(was: NodeUse, node: &NodeView, wanted: &DesiredJob, intent: &Intent)
     };
     match node.status {
         NodeStatus::NotReported | NodeStatus::Disconnected => was,
-        // If it returns, its task may still be running.
+        // If the node returns, its task may still be running.
         NodeStatus::Gone => suspended,
-        // The other tasks may need it until they have left.
+        // The node's other tasks may need the system task until they have left.
         NodeStatus::Live if node.draining && has_other_tasks() => suspended,
         NodeStatus::Live if node.draining => NodeUse::Unused,
         NodeStatus::Live if wanted.job.as_ref().is_ok_and(|job| fits((job, &wanted.record.images))) => {
             NodeUse::Active
         }
-        // It fits the old version, to which the open update may go back.
+        // The node fits the old version, to which the open update may roll back.
         NodeStatus::Live if wanted.settled_version().is_some_and(fits) => suspended,
         NodeStatus::Live => NodeUse::Unused,
     }
 }
 
-/// Why the job could not run on the node even if that were empty.
+/// Returns why the job could not run on the node even if the node were empty.
 fn misfits(job: &Job, images: &Images, node: &NodeView) -> impl Iterator<Item = Infeasible> {
     let short = node.info.as_ref().and_then(|info| info.capacity.first_shortage(&job.task.limit));
     let unmet = job.unmet_on(node).chain(missing_variant(&job.task, images, node));
@@ -120,7 +120,8 @@ fn misfits(job: &Job, images: &Images, node: &NodeView) -> impl Iterator<Item = 
     }))
 }
 
-/// Holds the room of the tasks that begin with these changes. Otherwise pending tasks would fill a new node first.
+/// Reserves room for the tasks that these changes will start. Otherwise pending tasks would fill a new node
+/// first.
 pub(super) fn reserve(changes: &Changes<'_>, view: &View, table: &mut Table) {
     for (wanted, nodes) in changes.values() {
         let Ok(job) = &wanted.job else { continue };
@@ -138,18 +139,19 @@ pub(super) fn reserve(changes: &Changes<'_>, view: &View, table: &mut Table) {
     }
 }
 
-/// Whether it is the task of a system job, and its node cannot take it.
+/// Whether the index belongs to a system job and its node cannot accept the task.
 pub(super) fn has_no_place(wanted: &DesiredJob, index: u32, plan: &Plan) -> bool {
     let pending = plan.pending.get(&wanted.task(index)).filter(|_| wanted.is_system());
     pending.is_some_and(|pending| pending.obstacles.iter().any(|why| !why.reason.is_passing()))
 }
 
-/// What the ledger does not have yet about the nodes of a job.
+/// Returns the changes to a job's nodes that the ledger has not recorded yet.
 pub fn open_changes(wanted: &DesiredJob, intent: &Intent, view: &View) -> BTreeMap<NodeId, NodeUse> {
     KnownNodes::new(wanted, view).map(|mut known| known.changes(wanted, intent, view)).unwrap_or_default()
 }
 
-/// The intent once the ledger has the nodes of this job. None: it has them.
+/// Returns the intent as it will be once the ledger has recorded this job's nodes, or `None` if it already
+/// has.
 pub(super) fn with_nodes(intent: &Intent, view: &View, job: &JobKey) -> Option<Intent> {
     let wanted = intent.jobs.get(job)?;
     let changes = Some(open_changes(wanted, intent, view)).filter(|changes| !changes.is_empty())?;
@@ -172,7 +174,7 @@ pub fn excluded(wanted: &DesiredJob, view: &View) -> Vec<Obstacle> {
             _ if node.draining => Some(Infeasible::Draining),
             _ if node.info.is_none() => None,
             _ => misfits(job, &wanted.record.images, node).next().map(|reason| match reason {
-                // One sentence, however many values there are.
+                // Report a single obstacle, however many label values there are.
                 Infeasible::UnmetConstraint { constraint, .. } => Infeasible::OtherValues { constraint },
                 other => other,
             }),

@@ -1,5 +1,5 @@
-//! Updates copies in place if they need no new run. All at once, since it interrupts nothing. Copies whose node has too
-//! little free capacity for the update are replaced like those of other old versions.
+//! Updates copies in place if they need no restart. All are updated at once, because this interrupts nothing.
+//! If a node lacks the capacity for the update, its copy is replaced like any other outdated one.
 
 use alloc::vec::Vec;
 use core::cmp::Reverse;
@@ -12,7 +12,7 @@ use crate::{
 };
 
 pub(super) fn update_in_place(jobs: &mut [JobProgress<'_>], table: &mut Table, plan: &mut Plan) {
-    // Order for the remaining capacity of a node: by priority, then by job and index.
+    // A node's remaining capacity is handed out by priority, then by job and index.
     let mut queue = Vec::new();
     for (at, now) in jobs.iter_mut().enumerate() {
         // PROTOCOL 11: the reported copy may have been replaced by one on a node that has not reported yet.

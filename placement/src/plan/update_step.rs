@@ -1,7 +1,8 @@
-//! The next step of each open update (docs/protocol.md, Updates). A pure function of the job and of what its nodes report.
+//! Computes the next step of each open update from the job and its nodes' reports (docs/protocol.md,
+//! Updates).
 //!
-//! It looks at failures first, then at the clock, then at the stage. It asks for at most one ledger entry at a time, and the next
-//! one is computed when that is applied.
+//! Failures are checked first, then the clock, then the stage. Each update proposes at most one ledger entry
+//! at a time, and its next step is computed once that entry is applied.
 
 use alloc::{
     collections::{BTreeMap, BTreeSet},
@@ -30,7 +31,8 @@ use crate::{
     task::{GateVerdict, State},
 };
 
-/// An update is given up when so many nodes were lost soon after a task of the new version had started on them. One may be chance.
+/// An update fails once this many nodes were lost soon after a task of the new version started on them. A
+/// single loss may be a coincidence.
 const MAX_LOST_NODES: u32 = 2;
 
 /// An open update, and all that its next step depends on.
@@ -47,19 +49,20 @@ struct StepInput<'a> {
 struct Seen<'a> {
     index: u32,
     copy: Option<Copy<'a>>,
-    /// Its new version is another program, or the job's file names stages for all changes. Other changes are made at once.
+    /// Whether the change needs a restart, or the job file sets stages for all changes. Other changes are
+    /// applied at once.
     needs_stages: bool,
     is_released: bool,
-    /// It runs in the version that it should have, and is ready.
+    /// Whether the task runs its desired version and is ready.
     is_ready: bool,
-    /// It was ready for the whole watch, and its gate, if it has one, has a figure within the limit.
+    /// Whether the task was ready for the whole watch period and its gate, if any, is within the threshold.
     is_watched: bool,
 }
 
-/// What follows for a job.
+/// What to do next for a job.
 enum Next {
     Step(UpdateStep),
-    /// Nothing before this wall time, in milliseconds since 1970, unless a report changes something.
+    /// Wait until this wall time, in milliseconds since 1970, unless a report changes something.
     At(u64),
     Nothing,
 }
@@ -94,7 +97,7 @@ pub(super) fn update_steps(
     for &JobProgress { wanted, locations, .. } in jobs.iter().filter(|now| has_steps(now.wanted)) {
         let (Ok(job), false) = (&wanted.job, node_changes.contains_key(&wanted.uid())) else { continue };
         if let Some(at) = freeze::served(cell, wanted, locations) {
-            // No step of an update has these numbers.
+            // These numbers cannot collide with a step of an update.
             propose(wanted, at, u32::MAX, UpdateStep::Served { at }, cell, plan);
             continue;
         }
@@ -123,7 +126,8 @@ pub(super) fn update_steps(
                 let input = StepInput { wanted, job, update, seen: &seen, cell, plan };
                 (update.id, update.seq, next_step(&input))
             }
-            // Not only after the whole watch: a user who corrects a version soon after its start may go back to it, too.
+            // Do not wait for the whole watch period, so that a user who changes a version soon after its
+            // start can still roll back to it.
             None if present.any(|index| wanted.verdict(index) == Verdict::Wanted && look(index).is_ready) => {
                 let version = wanted.record.version;
                 (0, 0, Next::Step(UpdateStep::Passed { version }))
@@ -138,8 +142,8 @@ pub(super) fn update_steps(
     }
 }
 
-/// The update of a system job does not wait for nodes that have no place for the old version. If none has, one of them tries
-/// the new version.
+/// Excludes the nodes that have no room for the old version from a system job's update. If no node has room,
+/// one of them tries the new version.
 fn skip_full_nodes(wanted: &DesiredJob, seen: &mut Vec<Seen<'_>>, plan: &Plan) {
     if wanted.is_system() && seen.iter().any(|task| task.copy.is_some() || task.is_released) {
         seen.retain(|task| task.is_released || !system::has_no_place(wanted, task.index, plan));
@@ -158,7 +162,8 @@ fn propose(wanted: &DesiredJob, update: u64, seq: u32, step: UpdateStep, cell: C
     }
 }
 
-/// What keeps a job with `after` from beginning: the first job there that has failed, or else the first that is not ready.
+/// Returns what blocks a job with `after`: the first listed job that has failed, or else the first that is
+/// not ready.
 pub(super) fn waits_for(cell: Cell<'_>, waiting: &DesiredJob) -> Option<Infeasible> {
     let job = waiting.job.as_ref().ok()?;
     let mut first = None;
@@ -173,7 +178,8 @@ pub(super) fn waits_for(cell: Cell<'_>, waiting: &DesiredJob) -> Option<Infeasib
     first
 }
 
-/// Whether a job that others start after is ready: a service runs completely in its version, a batch job has succeeded.
+/// Whether a job named in an `after` is ready. A service must be fully running in its current version, and a
+/// batch job must have succeeded.
 fn is_ready(cell: Cell<'_>, other: &DesiredJob) -> bool {
     let Ok(job) = &other.job else { return false };
     if job.kind == Kind::Batch {
@@ -197,7 +203,7 @@ fn look<'a>(cell: Cell<'a>, wanted: &DesiredJob, locations: &Locations, index: u
         |copy: &Copy<'_>| copy.report.machine_lost && wanted.knows_loss(copy.id, copy.report).is_some();
     let copy = newest.filter(|copy| !copy.has_ended() && !copy.is_stopping() && !is_lost(copy));
     let checked = wanted.template(index).is_some_and(|task| task.is_checked());
-    // Its report still contains a successor that has failed.
+    // A report can still contain a failed successor, so only a successor on trial counts.
     let is_current = |copy: &Copy<'_>| {
         wanted.change(copy.report.version, index) == Change::None && start_first::on_trial(copy).is_none()
     };
@@ -221,7 +227,7 @@ fn look<'a>(cell: Cell<'a>, wanted: &DesiredJob, locations: &Locations, index: u
 
 fn next_step(input: &StepInput<'_>) -> Next {
     let StepInput { wanted, job, update, seen, cell, plan } = *input;
-    // A job that was scaled to 0 goes on once it has tasks again: until then nothing can be tried.
+    // A job that was scaled to 0 cannot test the new version, so its update waits until it has tasks again.
     if update.state != UpdateState::Moving || seen.is_empty() {
         return Next::Nothing;
     }
@@ -271,10 +277,12 @@ fn next_step(input: &StepInput<'_>) -> Next {
     give_up(open.map(|task| task.index), cause)
 }
 
-/// Goes on within the stage, or to the next one. None: it waits for tasks.
+/// Advances within the current stage or to the next one. Returns `None` while the update is waiting for
+/// tasks.
 fn stage_step(input: &StepInput<'_>, failed: &BTreeMap<u32, UpdateCause>) -> Option<UpdateStep> {
     let StepInput { wanted, job, update, seen, plan, .. } = *input;
-    // As many tasks as the job allows may fail. Nobody waits for them, and they prove nothing: others take their places in the stage.
+    // The job may tolerate some failed tasks. The update does not wait for them, and since they prove
+    // nothing, other tasks take their places in the stage.
     let has_failed = |task: &Seen<'_>| failed.contains_key(&task.index);
     let release = |indexes: BTreeSet<u32>| UpdateStep::Release { indexes, withdrawn: BTreeSet::new() };
     let simple: BTreeSet<u32> =
@@ -291,8 +299,9 @@ fn stage_step(input: &StepInput<'_>, failed: &BTreeMap<u32, UpdateCause>) -> Opt
     };
     let staged = || seen.iter().filter(|task| task.needs_stages);
     let concerned: Vec<&Seen<'_>> = staged().filter(on_label).collect();
-    // Released for nodes with a label, and none of those has a place for it; or its copy was lost before the new version had proved
-    // itself. It returns as the old version, and another one takes its place in the stage.
+    // Withdraw an index if no node with the stage's label has room for it, or if its copy was lost before the
+    // new version had passed. It comes back with the old version, and another index takes its place in the
+    // stage.
     let outside = |task: &&Seen<'_>| {
         let pending = plan.pending.get(&wanted.task(task.index));
         let returns = |why: &Obstacle| matches!(why.reason, Infeasible::OtherStage | Infeasible::Untried);
@@ -305,7 +314,7 @@ fn stage_step(input: &StepInput<'_>, failed: &BTreeMap<u32, UpdateCause>) -> Opt
         return Some(UpdateStep::Release { indexes: BTreeSet::new(), withdrawn });
     }
     if let (Some(stage @ Stage::Label { .. }), true) = (stage, concerned.is_empty()) {
-        // Its only task may be moving.
+        // The stage's only task may be moving.
         let moving = staged().any(|task| task.is_released && task.copy.is_none());
         let name = wanted.key.name.clone();
         let reason = UpdateCause::EmptyStage { name, stage: stage.to_string(), number: update.stage + 1 };
@@ -319,8 +328,8 @@ fn stage_step(input: &StepInput<'_>, failed: &BTreeMap<u32, UpdateCause>) -> Opt
     let released = || concerned.iter().filter(|task| task.is_released && !has_failed(task));
     let is_first = update.stage == 0 && stage.is_some();
     let tried = staged().any(|task| task.is_released && task.is_watched);
-    // In the first stage a task without a copy starts as the old version, so it cannot try the new one. Once another task has tried
-    // that, the stage does not wait for it.
+    // In the first stage, a task without a copy starts with the old version, so it cannot test the new one.
+    // The stage stops waiting for it once another task has tested the new version.
     let can_try =
         |task: &Seen<'_>| task.copy.is_some() || !is_first || system::has_no_place(wanted, task.index, plan);
     let left = concerned.iter().filter(|task| !task.is_released && (can_try(task) || !tried));
@@ -328,7 +337,7 @@ fn stage_step(input: &StepInput<'_>, failed: &BTreeMap<u32, UpdateCause>) -> Opt
     if released().count() >= wanted_tasks || left.is_empty() {
         let mut released = staged().filter(|task| task.is_released);
         let complete = released.all(|task| task.is_watched || has_failed(task));
-        // Changes in place have to arrive, too.
+        // In-place changes must have been applied too.
         let complete =
             complete && (stage.is_some() || seen.iter().all(|task| task.is_ready || has_failed(task)));
         let next = if stage.is_some() { UpdateStep::NextStage } else { UpdateStep::Finish };
@@ -339,7 +348,7 @@ fn stage_step(input: &StepInput<'_>, failed: &BTreeMap<u32, UpdateCause>) -> Opt
     let open = open.filter(|task| if is_first { !task.is_watched } else { !task.is_ready }).count();
     let more = limit.saturating_sub(open).min(wanted_tasks - released().count());
     let mut next: Vec<&&Seen<'_>> = left.into_iter().filter(|task| can_try(task)).collect();
-    // First what is down anyway.
+    // Prefer tasks that are down anyway.
     next.sort_by_key(|task| (is_up(task), task.index));
     let indexes: BTreeSet<u32> = next.into_iter().take(more).map(|task| task.index).collect();
     (!indexes.is_empty()).then(|| release(indexes))
@@ -349,8 +358,8 @@ fn is_up(task: &Seen<'_>) -> bool {
     task.copy.is_some_and(|copy| copy.report.state == State::Running && copy.report.healthy != Some(false))
 }
 
-/// The released indexes that have failed in the new version, with the reasons. What was before the last requested restart does not
-/// count.
+/// Returns the released indexes that have failed in the new version, with the reasons. Failures before the
+/// last requested restart are ignored.
 fn failed_tasks(
     &StepInput { wanted, job, update, seen, cell, .. }: &StepInput<'_>,
 ) -> BTreeMap<u32, UpdateCause> {
@@ -400,13 +409,13 @@ fn failed_tasks(
     seen.iter().filter(|task| task.is_released).filter_map(|task| Some((task.index, failed(task)?))).collect()
 }
 
-/// What a task of the new version waits for.
+/// Describes what a task of the new version is waiting for.
 fn what_keeps(wanted: &DesiredJob, task: &Seen<'_>, plan: &Plan) -> StuckTask {
     let reason = plan.obstacles_of(wanted.task(task.index)).first().map(Obstacle::text);
     let report = task.copy.map(|copy| copy.report);
     let reason = reason.or_else(|| start_first::on_trial(task.copy.as_ref()?)?.reason.clone());
     let reason = reason.or_else(|| report.and_then(|report| report.reason.clone()));
-    // Its gate has no figure before it is ready.
+    // A gate has no value until its task is ready.
     let gate = report.and_then(|report| report.gate.as_ref()).filter(|_| task.is_ready);
     let reason = reason.or_else(|| gate.map(|gate| gate.text.clone()));
     StuckTask { name: wanted.key.name.clone(), index: task.index, reason }

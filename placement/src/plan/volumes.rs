@@ -53,7 +53,8 @@ pub(super) fn renaming_nodes(cell: Cell<'_>, wanted: &DesiredJob, index: u32) ->
     cell.intent.volumes.renaming_nodes(&task.container.volume_key(&wanted.key, index)).collect()
 }
 
-/// Set while the node of an index's volumes may still have them under an earlier name, or be running the task that had them.
+/// Returns an obstacle while the node may still have the index's volumes under an earlier name, or still be
+/// running the task that used them.
 pub(super) fn being_renamed(cell: Cell<'_>, wanted: &DesiredJob, index: u32) -> Option<Obstacle> {
     let container = &wanted.template(index)?.container;
     container.kept_volumes().next()?;
@@ -63,7 +64,7 @@ pub(super) fn being_renamed(cell: Cell<'_>, wanted: &DesiredJob, index: u32) -> 
     Some(Obstacle::on(Infeasible::RenamingVolumes, &node.name))
 }
 
-/// The indexes that have volumes somewhere, and so are not like the others.
+/// Returns the indexes that have volumes somewhere, and so must be placed individually.
 pub(super) fn indexes_with_data(cell: Cell<'_>, wanted: &DesiredJob, indexes: &Range<u32>) -> BTreeSet<u32> {
     let mut found = BTreeSet::new();
     let tenants = is_alloc_set(wanted).then(|| tasks_in_allocs(cell, wanted));

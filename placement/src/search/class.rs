@@ -1,4 +1,4 @@
-//! A class: the tasks for which every node is equally good, whatever their job.
+//! Equivalence classes: tasks that rank all nodes in the same way, whichever job they belong to.
 
 use alloc::{string::String, sync::Arc, vec::Vec};
 
@@ -13,7 +13,7 @@ use crate::{
 pub(super) struct Shape {
     pub(super) priority: u32,
     pub(super) demand: Demand,
-    /// The positions of their image's variants in the table. Empty: no node has it.
+    /// The table positions of the image's variants. Empty if no node has the image.
     pub(super) image: Vec<usize>,
     pub(super) require: Vec<Constraint>,
     pub(super) prefer: Vec<(Constraint, u32)>,
@@ -23,14 +23,15 @@ pub(super) struct Shape {
 #[derive(Debug, Clone)]
 pub(super) struct Class {
     pub(super) shape: Arc<Shape>,
-    /// The rows that satisfy `require` and `tolerate`, and those that satisfy each constraint of `prefer`, with its weight.
+    /// The rows that satisfy `require` and `tolerate`. `preferred` holds the rows and weight for each
+    /// constraint of `prefer`.
     pub(super) allowed: RowSet,
     preferred: Vec<(Arc<RowSet>, u32)>,
     pub(super) scorer: Scorer,
-    /// By mode and block.
+    /// The cached best rows, by mode and block.
     tops: [Vec<Cached<Option<Top>>>; 2],
     eviction_bounds: Vec<Cached<Option<Tier>>>,
-    /// The version of the table in which it had no place.
+    /// The last table version in which the class had no place.
     no_place_in: u64,
     pub(super) obstacles: KnownObstacles,
 }
@@ -39,16 +40,17 @@ pub(super) struct Class {
 pub(super) enum Mode {
     /// Rows on which a task fits now.
     Room,
-    /// Rows on which it fits if others end.
+    /// Rows on which a task fits if other tasks are preempted.
     Preempt,
 }
 
-/// What counts more than spread and score, in one number; less is better. From the most important:
+/// The criteria that outrank spread and score, packed into one number where lower is better. In order of
+/// importance:
 ///
-/// 1. A task of the job has failed there repeatedly.
-/// 2. The highest priority of the victims, then their number.
-/// 3. The weights of the constraints of `prefer` that the node does not satisfy.
-/// 4. The task does not fit beside the predicted peak, so prod may have to reclaim there.
+/// 1. Whether a task of the job has failed repeatedly on the node.
+/// 2. The highest priority among the victims, then their number.
+/// 3. The total weight of the `prefer` constraints that the node does not satisfy.
+/// 4. Whether the task does not fit beside the predicted peak, so that prod may have to reclaim resources.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Tier(u32);
 
@@ -56,7 +58,7 @@ pub(super) struct Tier(u32);
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Top {
     pub(super) tier: Tier,
-    /// All rows of that tier, and the cheapest of them.
+    /// A bit mask of all rows in `tier`. `scored` is the cheapest of them.
     pub(super) rows: u64,
     pub(super) scored: Scored,
 }
@@ -92,7 +94,7 @@ impl Tier {
     pub(super) const BEST: Tier = Tier(0);
     pub(super) const NONE: Tier = Tier(u32::MAX);
 
-    /// The number of victims and the sum of the weights are below 1,024.
+    /// Packs a tier. The number of victims and the sum of the weights must each be below 1,024.
     fn new(cost: EvictionCost, unmet_preferences: u32, reclaims: bool) -> Tier {
         Tier(
             u32::from(cost.rank) << 21
@@ -159,7 +161,8 @@ impl Class {
         found
     }
 
-    /// No row of the block has a better tier. None: it has no place. Cheaper than `top`.
+    /// Returns a lower bound for the tiers in a block, or `None` if the block has no place. This is cheaper
+    /// than `top`.
     #[inline]
     pub(super) fn bound(&mut self, table: &Table, block: usize, mode: Mode) -> Option<Tier> {
         match (self.usable(table, block), mode) {
@@ -217,7 +220,8 @@ impl Class {
         })
     }
 
-    /// The row with the best score. Rows without room have none, so the first is taken.
+    /// Returns the row with the best score. Rows that need preemption have no score, so the first of them
+    /// wins.
     pub(super) fn cheapest(
         &self,
         table: &Table,

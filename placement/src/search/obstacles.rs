@@ -1,4 +1,4 @@
-//! Why a class has no place: all that keeps it from each node, computed for whole blocks.
+//! Explains why a class cannot be placed. The obstacles on each node are computed a block at a time.
 
 use alloc::{string::ToString, sync::Arc, vec::Vec};
 
@@ -13,20 +13,20 @@ use crate::{
     table::{Demand, Labels, PROD, RowSet, Table, bits, mask_of},
 };
 
-/// Label values that a message lists when no node has the required one.
+/// How many label values a message lists when no node has the required one.
 const MAX_SHOWN_VALUES: usize = 3;
 
-/// The caches of a class.
+/// A class's cached obstacles.
 #[derive(Debug, Clone, Default)]
 pub(super) struct KnownObstacles {
-    /// For all rows, in this version of the table.
+    /// The obstacles on all rows, with the table version for which they were computed.
     all: Option<(u64, Arc<Vec<Obstacle>>)>,
-    /// By column and block: the rows that have too little.
+    /// The rows that are short of a resource, by column and block.
     shortages: Vec<Vec<Cached<u64>>>,
 }
 
 impl Nodes {
-    /// Everything that keeps the search's class from all nodes.
+    /// Returns the obstacles for the search's class on all nodes.
     pub(crate) fn obstacles(&mut self, search: &mut Search) -> Arc<Vec<Obstacle>> {
         let class = self.class_of(search);
         if let Some((version, known)) = &self.classes[class].obstacles.all
@@ -39,7 +39,7 @@ impl Nodes {
         all
     }
 
-    /// Everything that keeps it from these nodes.
+    /// Returns the obstacles for the search's class on the given rows.
     pub(crate) fn obstacles_on(&mut self, search: &mut Search, rows: &RowSet) -> Obstacles {
         let class = self.class_of(search);
         let table = &self.table;
@@ -54,7 +54,7 @@ impl Nodes {
         for row in closed.rows(table).map(|row| &table.rows[row]) {
             row.unavailable[demand.side].iter().for_each(|reason| all.add(reason.clone(), Some(&row.name)));
         }
-        // What the others will have when they report is not known.
+        // Skip the nodes that have not reported, because their properties are unknown.
         let known = rows.clone().and(|block| table.blocks[block].known);
         for constraint in &search.shape.require {
             unmet(table, &mut self.labels, constraint, &known).into_iter().for_each(|one| all.merge(one));
@@ -76,7 +76,7 @@ impl Nodes {
 }
 
 impl Table {
-    /// None if there are no such rows.
+    /// Builds an obstacle that names these rows, or returns `None` if the set is empty.
     pub(crate) fn obstacle(&self, reason: Infeasible, rows: &RowSet) -> Option<Obstacle> {
         let names = rows.rows(self).map(|row| self.rows[row].name.as_str());
         Some(rows.count()).filter(|count| *count > 0).map(|count| Obstacle::on_many(reason, names, count))
@@ -113,7 +113,8 @@ impl Class {
         known.resize(table.columns.len(), Vec::new());
         let column = &table.columns[at];
         let wanted = demand.amounts[at];
-        // The obstacle speaks of the row with the most free, if possible of one whose capacity is enough.
+        // The obstacle describes the row with the most free, preferring rows whose total capacity is
+        // sufficient.
         let nearness = |row: usize| {
             column.free[demand.side][row].max(0) - wanted * i64::from(column.capacity[row] < wanted)
         };

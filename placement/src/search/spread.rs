@@ -7,8 +7,9 @@ use crate::{
     table::{Domains, Labels, Table},
 };
 
-/// The numbers of the job's tasks in the domains of a row, 16 bits for each label. The widest domains count most: tasks are spread over
-/// racks before they are spread over nodes, even if the racks differ in size.
+/// How many of the job's tasks are in each of a row's domains, packed into 16 bits per label. The widest
+/// domains are the most significant, so tasks are spread over racks before nodes, even if the racks differ in
+/// size.
 pub(super) type Crowd = u128;
 const _: () = assert!(MAX_SPREAD_LABELS as u32 * u16::BITS <= Crowd::BITS);
 
@@ -17,17 +18,17 @@ const DEFAULT_LABELS: [&str; 3] = ["zone", "rack", "node"];
 /// Counts the tasks of one job.
 #[derive(Debug)]
 pub(crate) struct Spread {
-    /// Labels that are equal within each block, and the others.
+    /// The counts for labels that are constant within each block. `of_rows` holds the other labels.
     of_blocks: Vec<Counts>,
     of_rows: Vec<Counts>,
-    /// The crowd of each block, by `of_blocks`.
+    /// Each block's crowd, computed from `of_blocks`.
     blocks: Vec<Crowd>,
 }
 
 #[derive(Debug)]
 struct Counts {
     domains: Arc<Domains>,
-    /// By domain.
+    /// The number of tasks in each domain.
     tasks: Vec<u16>,
     /// What one task adds to a crowd.
     unit: Crowd,
@@ -57,7 +58,7 @@ impl Spread {
         spread
     }
 
-    /// Counts so many more tasks of the job on this row.
+    /// Adjusts the job's task count on this row by `change`.
     pub(crate) fn add(&mut self, row: usize, change: i16) {
         for Counts { domains, tasks, unit } in self.of_blocks.iter_mut().chain(&mut self.of_rows) {
             let domain = domains.of[row] as usize;
@@ -86,7 +87,7 @@ impl Spread {
         self.blocks.iter().copied().min()
     }
 
-    /// The other part of a row's crowd.
+    /// Returns the part of a row's crowd that varies within its block.
     pub(super) fn within_block(&self, row: usize) -> Crowd {
         self.of_rows.iter().map(|c| Crowd::from(c.tasks[c.domains.of[row] as usize]) * c.unit).sum()
     }

@@ -1,4 +1,4 @@
-//! The textbook policies of bin packing, to compare covey with.
+//! Textbook bin-packing policies, used as baselines for covey's planner.
 
 use alloc::vec::Vec;
 

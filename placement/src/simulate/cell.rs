@@ -1,4 +1,4 @@
-//! A cell without a ledger, whose nodes carry out each order at once.
+//! A cell without a ledger, whose nodes carry out every command instantly.
 
 use alloc::{string::String, sync::Arc, vec::Vec};
 use core::cmp::Reverse;
@@ -15,7 +15,7 @@ use crate::{
     view::{NodeStatus, NodeView, View},
 };
 
-/// Whoever changes `view` tells `planner`.
+/// A simulated cell. Code that changes `view` must notify `planner`.
 #[derive(Debug, Clone, Default)]
 pub struct Cell {
     pub intent: Intent,
@@ -27,7 +27,7 @@ pub struct Cell {
 }
 
 impl Node {
-    /// What it would report.
+    /// Returns the properties that this node would report.
     pub fn info(&self, id: NodeId) -> NodeInfo {
         NodeInfo {
             id,
@@ -47,7 +47,7 @@ impl Node {
 }
 
 impl Cell {
-    /// The id of a node is its position.
+    /// Creates a cell in which each node's id is its position in `nodes`.
     pub fn new(nodes: &[Node]) -> Cell {
         let live = |(id, node): (NodeId, &Node)| {
             let name = node.name.clone();
@@ -58,7 +58,7 @@ impl Cell {
         Cell { view: View { nodes, ..View::default() }, ..Cell::default() }
     }
 
-    /// Creates a job. The indexes of uids count from 1.
+    /// Creates a job. Uid indexes are assigned consecutively from 1.
     pub fn submit(&mut self, owner: &str, job: Job) -> Uid {
         self.intent.applied += 1;
         let uid = Uid { cell: 0, index: self.intent.applied, part: 0 };
@@ -67,6 +67,7 @@ impl Cell {
         uid
     }
 
+    /// Adds or replaces a job, and notifies the planner.
     pub fn insert(&mut self, job: Arc<DesiredJob>) {
         self.planner.job_changed(&job.key);
         self.intent.insert(job);
@@ -79,6 +80,7 @@ impl Cell {
         self.intent.remove(&key)
     }
 
+    /// Computes the next plan without carrying it out.
     pub fn plan(&mut self) -> Plan {
         self.planner.plan(&self.intent, &self.view)
     }
@@ -94,7 +96,7 @@ impl Cell {
         }
     }
 
-    /// Carries out a plan. Prod then reclaims all that its limits say.
+    /// Carries out a plan, then evicts tasks as if prod used its full limits.
     pub fn carry_out(&mut self, plan: &Plan) {
         let victims = plan.victims().map(|victim| victim.key);
         self.preempted += victims.collect::<alloc::collections::BTreeSet<_>>().len();
@@ -107,7 +109,7 @@ impl Cell {
         }
     }
 
-    /// Stops the next task that a node above its capacity evicts: the lowest priority, and of those the largest.
+    /// Plans the next eviction on an overcommitted node: the largest task with the lowest priority.
     fn reclaim(&self, id: NodeId) -> Option<Plan> {
         let node = self.view.nodes.get(&id)?;
         let limits = node.allocations.limits();

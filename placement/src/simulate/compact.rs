@@ -6,20 +6,24 @@ use sha2::{Digest, Sha256};
 use super::{Node, Policy, Task, place};
 use crate::resources::Resources;
 
-/// So many of 1,000 tasks may stay pending.
+/// How many tasks per thousand may stay pending.
 const MAX_PENDING_PERMILLE: usize = 2;
-/// The cell is cloned only while it has fewer nodes.
+/// The cell is never cloned beyond this many nodes.
 const MAX_NODES: usize = 200_000;
 
+/// The result of compacting a cell.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Compaction {
     pub nodes_needed: usize,
-    /// With fewer nodes the capacity of some resource is below what the tasks ask together, even if the largest ones wait.
+    /// With fewer nodes, the total demand for some resource would exceed the capacity, even if the largest
+    /// tasks stayed pending.
     pub lower_bound: usize,
 }
 
-/// Clones the cell until the tasks fit, and removes nodes in an order that depends on the seed while they still do. It bisects, so one
-/// node less is too few, though by chance an even smaller cell may do. None: too many tasks fit on no node.
+/// Clones the cell until the tasks fit, then removes nodes in a seeded random order for as long as they still
+/// fit. Returns `None` if too many tasks fit on no node.
+///
+/// The search bisects, so one node fewer is not enough, although an even smaller cell might happen to work.
 pub fn compact(
     nodes: &[Node],
     tasks: &[Task],
@@ -62,7 +66,7 @@ pub fn compact(
     Some(Compaction { nodes_needed: enough, lower_bound })
 }
 
-/// What the tasks ask of each resource, without the `may_wait` that ask most of it.
+/// Returns the total demand for each resource, leaving out its `may_wait` largest requests.
 fn volume(tasks: &[Task], may_wait: usize) -> Resources {
     let mut volume: Resources = tasks.iter().map(|task| &task.limit).sum();
     for (name, all) in &mut volume.0 {

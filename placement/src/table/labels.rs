@@ -8,10 +8,10 @@ use crate::{
     job::Constraint,
 };
 
-/// A cache is emptied when it has so many entries.
+/// A cache is cleared when it reaches this many entries.
 const MAX_LABELS: usize = 256;
 const MAX_CONSTRAINTS: usize = 4096;
-/// Obstacles name the values of a label only if it has no more.
+/// Obstacles list a label's values only if there are at most this many.
 const MAX_NAMED_VALUES: usize = 8;
 
 /// Caches for one table.
@@ -30,9 +30,9 @@ pub(crate) struct Domains {
     pub(crate) values: Vec<Option<String>>,
     /// The domain of each row.
     pub(crate) of: Vec<u32>,
-    /// The blocks of each domain. None: some block has rows of several.
+    /// The blocks in each domain, or `None` if some block spans several domains.
     pub(crate) blocks: Option<Vec<Vec<usize>>>,
-    /// The rows of each domain. None: there are too many to name them.
+    /// The rows in each domain, or `None` if there are too many domains to name.
     pub(crate) rows: Option<Vec<RowSet>>,
 }
 
@@ -47,7 +47,7 @@ impl Labels {
         self.domains.entry(label.into()).or_insert(Arc::new(Domains::new(table, label))).clone()
     }
 
-    /// The rows that have no other taints than these.
+    /// Returns the rows whose taints are all tolerated.
     pub(crate) fn tolerated(&mut self, table: &Table, tolerate: &[String]) -> Arc<RowSet> {
         if let Some(known) = self.tolerated.get(tolerate) {
             return known.clone();

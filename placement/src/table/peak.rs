@@ -1,5 +1,6 @@
-//! Room at the predicted peak of a node. It is what batch and free tasks can get, less the CPU that is only idle now
-//! (`PredictedUsage::idle_cpu`). A task that fits there needs no reclaiming, so such nodes are chosen first.
+//! Free capacity at a node's predicted peak: what batch and free tasks can get, minus the CPU that is only
+//! idle for now (`PredictedUsage::idle_cpu`). A task that fits at the peak causes no reclaiming, so such
+//! nodes are preferred.
 
 use super::{Demand, NON_PROD, PROD, Table, amount, mask_of};
 use crate::{resources::CPU, view::NodeView};
@@ -14,7 +15,8 @@ impl Table {
         }
     }
 
-    /// Those of `rows` in a block that have the amounts free at their peak too. All of `rows` must have them free now.
+    /// Returns the subset of a block's `rows` on which the demand also fits at the predicted peak. It must
+    /// already fit on all of `rows` now.
     pub(crate) fn fitting_at_peak(&self, block: usize, mut rows: u64, demand: &Demand) -> u64 {
         let range = &self.blocks[block].rows;
         for (at, wanted) in demand.asked() {

@@ -1,10 +1,10 @@
-//! Sets of rows as bits.
+//! Bit sets of table rows.
 
 use alloc::{vec, vec::Vec};
 
 use super::{Block, Table};
 
-/// Rows of a table: one word for each block.
+/// A set of table rows, with one word per block.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct RowSet(pub(crate) Vec<u64>);
 
@@ -27,7 +27,7 @@ impl RowSet {
         RowSet(table.blocks.iter().map(|block| mask_of(block.rows.clone().map(&is_in))).collect())
     }
 
-    /// Takes the result of `Table::place`, as do `remove` and `contains`.
+    /// Adds a row, given as the result of `Table::place`.
     pub(crate) fn insert(&mut self, (block, bit): (usize, u64)) {
         self.0[block] |= bit;
     }
@@ -40,7 +40,7 @@ impl RowSet {
         self.0[block] & bit != 0
     }
 
-    /// Keeps in each block the rows of `mask`.
+    /// Intersects each block with the mask that `mask` returns for it.
     pub(crate) fn and(mut self, mask: impl Fn(usize) -> u64) -> RowSet {
         self.0.iter_mut().enumerate().for_each(|(block, rows)| *rows &= mask(block));
         self
@@ -65,12 +65,12 @@ pub(crate) fn bits(mut mask: u64) -> impl Iterator<Item = usize> {
     })
 }
 
-/// The first flag is the lowest bit.
+/// Packs flags into a mask, with the first flag in the lowest bit.
 pub(crate) fn mask_of(flags: impl DoubleEndedIterator<Item = bool>) -> u64 {
     flags.rfold(0, |mask, flag| mask << 1 | u64::from(flag))
 }
 
-/// The least key of the bits of a mask, and all bits that have it.
+/// Returns the smallest key among a mask's set bits, and the mask of all bits with that key.
 pub(crate) fn least<K: Ord>(mask: u64, mut key: impl FnMut(usize) -> Option<K>) -> Option<(K, u64)> {
     let mut best: Option<(K, u64)> = None;
     for (key, bit) in bits(mask).filter_map(|offset| Some((key(offset)?, 1 << offset))) {

@@ -1,18 +1,20 @@
-//! The score: a task goes where it strands the least (the aim of Borg's hybrid score: Verma et al., EuroSys 2015, 3.2).
+//! Scoring places a task where it strands the fewest resources (the aim of Borg's hybrid score: Verma et al.,
+//! EuroSys 2015, 3.2).
 //!
-//! All amounts are shares of the cell's capacity. A node's scarcest resource limits what the node can still run; what it has more
-//! of the others is *stranded*. A task takes the same from every node, so the stranded amount grows least where the scarcest share
-//! falls least, times the number of resources that the node has. That product is the cost.
+//! All amounts are shares of the cell's capacity. A node's scarcest resource limits what it can still run,
+//! and any excess of the other resources is *stranded*. A task takes the same amounts on every node, so the
+//! growth in stranded resources depends only on how far the scarcest share falls, multiplied by the node's
+//! number of resources. That product is the cost.
 
 use alloc::vec::Vec;
 
 use super::{Column, Demand, MAX_BLOCK_ROWS, NON_PROD, PORTS, PROD, Side, Table, bits};
 
-/// The cost of a node without the image, as a part of the task's size.
+/// The extra cost of a node that lacks the image, as a fraction of the task's size.
 const MISSING_IMAGE_COST: f32 = 0.1;
 
-/// What is stranded depends on what counts as free: that of either side, or this, the less of both. It is what prod can get without
-/// reclaiming.
+/// A third definition of free capacity, besides the two sides: the minimum of both. It is what prod can get
+/// without reclaiming.
 const UNRECLAIMED: usize = 2;
 
 /// Computes what is stranded on a row. Infinite for resources that the node does not have: they never become its scarcest.
@@ -54,7 +56,8 @@ impl Scorer {
         Scorer { side: demand.side, shares, image, image_cost }
     }
 
-    /// No row costs less: the scarcest share of each falls at least by what the task takes of it.
+    /// Returns a lower bound for the cost of any row. A row's scarcest share falls by at least what the task
+    /// takes of that resource.
     pub(crate) fn least_cost(&self, table: &Table) -> f32 {
         let sides = if self.side == PROD { [PROD, UNRECLAIMED] } else { [NON_PROD; 2] };
         let is_scarce = |at: &usize| sides.iter().any(|side| table.columns[*at].scarcest_on[*side] > 0);
@@ -65,14 +68,14 @@ impl Scorer {
             + if self.image.is_empty() { self.image_cost } else { 0.0 }
     }
 
-    /// The cheapest of some rows of a block; of equal ones the first.
+    /// Returns the cheapest of the given rows in a block. Ties go to the first row.
     pub(crate) fn cheapest(&self, table: &Table, block: usize, rows: u64, reclaims: bool) -> Scored {
         let side = if self.side == PROD && !reclaims { UNRECLAIMED } else { self.side };
         let range = &table.blocks[block].rows;
         let mut falls = [0.0; MAX_BLOCK_ROWS];
         for (at, share) in &self.shares {
             for (fall, stranded) in falls.iter_mut().zip(&table.columns[*at].stranded[side][range.clone()]) {
-                // Not `f32::max`, whose handling of NaN needs more instructions.
+                // Avoid `f32::max`, whose NaN handling needs extra instructions.
                 *fall = if share - stranded > *fall { share - stranded } else { *fall };
             }
         }
@@ -87,12 +90,12 @@ impl Scorer {
     }
 }
 
-/// A cost and its row, ordered by both. The default is the least.
+/// A cost and its row, ordered by cost and then by row. The default is the minimum.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Scored(u64);
 
 impl Scored {
-    /// Floats that are not negative have the order of their bits.
+    /// Packs a cost and a row. Non-negative floats sort in the same order as their bit patterns.
     pub(crate) fn new(cost: f32, row: usize) -> Scored {
         Scored(u64::from(cost.to_bits()) << 32 | row as u64)
     }

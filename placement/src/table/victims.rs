@@ -1,4 +1,4 @@
-//! Which tasks of a node have to end for another one (docs/placement.md, Preemption).
+//! Chooses which tasks on a node are preempted for another task (docs/placement.md, Preemption).
 
 use alloc::{collections::BTreeSet, vec::Vec};
 use core::cmp::Reverse;
@@ -11,8 +11,8 @@ use crate::{
     view::NodeView,
 };
 
-/// The table sums what possible victims hold by levels of priority: below 50, 100, 150 and 200. These sums rule out most nodes
-/// without a look at their tasks.
+/// The number of priority levels (below 50, 100, 150 and 200) for which the table sums the resources of
+/// potential victims. These sums rule out most nodes without examining their tasks.
 pub(super) const LEVELS: usize = 4;
 const PRIORITIES_PER_LEVEL: u32 = 50;
 
@@ -22,16 +22,16 @@ pub(super) struct Holder {
     victim: Victim,
     band: Band,
     priority: u32,
-    /// It ends anyway, so it costs nothing.
+    /// Whether the task is stopping anyway, which makes it a free victim.
     is_leaving: bool,
-    /// By column.
+    /// The resources that the task holds, by column.
     amounts: Vec<i64>,
 }
 
-/// Less is better. Victims that end anyway do not count.
+/// The cost of a preemption, where lower is better. Victims that are stopping anyway do not count.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct EvictionCost {
-    /// The highest priority of a victim, plus 1. 0: there is no victim.
+    /// The highest priority of a victim plus 1, or 0 if there is no victim.
     pub(crate) rank: u8,
     pub(crate) victims: u16,
 }
@@ -48,7 +48,8 @@ fn level_below(priority: u32) -> usize {
 }
 
 impl Column {
-    /// Prod gets CPU and memory by its limits, and the node reclaims them when they are needed (rule P14).
+    /// Whether preemption frees this resource for the demand. Prod never preempts for CPU or memory, which
+    /// the node reclaims on demand (PROTOCOL 88).
     fn is_freed_for(&self, demand: &Demand) -> bool {
         demand.side == NON_PROD || !self.is_reclaimable
     }
@@ -85,7 +86,7 @@ impl Table {
         let size = |holder: &Holder| -> f64 {
             holder.amounts.iter().zip(&*columns).map(|(amount, column)| *amount as f64 * column.weight).sum()
         };
-        // Of equal ones the newest: it loses the least work.
+        // Among equals, the newest task goes first, because it loses the least work.
         holders.sort_by_key(|h| {
             (h.rank(), Reverse(size(h).to_bits()), Reverse(h.victim.generation), h.victim.key)
         });
@@ -101,7 +102,8 @@ impl Table {
         }
     }
 
-    /// Counts these tasks as leaving until the end of this plan. `allocate` for their preemptor must follow.
+    /// Marks these tasks as leaving until the end of this plan. The caller must then call `allocate` for
+    /// their preemptor.
     pub(crate) fn claim(&mut self, row: usize, victims: &[Victim]) {
         if !victims.is_empty() {
             self.rows[row].holders.iter_mut().for_each(|h| h.is_leaving |= victims.contains(&h.victim));
@@ -109,7 +111,8 @@ impl Table {
         }
     }
 
-    /// Those of `rows` in a block where the demand fits without all possible victims up to this level.
+    /// Returns the subset of a block's `rows` on which the demand would fit if all potential victims up to
+    /// this level were gone.
     fn fitting_without(&self, block: usize, mut rows: u64, demand: &Demand, level: usize) -> u64 {
         let range = &self.blocks[block].rows;
         for (at, wanted) in demand.asked() {
@@ -125,8 +128,9 @@ impl Table {
         rows
     }
 
-    /// Those of `rows` in a block where victims may make room, and a cost that none of them is below. Rows that have room are left out.
-    /// The first set has only those of the lowest level.
+    /// Returns a lower bound for the cost of preempting on a block's `rows`, and two sets of candidate rows:
+    /// those that need only the lowest level of victims, and all on which victims might make room. Rows that
+    /// already have room are left out.
     pub(crate) fn eviction_bound(
         &self,
         block: usize,
@@ -167,10 +171,11 @@ impl Table {
         }
     }
 
-    /// The victims on a row, in the order in which they should end. None: all that may be preempted there is not enough.
+    /// Returns the victims on a row in the order in which they should stop, or `None` if preemption cannot
+    /// free enough.
     ///
-    /// It takes the lowest priorities and of those the largest tasks until the demand fits, and then spares whoever need not end,
-    /// the highest first.
+    /// It takes the lowest priorities first, and the largest tasks among them, until the demand fits. It then
+    /// spares any victims that turn out to be unnecessary, highest priority first.
     pub(crate) fn victims(
         &self,
         row: usize,
@@ -189,7 +194,7 @@ impl Table {
         let mut taken: Vec<&Holder> = Vec::new();
         while short.iter().any(|(_, missing)| *missing > 0) {
             let next = left.find(|h| short.iter().any(|(at, missing)| *missing > 0 && h.amounts[*at] > 0))?;
-            // The smallest one of this priority that is enough, if there is one.
+            // Prefer the smallest task of this priority that is enough on its own.
             let is_enough = |h: &&Holder| short.iter().all(|(at, missing)| h.amounts[*at] >= *missing);
             let equals = [next].into_iter().chain(left.clone().take_while(|h| h.rank() == next.rank()));
             let smallest = equals.filter(is_enough).reduce(|a, b| if a.amounts == b.amounts { a } else { b });

@@ -1,4 +1,4 @@
-//! Makes the specification of a task from its job.
+//! Builds a task's specification from its job.
 
 use alloc::{boxed::Box, collections::BTreeMap, string::String};
 
@@ -45,7 +45,8 @@ impl Job {
             ready: task.ready,
             startup: task.startup,
             container: task.container,
-            // Batch and free tasks get all that is not reserved, so an idle alloc of these bands would hold nothing.
+            // Batch and free tasks can take anything that is not reserved, so with estimation an idle alloc
+            // in these bands would hold nothing.
             estimate: task.estimate && (!is_alloc || self.band.is_prod()),
             restart_at,
             retries: self.retries,

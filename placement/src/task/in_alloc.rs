@@ -9,9 +9,10 @@ use crate::ids::{Generation, TaskKey, Uid};
 /// The alloc in which a task runs. The task's limits count against the alloc, not against the node (PROTOCOL 101).
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct InAlloc {
-    /// The name of the alloc set. It has the task's owner.
+    /// The name of the alloc set, which has the same owner as the task.
     pub set: String,
-    /// Of the alloc's copy. The planner sets both when it offers the task (PROTOCOL 102).
+    /// With `generation`, identifies the alloc's copy. The planner sets both, because an offer must name its
+    /// alloc's generation (PROTOCOL 102).
     pub uid: Uid,
     pub generation: Generation,
 }

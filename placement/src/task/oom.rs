@@ -14,14 +14,14 @@ use crate::{
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct OomKills {
     pub count: u64,
-    /// Cause of the last one: [`Cause::OomLimit`], or [`Cause::OomHost`] if the machine was out of memory.
+    /// The cause of the latest kill: `oom.limit`, or `oom.host` if the machine was out of memory.
     pub cause: Cause,
-    /// The task's memory limit at that time, in bytes. 0: it had none.
+    /// The task's memory limit at the latest kill, in bytes, or 0 if it had none.
     pub limit_bytes: u64,
 }
 
 impl OomKills {
-    /// A sentence for people.
+    /// Describes the kills in a sentence.
     pub fn text(&self) -> String {
         let processes = if self.count == 1 { "process" } else { "processes" };
         format!("the kernel killed {} {processes} of it: {}", self.count, self.why())
@@ -36,7 +36,7 @@ impl OomKills {
         }
     }
 
-    /// Whether it can happen again with the task's present limits.
+    /// Whether the kills can recur with the task's current limits.
     pub fn may_recur(&self, now: &Resources) -> bool {
         self.cause == Cause::OomHost || self.higher_limit(now).is_some()
     }

@@ -17,27 +17,27 @@ use crate::{
     why::largest,
 };
 
-/// The answer to `covey whatif more`.
+/// The response to `covey whatif more`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct More {
-    /// The job's count now.
+    /// The job's current count.
     pub count: u32,
-    /// How many more tasks fit while all others stay.
+    /// How many more tasks fit without preempting any.
     pub more: u32,
-    /// How many more fit if tasks of lower priority are evicted, and how many of those.
+    /// How many more tasks fit if lower-priority tasks are preempted. `evicted` is the number of victims.
     pub more_with_evictions: u32,
     pub evicted: u32,
-    /// How many more the owner's quota and bounds allow. None: all that fit.
+    /// How many more tasks the owner's quota and bounds allow, if that is fewer than would fit.
     pub quota_allows: Option<u32>,
-    /// Why the next task has no place. Empty: the job has the highest count that a job can have.
+    /// Why the next task cannot be placed. Empty if the job has reached the maximum count.
     pub obstacles: Vec<String>,
 }
 
-/// Scales the job to `max_count`, and counts the tasks that are placed.
+/// Scales the job to `max_count` in a forecast, and counts the tasks that are placed.
 ///
 /// # Errors
-/// The job does not exist or is stopped, or the time was not enough.
+/// Fails if the job does not exist or cannot be scaled, or the computation times out.
 pub fn more(
     mut cell: Forecast,
     job: &JobKey,

@@ -13,9 +13,9 @@ use crate::{
     resources::{CPU, DISK, MEMORY, Resources},
 };
 
-/// The cost of a reduction rises in so many steps: each is 5 % of the limit.
+/// The number of steps in which a reduction's cost rises. Each step is 5 % of the limit.
 const STEPS: u64 = 20;
-/// Combinations of steps that are tried. Two resources have 441.
+/// Maximum number of step combinations to try. Two resources have 441.
 const MAX_COMBINATIONS: usize = 2_000;
 
 /// A reduced limit.
@@ -72,15 +72,16 @@ pub fn exact_amount(resource: &str, amount: u64) -> String {
     }
 }
 
-/// The cheapest reductions of `limit` for which `fits` holds; it gets the amounts in the order of `limit`. Memory and disk stay above
-/// what is `used`. Empty if none is needed, None if none helps.
+/// Finds the cheapest reductions of `limit` that satisfy `fits`, which receives the amounts in the order of
+/// `limit`. Memory and disk stay above `used`. Returns an empty list if no reduction is needed, and `None` if
+/// none helps.
 pub(super) fn cuts(limit: &Resources, used: &Resources, fits: impl Fn(&[u64]) -> bool) -> Option<Vec<Cut>> {
     let (names, was): (Vec<&str>, Vec<u64>) = limit.0.iter().map(|(name, was)| (name.as_str(), *was)).unzip();
     if fits(&was) {
         return Some(Vec::new());
     }
     let all = || 0..names.len();
-    // The lowest amount that costs no more than so many steps.
+    // The lowest amount that can be reached within this many steps.
     let amount = |at: usize, steps: u64| {
         let least = match names[at] {
             CPU => 1,
@@ -91,7 +92,7 @@ pub(super) fn cuts(limit: &Resources, used: &Resources, fits: impl Fn(&[u64]) ->
         kept.max(least).min(was[at]).next_multiple_of(unit(names[at])).min(was[at])
     };
     let amounts = |steps: &[u64]| -> Vec<u64> { all().map(|at| amount(at, steps[at])).collect() };
-    // Each resource needs at least the steps that it needs while all others are at their lowest.
+    // A lower bound for each resource: the steps that it needs when all others are at their minimum.
     let needed = |at: usize| {
         let alone =
             |steps: u64| all().map(|other| if other == at { steps } else { STEPS }).collect::<Vec<_>>();

@@ -14,21 +14,22 @@ use crate::{
     view::{NodeStatus, NodeView, View},
 };
 
-/// An item of `covey why --fit`: limits that one more task without constraints can have, all at once.
+/// An item of `covey why --fit`: the limits with which one more unconstrained task would fit.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Fit {
     pub band: OpenEnum<Band>,
-    /// The default of the band.
+    /// The band's default priority.
     pub priority: u32,
     pub limit: Resources,
-    /// A node that has this much.
+    /// A node on which such a task fits.
     pub node: String,
-    /// Tasks of lower priority would end for it.
+    /// Whether the task would preempt lower-priority tasks.
     pub evicts: bool,
 }
 
-/// For each band the task with the most memory and the one with the most CPU: first without evictions, then with them if it is larger.
+/// Returns, for each band, the task with the most memory and the task with the most CPU that would fit. Each
+/// is listed without preemption, and again with preemption if that allows a larger task.
 pub fn fits(view: &View) -> Vec<Fit> {
     let mut all: Vec<Fit> = Vec::new();
     for (band, evicts) in Band::ALL.into_iter().rev().flat_map(|band| [(band, false), (band, true)]) {

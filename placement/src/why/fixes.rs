@@ -16,14 +16,14 @@ use crate::{
     task::Report,
 };
 
-/// The task or job that is asked about.
+/// The task or job that a query is about.
 pub(super) struct Question<'a> {
-    /// The cell once all is done that happens anyway, and its plan then.
+    /// The cell's steady state without any fix. `rest` is its plan.
     pub(super) cell: &'a Forecast,
     pub(super) rest: &'a Plan,
     pub(super) wanted: &'a DesiredJob,
     pub(super) asker: &'a str,
-    /// The job's name as the asker would write it.
+    /// The job's name as the requesting user would write it.
     pub(super) name: &'a str,
     /// The first index that has obstacles.
     pub(super) index: Option<u32>,
@@ -32,7 +32,7 @@ pub(super) struct Question<'a> {
     pub(super) has_time: HasTime<'a>,
 }
 
-/// The cell at rest after some commands.
+/// The cell's steady state after some commands.
 pub(super) struct After {
     pub(super) cell: Forecast,
     pub(super) rest: Plan,
@@ -65,7 +65,8 @@ fn copy_of(cell: &Forecast, key: TaskKey) -> Option<&Report> {
 }
 
 impl Question<'_> {
-    /// None: the ledger would refuse a command, or the time is over. The placer acts after each command, as it does for a user.
+    /// Forecasts the effect of the commands, letting the placer act after each one as it would for a user.
+    /// Returns `None` if the ledger would reject a command or the time runs out.
     pub(super) fn after(&self, commands: impl IntoIterator<Item = Command>) -> Option<After> {
         let mut after = After { cell: self.cell.clone(), rest: Plan::default(), evicted: BTreeSet::new() };
         for command in commands {
@@ -76,7 +77,8 @@ impl Question<'_> {
         Some(after)
     }
 
-    /// Whether the asker has the right. One whom the ledger does not know cannot be judged.
+    /// Whether the requesting user may run the command. A user whom the ledger does not know is assumed to be
+    /// allowed.
     pub(super) fn is_allowed(&self, command: &Command) -> bool {
         let ledger = &self.cell.ledger;
         let asker = Principal(self.asker.into());
@@ -105,7 +107,8 @@ impl Question<'_> {
         (Command::Submit { job, document, images, expect: Expect::Any, again: false, force: false }, line)
     }
 
-    /// The dotted key from which the index gets a value of `[task]`: that of its `[[override]]`, if this has one.
+    /// Returns the dotted path from which the index gets a `[task]` key. This is in its `[[override]]` if
+    /// that sets the key.
     pub(super) fn key_of(&self, key: &str) -> String {
         let has_it = |table: &Value| {
             table["index"].as_array().is_some_and(|indexes| indexes.contains(&json!(self.index)))
@@ -125,7 +128,7 @@ impl Question<'_> {
             .then(|| Fix::new(format!("covey set {} {value} --again", self.name), "creates the job again", 1))
     }
 
-    /// For an update that waits for a user.
+    /// Suggests how to continue or abort an update that is waiting for a user.
     fn steer_update(&self) -> Vec<Fix> {
         let Some(update) = self.wanted.record.open_update().filter(|_| waiting_update(self.wanted).is_some())
         else {
@@ -138,12 +141,12 @@ impl Question<'_> {
         let next = match update.state {
             UpdateState::Moving => fix("promote", format!("approves version {to}"), 1),
             UpdateState::Halted => fix("resume", format!("tries version {to} again"), 1),
-            _ => fix("resume", format!("goes on with the update to version {to}"), 1),
+            _ => fix("resume", format!("resumes the update to version {to}"), 1),
         };
-        Vec::from([next, fix("abort", format!("goes back to version {from}"), 2)])
+        Vec::from([next, fix("abort", format!("rolls back to version {from}"), 2)])
     }
 
-    /// For indexes that have failed: the log usually has the reason.
+    /// Suggests reading a failed task's log, which usually shows the reason.
     fn read_log(&self, index: u32) -> Option<Fix> {
         let failed =
             self.wanted.verdict(index) == Verdict::Finished && !self.wanted.record.has_succeeded(index);
@@ -151,7 +154,7 @@ impl Question<'_> {
         failed.then(|| Fix::new(format!("covey logs {}/{index}", self.name), text, 0))
     }
 
-    /// For a task that waits for its data.
+    /// Suggests what to do about a task that is waiting for its data.
     fn bring_back_volumes(&self, index: u32) -> Vec<Fix> {
         let obstacles = self.rest.obstacles_of(self.wanted.task(index)).iter();
         let ways = obstacles.flat_map(|obstacle| match &obstacle.reason {
@@ -161,7 +164,7 @@ impl Question<'_> {
         ways.zip(0..).map(|(way, cost)| Fix::new(way.command, way.text, cost)).collect()
     }
 
-    /// For indexes that were stopped, have failed, or were refused a moment ago.
+    /// Suggests restarting an index that was stopped, has failed, or was recently refused.
     fn restart(&self, index: u32) -> Option<Fix> {
         let key = self.wanted.task(index);
         let is_refused =
@@ -175,7 +178,7 @@ impl Question<'_> {
         self.try_restart(index, text)
     }
 
-    /// A restart, if the index has a place after it.
+    /// Suggests a restart if the index would be placed afterwards.
     pub(super) fn try_restart(&self, index: u32, text: &str) -> Option<Fix> {
         let after = self.after([Command::Restart { job: self.wanted.key.clone(), index: Some(index) }])?;
         let has_place = !after.rest.pending.contains_key(&self.wanted.task(index));
@@ -194,7 +197,7 @@ impl Question<'_> {
         })
     }
 
-    /// For a running task that loses processes at its memory limit.
+    /// Suggests more memory for a running task whose processes are OOM-killed at its limit.
     fn more_memory(&self, index: u32) -> Option<Fix> {
         let copy = copy_of(self.cell, self.wanted.task(index))?;
         let memory = copy.oom_kills?.higher_limit(&copy.limit)?;
@@ -206,7 +209,7 @@ impl Question<'_> {
         Some(Fix { command, text: format!("each task may use {memory} instead of {old}{how}"), cost: 5 })
     }
 
-    /// Raises the limits of `max_per` that are reached, by the least number with which no task waits.
+    /// Suggests raising the exhausted `max_per` limits by the smallest amount that lets all tasks run.
     fn raise_max_per(&self, index: u32) -> Option<Fix> {
         let raised = |by: u64| -> Vec<(String, Value)> {
             let reached =
@@ -230,7 +233,7 @@ impl Question<'_> {
         })
     }
 
-    /// For a job with more tasks than its alloc set has allocs.
+    /// Suggests scaling up an alloc set that has fewer allocs than the job has tasks.
     fn more_allocs(&self, index: u32) -> Option<Fix> {
         let job = self.wanted.job.as_ref().ok()?;
         let set = JobKey { owner: self.wanted.key.owner.clone(), name: job.alloc.clone()? };
@@ -242,7 +245,7 @@ impl Question<'_> {
         all_run.then(|| Fix::new(command, "then each task has an alloc", cost))
     }
 
-    /// Only for the whole job: reduces the count to the tasks that can run now.
+    /// Suggests reducing the count to the tasks that can run now, if the query is about the whole job.
     fn scale_down(&self, index: u32) -> Option<Fix> {
         let is_pending = |plan: &Plan, index: u32| plan.pending.contains_key(&self.wanted.task(index));
         let job = self.wanted.job.as_ref().ok().filter(|_| self.whole && is_pending(self.rest, index))?;

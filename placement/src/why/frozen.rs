@@ -1,4 +1,4 @@
-//! Fixes for what waits because the cell is frozen.
+//! Fixes for tasks and updates that are waiting because the cell is frozen.
 
 use alloc::{format, vec::Vec};
 
@@ -17,7 +17,7 @@ pub(super) fn fixes(question: &Question<'_>, obstacles: &[Obstacle]) -> Vec<Fix>
     if waits(FrozenStep::Update) && wanted.record.update_waits_for_thaw() {
         all.push(Fix::new(
             format!("covey resume {name}"),
-            "lets this update go on in spite of the freeze",
+            "lets this update continue in spite of the freeze",
             1,
         ));
     }

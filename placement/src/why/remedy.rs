@@ -1,4 +1,5 @@
-//! The single changes of which a fix for waiting tasks consists, their costs and their commands (docs/why-and-whatif.md).
+//! Remedies are the individual changes that make up a fix for waiting tasks. This module has their costs and
+//! commands (docs/why-and-whatif.md).
 
 use alloc::{
     format,
@@ -25,7 +26,7 @@ pub(super) enum Remedy {
     /// Accepts this taint.
     Tolerate(String),
     Cut(Cut),
-    /// A higher priority, in the band that has it.
+    /// Raises the priority, changing the band if necessary.
     Priority(u32),
     /// Stops another job, which has this priority.
     Stop(JobKey, u32),
@@ -46,7 +47,7 @@ impl Remedy {
         }
     }
 
-    /// Whether the user would see the same advice in both: they differ only in their nodes or amounts.
+    /// Whether two remedies amount to the same advice, differing only in their nodes or amounts.
     pub(super) fn is_like(&self, other: &Remedy) -> bool {
         match (self, other) {
             (Remedy::Stop(..), Remedy::Stop(..)) => self == other,
@@ -60,7 +61,7 @@ pub(super) fn band_of(priority: u32) -> Band {
 }
 
 impl Question<'_> {
-    /// The ledger's commands for these changes of the job and its surroundings, each with what a user types for it.
+    /// Converts remedies to ledger commands, each with the command line that a user would type.
     pub(super) fn commands(&self, job: &Job, remedies: &[Remedy]) -> Vec<(Command, String)> {
         let mut commands = Vec::new();
         let mut values: Vec<(String, Value)> = Vec::new();
@@ -99,11 +100,11 @@ impl Question<'_> {
                 }
             }
         }
-        // First, so that tasks start with the new values.
+        // Change the job first, so that its tasks start with the new values.
         (!values.is_empty()).then(|| self.set(&values)).into_iter().chain(commands).collect()
     }
 
-    /// `evicted`: the number of other tasks that would end for the waiting ones.
+    /// Describes the remedies as a fix. `evicted` is the number of other tasks that would be preempted.
     pub(super) fn describe(&self, job: &Job, remedies: &[Remedy], evicted: usize) -> Fix {
         let words = |remedy: &Remedy| match remedy {
             Remedy::Undrain(node) => ("ends the drain of", self.node_name(*node).to_string()),

@@ -1,4 +1,5 @@
-//! Estimates how many of a job's waiting tasks would fit after some changes. This only selects what is worth a forecast.
+//! Estimates how many of a job's waiting tasks would fit after some changes. The estimate only selects which
+//! changes are worth a full forecast.
 
 use alloc::{collections::BTreeSet, vec::Vec};
 
@@ -21,28 +22,29 @@ pub(super) struct Site<'a> {
     pub(super) node: &'a NodeView,
     /// Positions of the unsatisfied constraints in `require`.
     pub(super) unmet: Vec<usize>,
-    /// Its taints that the job does not tolerate.
+    /// The node's taints that the job does not tolerate.
     taints: Vec<&'a str>,
-    /// Tasks of the job that stay there, and would get the same new limits.
+    /// The job's tasks that stay on the node and would get the same new limits.
     pub(super) own: Vec<&'a Report>,
-    /// A waiting task wants to leave it.
+    /// Whether a waiting task is trying to leave the node.
     pub(super) is_left: bool,
-    /// That of the job.
+    /// The job's uid.
     uid: Option<Uid>,
-    /// Without `own` and the tasks that want to leave.
+    /// The free capacity if `own` and the departing tasks were removed.
     free: FreeCapacity,
 }
 
-/// What a node has for the job's tasks.
+/// The resources that a node can offer to the job's tasks.
 pub(super) struct Room {
     /// Number of tasks that stay.
     own: u64,
-    /// For each resource of the limit: what is available without these tasks, and what they hold.
+    /// For each resource in the limit, the amount available without the staying tasks, and the amount that
+    /// they hold.
     amounts: Vec<(u64, u64)>,
 }
 
 impl<'a> Site<'a> {
-    /// `is_alike`: whether a task has the specification of the waiting ones.
+    /// Describes a node. `is_alike` tells whether a task has the same specification as the waiting ones.
     pub(super) fn new(
         (id, node): (&NodeId, &'a NodeView),
         job: &Job,
@@ -68,7 +70,7 @@ impl<'a> Site<'a> {
         site
     }
 
-    /// The changes of the node that it needs beyond `remedies` to accept the job's tasks.
+    /// Returns the changes, beyond `remedies`, that are needed for the node to accept the job's tasks.
     pub(super) fn lacks(&self, remedies: &[Remedy]) -> impl Iterator<Item = Remedy> {
         let unmet = self.unmet.iter().filter(|at| !remedies.contains(&Remedy::Drop(**at)));
         let undrain = self.node.draining.then_some(Remedy::Undrain(self.id));

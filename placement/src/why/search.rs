@@ -1,7 +1,7 @@
-//! Searches the cheapest sets of changes after which all waiting tasks run.
+//! Searches for the cheapest sets of changes that let all waiting tasks run.
 //!
-//! Sets are looked at in the order of their cost. An estimate (`room`) adds the lower limits that a set needs, or discards it. What
-//! remains is tried in a forecast.
+//! Sets are examined in order of cost. An estimate (`room`) either adds the limit reductions that a set
+//! needs, or discards the set. The remaining sets are verified in a forecast.
 
 use alloc::{
     collections::{BTreeMap, BTreeSet},
@@ -28,15 +28,16 @@ use crate::{
 
 const MAX_FIXES: usize = 5;
 const MAX_FORECASTS: usize = 200;
-/// How many nodes, constraints, priorities and other jobs are considered, of each.
+/// Maximum number of candidates of each kind: nodes, constraints, priorities and other jobs.
 const MAX_CHOICES: usize = 8;
 
-/// A set of changes that waits for its turn.
+/// A queued set of changes.
 struct Attempt {
     remedies: Vec<Remedy>,
-    /// For how many tasks there must be room. More than wait if a forecast has shown that others take some of it.
+    /// How many tasks there must be room for. This exceeds the number of waiting tasks if a forecast has
+    /// shown that others take some of the room.
     need: u64,
-    /// The estimate has added the lower limits.
+    /// Whether the estimate has already added the limit reductions.
     is_complete: bool,
 }
 
@@ -45,7 +46,7 @@ struct Search<'a> {
     job: &'a Job,
     limit: &'a Resources,
     waiting: BTreeSet<TaskKey>,
-    /// Those that wait because they fail on this node: only a move helps them.
+    /// The waiting tasks that keep failing on their node, and that only a move can help.
     failing: Vec<(TaskKey, NodeId)>,
     sites: Vec<Site<'a>>,
 }
@@ -95,7 +96,7 @@ pub(super) fn search<'a>(question: &'a Question<'a>, index: u32) -> Vec<Fix> {
 }
 
 impl<'a> Search<'a> {
-    /// None: no such task waits for a place.
+    /// Prepares the search, or returns `None` if the index has no lasting obstacle.
     fn new(question: &'a Question<'a>, index: u32) -> Option<Search<'a>> {
         let Question { cell, wanted, rest, .. } = question;
         let job = wanted.job.as_ref().ok()?;
@@ -133,7 +134,8 @@ impl<'a> Search<'a> {
                 && pinned.as_ref().is_none_or(|pinned| pinned.contains(*id))
                 && only.as_ref().is_none_or(|only| only.contains(&node.name))
                 && wanted.unsupported_on(index, node).is_none()
-                // Any new version is tried there again, but that does not make it work.
+                // Skip nodes on which the job keeps failing. Any new version would be tried there again, but
+                // that does not make it work.
                 && (failing.is_empty() || current_failure(node, wanted).is_none())
                 && node.refusal(wanted.task(index), version, restart_at, cell.view.now_ms).is_none_or(|refusal| refusal.for_capacity)
         };
@@ -142,12 +144,13 @@ impl<'a> Search<'a> {
         Some(Search { question, job, limit: &job.template(index).limit, waiting, failing, sites })
     }
 
-    /// The search gives a set up when room for so many tasks was not enough.
+    /// The search abandons a set once room for this many tasks was not enough.
     fn most_needed(&self) -> u64 {
         4 * self.waiting.len() as u64 + 8
     }
 
-    /// The sets without their lower limits: up to two changes of jobs, each with the changes of nodes that go with them.
+    /// Returns the candidate sets, without limit reductions: up to two job changes, combined with the node
+    /// changes that go with them.
     fn sets(&self) -> Vec<Vec<Remedy>> {
         let unmet: BTreeSet<(usize, &[usize])> =
             self.sites.iter().map(|site| (site.unmet.len(), &site.unmet[..])).collect();
@@ -172,7 +175,8 @@ impl<'a> Search<'a> {
         sets
     }
 
-    /// For the most promising nodes that do not accept the job after `remedies`: what would open each.
+    /// For the most promising nodes that still reject the job after `remedies`, returns the changes that
+    /// would make each accept it.
     fn closed_nodes(&self, remedies: &[Remedy]) -> Vec<Vec<Remedy>> {
         let wanted: Vec<u64> = self.limit.0.values().copied().collect();
         let mut closed = Vec::new();
@@ -194,18 +198,19 @@ impl<'a> Search<'a> {
         closed.into_iter().take(MAX_CHOICES).map(|(.., lacks)| lacks).collect()
     }
 
-    /// The priorities just above those of other jobs, and the lowest of production. Only in bands that the asker may use.
+    /// Returns the priorities just above those of other jobs, and the lowest production priority, within the
+    /// bands that the requesting user may use.
     fn priorities(&self) -> impl Iterator<Item = Remedy> {
         let Question { cell, wanted, rest, .. } = self.question;
         let others =
             cell.intent.jobs.values().filter(|other| other.uid() != wanted.uid() && !other.record.is_ended());
-        // Among production the priority only decides who chooses first.
+        // Within production, priority only decides which task is placed first.
         let matters = |job: &&Job| !job.band.is_prod() || rest.pending.len() > self.waiting.len();
         let above =
             others.filter_map(|other| other.job.as_ref().ok()).filter(matters).map(|job| job.priority + 1);
         let above: BTreeSet<u32> = above.filter(|new| *new > self.job.priority).collect();
         let production = (!self.job.band.is_prod()).then_some(Band::Production.min_priority());
-        // Of many, the highest is kept: it helps if any does.
+        // When thinning the list, keep the highest priority, because it helps if any does.
         let step = above.len().div_ceil(MAX_CHOICES).max(1);
         above.into_iter().rev().step_by(step).chain(production).map(Remedy::Priority).filter(|raise| {
             let commands = self.question.commands(self.job, core::slice::from_ref(raise));
@@ -213,8 +218,8 @@ impl<'a> Search<'a> {
         })
     }
 
-    /// Jobs of the same or a lower priority that the tasks cannot evict: those on suitable nodes, the least important and the largest
-    /// first.
+    /// Returns the jobs that could be stopped: those of equal or lower priority that the tasks cannot
+    /// preempt. Jobs on suitable nodes come first, then the least important, then the largest.
     fn stops(&self) -> impl Iterator<Item = Remedy> {
         let mut held: BTreeMap<Uid, u64> = BTreeMap::new();
         for site in self.sites.iter().filter(|site| site.lacks(&[]).next().is_none()) {
@@ -236,7 +241,7 @@ impl<'a> Search<'a> {
         others.into_iter().take(MAX_CHOICES).map(|(_, priority, _, job)| Remedy::Stop(job, priority))
     }
 
-    /// The lower limits with which, by the estimate, `need` more tasks fit after these changes.
+    /// Estimates the limit reductions with which `need` more tasks fit after these changes.
     fn cuts(&self, remedies: &[Remedy], need: u64) -> Option<Vec<Remedy>> {
         let open = self.sites.iter().filter(|site| site.lacks(remedies).next().is_none());
         let rooms: Vec<Room> = open.map(|site| site.room(self.job, self.limit, remedies)).collect();
@@ -249,7 +254,8 @@ impl<'a> Search<'a> {
         Some(cuts(self.limit, &used, fits)?.into_iter().map(Remedy::Cut).collect())
     }
 
-    /// Whether all waiting tasks run after these changes, and no other task of the job waits instead. Returns how many tasks are evicted.
+    /// Forecasts whether these changes let all waiting tasks run without making another task of the job wait.
+    /// If so, returns the number of preempted tasks.
     fn works(&self, remedies: &[Remedy]) -> Option<usize> {
         let Question { wanted, rest, .. } = self.question;
         remedies.first()?;
@@ -265,7 +271,7 @@ impl<'a> Search<'a> {
     }
 }
 
-/// The unions of no, one and two of the sets, in their order.
+/// Returns all distinct unions of zero, one or two of the sets, in order.
 fn up_to_two(sets: &[Vec<Remedy>]) -> Vec<Vec<Remedy>> {
     let mut all = Vec::from([Vec::new()]);
     for (at, one) in sets.iter().enumerate() {

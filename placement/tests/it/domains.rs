@@ -60,11 +60,11 @@ fn a_name_belongs_to_the_first_owner_until_no_job_of_his_has_it() {
     let taken = "the domain a.org belongs to `ann`";
     assert_eq!(submit(ledger, &[("ann/web", json!("A.org"))]), "");
     assert_eq!(submit(ledger, &[("bob/web", json!("a.org/bob"))]), taken);
-    assert_eq!(submit(ledger, &[("ann/api", json!("a.org/"))]), "a.org leads to the job ann/web");
+    assert_eq!(submit(ledger, &[("ann/api", json!("a.org/"))]), "a.org is already routed to the job ann/web");
     assert_eq!(submit(ledger, &[("ann/api", json!("a.org")), ("ann/web", json!("b.org"))]), "");
     assert_eq!(
         submit(ledger, &[("bob/a", json!("c.org")), ("bob/b", json!("c.org"))]),
-        "c.org leads to the job bob/a"
+        "c.org is already routed to the job bob/a"
     );
     apply(ledger, Command::Stop { job: key("ann/api"), index: None });
     // After eight days only the summary of the job is left.
@@ -110,7 +110,7 @@ fn no_job_publishes_a_port_of_the_proxy() {
     };
     let first = &mut cell();
     let second = &mut cell();
-    let refused = "job bob/own publishes the port 443, which the proxy of domains needs";
+    let refused = "job bob/own publishes the port 443, which the domain proxy needs";
     assert_eq!([publish(first), submit(first, &[("ann/web", json!("a.org"))])], ["", refused]);
     let third = &mut cell();
     assert_eq!([submit(third, &[("ann/web", json!([]))]), publish(third)], ["", ""]);

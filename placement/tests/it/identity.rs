@@ -97,7 +97,7 @@ fn an_identity_lists_only_rights_that_the_owner_and_the_submitter_have() {
         assert_eq!(said, "`ann` lacks rights that the identity of the job ctl needs: read.jobs");
     }
     lacks(&world, &user("bob"), &wants("ann", "band.production"), "band.production");
-    assert!(may(&world, &user("ann"), &wants("shop", "band.production")).contains("`shop` is no user"));
+    assert!(may(&world, &user("ann"), &wants("shop", "band.production")).contains("`shop` is not a user"));
     assert!(may(&world, &user("root"), &wants("root", "admin")).contains("is not a right"));
     for bad in [json!("yes"), json!([1]), json!(vec!["read.jobs"; 33])] {
         assert!(Job::from_submission(&document("a", json!({"identity": bad}))).is_err());

@@ -50,7 +50,7 @@ fn mistakes_in_rules_and_receivers_are_named() {
         (json!({"alert": [{"name": "a", "metric": "m", "above": 1}]}), "`alert[0].job` is missing"),
         (
             json!({"alert": [{"name": "a", "problem": "failng"}]}),
-            "`alert[0].problem` is no kind of problem: `failng`",
+            "`alert[0].problem` is not a kind of problem: `failng`",
         ),
         (json!({"alert": [{"name": "a", "problem": "failing", "above": 1}]}), "`alert[0].problem` excludes"),
         (

@@ -114,7 +114,7 @@ fn a_version_that_fails_goes_back_and_does_not_begin_again_by_itself() {
     assert_eq!(record(&world).version, Version { cell: 1, number: 1 });
 
     let refusal = submit(&mut world, with("2"), false).unwrap_err();
-    assert!(refusal.message.contains("which was taken back: web/0 failed 3 times"), "{refusal:?}");
+    assert!(refusal.message.contains("which was rolled back: web/0 failed 3 times"), "{refusal:?}");
     assert!(submit(&mut world, with("2"), true).unwrap());
     assert_eq!(record(&world).version.number, 3);
     // The old document again is the same as an abort.

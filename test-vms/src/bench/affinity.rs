@@ -12,11 +12,12 @@ use test_vms::{Error, Result};
 
 use crate::band;
 
-/// The core of services and of the tasks beside them.
+/// The core for the services and the tasks beside them.
 pub(crate) const MEASURED_CPU: usize = 0;
-/// The core of everything else: agents and clients.
+/// The core for everything else, including agents and clients.
 pub(crate) const CLIENT_CPU: usize = 1;
-/// The node's CPU weight, in single busy processes, so that other processes of the machine hardly affect it.
+/// The node's CPU weight, as a multiple of one busy process. It is high so that other processes on the
+/// machine barely affect the node.
 const NODE_CPU_WEIGHT: u64 = 100;
 
 /// Pins the agent to its core. Tasks must be pinned after their start with [`pin_tasks`].

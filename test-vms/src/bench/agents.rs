@@ -1,5 +1,5 @@
-//! One placer with the sessions of many nodes. Runs the example `many_agents` of the crate `agent`, whose documentation says which
-//! parts are real.
+//! Benchmarks one placer with sessions to many nodes. It runs the `agent` crate's `many_agents` example,
+//! whose documentation explains which parts are real.
 
 use test_vms::Result;
 

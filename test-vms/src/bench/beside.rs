@@ -1,4 +1,5 @@
-//! Latency of a service whose limit is a whole core but whose load is not, alone and beside batch tasks that want that core too.
+//! Measures the latency of a lightly loaded service with a limit of one core, both alone and beside batch
+//! tasks that compete for that core.
 
 use std::time::{Duration, Instant};
 

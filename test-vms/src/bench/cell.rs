@@ -60,7 +60,7 @@ impl Cell {
         Self::create(&lab_config(hosts)?, scratch()?)
     }
 
-    /// The same with another configuration of the lab, and with a configuration file for all agents.
+    /// Creates a cell with a custom lab configuration and a configuration file for all agents.
     fn configured(lab_config: LabConfig, agent_config: &str) -> Result<Self> {
         let files = scratch()?;
         let path = files.path().join("agent.toml");
@@ -117,7 +117,7 @@ impl Cell {
         Ok(path)
     }
 
-    /// Submits the text of a job file through a host. `options`: of `covey run`.
+    /// Submits a job file's text through a host. `options` are passed to `covey run`.
     pub(crate) fn submit(&self, through: &str, name: &str, text: &str, options: &[&str]) -> Result<()> {
         let file = self.file(name, text)?.display().to_string();
         self.covey(through, &[&["run", &file], options].concat()).map(drop)

@@ -7,7 +7,7 @@ use test_vms::{Error, Result};
 
 use crate::peers::output;
 
-/// The figures that an example has printed, one on each line as a name and a value.
+/// The measurements that an example printed, as one name and value per line.
 pub(crate) struct Figures(BTreeMap<String, f64>);
 
 impl Figures {
@@ -24,7 +24,7 @@ impl Figures {
         Ok(Self(lines.filter_map(|(name, value)| Some((name.to_owned(), value.parse().ok()?))).collect()))
     }
 
-    /// The figure with this name; NaN if the example has not printed it.
+    /// Returns the named measurement, or NaN if the example did not print it.
     pub(crate) fn get(&self, name: &str) -> f64 {
         self.0.get(name).copied().unwrap_or(f64::NAN)
     }

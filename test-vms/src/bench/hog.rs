@@ -73,7 +73,7 @@ pub(crate) fn run(count: usize) -> Result<Vec<Row>> {
     ])
 }
 
-/// Waits until a process has ended, and returns how long that took. A process that stays counts with [`TIMEOUT`].
+/// Waits for a process to exit and returns how long that took, or `TIMEOUT` if it is still running.
 fn time_to_exit(process: &str) -> Duration {
     let begun = Instant::now();
     within(TIMEOUT, POLL_INTERVAL, || !Path::new(process).exists());

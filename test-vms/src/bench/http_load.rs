@@ -183,7 +183,8 @@ impl Connection {
         Ok(self)
     }
 
-    /// Reads available data; returns whether the response is complete. Another status than 200 is an error.
+    /// Reads the available data and returns whether the response is complete. Any status other than 200 is an
+    /// error.
     fn read_response(&mut self) -> io::Result<bool> {
         let mut buffer = [0; 4096];
         let length = self.stream.read(&mut buffer)?;

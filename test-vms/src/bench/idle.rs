@@ -1,4 +1,5 @@
-//! What a node costs in memory and CPU time while its tasks do nothing. Memory is private memory, also for Docker.
+//! Measures a node's memory and CPU overhead while its tasks are idle. Memory means private memory, for
+//! Docker as well.
 
 use std::fs;
 use std::thread::sleep;
@@ -23,14 +24,15 @@ const MAX_FULL_CPU_PERCENT: f64 = 2.0;
 const MAX_FULL_MIB: f64 = 60.0;
 const MAX_SHIM_MIB: f64 = 0.05;
 
-/// By then the work that follows the start of tasks is done, such as the first measurement of their disk usage.
+/// Long enough for the work that follows a task's start to finish, such as the first measurement of its disk
+/// usage.
 const SETTLE_TIME: Duration = Duration::from_secs(15);
 const DURATION: Duration = Duration::from_secs(60);
 
 /// The processes that manage the containers of a node, for covey or for Docker.
 pub(crate) struct Processes {
     pub(crate) daemons: Vec<u32>,
-    /// One for each container.
+    /// One shim per container.
     pub(crate) shims: Vec<u32>,
 }
 
@@ -48,12 +50,12 @@ impl Processes {
     }
 }
 
-/// What [`Processes`] cost.
+/// The resource usage of a set of `Processes`.
 struct Cost {
-    /// Of daemons and shims together, in percent of a core.
+    /// The combined CPU usage of daemons and shims, in percent of a core.
     cpu_percent: f64,
     daemons_mib: f64,
-    /// The mean of one shim.
+    /// The mean memory per shim.
     shim_mib: f64,
 }
 
@@ -80,7 +82,7 @@ impl Meter {
     }
 }
 
-/// covey and Docker with `count` containers each.
+/// Compares covey and Docker with `count` containers each.
 pub(crate) fn beside_docker(count: usize) -> Result<Vec<Row>> {
     let docker = Docker::start()?;
     let node = Node::start()?;
@@ -105,7 +107,7 @@ pub(crate) fn beside_docker(count: usize) -> Result<Vec<Row>> {
     ])
 }
 
-/// A node with `count` tasks, and a node without any.
+/// Compares a node that has `count` tasks with an empty node.
 pub(crate) fn beside_empty_node(count: usize) -> Result<Vec<Row>> {
     let full_node = Node::start()?;
     full_node.run("idle", &idle_job("idle", count))?;

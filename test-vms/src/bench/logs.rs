@@ -1,5 +1,5 @@
-//! A task that logs more than its log limit, as fast as it can: the throughput, the disk usage of its logs, and whether
-//! the kept part is complete.
+//! Runs a task that logs as fast as it can, far beyond its log limit. Measures the throughput and the logs'
+//! disk usage, and checks that the retained part has no gaps.
 
 use std::fs;
 use std::io::{self, Write as _};

@@ -37,7 +37,7 @@ use crate::report::{Outcome, Row};
 /// A benchmark. Its goals are constants in the file of its function.
 struct Benchmark {
     name: &'static str,
-    /// What it measures; N stands for the count.
+    /// What the benchmark measures. N stands for the count.
     about: &'static str,
     /// The default count. With the defaults, all benchmarks together must take at most 25 minutes on two cores.
     count: usize,

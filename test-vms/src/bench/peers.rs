@@ -33,7 +33,7 @@ pub(crate) fn output(command: &mut Command) -> Result<String> {
     Err(Error::Missing(format!("{command:?} ended with {}: {}", output.status, text.trim())))
 }
 
-/// For `map_err`: says that a benchmark lacks its peer.
+/// Returns a `map_err` adapter that reports a benchmark's peer as unavailable.
 pub(crate) fn unavailable(peer: &str) -> impl FnOnce(Error) -> Error {
     move |why| Error::Missing(format!("the peer {peer} is not available here: {why}"))
 }

@@ -14,7 +14,7 @@ use crate::samples::Samples;
 
 const MIN_PER_SECOND: f64 = 200_000.0;
 const MIN_DISTINCT_PER_SECOND: f64 = 20_000.0;
-/// The name of a figure of the example, what the plan does, and the goal in milliseconds.
+/// For each measurement: its name in the example's output, a description, and the goal in milliseconds.
 const PLAN_TIMES: [(&str, &str, f64); 8] = [
     ("unchanged_ms", "a plan in which nothing has changed", 0.1),
     ("reported_ms", "a plan after one node's report", 1.0),
@@ -26,15 +26,16 @@ const PLAN_TIMES: [(&str, &str, f64); 8] = [
     ("preemption_p99_ms", "a plan for one task that evicts others, p99", 1.0),
 ];
 
-/// The most nodes that the mixed workload may need, relative to the number that its volume alone would fill.
+/// Maximum number of nodes for the mixed workload, relative to the lower bound given by its total demand.
 const MAX_RATIO_TO_BOUND: f64 = 1.04;
-/// Alibaba's trace of a GPU cluster. It is not in the repository: this path is looked for in all directories above it.
+/// Alibaba's GPU cluster trace. It is not in the repository, so this path is looked up in every ancestor of
+/// the working directory.
 const OPENB: &str = "shared/data/openb";
 const OPENB_MIN_PLACED: f64 = 8120.0;
 const OPENB_MAX_NODES: f64 = 1220.0;
 const OPENB_MAX_RATIO_TO_BEST_FIT: f64 = 0.96;
 
-/// The figures of the example for several generated cells.
+/// The example's measurements for several generated cells.
 struct Cells(Vec<Figures>);
 
 impl Cells {

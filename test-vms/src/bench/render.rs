@@ -25,6 +25,7 @@ pub(crate) fn run(count: usize) -> Result<Vec<Row>> {
         let functions = LINES / FILES / 13;
         let mut text = String::new();
         for n in 0..functions {
+            // Writing to a `String` cannot fail.
             let _ = write!(
                 text,
                 "def service_{file}_{n}(tag, **more):\n    env = {{}}\n    for key in [\"A\", \"B\", \"C\"]:\n        env[key] = \"%s-%s\" % (key, tag)\n    \
@@ -34,6 +35,7 @@ pub(crate) fn run(count: usize) -> Result<Vec<Row>> {
         }
         write(dir.path(), &format!("part{file}.star"), &text)?;
         let names: Vec<String> = (0..functions).map(|n| format!("\"service_{file}_{n}\"")).collect();
+        // Writing to a `String` cannot fail.
         let _ = writeln!(first, "load(\"part{file}.star\", {})", names.join(", "));
     }
     for job in 0..JOBS {

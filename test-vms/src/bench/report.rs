@@ -3,10 +3,10 @@
 use std::fmt;
 use std::time::Duration;
 
-/// The unit of a figure.
+/// The unit of a measurement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Unit {
-    /// A number of things, which the row names.
+    /// A plain count of whatever the row describes.
     Count,
     Microseconds,
     Milliseconds,
@@ -30,23 +30,24 @@ impl Unit {
     }
 }
 
-/// A bound for covey's figure.
+/// A bound for covey's result.
 #[derive(Clone, Copy, Debug)]
 enum Goal {
     AtMost(f64),
     AtLeast(f64),
-    /// A bound for covey's figure divided by that of the peer or baseline.
+    /// A bound for the ratio of covey's result to the peer's or baseline's.
     RatioAtMost(f64),
 }
 
-/// The figure of a peer or baseline from the same run, in the unit of its row.
+/// The result of a peer or baseline from the same run, in the unit of its row.
 #[derive(Debug)]
 struct Comparison {
     name: String,
     value: f64,
 }
 
-/// One figure of covey, with what it is compared with and its goal. A figure that is NaN was not measured, and meets no goal.
+/// One measurement of covey, with its comparison and goal. NaN means that the value was not measured, and
+/// never meets a goal.
 #[derive(Debug)]
 pub(crate) struct Row {
     what: String,
@@ -66,7 +67,7 @@ impl Row {
         Self::new(what, count as f64, Unit::Count).at_most(0.0)
     }
 
-    /// Adds the figure of a peer or baseline.
+    /// Adds the result of a peer or baseline.
     pub(crate) fn against(self, name: &str, value: f64) -> Self {
         Self { comparison: Some(Comparison { name: name.to_owned(), value }), ..self }
     }
@@ -79,7 +80,7 @@ impl Row {
         Self { goal: Some(Goal::AtLeast(goal)), ..self }
     }
 
-    /// Sets a goal for covey's figure divided by that of the peer or baseline.
+    /// Sets a goal for the ratio of covey's result to the peer's or baseline's.
     pub(crate) fn ratio_at_most(self, goal: f64) -> Self {
         Self { goal: Some(Goal::RatioAtMost(goal)), ..self }
     }
@@ -144,7 +145,7 @@ impl fmt::Display for Row {
     }
 }
 
-/// What one benchmark has returned.
+/// The results of one benchmark.
 pub(crate) struct Outcome {
     pub(crate) benchmark: &'static str,
     /// `None` if the benchmark could not run.
@@ -177,7 +178,7 @@ pub(crate) fn table(outcomes: &[Outcome]) -> String {
     text
 }
 
-/// A duration as a figure in [`Unit::Milliseconds`].
+/// Converts a duration to fractional milliseconds.
 pub(crate) fn millis(duration: Duration) -> f64 {
     duration.as_secs_f64() * 1e3
 }

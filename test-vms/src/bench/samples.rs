@@ -1,6 +1,6 @@
-//! Repeated measurements of one figure, and their quantiles.
+//! Repeated measurements of one quantity, and their quantiles.
 
-/// The samples of a figure. Without samples, all quantiles are NaN.
+/// The samples of one quantity. If there are none, all quantiles are NaN.
 #[derive(Debug, Default)]
 pub(crate) struct Samples(Vec<f64>);
 

@@ -79,8 +79,10 @@ fn run_child() -> Result<ExitCode> {
 
 /// Ends all processes of the group. Containers and labs are not in it.
 fn end_group(group: Pid) {
+    // This fails if the group has already exited, which is the goal.
     let _ = killpg(group, Signal::SIGTERM);
     within(STOP_TIMEOUT, POLL_INTERVAL, || !is_alive(group));
+    // Usually no process is left by now, and this fails with `ESRCH`.
     let _ = killpg(group, Signal::SIGKILL);
 }
 
@@ -111,6 +113,7 @@ fn remove_leftovers(group: Pid, scratch: &Path) -> Result<()> {
     let ours: Vec<PathBuf> = places.filter(|place| place.starts_with(scratch)).collect();
     // The newest mount first.
     for place in ours.iter().rev() {
+        // The mount may have disappeared since `mountinfo` was read.
         let _ = umount2(place, MntFlags::MNT_DETACH);
     }
     peers::remove_cgroups();

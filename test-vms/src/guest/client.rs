@@ -19,7 +19,8 @@ use super::{GUEST_ADDR, wire::read_message};
 
 /// An emulated kernel on a busy machine is slow to accept a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
-/// Seconds between TCP keepalive probes. An emulator that is killed closes no connection; nine probes without an answer do.
+/// Seconds between TCP keepalive probes. A killed emulator does not close its connections, so they end only
+/// after nine unanswered probes.
 const KEEPALIVE_SECONDS: u32 = 10;
 /// How often the size of the terminal is checked, in milliseconds.
 const RESIZE_POLL_MS: u16 = 250;

@@ -65,7 +65,7 @@ pub fn init(host: &Path) -> ExitCode {
     power_off()
 }
 
-/// systemd has set up all but the network.
+/// Sets up the network and serves requests. systemd has already set up everything else.
 fn serve_under_systemd(host: &Path) -> io::Result<()> {
     fs::create_dir_all(EXEC_CGROUP)?;
     serve(&set_up_network(&read_settings(host)?)?);
@@ -90,6 +90,7 @@ fn prepare(host: &Path) -> io::Result<Settings> {
         fs::create_dir_all(directory)?;
         mount_at(kind, directory, kind, Ms::MS_NOSUID | Ms::MS_NOEXEC, options)?;
     }
+    // The link may already exist.
     let _ = std::os::unix::fs::symlink("/proc/self/fd", "/dev/fd");
 
     let settings = read_settings(host)?;
@@ -167,13 +168,16 @@ fn set_up_network(settings: &Settings) -> io::Result<TcpListener> {
     let link = cable.clone();
     let listens = thread::spawn(move || -> io::Result<TcpListener> {
         unshare(CloneFlags::CLONE_NEWNET)?;
+        // Sending cannot fail, because the parent thread is waiting on the receiver.
         let _ = tell_thread.send(gettid());
+        // This fails only if the parent could not move the link, which the parent reports.
         let _ = moved.recv();
         ip(&format!("addr add {} peer {LAB_IP} dev {link}\nlink set {link} up\n", GUEST_ADDR.ip()))?;
         TcpListener::bind(GUEST_ADDR)
     });
     if let Ok(thread) = thread_is.recv() {
         ip(&format!("link set {cable} netns {thread}\n"))?;
+        // If the listener thread has ended, `join` below reports why.
         let _ = tell_moved.send(());
     }
     let mut wanted = String::from("link set lo up\n");
@@ -190,6 +194,7 @@ fn ip(batch: &str) -> io::Result<()> {
     ip.args(["-batch", "-"]).env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin").stdin(Stdio::piped());
     let mut child = ip.spawn()?;
     if let Some(mut stdin) = child.stdin.take() {
+        // If `ip` exits without reading its input, its exit status reports the failure.
         let _ = stdin.write_all(batch.as_bytes());
     }
     match child.wait()?.success() {
@@ -208,6 +213,7 @@ fn with_path(path: &Path) -> impl FnOnce(io::Error) -> io::Error {
 }
 
 fn power_off() -> ! {
+    // There is nowhere to report an error, and the machine must power off regardless.
     let _ = io::stdout().flush();
     // SAFETY: no memory is passed. The machine has failed to start, so no data can be lost.
     unsafe { libc::reboot(libc::RB_POWER_OFF) };

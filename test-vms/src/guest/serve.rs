@@ -136,6 +136,7 @@ impl Running {
             // The connection has ended. If the command still runs, its client has gone, so the command is killed.
             let _ = forward_stdin(keys, self.stdin, self.is_terminal);
             if !has_ended.load(Ordering::SeqCst) {
+                // The process group may have exited in the meantime.
                 let _ = killpg(group, Signal::SIGKILL);
             }
         });

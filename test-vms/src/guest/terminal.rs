@@ -51,6 +51,7 @@ impl Raw {
 
 impl Drop for Raw {
     fn drop(&mut self) {
+        // This fails if the terminal is gone, and then there is nothing to restore.
         let _ = tcsetattr(io::stdin().as_fd(), SetArg::TCSANOW, &self.0);
     }
 }

@@ -19,7 +19,7 @@ use crate::wait;
 
 /// The agent's socket on every host; each host has its own `/run`.
 pub(super) const SOCKET: &str = "/run/covey/agent.sock";
-/// How long an agent may take to answer on a busy machine.
+/// How long an agent may take to respond on a busy machine.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a shutdown waits for processes after SIGTERM. The power-off ends the rest.
 const TERMINATE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -134,6 +134,7 @@ impl RunningHost {
             output_of(shell.stdin(Stdio::null()))?;
         } else {
             for pid in pids {
+                // The process may have exited already.
                 let _ = kill(Pid::from_raw(*pid), Signal::SIGTERM);
             }
         }
@@ -154,6 +155,7 @@ impl RunningHost {
             output_of(&mut shell)
                 .map_err(Error::context(format!("kill the agent on host `{}`", self.name)))?;
         } else {
+            // The agent may have exited already. The wait below checks the outcome.
             let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
         }
         wait::for_kernel(format!("the agent on `{}` ends", self.name), || {

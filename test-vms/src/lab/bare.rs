@@ -26,12 +26,12 @@ const SCRIPT: &str = r#"
     mount --bind /run/changes/disk /var/lib/covey"#;
 
 impl Lab {
-    /// Adds a host without covey. With `debian` it is a virtual machine that boots a copy of that directory with its systemd,
-    /// and has this machine's files in `/machine`. Otherwise it has [its own files](Lab::give_own_files). Hosts that boot
-    /// later get these limits too.
+    /// Adds a host without covey. If `debian` is set, the host is a virtual machine that boots a copy of that
+    /// directory with systemd, and sees this machine's files in `/machine`. Otherwise it gets its own files
+    /// (see `Lab::give_own_files`). `limits` also applies to hosts that boot later.
     ///
     /// # Errors
-    /// When the host exists, or cannot be created.
+    /// Fails if the host exists or cannot be created.
     pub fn add_bare_host(&self, host: &str, limits: Limits, debian: Option<&Path>) -> Result<()> {
         let (lock, mut state) = self.lock_state()?;
         state.limits = limits;
@@ -62,11 +62,11 @@ impl Lab {
         self.create_host(host, true)
     }
 
-    /// Gives a host without an agent its own `/etc`, `/usr` and `/var`: it sees the files of this machine, and its changes end
-    /// when it is powered off. It has no systemd.
+    /// Gives a host without an agent its own `/etc`, `/usr` and `/var`: it sees the files of this machine,
+    /// and its changes end when it is powered off. It has no systemd.
     ///
     /// # Errors
-    /// When the host is powered off, or a mount fails.
+    /// Fails if the host is powered off, or a mount fails.
     pub fn give_own_files(&self, host: &str) -> Result<()> {
         output_of(self.exec(host, "/bin/sh")?.args(["-ec", SCRIPT, "sh"]).arg(self.dir(host).join("data")))?;
         let marker = self.dir(host).join(MARKER);

@@ -60,10 +60,11 @@ fn find_covey_lab(covey: &Path) -> PathBuf {
     runs.unwrap_or_else(|| covey.with_file_name("covey-lab"))
 }
 
-/// The covey binary for a lab's hosts: `given`, else `$COVEY`, else the one in the directory of the running program.
+/// The covey binary for a lab's hosts: `given`, else `$COVEY`, else the one in the directory of the running
+/// program.
 ///
 /// # Errors
-/// When the binary does not exist.
+/// Fails if the binary does not exist.
 pub fn find_covey(given: Option<&Path>) -> Result<PathBuf> {
     let beside = || Some(std::env::current_exe().ok()?.parent()?.join("covey"));
     let path =

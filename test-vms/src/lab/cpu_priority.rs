@@ -19,12 +19,12 @@ const NODE_PREFIX: &str = "covey-";
 const PRIORITY_FILES: [&str; 2] = ["cpu.idle", "cpu.shares"];
 
 impl Lab {
-    /// Makes the kernel run preemptible tasks of any host only when no other task of any host wants the CPU. All agents
-    /// must have been started. Nodes use their cgroups as before: the `spare` cgroup in the CPU hierarchy is mounted
-    /// from another place, where the host's own CPU limit does not apply to it.
+    /// Makes the kernel run preemptible tasks of any host only when no other task of any host wants the CPU.
+    /// All agents must have been started. Nodes use their cgroups as before: the `spare` cgroup in the CPU
+    /// hierarchy is mounted from another place, where the host's own CPU limit does not apply to it.
     ///
     /// # Errors
-    /// When a host is powered off or has no node, or this machine has no cgroup v1 CPU hierarchy.
+    /// Fails if a host is powered off or has no node, or this machine has no cgroup v1 CPU hierarchy.
     pub fn production_first(&self) -> Result<()> {
         self.share_spare_cgroups().map_err(Error::context("set the CPU priority of all hosts"))
     }

@@ -24,13 +24,14 @@ use crate::vm::assets::{VIRTIOFSD, VmAssets, drive};
 use crate::vm::disk;
 use crate::wait;
 
-/// The guest's kernel is told that its time stamp counter runs at 10 GHz. It runs at that of this machine, so the guest's clocks
-/// are three to five times slow (time dilation; Gupta et al., NSDI 2006). Otherwise emulated voters that share two cores miss
-/// Raft's timeouts, and elect one leader after the other.
+/// The guest's kernel is told that its time stamp counter runs at 10 GHz. The counter really runs at this
+/// machine's rate, so the guest's clocks are three to five times too slow (time dilation; Gupta et al., NSDI
+/// 2006). Without this, emulated voters that share two cores miss Raft's timeouts and keep electing new
+/// leaders.
 const CLAIMED_TSC_KHZ: u32 = 10_000_000;
 /// The cgroup of the emulator, a child of the host's.
 const EMULATOR_CGROUP: &str = "emulator";
-/// How long a virtual machine may take to answer on a busy machine; booting takes 5 s of CPU time.
+/// How long a virtual machine may take to respond on a busy machine. Booting takes 5 s of CPU time.
 pub(super) const READY_TIMEOUT: Duration = Duration::from_secs(180);
 /// Poll interval for conditions in a virtual machine; one check takes about a tenth of it.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -131,7 +132,7 @@ pub(super) fn format_disk(path: &Path) -> Result<()> {
 }
 
 impl RunningHost {
-    /// Starts the emulator of a host whose network is set up, and waits until the guest answers.
+    /// Starts the emulator of a host whose network is set up, and waits until the guest responds.
     pub(super) fn start_vm(
         &self,
         files: &Files,
@@ -151,6 +152,8 @@ impl RunningHost {
                 serde_json::to_vec(&settings).map_err(|why| Error::file("write", &path)(why.into()))?;
             fs::write(&path, text).map_err(Error::file("write", &path))?;
             let link = self.dir.join("lab");
+            // The link does not exist on the first boot. If an old one cannot be removed, `symlink` below
+            // fails.
             let _ = fs::remove_file(&link);
             std::os::unix::fs::symlink(covey_lab, &link).map_err(Error::file("create", &link))?;
 
@@ -165,6 +168,7 @@ impl RunningHost {
 
     /// Starts virtiofsd, which shares this machine's root directory with the guest.
     fn start_virtiofsd(&self, assets: &VmAssets, socket: &Path) -> Result<()> {
+        // The socket does not exist on the first boot. If an old one cannot be removed, `bind` below fails.
         let _ = fs::remove_file(socket);
         // The socket listens before virtiofsd starts, so the emulator can connect at once.
         let listener = OwnedFd::from(UnixListener::bind(socket).map_err(Error::file("listen on", socket))?);
@@ -225,7 +229,7 @@ impl RunningHost {
         spawn_detached(log_to(&mut qemu, &self.dir.join("emulator.log"))?)
     }
 
-    /// The same command, run in the emulator's namespaces and cgroup.
+    /// Builds a copy of `like` that runs in the emulator's namespaces and cgroup.
     fn emulator_command(&self, like: Command) -> Result<Command> {
         let mut command = self.namespaces.command(like.get_program(), Some(EMULATOR_CGROUP))?;
         command.args(like.get_args()).current_dir("/");

@@ -5,11 +5,11 @@ use super::{Cut, Error, Lab, Result, State};
 use crate::error::output_of;
 
 impl Lab {
-    /// Drops all packets from one set of hosts to another; in both directions unless `one_way`. Several cuts can be in
-    /// force.
+    /// Drops all packets from one set of hosts to another; in both directions unless `one_way`. Several cuts
+    /// can be in force.
     ///
     /// # Errors
-    /// When there is no such host, or a host is in both sets.
+    /// Fails if there is no such host, or a host is in both sets.
     pub fn cut(&self, from: &[&str], to: &[&str], one_way: bool) -> Result<()> {
         if let Some(both) = from.iter().find(|host| to.contains(host)) {
             return Err(Error::CutFromItself((*both).to_owned()));
@@ -26,7 +26,7 @@ impl Lab {
     /// Removes all cuts.
     ///
     /// # Errors
-    /// When the network rules cannot be set.
+    /// Fails if the network rules cannot be set.
     pub fn heal(&self) -> Result<()> {
         self.change_faults(&[], |state| state.cuts.clear())
     }
@@ -34,7 +34,7 @@ impl Lab {
     /// Drops a percentage of the packets that a host sends and receives; 0 removes the fault.
     ///
     /// # Errors
-    /// When there is no such host, or the percentage is invalid.
+    /// Fails if there is no such host, or the percentage is invalid.
     pub fn set_packet_loss(&self, host: &str, percent: f64) -> Result<()> {
         if !(0.0..=100.0).contains(&percent) {
             return Err(Error::BadPercent(percent));
@@ -50,7 +50,7 @@ impl Lab {
     /// Limits what a host sends and what it receives to `mbit` Mbit/s each; 0 removes the limit.
     ///
     /// # Errors
-    /// When there is no such host, or the kernel has no token bucket filter.
+    /// Fails if there is no such host, or the kernel has no token bucket filter.
     pub fn set_bandwidth(&self, host: &str, mbit: u32) -> Result<()> {
         let (_lock, mut state) = self.lock_state()?;
         state.rate.remove(host);
@@ -64,12 +64,12 @@ impl Lab {
         self.files.save(&state)
     }
 
-    /// Takes all free space of the disk with a host's data directory.
+    /// Fills the disk that holds a host's data directory.
     ///
     /// # Errors
-    /// When there is no such host, or it is powered off.
+    /// Fails if there is no such host, or it is powered off.
     pub fn fill_disk(&self, host: &str) -> Result<()> {
-        // `cat` takes what the file system has kept back from `fallocate`.
+        // `cat` fills the space that the file system withholds from `fallocate`.
         self.on_disk(
             host,
             "fallocate -l $(df -B1 --output=avail . | tail -n 1) filler; ! cat /dev/zero >> filler",
@@ -79,7 +79,7 @@ impl Lab {
     /// Undoes [`Lab::fill_disk`].
     ///
     /// # Errors
-    /// When the disk was not filled.
+    /// Fails if the disk was not filled.
     pub fn free_disk(&self, host: &str) -> Result<()> {
         self.on_disk(host, "rm filler")
     }

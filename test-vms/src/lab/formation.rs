@@ -37,12 +37,12 @@ pub fn voters_of(nodes: usize) -> usize {
 }
 
 impl Lab {
-    /// Creates a lab with an agent on each host and forms one cell. Returns when every node sees all others alive, a
-    /// placer leads and the cell can lose as many nodes as its size allows.
+    /// Creates a lab with an agent on each host and forms one cell. Returns when every node sees all others
+    /// alive, a placer leads and the cell can lose as many nodes as its size allows.
     ///
     /// # Errors
-    /// When the lab cannot be created (then everything is removed), or its cell does not form (then the lab stays, for
-    /// inspection).
+    /// Fails if the lab cannot be created (then everything is removed), or its cell does not form (then the
+    /// lab stays, for inspection).
     pub fn up(config: &LabConfig) -> Result<(Self, FormationTimes)> {
         let begun = Instant::now();
         let lab = Self::create(config)?;
@@ -54,7 +54,7 @@ impl Lab {
     /// Starts an agent on every host and forms one cell.
     ///
     /// # Errors
-    /// When an agent ends, or the cell does not form in time.
+    /// Fails if an agent ends, or the cell does not form in time.
     pub fn form_cell(&self) -> Result<FormationTimes> {
         let hosts = self.hosts()?;
         let begun = Instant::now();
@@ -73,10 +73,11 @@ impl Lab {
         Ok(FormationTimes { hosts: Duration::ZERO, alive, settled: begun.elapsed() })
     }
 
-    /// Adds a host of the lab's kind as a node of the cell; returns when the new node is alive and the cell has settled.
+    /// Adds a host of the lab's kind as a node of the cell; returns when the new node is alive and the cell
+    /// has settled.
     ///
     /// # Errors
-    /// When the host cannot be created or does not join.
+    /// Fails if the host cannot be created or does not join.
     pub fn add(&self, host: &str) -> Result<()> {
         self.add_node(host, self.state()?.vms)
     }
@@ -84,7 +85,7 @@ impl Lab {
     /// Adds a virtual machine as a node of the cell, whatever the kind of the other hosts.
     ///
     /// # Errors
-    /// As [`Lab::add`].
+    /// Fails for the same reasons as [`Lab::add`].
     pub fn add_vm(&self, host: &str) -> Result<()> {
         self.add_node(host, true)
     }
@@ -100,11 +101,11 @@ impl Lab {
         self.wait_tolerance(host).map(drop)
     }
 
-    /// Starts the agent and waits until it accepts connections. If the host's disk has no cell, the agent forms a new
-    /// one.
+    /// Starts the agent and waits until it accepts connections. If the host's disk has no cell, the agent
+    /// forms a new one.
     ///
     /// # Errors
-    /// When an agent already runs, or does not answer in time.
+    /// Fails if an agent already runs, or does not respond in time.
     pub fn start_agent(&self, host: &str) -> Result<()> {
         let state = self.state()?;
         let machine = self.running_host(&state, host)?;
@@ -120,14 +121,15 @@ impl Lab {
         machine.stop_if_ended(machine.wait_agent_ready())
     }
 
-    /// Waits until the agent answers a request. It accepts connections earlier, and may still fail after that.
+    /// Waits until the agent answers a request. It accepts connections earlier, and may still fail after
+    /// that.
     ///
     /// # Errors
-    /// When the agent ends, or does not answer in time.
+    /// Fails if the agent ends, or does not respond in time.
     pub fn wait_agent_answers(&self, host: &str) -> Result<()> {
         let what = format!("the agent on `{host}` answers requests");
         let waited = wait::until(what, self.formation_timeout()?, POLL_INTERVAL, || {
-            // It needs no other node for this answer.
+            // The agent can serve this request without any other node.
             Ok(match self.covey(host, &["endpoints"]) {
                 Ok(_) => Ok(()),
                 Err(why) => Err(self.retry_reason(host, why)?),
@@ -139,7 +141,7 @@ impl Lab {
     /// Powers a host on and starts its agent.
     ///
     /// # Errors
-    /// As [`Lab::power_on`] and [`Lab::start_agent`].
+    /// Fails for the same reasons as [`Lab::power_on`] and [`Lab::start_agent`].
     pub fn boot(&self, host: &str, addr: Option<std::net::Ipv4Addr>) -> Result<()> {
         self.power_on(host, addr)?;
         self.start_agent(host)
@@ -150,10 +152,10 @@ impl Lab {
         Ok(if emulated { VM_TIMEOUT } else { TIMEOUT })
     }
 
-    /// Sets the binary that `covey` is on a host. Running processes are not affected.
+    /// Changes which binary the `covey` command runs on a host. Running processes are not affected.
     ///
     /// # Errors
-    /// When there is no such host, or it is powered off.
+    /// Fails if there is no such host, or it is powered off.
     pub fn install_covey(&self, host: &str, binary: &std::path::Path) -> Result<()> {
         self.running_host(&self.state()?, host)?.install_covey(binary)
     }
@@ -161,7 +163,7 @@ impl Lab {
     /// Starts the agent of a host with a token, to join the cell through the host `through`. Does not wait.
     ///
     /// # Errors
-    /// When the agent cannot be started.
+    /// Fails if the agent cannot be started.
     pub fn start_and_join(&self, host: &str, through: &str, token: &str) -> Result<()> {
         let state = self.state()?;
         let peer = format!("{}:{PORT}", self.host_state(&state, through)?.addr);
@@ -171,7 +173,7 @@ impl Lab {
     /// Creates a token with which `uses` nodes can join.
     ///
     /// # Errors
-    /// When the cell refuses the request.
+    /// Fails if the cell refuses the request.
     pub fn create_token(&self, host: &str, uses: usize) -> Result<String> {
         let document = self.json(host, &["token", "--uses", &uses.to_string()]);
         let document = document.or_else(|why| self.check_agent_runs(host).and(Err(why)))?;
@@ -182,7 +184,7 @@ impl Lab {
     /// The nodes that `covey nodes` lists on a host.
     ///
     /// # Errors
-    /// When the host's agent does not answer.
+    /// Fails if the host's agent does not respond.
     pub fn nodes(&self, host: &str) -> Result<Vec<Value>> {
         match self.json(host, &["nodes"])?["items"].take() {
             Value::Array(nodes) => Ok(nodes),
@@ -193,7 +195,7 @@ impl Lab {
     /// Waits until each of `hosts` lists exactly these hosts, all alive, and a placer.
     ///
     /// # Errors
-    /// When an agent ends, or after a timeout of one minute (four with virtual machines).
+    /// Fails if an agent ends, or after a timeout of one minute (four with virtual machines).
     pub fn wait_all_alive(&self, hosts: &[String]) -> Result<()> {
         // One host after another: a complete list stays complete, and concurrent requests would keep a machine with two
         // cores busy.
@@ -216,11 +218,11 @@ impl Lab {
         })
     }
 
-    /// Waits until `covey cell` on `host` reports that the cell has settled: it can lose as many nodes as the nodes that
-    /// `host` sees alive allow. Returns that number.
+    /// Waits until `covey cell` on `host` reports that the cell has settled, so that it tolerates as many
+    /// failures as its live nodes allow. Returns that number.
     ///
     /// # Errors
-    /// As [`Lab::wait_all_alive`].
+    /// Fails if the agent exits or the wait times out.
     pub fn wait_tolerance(&self, host: &str) -> Result<u64> {
         let what = format!("`{host}` reports that the cell has settled");
         wait::until(what, self.formation_timeout()?, POLL_INTERVAL, || {
@@ -236,7 +238,7 @@ impl Lab {
     /// Waits until the list of nodes on a host satisfies a condition, which `what` describes.
     ///
     /// # Errors
-    /// As [`Lab::wait_all_alive`].
+    /// Fails for the same reasons as [`Lab::wait_all_alive`].
     pub fn wait_for_nodes(&self, host: &str, what: String, right: impl Fn(&[Value]) -> bool) -> Result<()> {
         wait::until(what, self.formation_timeout()?, POLL_INTERVAL, || match self.nodes(host) {
             Ok(nodes) if right(&nodes) => Ok(Ok(())),
@@ -259,7 +261,7 @@ impl Lab {
     /// The first host with a running agent.
     ///
     /// # Errors
-    /// When no agent runs.
+    /// Fails if no agent runs.
     pub fn host_with_agent(&self) -> Result<String> {
         let hosts = self.hosts()?;
         let found = hosts.iter().find(|host| matches!(self.agent_pid(host), Ok(Some(_)))).cloned();

@@ -116,12 +116,14 @@ impl RunningHost {
         self.dir.join("agent.log")
     }
 
-    /// Sets the binary that `covey` is on this host.
+    /// Changes which binary the `covey` command runs on this host.
     pub(super) fn install_covey(&self, covey: &Path) -> Result<()> {
         let bin = self.dir.join("bin");
         let new = self.dir.join("bin/covey.new");
         let link = || {
             fs::create_dir_all(&bin)?;
+            // This link exists only after an interrupted install. If it cannot be removed, `symlink` below
+            // fails.
             let _ = fs::remove_file(&new);
             std::os::unix::fs::symlink(covey, &new)?;
             fs::rename(&new, bin.join("covey"))
@@ -139,7 +141,8 @@ impl RunningHost {
         self.command_in(program, Some(EXEC_CGROUP))
     }
 
-    /// A command in a child of the host's cgroup. None: it stays in the caller's, and its CPU and memory do not count as the host's.
+    /// Builds a command that runs in the given child of the host's cgroup. With `None`, it stays in the
+    /// caller's cgroup, and its CPU and memory are not charged to the host.
     pub(super) fn command_in(&self, program: &str, cgroup: Option<&str>) -> Result<Command> {
         // For a virtual machine, covey-lab runs on this machine and forwards the command. It ends with the host, as it
         // is in its cgroup.

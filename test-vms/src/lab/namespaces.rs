@@ -91,7 +91,7 @@ impl Namespaces {
             procs_files.iter().try_for_each(|procs| write(procs.as_fd(), b"0").map(drop))?;
             Ok(setns(&holder, flags)?)
         };
-        // SAFETY: as in [`Namespaces::create`].
+        // SAFETY: only system calls run between fork and exec; nothing is allocated and no lock is taken.
         unsafe { command.pre_exec(enter) };
         Ok(command)
     }
@@ -111,7 +111,7 @@ fn no_holder() -> Error {
 
 /// Starts `command` in its own session, as a child of init. Returns when the program has been executed.
 pub(super) fn spawn_detached(command: &mut Command) -> Result<()> {
-    // SAFETY: only system calls.
+    // SAFETY: `detach` makes only system calls between fork and exec.
     unsafe { command.pre_exec(detach) };
     run_detached(command)
 }
@@ -138,6 +138,6 @@ pub(super) fn pidfd(pid: i32) -> Result<OwnedFd> {
     if fd < 0 {
         return Err(Error::file("open the process", format!("/proc/{pid}"))(io::Error::last_os_error()));
     }
-    // SAFETY: see above.
+    // SAFETY: `pidfd_open` succeeded, so `fd` is a new descriptor that nobody else owns.
     Ok(unsafe { OwnedFd::from_raw_fd(i32::try_from(fd).unwrap_or(-1)) })
 }

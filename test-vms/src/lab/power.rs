@@ -16,7 +16,7 @@ impl Lab {
     /// Kills a host's agent with SIGKILL; its containers keep running.
     ///
     /// # Errors
-    /// When no agent runs.
+    /// Fails if no agent runs.
     pub fn kill_agent(&self, host: &str) -> Result<()> {
         self.running_host(&self.state()?, host)?.kill_agent()
     }
@@ -24,7 +24,7 @@ impl Lab {
     /// Powers a host off: disconnects its network, then kills all its processes simultaneously.
     ///
     /// # Errors
-    /// When the host is powered off already, or a process does not end.
+    /// Fails if the host is powered off already, or a process does not end.
     pub fn crash(&self, host: &str) -> Result<()> {
         let (_lock, mut state) = self.lock_state()?;
         let machine = self.running_host(&state, host)?;
@@ -38,11 +38,11 @@ impl Lab {
         self.files.save(&state)
     }
 
-    /// Shuts a host down in the order of systemd with covey's packaged unit: `covey node shutdown`, SIGTERM for the agent, SIGTERM
-    /// for all remaining processes, and power off.
+    /// Shuts a host down as systemd would with covey's packaged unit. It runs `covey node shutdown`, sends
+    /// SIGTERM to the agent and then to all remaining processes, and powers off.
     ///
     /// # Errors
-    /// When the host is powered off already, or its agent cannot stop the tasks.
+    /// Fails if the host is already powered off, or its agent cannot stop the tasks.
     pub fn shut_down(&self, host: &str) -> Result<()> {
         let machine = self.running_host(&self.state()?, host)?;
         machine.stop_supervisor()?;
@@ -60,7 +60,7 @@ impl Lab {
     /// Shuts a host down, leaves it off for the time `down`, and boots it.
     ///
     /// # Errors
-    /// As [`Lab::shut_down`] and [`Lab::boot`].
+    /// Fails for the same reasons as [`Lab::shut_down`] and [`Lab::boot`].
     pub fn reboot(&self, host: &str, down: Duration) -> Result<()> {
         self.shut_down(host)?;
         sleep(down);
@@ -71,11 +71,11 @@ impl Lab {
         self.wait_agent_answers(host)
     }
 
-    /// Powers a host on, with the same disk, an empty `/run`, and the previous address unless a new one is given. Does
-    /// not start the agent.
+    /// Powers a host on, with the same disk, an empty `/run`, and the previous address unless a new one is
+    /// given. Does not start the agent.
     ///
     /// # Errors
-    /// When the host is powered on already, or does not boot.
+    /// Fails if the host is powered on already, or does not boot.
     pub fn power_on(&self, host: &str, addr: Option<Ipv4Addr>) -> Result<()> {
         let (_lock, mut state) = self.lock_state()?;
         if self.host_state(&state, host)?.power {
@@ -89,7 +89,7 @@ impl Lab {
     /// Powers on all hosts that are off, in parallel. Does not start the agents.
     ///
     /// # Errors
-    /// When a host does not boot.
+    /// Fails if a host does not boot.
     pub fn power_on_all(&self) -> Result<()> {
         let (_lock, mut state) = self.lock_state()?;
         let off = state.hosts.iter().filter(|(_, host)| !host.power).map(|(name, _)| name.clone());
@@ -100,15 +100,15 @@ impl Lab {
     /// Adds a host of the lab's kind, without an agent.
     ///
     /// # Errors
-    /// When the host exists, or cannot be created.
+    /// Fails if the host exists, or cannot be created.
     pub fn add_host(&self, host: &str) -> Result<()> {
         self.create_host(host, self.state()?.vms)
     }
 
-    /// Adds a host that is a virtual machine or not, without an agent.
+    /// Adds a host without an agent. `is_vm` makes it a virtual machine.
     ///
     /// # Errors
-    /// As [`Lab::add_host`].
+    /// Fails if the host exists or cannot be created.
     pub fn create_host(&self, host: &str, is_vm: bool) -> Result<()> {
         let (_lock, mut state) = self.lock_state()?;
         if state.hosts.contains_key(host) {

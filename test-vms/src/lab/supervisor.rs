@@ -1,5 +1,5 @@
-//! Starts a host's agent again when it has ended, as `packaging/covey.service` does. A process of `covey-lab` does that. It is in a
-//! cgroup of the host, so it ends with the host.
+//! Restarts a host's agent when it exits, as `packaging/covey.service` does. The supervisor is a `covey-lab`
+//! process in one of the host's cgroups, so it ends with the host.
 
 use std::os::fd::AsFd;
 use std::path::Path;
@@ -18,11 +18,12 @@ use crate::wait;
 const CGROUP: &str = "supervisor";
 /// `RestartSec` of the unit.
 const RESTART_DELAY: Duration = Duration::from_secs(2);
-/// The end of a process in a virtual machine can only be polled, and that is expensive there.
+/// The exit of a process in a virtual machine can only be detected by polling, which is expensive there.
 const VM_POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 impl RunningHost {
-    /// `args`: those of the agent. Without the program `covey_lab`, nothing restarts the agent.
+    /// Starts a supervisor that restarts the agent with `args`. Does nothing if the `covey_lab` binary does
+    /// not exist.
     pub(super) fn start_supervisor(&self, covey_lab: &Path, lab: &str, args: &[String]) -> Result<()> {
         if !covey_lab.exists() {
             return Ok(());
@@ -32,7 +33,7 @@ impl RunningHost {
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
         let failed = || Error::context(format!("supervise the agent on host `{}`", self.name));
         spawn_detached(&mut command).map_err(failed())?;
-        // Until it is in its cgroup, it could not be stopped.
+        // The supervisor cannot be stopped until it has entered its cgroup.
         let what = format!("the supervisor of `{}` runs", self.name);
         wait::for_kernel(what, || {
             let runs = !self.cgroups.existing_child(CGROUP).processes().is_empty();
@@ -44,7 +45,8 @@ impl RunningHost {
         self.cgroups.existing_child(CGROUP).kill()
     }
 
-    /// A start that has failed is not repeated: its caller gets the error.
+    /// Stops the supervisor if the agent exited during startup, so that the caller gets the error instead of
+    /// a restart loop.
     pub(super) fn stop_if_ended(&self, waited: Result<()>) -> Result<()> {
         if let Err(Error::AgentEnded { .. }) = waited {
             self.stop_supervisor()?;
@@ -57,6 +59,7 @@ impl RunningHost {
             if self.is_vm {
                 sleep(VM_POLL_INTERVAL);
             } else if let Ok(process) = pidfd(pid) {
+                // If `poll` is interrupted, the loop checks the agent again.
                 let _ = poll(&mut [PollFd::new(process.as_fd(), PollFlags::POLLIN)], PollTimeout::NONE);
             }
         }
@@ -64,10 +67,11 @@ impl RunningHost {
 }
 
 impl Lab {
-    /// Starts the agent with these arguments whenever it has ended. Returns when its node is in no cell.
+    /// Restarts the agent with these arguments whenever it exits. Returns once the node no longer belongs to
+    /// a cell.
     ///
     /// # Errors
-    /// When the host is gone, or the agent cannot be started.
+    /// Fails if the host is gone, or the agent cannot be started.
     pub fn supervise(&self, host: &str, args: &[String]) -> Result<()> {
         let machine = self.running_host(&self.state()?, host)?;
         loop {

@@ -55,7 +55,8 @@ impl VmAssets {
         Ok(Self { unpacked, kernel, modules, busybox })
     }
 
-    /// The emulator with its own libraries, firmware and kernel; the arguments that describe the machine are to be added.
+    /// Builds the emulator's command with its own libraries, firmware and kernel. The caller adds the
+    /// arguments that describe the machine.
     pub(crate) fn qemu(&self, initramfs: &Path) -> Command {
         let mut qemu = self.unpacked.command(QEMU);
         for firmware in ["usr/share/qemu", "usr/share/seabios"] {

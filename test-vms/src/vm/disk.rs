@@ -55,7 +55,7 @@ sync
 poweroff -f
 "#;
 
-/// What systemd runs in a Debian.
+/// The service script that systemd runs in a Debian guest.
 const SERVICE: &str = r#"#!/bin/sh
 stty -F /dev/ttyS1 raw
 cd /root

@@ -1,7 +1,10 @@
 //! The attribute [`macro@needs`], which skips a test that cannot run on this machine.
 //!
-//! Rust's test harness has no way to skip a test once it has started: a test that returns early counts as passed. So the
-//! build script examines the machine, and the attribute turns an unmet requirement into `#[ignore = "reason"]`.
+//! Rust's test harness has no way to skip a test once it has started: a test that returns early counts as
+//! passed. So the build script examines the machine, and the attribute turns an unmet requirement into
+//! `#[ignore = "reason"]`.
+//!
+//! Only tests use this crate, and it must not depend on any other crate of covey.
 
 use proc_macro::{TokenStream, TokenTree};
 

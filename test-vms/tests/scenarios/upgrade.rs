@@ -76,7 +76,7 @@ fn the_cell_upgrades_its_agents_and_no_container_notices() {
     // The command runs on the node that crashes.
     let refused = cell.refused(&order[0], &["upgrade", &make("9.0.3", Defect::Crashes)]);
     assert!(
-        refused.contains(&format!("{}: the new agent did not get well in 3 starts", order[0])),
+        refused.contains(&format!("{}: the new agent did not become healthy in 3 starts", order[0])),
         "{refused}"
     );
     let starts = |host: &String| {

@@ -206,7 +206,7 @@ impl Week<'_> {
     fn bad_release(&mut self) {
         self.team.step("Wednesday: a bad release takes itself back, and a good one passes (updates.md)");
         self.under_load(0, |week| {
-            week.team.refused("h2", "LISTEN=nowhere covey run compose.yaml --wait", "taken back");
+            week.team.refused("h2", "LISTEN=nowhere covey run compose.yaml --wait", "rolled back");
             let states: Vec<Value> =
                 week.items("history shop-web").iter().map(|it| it["state"].clone()).collect();
             assert_eq!(states, ["taken_back", "running"]);

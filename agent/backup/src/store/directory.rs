@@ -20,7 +20,7 @@ impl Directory {
     }
 }
 
-/// `depth`: how many directories may follow.
+/// Collects the files at or below `path`, descending at most `depth` levels.
 fn list(path: &Path, depth: u32, found: &mut Vec<(String, u64)>) -> io::Result<()> {
     let meta = match fs::symlink_metadata(path) {
         Err(why) if why.kind() == ErrorKind::NotFound => return Ok(()),
@@ -67,7 +67,7 @@ impl Files for Directory {
         let path = self.0.join(path);
         let dir = path.parent().unwrap_or(&self.0);
         create(dir)?;
-        // restic 0.14 expects it.
+        // restic 0.14 expects this directory to exist.
         create(&self.0.join("locks"))?;
         let temporary = self.0.join(format!("tmp-{}", Id::random()));
         let write = || {

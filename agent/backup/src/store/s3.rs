@@ -1,4 +1,4 @@
-//! A repository in a bucket of a server that speaks S3.
+//! A repository in a bucket on an S3-compatible server.
 
 use std::{error::Error as _, io, thread::sleep, time::Duration};
 
@@ -11,28 +11,28 @@ use super::{Files, MAX_FILES, MAX_READ_BYTES, too_much};
 use crate::Store;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// A request may take this long, and a second more for each `MIN_BYTES_PER_SECOND`.
+/// The base timeout of a request. One second is added for every `MIN_BYTES_PER_SECOND` bytes to transfer.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 const MIN_BYTES_PER_SECOND: u64 = 32 << 10;
-/// The pauses before a request is repeated.
+/// The delay before each retry.
 const RETRY_INTERVALS: [Duration; 3] =
     [Duration::from_millis(100), Duration::from_millis(500), Duration::from_secs(2)];
 const SIGNATURE_LIFETIME: Duration = Duration::from_secs(3600);
-/// Of one list.
+/// The maximum number of pages in one listing.
 const MAX_PAGES: usize = 100_000;
 const MAX_CODE_CHARS: usize = 64;
 
 pub(super) struct S3 {
     bucket: Bucket,
     credentials: Credentials,
-    /// Of the repository's keys; ends with a slash.
+    /// The common prefix of the repository's object keys, ending with a slash.
     prefix: String,
     http: Client,
     runtime: Runtime,
 }
 
 impl S3 {
-    /// `address`: `URL/BUCKET[/PREFIX]`.
+    /// Creates a client for `address`, which has the form `URL/BUCKET[/PREFIX]`.
     pub(super) fn new(store: &Store, address: &str, repository: &str) -> io::Result<S3> {
         let wrong = || io::Error::other("it must have the form s3:https://HOST/BUCKET[/PREFIX]");
         let mut url: Url = address.parse().map_err(|_| wrong())?;
@@ -48,6 +48,7 @@ impl S3 {
         }
         let prefix = parts.chain([repository, ""]).collect::<Vec<_>>().join("/");
         url.set_path("");
+        // This fails only if a provider is already installed.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let http = Client::builder()
             // With plain HTTP there is nothing to verify, and this machine needs no root certificates.
@@ -65,7 +66,8 @@ impl S3 {
         })
     }
 
-    /// The body of the answer. `bytes`: how many are sent or expected.
+    /// Sends a request with retries, and returns the response body. `bytes` is the expected transfer size,
+    /// which extends the timeout.
     fn send(&self, bytes: u64, request: impl Fn() -> RequestBuilder) -> io::Result<Vec<u8>> {
         let timeout = REQUEST_TIMEOUT + Duration::from_secs(bytes / MIN_BYTES_PER_SECOND);
         let mut pauses = RETRY_INTERVALS.iter();
@@ -99,7 +101,7 @@ async fn answer(request: RequestBuilder) -> io::Result<(StatusCode, Vec<u8>)> {
     Ok((response.status(), body))
 }
 
-/// The innermost cause. The URL is left out: it has a signature.
+/// Reduces an HTTP client error to its root cause. The URL is omitted because it contains a signature.
 fn broken(error: reqwest::Error) -> io::Error {
     let error = error.without_url();
     let cause = std::iter::successors(error.source(), |&cause| cause.source()).last();
@@ -111,7 +113,7 @@ fn refused(status: StatusCode, body: &[u8]) -> io::Error {
     let code = body.split_once("<Code>").map(|(_, rest)| rest).unwrap_or_default();
     let code: String = code.chars().take_while(char::is_ascii_alphanumeric).take(MAX_CODE_CHARS).collect();
     let code = if code.is_empty() { code } else { format!(" ({code})") };
-    io::Error::other(format!("it answers {status}{code}"))
+    io::Error::other(format!("the server returned {status}{code}"))
 }
 
 impl Files for S3 {
@@ -123,7 +125,7 @@ impl Files for S3 {
         for _ in 0..MAX_PAGES {
             let body = self.send(0, || self.http.get(next.sign(SIGNATURE_LIFETIME)))?;
             let page = ListObjectsV2::parse_response(&String::from_utf8_lossy(&body));
-            let page = page.map_err(|_| io::Error::other("its answer is not a list of S3"))?;
+            let page = page.map_err(|_| io::Error::other("the response is not an S3 object listing"))?;
             let name = |key: &str| key.rsplit('/').next().unwrap_or_default().to_owned();
             found.extend(page.contents.iter().map(|file| (name(&file.key), file.size.unwrap_or(0))));
             let Some(token) = page.next_continuation_token else { return Ok(found) };

@@ -37,9 +37,9 @@ use crate::{
 };
 
 const PARKED_DIR: &str = "parked";
-/// The largest block of a source of 500 TiB.
+/// The maximum size of one write, which is the block size for a 500 TiB source.
 const MAX_WRITE_BYTES: u32 = 64 << 20;
-/// The disk starts on larger writes at once, so that little is left for the flush.
+/// Writes of at least this size start writeback immediately, so that little is left for the flush.
 const MIN_EAGER_BYTES: usize = 256 << 10;
 /// Up to this many changed entries are flushed one by one. Flushing the whole file system also waits for the data of other tasks.
 const MAX_SINGLE_FLUSHES: usize = 2_000;
@@ -147,7 +147,7 @@ impl Receiver {
         Ok(Place { path: path_of(&parent).join(name), _parent: parent })
     }
 
-    /// `what`: the verb for the error message.
+    /// Resolves `path` inside the copy and runs `work` on it. `what` is the verb for the error message.
     fn change<T>(
         &self,
         what: &'static str,
@@ -226,13 +226,13 @@ fn open(path: &Path, size: u64) -> io::Result<File> {
     Ok(file)
 }
 
-/// Returns the type of the entry.
+/// Applies the metadata to an entry, and returns the entry's file type.
 fn set_metadata(path: &Path, metadata: &Metadata) -> io::Result<fs::FileType> {
     let kind = path.symlink_metadata()?.file_type();
-    // First, because a new owner clears the set-user-id bit and the file's capabilities.
+    // Change the owner first, because that clears the setuid bit and the file's capabilities.
     lchown(path, Some(metadata.uid), Some(metadata.gid))?;
     if !kind.is_symlink() {
-        // An earlier pass may have set others, and a new entry inherits the default ACL of its directory.
+        // Remove attributes left by an earlier pass or inherited from the directory's default ACL.
         for name in Attributes::OfMove.names(path)? {
             xattr::remove(path, name)?;
         }

@@ -16,7 +16,7 @@ const MAX_RECORD_BYTES: usize = 16 << 20;
 /// One change of the copy. Paths are relative to the source, and need not be UTF-8.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Record {
-    /// Deletes an entry. A directory is already empty.
+    /// Deletes an entry. A directory must already be empty.
     Remove {
         path: OsString,
     },
@@ -52,7 +52,7 @@ pub(super) enum Record {
         path: OsString,
         size: u64,
     },
-    /// So many bytes of content follow this record.
+    /// Writes the `length` bytes of content that follow this record.
     Write {
         offset: u64,
         length: u32,

@@ -1,4 +1,5 @@
-//! The sending side. It reads the source through `scan`, so a hostile task cannot lead it out of the source.
+//! The sending side of a transfer. It reads through `scan`, so a malicious task cannot trick it into reading
+//! files outside of the source.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -48,7 +49,8 @@ enum Block {
 struct Content {
     size: u64,
     blocks: Vec<Block>,
-    /// The copy is equal to the file as long as the file has this stamp. `None`: only reading the file tells.
+    /// The copy matches the file as long as the file has this stamp. With `None`, the file must be read to
+    /// find out.
     equal_at: Option<Stamp>,
 }
 
@@ -57,7 +59,7 @@ pub(super) struct Sender {
     source: Source,
     /// A file that is younger than this can change again without getting new times, because file systems have coarse clocks.
     min_age: Duration,
-    /// Chosen in the first pass.
+    /// The block size, which is chosen in the first pass.
     block_bytes: Option<u64>,
     /// The entries that the receiver has, each directory before its content.
     entries: Vec<Entry>,
@@ -262,7 +264,7 @@ impl Update<'_> {
         let common = size.min(self.content.size);
         self.content.size = size;
         self.content.blocks.resize(size.div_ceil(self.block_bytes) as usize, Block::Hole);
-        // This block gets another length, so its hash no longer describes it.
+        // The length of this block changes, which invalidates its hash.
         if !common.is_multiple_of(self.block_bytes) {
             self.content.blocks[(common / self.block_bytes) as usize] = Block::Unknown;
         }

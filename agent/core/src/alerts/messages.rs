@@ -1,4 +1,4 @@
-//! Alerts as people and receivers get them.
+//! Formats alerts for users and receivers.
 
 use placement::{
     ids::Principal,
@@ -13,10 +13,10 @@ use wire::{
 use super::is_untold;
 use crate::text::rfc3339;
 
-/// An Alertmanager resolves an alert that it has not got again within this time, in milliseconds.
+/// Alertmanager resolves an alert unless it is sent again within this many milliseconds.
 const VALID_FOR_MS: u64 = 15 * 60_000;
 
-/// Its short name.
+/// Returns the short name of a subject.
 pub(super) fn subject(subject: &Subject) -> String {
     match subject {
         Subject::Job(job) => job.to_string(),
@@ -25,7 +25,7 @@ pub(super) fn subject(subject: &Subject) -> String {
     }
 }
 
-/// The alert as a webhook gets it. `cell`: its name.
+/// Builds the webhook payload for an alert. `cell` is the cell's name.
 pub fn item(cell: &str, id: &str, alert: &Alert) -> AlertItem {
     let key = &alert.key;
     let episode = alert.episode.as_ref();
@@ -55,8 +55,8 @@ pub fn item(cell: &str, id: &str, alert: &Alert) -> AlertItem {
     }
 }
 
-/// The alert as an Alertmanager gets it. That knows an alert by its labels, so they do not change while it fires.
-/// `now_ms`: milliseconds since 1970.
+/// Builds the Alertmanager payload for an alert. Alertmanager identifies alerts by their labels, so the
+/// labels must not change while the alert fires. `now_ms` is Unix time.
 pub fn for_alertmanager(item: &AlertItem, now_ms: u64) -> Value {
     let mut labels = json!({"alertname": item.rule, "id": item.id, "cell": item.cell, "owner": item.owner});
     let severity = item.severity.as_ref().map(ToString::to_string);
@@ -75,7 +75,8 @@ pub fn cell_name(ledger: &Ledger) -> &str {
     ledger.cell.as_ref().map_or("", |cell| &cell.name)
 }
 
-/// `covey alert ls`: what the reader may see. `empty`: the list without items.
+/// Builds the output of `covey alert ls`, limited to what `reader` may see. The items are added to the list
+/// `empty`.
 pub fn list(ledger: &Ledger, reader: &Principal, empty: List<AlertItem>) -> Alerts {
     let readable = |alert: &Alert| alert.key.is_public() || ledger.may_read(reader, alert.key.audience());
     let alerts = ledger.alerts.alerts.iter().filter(|(_, alert)| readable(alert));

@@ -1,4 +1,4 @@
-//! Compares the rules of alerts with the problems of the cell, and with the figures of tasks.
+//! Evaluates alert rules against the cell's problems and the tasks' metrics.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,28 +15,28 @@ use wire::{
 
 use super::{Observation, Sign};
 
-/// A problem with all that it affects.
+/// A problem, with the jobs and nodes that it affects.
 #[derive(Debug, Clone)]
 pub struct Affected {
     pub problem: Problem,
-    /// A scheduled run counts as the job with its schedule.
+    /// The affected jobs. A scheduled run is attributed to the job that defines the schedule.
     pub jobs: BTreeSet<JobKey>,
-    /// Names. Empty if the problem is one of jobs.
+    /// The names of the affected nodes. Empty for a job problem.
     pub nodes: Vec<String>,
-    /// It is a problem of its jobs, and not one of nodes or of the cell.
+    /// Whether this is a job problem, as opposed to a node or cell problem.
     pub is_of_jobs: bool,
 }
 
-/// What the nodes have said about the rules.
+/// The metric results that the nodes have reported for the rules.
 #[derive(Debug, Default)]
 pub struct Figures {
     by_rule: BTreeMap<(JobKey, String), RuleFigures>,
-    /// By job: the name of a node that has one of its tasks, and has not answered.
+    /// For each job, the name of a node that has one of its tasks but did not respond.
     silent: BTreeMap<JobKey, String>,
 }
 
 impl Figures {
-    /// Adds figures of other tasks.
+    /// Merges in the results of more tasks.
     pub fn add(&mut self, figures: impl IntoIterator<Item = RuleFigures>) {
         for one in figures {
             let key = (one.job.clone(), one.rule.clone());
@@ -47,18 +47,19 @@ impl Figures {
         }
     }
 
-    /// Records that a node with tasks of these jobs has not answered.
+    /// Records that a node with tasks of these jobs did not respond.
     pub fn add_silent(&mut self, node: &str, jobs: BTreeSet<JobKey>) {
         self.silent.extend(jobs.into_iter().map(|job| (job, node.to_owned())));
     }
 
-    /// One for each rule and job.
+    /// Returns one aggregated result for each rule and job.
     pub fn into_sums(self) -> Vec<RuleFigures> {
         self.by_rule.into_values().collect()
     }
 }
 
-/// The nodes that have tasks of these jobs and are not gone, each with those of its jobs.
+/// Maps each node that is not gone to the subset of `jobs` with tasks on it. Nodes without such tasks are
+/// omitted.
 pub fn nodes_with(view: &View, jobs: &BTreeSet<JobKey>) -> BTreeMap<NodeId, BTreeSet<JobKey>> {
     let owners: BTreeSet<&String> = jobs.iter().map(|job| &job.owner).collect();
     let present = view.nodes.iter().filter(|(_, node)| node.status != NodeStatus::Gone);
@@ -69,7 +70,7 @@ pub fn nodes_with(view: &View, jobs: &BTreeSet<JobKey>) -> BTreeMap<NodeId, BTre
     all.filter(|(_, own)| !own.is_empty()).collect()
 }
 
-/// All that the rules say now. `problems`: worst first.
+/// Evaluates all rules. `problems` must be sorted with the most severe first.
 pub fn observe(
     ledger: &Ledger,
     rules: &[ActiveRule],
@@ -108,7 +109,8 @@ fn observation(
     Observation { key, sign, for_ms: rule.for_ms, severity: rule.severity.unwrap_or(severity), text }
 }
 
-/// `covey why` joins jobs and nodes with one cause, in groups that change. Alerts do not, so that their ids stay.
+/// Splits a problem into alert subjects. `covey why` groups jobs and nodes by cause, but those groups change,
+/// and alerts need stable ids.
 fn subjects(rule: &ActiveRule, one: &Affected) -> Vec<Subject> {
     let is_of_placer =
         [ProblemKind::NoMajority, ProblemKind::NoPlacer].iter().any(|kind| one.problem.kind.is(*kind));
@@ -137,10 +139,12 @@ fn of_metric(ledger: &Ledger, rule: &ActiveRule, figures: &Figures) -> Option<Ob
             format!("{}; likewise {} more", said.text, said.above - 1),
         ),
         (Some(said), _) if said.above == 1 => (Sign::Above { held_ms: said.held_ms }, said.text.clone()),
-        (_, Some(node)) => (missing, format!("there is no figure from {node}, which does not answer")),
+        (_, Some(node)) => (missing, format!("no data from {node}, which does not respond")),
         _ if within > 0 => (Sign::Within, String::new()),
-        (Some(said), None) => (missing, format!("no task has a figure; {}", said.text)),
-        (None, None) if is_service => (missing, "no task has a figure: none with metrics runs".into()),
+        (Some(said), None) => (missing, format!("no task reports a value; {}", said.text)),
+        (None, None) if is_service => {
+            (missing, "no task reports a value: no task with metrics is running".into())
+        }
         (None, None) => return None,
     };
     Some(observation(rule, Subject::Job(job), sign, AlertSeverity::Warning, text))

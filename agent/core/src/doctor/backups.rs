@@ -1,4 +1,4 @@
-//! Scheduled backups and snapshots that are not made.
+//! Findings about scheduled backups and snapshots that were missed.
 
 use placement::ledger::Ledger;
 use wire::{backup::MissedBackup, diagnosis::NodeDiagnosis};
@@ -7,7 +7,7 @@ use super::{Finding, approximate_duration, finding, list};
 
 const MEANS: &str = "the last good copy stays in the store; what was written since is lost if the disk fails";
 
-/// What has a schedule, although the cell has no store.
+/// Reports backups that are scheduled although the cell has no store.
 pub(super) fn no_store(ledger: &Ledger) -> Option<Finding> {
     let backups = &ledger.settings.backups;
     if backups.store.is_some() {
@@ -22,7 +22,7 @@ pub(super) fn no_store(ledger: &Ledger) -> Option<Finding> {
     (!scheduled.is_empty()).then(|| finding("backup_store", Vec::new(), text, "no backup is made", hint))
 }
 
-/// One finding for all that a node has missed. It describes the first. `now_ms`: milliseconds since 1970.
+/// Reports a node's missed backups in one finding, with details for the first. `now_ms` is Unix time.
 pub(super) fn missed(node: &NodeDiagnosis, now_ms: u64) -> Option<Finding> {
     let (MissedBackup { task, failure, last_ms }, others) = node.missed_backups.split_first()?;
     let (what, hint) = match task {
@@ -40,6 +40,6 @@ pub(super) fn missed(node: &NodeDiagnosis, now_ms: u64) -> Option<Finding> {
     let mut text = format!("the scheduled {what} on {} {how}", node.name);
     let age = last_ms.map(|ms| approximate_duration(now_ms.saturating_sub(ms)));
     text.extend(age.map(|age| format!("; the last one is {age} old")));
-    text.extend((!others.is_empty()).then(|| format!(" (and so for {} more)", others.len())));
+    text.extend((!others.is_empty()).then(|| format!(" ({} more missed)", others.len())));
     Some(finding("backup", vec![node.name.clone()], text, MEANS, &hint))
 }

@@ -1,4 +1,4 @@
-//! Whether the placer replaces lost tasks at a limited rate.
+//! Reports when the brake is rate-limiting the replacement of lost tasks.
 
 use wire::diagnosis::BrakeState;
 

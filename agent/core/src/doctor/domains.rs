@@ -1,4 +1,4 @@
-//! Findings about domains: why one has no HTTPS, or soon will have none.
+//! Findings that explain why HTTPS does not work for a domain, or will soon stop working.
 
 use placement::ledger::{JobRoute, Ledger};
 
@@ -8,7 +8,8 @@ use crate::domains::{Domains, orders, proxy};
 const IMAGE_HINT: &str =
     "covey events --kind warning says why; for another image: covey cell set proxy-image=IMAGE";
 
-/// The problems that the ledger alone shows. Tasks of the proxy that are not ready are a problem of its job.
+/// Returns the domain problems that can be detected from the ledger alone. Unready proxy tasks are reported
+/// as a problem of the proxy job instead.
 pub(crate) fn failing_domains(ledger: &Ledger, now_ms: u64) -> Vec<Finding> {
     let known = Domains {
         routes: ledger.routes(),
@@ -27,7 +28,7 @@ pub(super) fn domains(domains: &Domains, now_ms: u64) -> Vec<Finding> {
     found.extend(names.values().filter_map(|route| of_name(domains, route, now_ms)));
     for JobRoute { route, job, .. } in domains.routes.iter().filter(|it| !it.is_stopped && it.port.is_none())
     {
-        let text = format!("{route} leads to a port that {job} does not have in its present version");
+        let text = format!("{route} routes to a port that the current version of {job} does not have");
         let hint = "run the job's file again";
         found.push(finding("domain", Vec::new(), text, "its clients get the status 502", hint));
     }
@@ -48,7 +49,7 @@ fn of_proxy(domains: &Domains) -> Option<Finding> {
         Some(record) if record.nodes.active() == 0 => (
             "no node with a public address or the label public=true can run the proxy".to_owned(),
             format!(
-                "covey label NODE public=true, for each node that the domains lead to; or see covey why {job}"
+                "covey label NODE public=true, for each node that the domains point to; or see covey why {job}"
             ),
         ),
         Some(record) if ready < record.nodes.active() => (
@@ -86,7 +87,7 @@ fn of_name(domains: &Domains, route: &JobRoute, now_ms: u64) -> Option<Finding> 
         true => (
             "domain",
             "does not lead to this cell",
-            "let its A and AAAA records name only public nodes, with port 80 open".to_owned(),
+            "point its A and AAAA records only at public nodes, with port 80 open".to_owned(),
         ),
         false => ("certificate", "gets no certificate", format!("check the ACME server {}", order.server)),
     };

@@ -15,7 +15,7 @@ struct Lost {
     limit_bytes: u64,
 }
 
-/// One finding for each job.
+/// Reports OOM kills, grouped by job.
 pub(super) fn killed(facts: &CellFacts, found: &mut Vec<Finding>) {
     let mut jobs: BTreeMap<(&JobKey, bool), Lost> = BTreeMap::new();
     for node in facts.examined.values() {

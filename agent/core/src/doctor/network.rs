@@ -1,18 +1,18 @@
-//! Findings about the network: nodes that do not answer, broken connections, clocks that differ.
+//! Findings about the network: unresponsive nodes, broken connections and clock skew.
 
 use placement::ids::NodeId;
 use wire::diagnosis::Reachability;
 
 use super::{CellFacts, Finding, approximate_duration, finding, list};
 
-/// Clocks that differ by more mislead users, and let tokens expire at the wrong time.
+/// The maximum tolerated clock skew. Larger offsets confuse users and make tokens expire at the wrong time.
 const MAX_CLOCK_OFFSET_MS: i64 = 2_000;
 
 const SET_CLOCK: &str =
     "set its clock (timedatectl set-ntp true, or chrony); the node then continues by itself";
 
-/// Whether this node's clock must be wrong: its certificate was issued later than now, or its clock conflicts with those of all
-/// others.
+/// Adds a finding and returns true if this node's own clock is wrong: its certificate appears to be issued in
+/// the future, or its clock conflicts with every other node's.
 pub(super) fn own_clock(facts: &CellFacts, found: &mut Vec<Finding>) -> bool {
     let me = facts.examined.get(&facts.this_node);
     let early = me.and_then(|me| me.certificate_begins_ms).is_some_and(|begins| begins > facts.now_ms);
@@ -34,7 +34,7 @@ pub(super) fn unresponsive_nodes(facts: &CellFacts, found: &mut Vec<Finding>) {
     };
     for (node, why) in facts.unresponsive.iter().filter(|(node, _)| !facts.missed_rotation.contains(node)) {
         let name = facts.name(*node);
-        // Another node may reach it.
+        // Check whether any other node can reach this one.
         let is_reached = |reach: &Reachability| reach.node == *node && reach.rtt_us.is_some();
         let reached = facts.examined.values().filter(|other| other.peers.iter().any(is_reached));
         let reached = facts.names(reached.map(|other| other.node));
@@ -54,7 +54,7 @@ pub(super) fn unresponsive_nodes(facts: &CellFacts, found: &mut Vec<Finding>) {
                 facts.name(facts.this_node)
             );
             let means = "requests about it that are sent to this node are slow or fail";
-            let hint = "let UDP through between the two, both ways (port 7411 unless --listen says otherwise)";
+            let hint = "allow UDP between the two nodes in both directions (port 7411 unless --listen says otherwise)";
             finding("unreachable", vec![name], text, means, hint)
         } else if facts.alive.contains(node) {
             let text = format!("{name} is up but answers no requests: {why}");
@@ -70,7 +70,7 @@ pub(super) fn unresponsive_nodes(facts: &CellFacts, found: &mut Vec<Finding>) {
     }
 }
 
-/// `moves`: what happens to the node's tasks.
+/// Reports a node whose clock is probably wrong. `moves` describes what happens to its tasks.
 pub(super) fn clock_conflict(name: &str, moves: &str) -> Finding {
     let text = format!(
         "the clock of {name} is probably wrong: a certificate was refused as expired or not valid yet"
@@ -79,7 +79,7 @@ pub(super) fn clock_conflict(name: &str, moves: &str) -> Finding {
     finding("clock", vec![name.to_owned()], text, &means, SET_CLOCK)
 }
 
-/// Broken connections between two nodes that both answer.
+/// Reports broken connections between pairs of nodes that both responded.
 pub(super) fn broken_connections(facts: &CellFacts, found: &mut Vec<Finding>) {
     for from in facts.examined.values() {
         for Reachability { node, error: why, .. } in &from.peers {
@@ -94,7 +94,7 @@ pub(super) fn no_connection(facts: &CellFacts, from: NodeId, to: NodeId, why: &s
     let b = facts.name(to);
     let text = format!("{a} does not reach {b}: {why}");
     let means = "if one of them is the placer, it cannot manage the other's tasks; images are not fetched between them";
-    let hint = "let UDP through from the first to the second (port 7411 unless --listen or --advertise say otherwise)";
+    let hint = "allow UDP from the first node to the second (port 7411 unless --listen or --advertise say otherwise)";
     finding("no_connection", vec![a.clone(), b.clone()], text, means, hint)
 }
 

@@ -8,9 +8,10 @@ use wire::diagnosis::{NodeDiagnosis, SlowPart};
 use super::{CellFacts, Finding, Severity, approximate_duration, finding, list, note};
 use crate::eviction::disk_pressure::DiskSpace;
 
-/// A copy of the ledger that lacks more entries than this does not follow.
+/// A copy of the ledger counts as lagging if it is more than this many entries behind.
 pub(super) const MAX_LEDGER_LAG: u64 = 100;
-/// A certificate is renewed at half of its seven days. If it expires this soon, renewals have failed for days.
+/// Certificates are renewed halfway through their seven-day lifetime. If less than this remains, renewal has
+/// been failing for days.
 const MIN_CERTIFICATE_MS: u64 = 2 * 24 * 3_600_000;
 
 fn slow(name: &str, part: SlowPart) -> Finding {
@@ -91,7 +92,7 @@ pub(super) fn node_findings(facts: &CellFacts, node: &NodeDiagnosis, found: &mut
     }
 }
 
-/// `nodes`: the name and the version of each.
+/// Reports a cell with mixed versions of covey. `nodes` yields each node's name and version.
 pub(super) fn versions<'a>(nodes: impl Iterator<Item = (&'a str, &'a str)>) -> Option<Finding> {
     let mut by: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     nodes.for_each(|(name, version)| by.entry(version).or_default().push(name));

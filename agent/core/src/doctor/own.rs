@@ -1,4 +1,5 @@
-//! The findings that a node reports about itself (`NodeInfo::findings`), and when and with which nodes it checks them.
+//! A node's periodic self-check: when it runs, which peers it pings, and the findings that it reports in
+//! `NodeInfo::findings`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,17 +11,19 @@ use super::{CellFacts, Finding, backups, memory, network, node, services};
 const MAX_FINDINGS: usize = 16;
 const MAX_TEXT_BYTES: usize = 400;
 const CHECK_INTERVAL_MS: u64 = 60_000;
-/// After the agent's start, and while something is wrong.
+/// The shorter check interval used after the agent starts and while there is a problem.
 const RECHECK_INTERVAL_MS: u64 = 15_000;
-/// In each check. Two other clocks show whether this one is wrong.
+/// The number of peers pinged in each check. Two other clocks are enough to tell whether the local one is
+/// wrong.
 const PINGED_NODES: usize = 2;
 
-/// The checks of one node, one after the other.
+/// The state that a node carries from one self-check to the next.
 #[derive(Debug, Default)]
 pub struct SelfCheck {
     findings: Vec<NodeFinding>,
     checks: usize,
-    /// The newest ledger entry of the nodes that the last check has pinged, and whether this node was far behind it.
+    /// The highest ledger index among the peers of the last check. `was_behind` records whether this node
+    /// lagged far behind it.
     seen_index: u64,
     was_behind: bool,
 }
@@ -32,16 +35,19 @@ impl SelfCheck {
         if self.checks == 0 || is_wrong || self.was_behind { RECHECK_INTERVAL_MS } else { CHECK_INTERVAL_MS }
     }
 
-    /// The nodes for the next check: two of `neighbours` in turn, and those that the last check did not reach.
+    /// Chooses the peers for the next check: two of `neighbours`, round-robin, plus any that the last check
+    /// could not reach.
     pub fn peers(&self, neighbours: &[NodeId]) -> BTreeSet<NodeId> {
         let first = (self.checks * PINGED_NODES).checked_rem(neighbours.len()).unwrap_or(0);
         let next = neighbours.iter().cycle().skip(first).take(PINGED_NODES).copied();
         next.chain(self.findings.iter().filter_map(|finding| finding.peer)).collect()
     }
 
-    /// Judges a diagnosis, and returns the findings if they have changed. Those that were there before keep their time.
-    /// `alive`: the names of the live nodes that it has pinged. `clock_conflicts`: nodes whose certificates are refused by the
-    /// clocks. `now_ms`: milliseconds since 1970.
+    /// Evaluates a diagnosis, and returns the findings if they changed. Existing findings keep their start
+    /// time.
+    ///
+    /// `alive` names the live nodes that were pinged. `clock_conflicts` names the nodes whose certificates
+    /// were rejected because of clock skew. `now_ms` is Unix time.
     pub fn judge(
         &mut self,
         mut own: NodeDiagnosis,
@@ -51,7 +57,8 @@ impl SelfCheck {
     ) -> Option<Vec<NodeFinding>> {
         own.peers.retain(|peer| !own.removed && alive.contains_key(&peer.node));
         alive.insert(own.node, own.name.clone());
-        // In a busy cell each copy is a moment behind. So only entries count that others had at the check before.
+        // In a busy cell, every copy lags slightly, so compare against the index that the peers had at the
+        // previous check.
         let seen_index = own.peers.iter().filter_map(|peer| peer.applied).max().unwrap_or(0);
         let known_index = std::mem::replace(&mut self.seen_index, seen_index);
         self.was_behind = seen_index.saturating_sub(own.applied) > node::MAX_LEDGER_LAG;

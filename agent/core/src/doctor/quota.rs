@@ -1,4 +1,4 @@
-//! Whether the cell has what its quotas promise.
+//! Checks that the cell has enough capacity for its quotas.
 
 use placement::{
     obstacle::{format_amount, resource_name},
@@ -7,7 +7,8 @@ use placement::{
 
 use super::{Finding, finding};
 
-/// Production within its quota can expect to run, as long as the cell has what the quotas promise.
+/// Reports production quotas that exceed the cell's capacity, in which case even jobs within their quota may
+/// not run.
 pub(crate) fn unmet_promise(promised: &Resources, capacity: &Resources) -> Option<Finding> {
     let (name, promised, has) = capacity.first_shortage(promised)?;
     let promised = format_amount(name, promised);

@@ -1,8 +1,8 @@
-//! What a recovery has left for an operator.
+//! Findings about what an operator still has to resolve after a recovery.
 
 use super::{CellFacts, Finding, finding, list, note};
 
-/// For a member that answers with a certificate of another authority.
+/// Reports a member that presents a certificate from another authority.
 pub(super) fn other_authority(facts: &CellFacts, name: String) -> Finding {
     let (text, means, hint) = match &facts.trust_command {
         Some(command) => (
@@ -46,14 +46,14 @@ pub(super) fn recovery(facts: &CellFacts, found: &mut Vec<Finding>) {
             "{name} was {} in a part of the ledger that {node} had, and the recovery had not",
             held.verb()
         );
-        let means = "the change is held: it has no effect, but tasks that it has started go on";
+        let means = "the change is held: it has no effect, but tasks that it started keep running";
         let hint = format!("covey recover adopt {name}, or covey recover drop {name}");
         found.push(finding("held", vec![node], text, means, &hint));
     }
     let jobs = facts.examined.values().flat_map(|node| &node.held_jobs).map(ToString::to_string);
     for name in jobs.filter(|name| !facts.held.contains_key(name)) {
         let text = format!("tasks of {name} exist, but the recovery has lost their job");
-        let means = "they go on, are not replaced, and keep a new job of this name from starting";
+        let means = "they keep running, are not replaced, and block a new job with the same name";
         let hint =
             format!("wait for a node that has the job; or covey recover drop {name}, and run its file again");
         found.push(finding("held_tasks", Vec::new(), text, means, &hint));

@@ -10,10 +10,11 @@ use wire::diagnosis::NodeDiagnosis;
 use super::{CellFacts, Finding, node, recovery, upgrade, voters};
 use crate::api::Seen;
 
-/// The checks of voters only ask whether there are other nodes that could vote. More than these make no difference.
+/// The voter checks only need to know whether other nodes could vote, so a sample of this size is enough.
 const MAX_OTHER_NODES: usize = 16;
 
-/// Notes and hints about versions and voters, and what a recovery has left. What is wrong with voters is a problem of its own kind.
+/// Returns notes and hints about versions and voters, and the open issues of a recovery. Voter failures are
+/// excluded, because they have their own problem kinds.
 pub(crate) fn notes_of_cell(view: &View, seen: &Seen) -> Vec<Finding> {
     fn live<'a>((id, node): (&NodeId, &'a NodeView)) -> Option<(NodeId, &'a NodeInfo)> {
         node.info.as_ref().filter(|_| node.status == NodeStatus::Live).map(|info| (*id, info))

@@ -8,7 +8,7 @@ use crate::recovery::names;
 /// A rotation that takes this much longer than its grace period is stuck, in milliseconds.
 const MAX_DELAY_MS: u64 = 5 * 60_000;
 
-/// An unfinished rotation, and the nodes that have missed one. `now_ms`: milliseconds since 1970.
+/// Reports an unfinished rotation, and any nodes that missed one. `now_ms` is Unix time.
 pub fn rotation_findings(ledger: &Ledger, now_ms: u64) -> Vec<Finding> {
     let mut found = Vec::from_iter(ledger.running_rotation().map(|it| unfinished(ledger, it, now_ms)));
     let missed = names(ledger, ledger.missed_rotation());

@@ -1,15 +1,16 @@
-//! Findings about service discovery: why names of jobs do not work on a node, or soon will not.
+//! Findings about service discovery: why job names do not work on a node, or soon will not.
 
 use wire::diagnosis::{NodeDiagnosis, ServiceDiagnosis};
 
 use super::{Finding, finding, note};
 
-/// The table of connections is nearly full above this share, as a percentage.
+/// The conntrack table counts as nearly full above this percentage.
 const MAX_TRACKED_PERCENT: u64 = 80;
-/// The kernel forgets a connection without traffic after this time. TCP's own keep-alive needs 2 h 11 min to notice a dead peer.
+/// The lowest acceptable conntrack timeout for idle connections. TCP keep-alive needs 2 h 11 min to detect a
+/// dead peer.
 const MIN_IDLE_TIMEOUT_S: u64 = 8_100;
 
-/// What keeps names of jobs from working on a node.
+/// Reports problems with service discovery on a node.
 pub fn name_findings(node: &NodeDiagnosis) -> Vec<Finding> {
     let Some(services) = &node.services else { return Vec::new() };
     let ServiceDiagnosis { problem, tracked_connections, max_connections, idle_timeout_s, firewalls } =
@@ -36,8 +37,7 @@ pub fn name_findings(node: &NodeDiagnosis) -> Vec<Finding> {
     }
     if let Some(seconds) = idle_timeout_s.filter(|seconds| *seconds < MIN_IDLE_TIMEOUT_S) {
         let text = format!("{name} forgets connections without traffic after {seconds} s");
-        let means =
-            "a connection to a job by its name breaks if it is quiet for longer and the server speaks first";
+        let means = "a connection to a job by its name breaks if it is idle for longer and the server then sends first";
         let hint = "sysctl -w net.netfilter.nf_conntrack_tcp_timeout_established=432000";
         found.push(note("idle_connections", vec![name.clone()], text, means, hint));
     }

@@ -4,7 +4,7 @@ use placement::ledger::{Upgrade, UpgradeState};
 
 use super::{CellFacts, Finding, note};
 
-/// All nodes that answer know a higher level than the ledger has.
+/// Reports an unfinished upgrade: all responding nodes support a higher level than the ledger uses.
 pub(super) fn unfinished(facts: &CellFacts) -> Option<Finding> {
     let known = facts.examined.values().map(|node| node.ledger_level).min()?;
     let text = format!("the ledger has level {}, and the nodes know {known}", facts.ledger_level);
@@ -20,7 +20,7 @@ pub(super) fn failed(upgrade: Option<&Upgrade>) -> Option<Finding> {
     let upgrade = upgrade.filter(|upgrade| upgrade.state == UpgradeState::Failed)?;
     let why = upgrade.reason.as_ref().map(ToString::to_string).unwrap_or_default();
     let text = format!("the upgrade to covey {} has failed: {why}", upgrade.release.version);
-    let means = "nodes that had their turn before run the new version, the others their previous one";
+    let means = "nodes that were already upgraded run the new version, and the others run the old one";
     let hint = "read the agent's log on that node; then upgrade again, or give it up: covey upgrade --abort";
     Some(note("upgrade_failed", Vec::new(), text, means, hint))
 }

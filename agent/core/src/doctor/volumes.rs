@@ -1,4 +1,4 @@
-//! Tasks that wait for their data.
+//! Findings about tasks that are waiting for an unavailable volume.
 
 use super::{CellFacts, Finding, finding};
 

@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 
 use placement::{ids::NodeId, voters::tolerated_failures};
 
-/// The consequence if only `left` of `all` voters answer. `None`: any one of them can still fail.
+/// Describes the risk when only `left` of `all` voters respond. Returns `None` if the cell can still tolerate
+/// another failure.
 pub(crate) fn consequence(left: usize, all: usize) -> Option<String> {
     let majority = left * 2 > all;
     match (left, tolerated_failures(left, all)) {
@@ -20,7 +21,8 @@ pub(crate) fn consequence(left: usize, all: usize) -> Option<String> {
     }
 }
 
-/// The consequence if `node` is switched off, of the nodes that are `here`. Also `None` if another node gets its vote.
+/// Describes the risk of switching off `node`, given the available nodes `here`. Returns `None` if that is
+/// safe or another node can take over its vote.
 pub fn consequence_without(
     node: NodeId,
     voters: &BTreeSet<NodeId>,

@@ -6,9 +6,9 @@ use placement::{ids::NodeId, voters};
 
 use super::{CellFacts, Finding, Severity, finding, list, note, voter_loss};
 
-/// Voters that do not answer, a missing majority or placer, and too few voters.
+/// Reports unresponsive voters, a lost quorum, a missing placer, or too few voters.
 pub(super) fn quorum(facts: &CellFacts, found: &mut Vec<Finding>) {
-    // These have findings of their own, with another remedy.
+    // These cases have their own findings, with a different remedy.
     let awaits_trust = !facts.other_authorities.is_empty() && facts.trust_command.is_none();
     if awaits_trust || facts.examined.values().any(|node| node.newer_copy.is_some()) {
         return;
@@ -58,7 +58,7 @@ pub(super) fn quorum(facts: &CellFacts, found: &mut Vec<Finding>) {
     }
 }
 
-/// Several placers, and nodes that do not report to the placer.
+/// Reports multiple active placers, and nodes that do not report to the placer.
 pub(super) fn placer(facts: &CellFacts, found: &mut Vec<Finding>) {
     let placers = facts.names(facts.examined.values().filter(|n| n.is_placer).map(|n| n.node));
     if placers.len() > 1 {
@@ -79,7 +79,7 @@ pub(super) fn placer(facts: &CellFacts, found: &mut Vec<Finding>) {
     }
 }
 
-/// Votes that no other node can take over.
+/// Reports voters that no other node could replace.
 pub(super) fn votes_at_risk(facts: &CellFacts, found: &mut Vec<Finding>) {
     let voters = facts.all_voters();
     let here: BTreeSet<NodeId> = facts.examined_full_nodes();
@@ -101,7 +101,7 @@ pub(super) fn votes_at_risk(facts: &CellFacts, found: &mut Vec<Finding>) {
     }
 }
 
-/// New kinds of ledger entries wait for voters that run an older version.
+/// Reports voters whose older version blocks new kinds of ledger entries.
 pub(super) fn ledger_level(facts: &CellFacts, found: &mut Vec<Finding>) {
     let voters = facts.all_voters();
     let known = facts.examined.values().filter(|node| voters.contains(&node.node));

@@ -4,11 +4,11 @@ use placement::ledger::{JobRecord, Ledger};
 
 use super::{Finding, Severity, finding, list};
 
-/// What cannot be done on a worker without a full node, and how to go on.
+/// The hint shown on a worker when no full node is available.
 pub const WITHOUT_FULL_NODE: &str = "start a full node. If all are lost, a worker cannot recover the cell: it has neither the ledger nor the \
 authority. Start a new cell, run `covey snapshot restore FILE` there, and join this machine to it (docs/workers.md)";
 
-/// What `covey doctor` says on a worker. `has_full_node`: one is alive. `hint`: what to do if not.
+/// Returns the finding that `covey doctor` shows on a worker. `hint` is used if no full node is alive.
 pub fn on_worker(name: &str, has_full_node: bool, hint: &str) -> Finding {
     let nodes = vec![name.to_owned()];
     if has_full_node {
@@ -18,12 +18,12 @@ pub fn on_worker(name: &str, has_full_node: bool, hint: &str) -> Finding {
             finding("worker", nodes, text, means, "for the whole cell, run `covey doctor` on a full node");
         return Finding { severity: Severity::Hint, ..found };
     }
-    let means =
-        "its tasks go on; but nothing can be changed, placed or recovered, and no secret can be fetched";
+    let means = "its tasks keep running, but nothing can be changed, placed or recovered, and no secret can be fetched";
     finding("no_full_node", nodes, format!("{name} is a worker, and no full node is alive"), means, hint)
 }
 
-/// Tasks that were on workers before their jobs came to need a full node. They stay there until they move.
+/// Reports tasks on workers whose jobs have since come to require a full node. Such tasks stay until they are
+/// moved.
 pub fn misplaced(ledger: &Ledger) -> Vec<Finding> {
     let of_worker = |(node, entrusted): (_, &std::sync::Arc<placement::ledger::Entrusted>)| {
         let jobs: std::collections::BTreeSet<_> = entrusted.tasks.values().map(|task| &task.job).collect();

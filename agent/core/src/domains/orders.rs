@@ -1,25 +1,29 @@
-//! Which certificate is ordered when (PROTOCOL 171 to 173). All times are milliseconds since 1970.
+//! Decides when to order, retry and renew certificates (PROTOCOL 171 to 173). All timestamps are Unix
+//! milliseconds.
 
 use placement::ledger::{DomainRecord, DomainStep, JobRoute, MAX_CELL_ROUTES, Order};
 
 use super::Domains;
 
 const HOUR_MS: u64 = 3_600_000;
-/// An order fails if it takes longer. It is less than the shortest pause, so that two orders of a name are never open together.
+/// The timeout of an order. It is shorter than the minimum backoff, so that two orders for one name never
+/// overlap.
 pub const ORDER_TIMEOUT_MS: u64 = 90_000;
-/// The pause doubles with each failure. So there are five orders in the first hour: Let's Encrypt allows five failures.
+/// The initial backoff, which doubles with each failure. This gives five orders in the first hour, matching
+/// the five failures that Let's Encrypt allows.
 const MIN_PAUSE_MS: u64 = 120_000;
 const MAX_PAUSE_MS: u64 = 6 * HOUR_MS;
-/// New names of an owner in an hour. Let's Encrypt allows the whole cell 100 orders.
+/// The maximum number of new names per owner and hour. Let's Encrypt allows 100 orders for the whole cell.
 const MAX_NEW_NAMES: usize = 50;
-/// How long after its order an unused certificate is kept. Let's Encrypt issues five for a name in this time.
+/// How long an unused certificate is kept after its order. Let's Encrypt issues at most five per name in this
+/// period.
 const UNUSED_CERTIFICATE_MS: u64 = 7 * 24 * HOUR_MS;
 /// With more records than this, unused certificates are not kept.
 const MAX_RECORDS: usize = 2 * MAX_CELL_ROUTES;
-/// How long the orders wait for all tasks of a new proxy. Later one is enough.
+/// How long orders wait for all tasks of a new proxy to become ready. After that, one ready task is enough.
 const PROXY_START_MS: u64 = 120_000;
 
-/// What to do now, and for which name.
+/// Returns the next step that is due, and the domain name that it applies to.
 pub fn next(domains: &Domains, now_ms: u64) -> Option<(String, DomainStep)> {
     if let Some(name) = to_forget(domains, now_ms) {
         return Some((name.clone(), DomainStep::Forget));
@@ -39,7 +43,8 @@ pub fn next(domains: &Domains, now_ms: u64) -> Option<(String, DomainStep)> {
     Some((name.into(), DomainStep::Order { owner, server, after_ms }))
 }
 
-/// The oldest record that no route needs, if its time is over. Each stays for an hour, since it counts as a new name of its owner.
+/// Returns the oldest expired record that no route uses. Records stay for at least an hour, because they
+/// count towards their owner's limit on new names.
 fn to_forget(domains: &Domains, now_ms: u64) -> Option<&String> {
     let is_over = |(name, record): &(&String, &DomainRecord)| {
         let is_kept = record.certificate.is_some() && domains.records.len() <= MAX_RECORDS;
@@ -61,15 +66,16 @@ pub fn due_ms(domains: &Domains, route: &JobRoute, now_ms: u64) -> u64 {
         let oldest = recent.clone().map(|order| order.began_ms + HOUR_MS).min();
         return oldest.filter(|_| recent.count() >= MAX_NEW_NAMES).unwrap_or(0);
     };
-    // After two thirds of its life, as Let's Encrypt recommends.
+    // Renew after two thirds of the certificate's lifetime, as Let's Encrypt recommends.
     let certificate = domains.certificate(name).filter(|certificate| certificate.server == server);
     let renewal_ms = certificate.map_or(0, |it| it.until_ms - it.until_ms.saturating_sub(it.from_ms) / 3);
-    // An order far in the future was made by a wrong clock.
+    // An order dated far in the future comes from a wrong clock.
     if order.server != server || order.began_ms > now_ms + MAX_PAUSE_MS {
         return renewal_ms;
     }
     let mut pause_ms = (MIN_PAUSE_MS << order.attempts.saturating_sub(1).min(16)).min(MAX_PAUSE_MS);
-    // Who has changed or restarted the job may have removed the cause. All his names together gain one order in the shortest pause.
+    // A change or restart of the job may have fixed the cause, so retry sooner. All of an owner's names share
+    // one extra order per minimum backoff.
     if route.changed_ms > order.began_ms {
         let has_failed = |it: &&DomainRecord| it.order.owner == order.owner && it.order.attempts > 0;
         pause_ms =

@@ -12,12 +12,12 @@ use super::Domains;
 
 /// The name of the job.
 const NAME: &str = placement::feasible::PROXY_JOB;
-/// The secret of root that has the configuration.
+/// The name of the root-owned secret that holds the proxy's configuration.
 pub const CONFIGURATION: &str = "covey-proxy.json";
 /// Marks the job as covey's own. Another job of this name is left alone.
 const LABEL: &str = "covey";
 
-/// The proxy's job.
+/// Returns the key of the proxy job.
 pub fn key() -> JobKey {
     JobKey { owner: ROOT.into(), name: NAME.into() }
 }
@@ -27,12 +27,13 @@ pub fn key() -> JobKey {
 pub enum Change {
     /// Submit this document.
     Submit(Value),
-    /// Stop and delete it.
+    /// Stop and delete the job.
     Remove,
 }
 
-/// The job exists while a job has a domain. Of what an admin has set in it only the image is changed, and it is not started again
-/// if he has stopped it.
+/// Returns the change that the proxy job needs, if any. The job exists as long as any job has a domain.
+///
+/// An admin's edits are preserved except for the image, and a job that they stopped is not restarted.
 pub fn change(domains: &Domains) -> Option<Change> {
     let image = domains.settings.proxy_image();
     match &domains.proxy {
@@ -65,7 +66,8 @@ fn job(image: &str) -> Value {
             "memory": "256MiB",
             "ports": ["health"],
             "health": { "http": "/", "port": "health", "timeout": "5s" },
-            // In a user namespace it could not open the node's ports 80 and 443. It is not root, and has no other capability.
+            // In a user namespace, the proxy could not bind the node's ports 80 and 443. It runs as non-root,
+            // with no other capability.
             "privileges": { "host_users": true, "capabilities": ["NET_BIND_SERVICE"] },
             "user": "65532:65532",
             "volumes": [{ "path": "/tmp", "tmpfs": "16MiB" }],
@@ -74,13 +76,14 @@ fn job(image: &str) -> Value {
     })
 }
 
-/// Caddy's configuration. It depends on no task and no order, so only a change of routes or certificates reloads the proxy.
-/// It has only the routes of names with a certificate.
+/// Builds Caddy's configuration, with routes only for names that have a certificate. It does not depend on
+/// tasks or orders, so the proxy reloads only when routes or certificates change.
 ///
-/// `zone`: the DNS domain of the cell's jobs. `thumbprint`: of the ACME account's key. `key`: opens the key of a name's certificate.
+/// `zone` is the DNS domain of the cell's jobs, and `thumbprint` is the thumbprint of the ACME account key.
+/// `key` decrypts the private key of a certificate.
 ///
 /// # Errors
-/// Those of `key`.
+/// Returns any error from `key`.
 pub fn configuration<E>(
     domains: &Domains,
     zone: &str,
@@ -94,7 +97,8 @@ pub fn configuration<E>(
     let certificates =
         names.filter_map(|name| domains.certificate(name)).map(pair).collect::<Result<Vec<_>, E>>()?;
 
-    // Caddy refuses its whole configuration for one name with invalid Punycode. Such a name gets no certificate.
+    // A single name with invalid Punycode would make Caddy reject the whole configuration. Such a name never
+    // gets a certificate.
     let is_served = |it: &&JobRoute| !it.is_stopped && domains.certificate(&it.route.name).is_some();
     let mut routes: Vec<&JobRoute> = domains.routes.iter().filter(is_served).collect();
     routes.sort_by_key(|it| (&it.route.name, Reverse(&it.route.path)));
@@ -102,7 +106,8 @@ pub fn configuration<E>(
     let unknown = answer(404, "no job has this domain and path, or the domain has no certificate yet\n");
     let unknown = json!({ "handle": unknown });
     let https: Vec<Value> = routes.iter().map(|it| route(it, zone)).chain([unknown.clone()]).collect();
-    // The answer to a challenge follows from its token and the account (RFC 8555, 8.1), so every proxy has it before it is asked.
+    // The challenge response is derived from the token and the account key (RFC 8555, 8.1), so every proxy
+    // can serve it statelessly.
     let challenge = json!({
         "match": [{ "path_regexp": { "name": "token", "pattern": r"^/\.well-known/acme-challenge/([\w-]+)$" } }],
         "handle": answer(200, &format!("{{http.regexp.token.1}}.{thumbprint}")),
@@ -131,7 +136,7 @@ pub fn configuration<E>(
     });
     servers["https"]["tls_connection_policies"] = json!([{}]);
     Ok(json!({
-        // Not on a port, which every task on the node's network would reach.
+        // Use a Unix socket, because every task on the node's network could reach a TCP port.
         "admin": { "listen": "unix//tmp/admin.sock", "config": { "persist": false } },
         "apps": {
             "http": { "servers": servers },
@@ -149,13 +154,15 @@ fn route(JobRoute { route, job, port, .. }: &JobRoute, zone: &str) -> Value {
         None => json!({ "handler": "static_response", "status_code": 502 }),
         Some(port) => json!({
             "handler": "reverse_proxy",
-            // By name, since the range of service addresses can differ between nodes. `tcp4` saves the query for IPv6.
+            // Dial by name, because the service address range can differ between nodes. `tcp4` avoids the
+            // IPv6 lookup.
             "upstreams": [{ "dial": format!("tcp4/{}.{}.{zone}.:{port}", job.name, job.owner) }],
-            // A kept connection would stay with a task that stops, and could be closed just as a request is sent.
+            // A keep-alive connection would stay pinned to a stopping task, and could close just as a request
+            // is sent.
             "transport": { "protocol": "http", "keep_alive": { "enabled": false }, "dial_timeout": "1s" },
-            // Any request that got no connection is repeated, and a GET that got no response.
+            // Retry any request that failed to connect, and any GET that got no response.
             "load_balancing": { "retries": 10, "try_duration": "15s", "try_interval": "250ms" },
-            // WebSockets outlive a reload by so long.
+            // How long WebSocket connections survive a reload.
             "stream_close_delay": "720h",
         }),
     };

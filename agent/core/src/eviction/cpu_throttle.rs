@@ -1,12 +1,13 @@
-//! Throttles the CPU of free tasks, then of batch tasks, while production tasks report bad health: half as much CPU each
-//! second. Afterwards they get it back slowly, batch first. No clock: one step per second.
+//! Throttles the CPU of free tasks, then of batch tasks, while production tasks report bad health. The CPU
+//! share halves every second, and afterwards recovers slowly, batch first. There is no clock: the caller
+//! takes one step per second.
 
 use placement::job::Band;
 
 /// Shares of the CPU limit, in thousandths. The minimum is above 0, since a task without any CPU might as well be stopped.
 const MIN_SHARE: u32 = 50;
 const FULL_SHARE: u32 = 1000;
-/// What a band gets back each second.
+/// The share that a band regains each second, in thousandths.
 const RECOVERY_STEP: u32 = 100;
 
 /// The shares of their CPU limits that free and batch tasks may use, in thousandths.
@@ -28,6 +29,7 @@ impl CpuThrottle {
         *self == CpuThrottle::default()
     }
 
+    /// Advances by one second. Tightens the throttle if production `suffers`, and relaxes it otherwise.
     pub fn step(&mut self, suffers: bool) {
         let less = |share: u32| (share / 2).max(MIN_SHARE);
         match (suffers, self.free > MIN_SHARE, self.batch < FULL_SHARE) {

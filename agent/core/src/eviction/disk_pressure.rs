@@ -1,18 +1,18 @@
-//! When the data directory's disk is short of space, so that a task must be evicted: the last part is kept for production and
-//! for the agent's own records. No I/O: measurements in, decisions out.
+//! Detects when the data directory's disk is so full that a task must be evicted. The remaining space is
+//! reserved for production and for the agent's own records. This module does no I/O.
 
 use placement::{obstacle::format_amount, resources::DISK};
 
 use super::victims::Shortage;
 
-/// The part of the file system that is kept free, as a divisor, and its maximum.
+/// The space kept free is the file system's size divided by this value, capped at `MAX_MIN_FREE`.
 const MIN_FREE_DIVISOR: u64 = 20;
 const MAX_MIN_FREE: u64 = 512 << 20;
-/// Disk pressure ends once there has been enough space for this long. Otherwise a task would be placed where another was just
-/// evicted, and would be the next.
+/// Disk pressure ends once there has been enough space for this long. Otherwise a new task would replace the
+/// evicted one, only to be evicted in turn.
 const RECOVERY_MS: u64 = 10_000;
-/// Time until the disk is full at the current rate: below the first there is a shortage already, below the second there is
-/// little time for deleting unused files.
+/// Thresholds for the projected time until the disk is full. Below `FULL_SOON_MS`, there is already a
+/// shortage. Below `URGENT_MS`, there is little time to delete unused files.
 const FULL_SOON_MS: u64 = 1_000;
 const URGENT_MS: u64 = 10_000;
 /// Intervals of the checks, without and with pressure.
@@ -46,17 +46,19 @@ pub struct DiskPressure {
 }
 
 impl DiskSpace {
-    /// What is kept free.
+    /// Returns the number of bytes to keep free.
     pub fn min_free(&self) -> u64 {
         (self.size / MIN_FREE_DIVISOR).min(MAX_MIN_FREE)
     }
 
+    /// Returns whether the free space is below the minimum.
     pub fn is_short(&self) -> bool {
         self.free < self.min_free()
     }
 }
 
 impl DiskPressure {
+    /// Evaluates a measurement taken at the monotonic time `at_ms`.
     pub fn decide(&mut self, at_ms: u64, disk: DiskSpace) -> DiskDecision {
         let (was_ms, was_free) = self.before.replace((at_ms, disk.free)).unwrap_or((at_ms, disk.free));
         let shrinks = was_free.saturating_sub(disk.free).saturating_mul(1000);

@@ -1,7 +1,8 @@
-//! Which tasks are evicted when the disk is short (PROTOCOL 355). No I/O, no clock.
+//! Chooses the tasks to evict when disk space runs out (PROTOCOL 355). This module uses no I/O and no clock.
 //!
-//! An eviction frees only a task's writable layer and its log. If volumes or other programs fill the disk, stopping tasks does not help,
-//! and takes from their owners the means to clean up. So tasks are evicted only if that ends the shortage, and the writers go first.
+//! An eviction frees only a task's writable layer and its log. If volumes or other programs fill the disk,
+//! stopping tasks does not help, and leaves their owners with no way to clean up. Tasks are therefore evicted
+//! only if that ends the shortage, starting with those that are writing.
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
@@ -15,7 +16,7 @@ use crate::event::{Eviction, RunId};
 
 /// An older measurement does not show who is writing now.
 const MAX_MEASUREMENT_AGE_MS: u64 = 10_000;
-/// A task counts as a writer if it causes at least one part in so many of the loss of free space.
+/// A task counts as a writer if its growth is at least the loss of free space divided by this value.
 const WRITER_SHARE_DIVISOR: u64 = 4;
 /// While something else fills the disk, evicting other tasks must gain at least this much time.
 const MIN_GAINED_MS: u64 = 10_000;
@@ -25,7 +26,7 @@ const RELEASE_TIMEOUT_MS: u64 = 60_000;
 /// The disk and its tasks at one moment.
 #[derive(Debug, Clone)]
 pub struct DiskUsage {
-    /// Monotonic time.
+    /// The monotonic time of the measurement.
     pub at_ms: u64,
     pub disk: DiskSpace,
     /// The batch and free tasks. `used` is what an eviction would free.

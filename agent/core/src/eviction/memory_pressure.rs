@@ -8,14 +8,14 @@ use placement::{obstacle::format_amount, resources::MEMORY};
 
 use super::victims::Shortage;
 
-/// The minimal headroom: the capacity divided by the first, but at least the second, which itself is limited to the capacity
-/// divided by the third.
+/// The minimum headroom is the capacity divided by `HEADROOM_DIVISOR`, with a floor of `MIN_HEADROOM`. On
+/// small machines, that floor is capped at the capacity divided by `MAX_HEADROOM_DIVISOR`.
 const HEADROOM_DIVISOR: u64 = 50;
 const MIN_HEADROOM: u64 = 64 << 20;
 const MAX_HEADROOM_DIVISOR: u64 = 10;
-/// In addition, what production would allocate in this time at its current growth.
+/// The headroom also covers what production would allocate in this time at its current growth rate.
 const GROWTH_AHEAD_MS: u64 = 500;
-/// How long the fastest growth counts.
+/// How long the peak growth rate is remembered.
 const GROWTH_MEMORY_MS: u64 = 2_000;
 /// A task may wait this long at the common limit: the kernel may still find pages to reclaim.
 const MAX_LIMIT_WAIT_MS: u64 = 60;
@@ -31,21 +31,23 @@ const AMPLE_INTERVAL_MS: u64 = 250;
 const NORMAL_INTERVAL_MS: u64 = 100;
 const PRESSURE_INTERVAL_MS: u64 = 25;
 const IDLE_INTERVAL_MS: u64 = 500;
-/// The interval where the kernel reports at once that a task waits for memory (PSI trigger), if there are no preemptible tasks
-/// or more than this part of the capacity is available: too much to be used up within one interval.
+/// The check interval when a PSI trigger reports memory stalls immediately. It applies if there are no
+/// preemptible tasks, or if more than `1 / TRIGGER_AVAILABLE_DIVISOR` of the capacity is available, which is
+/// too much to use up in one interval.
 const TRIGGER_INTERVAL_MS: u64 = 1_000;
 const TRIGGER_AVAILABLE_DIVISOR: u64 = 3;
 
 /// One reading of the node's memory, in bytes. Page cache that the kernel can drop at once counts as available.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct MemorySample {
-    /// What can be allocated without reclaiming from a task: of the machine and of every cgroup above with a limit.
+    /// The memory that can be allocated without reclaiming from a task, considering the machine and every
+    /// ancestor cgroup with a limit.
     pub available: u64,
-    /// In use by monitoring and production.
+    /// The memory used by the monitoring and production bands.
     pub prod: u64,
-    /// In use by batch and free.
+    /// The memory used by the batch and free bands.
     pub preemptible: u64,
-    /// In use by free alone.
+    /// The memory used by the free band alone.
     pub free_band: u64,
     /// A batch or free task waits for memory at the bands' common limit.
     pub limit_reached: bool,
@@ -53,7 +55,7 @@ pub struct MemorySample {
     pub stalled_us: u64,
 }
 
-/// What does not change with each sample.
+/// The inputs of the memory policy that rarely change.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct NodeMemory {
     /// Memory that the node may use, in bytes.
@@ -100,6 +102,7 @@ impl MemoryPressurePolicy {
         base + (self.pace.0.saturating_mul(GROWTH_AHEAD_MS) / 1000).min(more)
     }
 
+    /// Evaluates a sample taken at the monotonic time `at_ms`. Returns the new band limits and any shortage.
     pub fn decide(&mut self, at_ms: u64, memory: &MemorySample, node: &NodeMemory) -> MemoryDecision {
         let (was_ms, was) = self.before.replace((at_ms, *memory)).unwrap_or((at_ms, *memory));
         let passed = at_ms.saturating_sub(was_ms).max(1);
@@ -119,7 +122,8 @@ impl MemoryPressurePolicy {
         let batch = memory.preemptible.saturating_sub(memory.free_band);
         let limits = (both, both.saturating_sub(batch + between).max(memory.free_band));
 
-        // So many quarters of the headroom. Production's limits need no margin: it cannot grow beyond them.
+        // Scales the headroom by `quarters / 4`. No margin is needed beyond production's limits, which it
+        // cannot exceed.
         let with_margin = |quarters: u64| {
             let more = node.prod_limits.saturating_sub(memory.prod);
             (headroom / 4 * quarters).min(more.saturating_add(min_headroom(node.capacity) / 4 * quarters))
@@ -162,7 +166,7 @@ impl MemoryPressurePolicy {
         MemoryDecision { limits, shortage, next_check_ms: pause_ms }
     }
 
-    /// Notes since when tasks wait at the limit, and whether production stalls.
+    /// Tracks how long tasks have been waiting at the common limit, and whether production is stalling.
     fn track_stalls(&mut self, at_ms: u64, memory: &MemorySample) {
         self.waiting_since = memory.limit_reached.then(|| self.waiting_since.unwrap_or(at_ms));
         let (from_ms, before) = self.stall;

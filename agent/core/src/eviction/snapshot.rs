@@ -14,16 +14,16 @@ use crate::event::RunId;
 /// The tasks of a node that have a container or are getting one.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Snapshot {
-    /// Batch and free: they may be evicted.
+    /// The batch and free tasks, which may be evicted.
     pub preemptible: Vec<Preemptible>,
-    /// Monitoring and production.
+    /// The monitoring and production tasks.
     pub protected: Vec<Protected>,
     /// Sum of the memory limits of monitoring and production, in bytes.
     pub prod_limits: u64,
     pub signals: Vec<SignalSource>,
-    /// Tasks that an update judges by their own metrics. For `Event::GateRead`, not for evictors.
+    /// The tasks whose metrics gate an update. Used to produce `Event::GateRead`, not by the evictors.
     pub gates: Vec<GateSource>,
-    /// Tasks whose metrics the node reads. Not for evictors either.
+    /// The tasks whose metrics the node scrapes. Not used by the evictors.
     pub metrics: Vec<MetricsSource>,
 }
 
@@ -37,14 +37,14 @@ pub struct MetricsSource {
     pub port: u16,
 }
 
-/// A task that is judged by its gate.
+/// A task whose gate metric is being evaluated.
 #[derive(Debug, Clone, PartialEq)]
 pub struct GateSource {
     pub run: RunId,
     pub gate: Gate,
     /// The port inside the container.
     pub port: Option<u16>,
-    /// All that its counters show belongs to this run: it has just started.
+    /// The run has just started, so its counters are counted from zero.
     pub from_start: bool,
 }
 
@@ -54,24 +54,24 @@ pub struct Preemptible {
     pub run: RunId,
     pub band: Band,
     pub priority: u32,
-    /// Memory reserved for it, in bytes.
+    /// The task's memory reservation, in bytes.
     pub reserved: u64,
-    /// What it has written to disk, as last measured, in bytes.
+    /// The task's last measured disk usage, in bytes.
     pub disk: u64,
     /// Its CPU limit, in thousandths of a core.
     pub cpu_milli: u64,
-    /// Monotonic time since which its container runs. None: it is being started.
+    /// The monotonic time at which the container started, or `None` if it is still starting.
     pub since_ms: Option<u64>,
 }
 
 impl Preemptible {
-    /// The candidate for a shortage of memory. `used`: the task's memory now, in bytes.
+    /// Returns the task as a candidate for memory eviction. `used` is its current memory usage in bytes.
     pub fn memory_candidate(&self, used: u64) -> Candidate {
         let Preemptible { run, band, priority, reserved, since_ms, .. } = *self;
         Candidate { run, band, priority, used, reserved, since_ms: since_ms.unwrap_or(u64::MAX) }
     }
 
-    /// The candidate for a shortage of disk, for which there are no reservations.
+    /// Returns the task as a candidate for disk eviction. There are no reservations for disk space.
     pub fn disk_candidate(&self) -> Candidate {
         Candidate { reserved: 0, ..self.memory_candidate(self.disk) }
     }
@@ -82,7 +82,7 @@ impl Preemptible {
 pub struct Protected {
     pub run: RunId,
     pub band: Band,
-    /// What it is expected to need, in bytes.
+    /// The memory that the task is expected to need, in bytes.
     pub memory: u64,
 }
 
@@ -94,6 +94,6 @@ pub struct SignalSource {
     /// `OWNER/JOB/INDEX`.
     pub name: String,
     pub signal: Signal,
-    /// The port inside the container. None: the signal is the pressure of its cgroup.
+    /// The port inside the container, or `None` if the signal is the pressure of the task's cgroup.
     pub port: Option<u16>,
 }

@@ -1,5 +1,8 @@
-//! Which tasks are evicted when memory is short: the lowest priority first; among equals the task furthest above its
-//! reservation first, then the youngest; as few as possible; never production. No I/O, no clock.
+//! Chooses the tasks to evict when memory runs out.
+//!
+//! The lowest priority goes first. Ties go to the task furthest above its reservation, and then to the
+//! youngest. As few tasks as possible are evicted, and never production tasks. This module uses no I/O and no
+//! clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +21,7 @@ pub struct Shortage {
     pub needed_bytes: u64,
     /// The resource will run out in a moment. For memory, that leaves no time for a grace period.
     pub urgent: bool,
-    /// For users: what is short, and by how much.
+    /// Tells users which resource is short, and by how much.
     pub reason: String,
 }
 
@@ -36,7 +39,7 @@ pub struct Candidate {
 }
 
 impl Candidate {
-    /// Its usage above its reservation.
+    /// Returns the usage in excess of the reservation.
     fn excess(&self) -> u64 {
         self.used.saturating_sub(self.reserved)
     }
@@ -56,7 +59,8 @@ pub struct VictimSelector {
 }
 
 impl VictimSelector {
-    /// The tasks to evict now. What earlier evictions will release counts until their timeout.
+    /// Returns the tasks to evict now. Memory held by pending evictions counts as released until they time
+    /// out.
     pub fn select(&mut self, at_ms: u64, shortage: &Shortage, candidates: &[Candidate]) -> Vec<Eviction> {
         self.going.retain(|run, _| candidates.iter().any(|candidate| candidate.run == *run));
         let Shortage { resource, urgent, .. } = *shortage;

@@ -1,4 +1,4 @@
-//! Counts over a day, by band, of what ended runs, and of how many stopped runs had their grace period.
+//! Counts, per band and over the last day, why runs ended and how many stopped runs got their grace period.
 
 use std::collections::BTreeMap;
 
@@ -103,7 +103,7 @@ impl ExitCounts {
     }
 }
 
-/// One sum for each band and cause.
+/// Aggregates the counts by band and cause.
 pub(crate) fn sum_ended(all: impl Iterator<Item = EndedRuns>) -> Vec<EndedRuns> {
     let mut sums: BTreeMap<_, EndedRuns> = BTreeMap::new();
     for ended in all {

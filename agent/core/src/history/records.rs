@@ -1,4 +1,4 @@
-//! The history as it is stored: JSON for each job, by its name, and for the endings.
+//! The stored form of the history: one JSON record per job, keyed by name, and one for the exit counts.
 
 use std::collections::BTreeMap;
 
@@ -33,7 +33,7 @@ impl History {
         History { jobs, endings: endings.unwrap_or_default(), ..History::default() }
     }
 
-    /// The records to store: by job, and the endings.
+    /// Serializes the history into one record per job and one for the exit counts.
     pub fn to_records(&self) -> (BTreeMap<String, Vec<u8>>, Vec<u8>) {
         let one = |(job, history): (&JobKey, &JobProfile)| {
             let bytes = serde_json::to_vec(history).ok()?;

@@ -1,4 +1,5 @@
-//! Admission of offers: the node decides by its own allocations (PROTOCOL 2, 7, 17, 19, 20, 24).
+//! Admission control: the node accepts or refuses each offer based on its own allocations (PROTOCOL 2, 7, 17,
+//! 19, 20, 24).
 
 use placement::{
     feasible::{TASKS, max_tasks_per_node},
@@ -30,7 +31,7 @@ impl NodeCore {
         session.seen.insert(key, (generation, Answer::None));
         let session = session.id;
         self.update_task_list();
-        // The report of a successor could not show for whom it waits.
+        // A successor does not preempt, because its report could not show which victims it is waiting for.
         let victims = if beside.is_some() { Vec::new() } else { victims };
         let room =
             self.admit(copy, beside, &spec).and_then(|()| self.find_room(&spec, &victims, alternatives));
@@ -92,14 +93,14 @@ impl NodeCore {
         }
     }
 
-    /// Answers an offer of a task that is here already, or of a generation that the session has answered or passed. Returns
-    /// whether it was one.
+    /// Responds to an offer for a copy that is already here, or for a generation that the session has already
+    /// handled or superseded. Returns false if the offer is new.
     fn answer_known_offer(&mut self, copy: CopyId) -> bool {
         let CopyId { key, generation } = copy;
         let Some(session) = self.session.as_mut() else { return true };
         if let Some(task) = self.tasks.get_mut(&copy) {
-            // If its record is still being written, the answer follows that write, also when the offer came in an earlier
-            // session.
+            // If the record is still being written, respond after that write, even if the original offer came
+            // in an earlier session.
             if matches!(task.writing, Some((_, Writing::Accept))) {
                 task.accepting = Some(session.id);
                 return true;
@@ -111,7 +112,7 @@ impl NodeCore {
         }
         let refused = match session.seen.get(&key) {
             Some((seen, _)) if *seen > generation => OfferRefusal::Stale { seen: *seen },
-            // The same generation gets the same answer. A generation that has ended is never accepted again.
+            // A repeated offer gets the same response. A generation that has ended is never accepted again.
             Some((seen, answer)) if *seen == generation => match answer {
                 Answer::Refused(refused) => refused.clone(),
                 Answer::None | Answer::Over => OfferRefusal::Stale { seen: generation },
@@ -123,7 +124,7 @@ impl NodeCore {
         true
     }
 
-    /// Whether the node can accept the offer, if it has room.
+    /// Checks that the node can accept the offer, provided that it has room for the task.
     fn admit(&self, copy: CopyId, beside: Option<Generation>, spec: &TaskSpec) -> Result<(), OfferRefusal> {
         let CopyId { key, generation } = copy;
         if generation.placer() < self.promise {

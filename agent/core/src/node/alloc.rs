@@ -25,12 +25,12 @@ impl Task {
         self.record.spec.kind == Kind::Alloc
     }
 
-    /// The alloc in which it runs.
+    /// Returns the alloc in which the task runs, if any.
     pub(crate) fn alloc(&self) -> Option<CopyId> {
         alloc_of(self.record.key, &self.record.spec)
     }
 
-    /// Whether it holds resources of the node itself, not those of an alloc.
+    /// Returns whether the task holds resources directly from the node, rather than from an alloc.
     pub(crate) fn is_allocated(&self) -> bool {
         self.holds_resources() && self.record.spec.alloc.is_none()
     }
@@ -42,7 +42,7 @@ impl NodeCore {
         self.tasks.values().any(Task::is_alloc)
     }
 
-    /// Whether it is an alloc that is not empty. Then it keeps its record and its resources.
+    /// Returns whether `task` is a non-empty alloc, which must keep its record and its resources.
     pub(crate) fn has_tasks(&self, task: &Task) -> bool {
         task.is_alloc() && self.tasks_in(task.record.copy_id()).next().is_some()
     }
@@ -52,14 +52,14 @@ impl NodeCore {
         self.tasks.values().filter(move |task| task.alloc() == Some(alloc) && task.holds_resources())
     }
 
-    /// The sum of their limits.
+    /// Returns the sum of the limits of the tasks in an alloc.
     pub(crate) fn held_in(&self, alloc: CopyId) -> Resources {
         let mut held = Resources::default();
         self.tasks_in(alloc).for_each(|task| held.add(&task.held()));
         held
     }
 
-    /// What is free in an alloc. While it is being resized, the smaller value of each resource counts.
+    /// Returns the free resources of an alloc. During a resize, the smaller limit of each resource applies.
     pub(crate) fn free_in(&self, alloc: CopyId) -> Resources {
         let Some(Task { record, .. }) = self.tasks.get(&alloc) else { return Resources::default() };
         let mut free = record.spec.limit.clone();
@@ -70,7 +70,8 @@ impl NodeCore {
         free
     }
 
-    /// The most CPU that a task can use, in thousandths of a core: in an alloc, all of the alloc's.
+    /// Returns the maximum CPU that a task can use, in thousandths of a core. A task in an alloc can use the
+    /// alloc's entire limit.
     pub(crate) fn cpu_quota(&self, task: &Task) -> u64 {
         task.alloc().and_then(|alloc| self.tasks.get(&alloc)).unwrap_or(task).record.spec.limit.get(CPU)
     }
@@ -90,7 +91,8 @@ impl NodeCore {
         Err(OfferRefusal::Short { resource: resource.into(), wanted, free })
     }
 
-    /// Ends the tasks of allocs that end, and removes those allocs once they are empty. Called after every event.
+    /// Stops the tasks in allocs that are ending, and removes those allocs once they are empty. Called after
+    /// every event.
     pub(crate) fn end_allocs(&mut self) {
         let open = self.tasks.iter().filter(|(_, task)| task.record.outcome.is_none());
         let ending = open.filter_map(|(copy, task)| {

@@ -1,5 +1,8 @@
-//! What a node stops without the placer: for its operator, and after `stop_after` (PROTOCOL 125, 126). The copy stays as a record that
-//! has ended, until a placer has seen it. Only a new offer starts the task here again.
+//! Stops tasks without the placer, either at the request of the node's operator or when `stop_after` expires
+//! (PROTOCOL 125, 126).
+//!
+//! The copy remains as an ended record until a placer has seen it. Only a new offer starts the task on this
+//! node again.
 
 use placement::{
     ids::JobKey,
@@ -14,10 +17,10 @@ use super::{
 };
 use crate::record::{CopyId, Stopping};
 
-/// The longest silence of the placer before the node asks it.
+/// How long the placer may be silent before the node pings it.
 const MAX_PING_INTERVAL_MS: u64 = 1_000;
 
-/// Monotonic times of the last message of a placer (at first: of the agent's start), and of the last ping.
+/// The monotonic times of the last message from a placer (initially the agent's start) and of the last ping.
 #[derive(Debug, Default)]
 pub(crate) struct Contact {
     pub(crate) heard_ms: u64,
@@ -33,7 +36,8 @@ impl Contact {
         self.heard_ms.max(self.pinged_ms) + Contact::interval_ms(stop_after_ms)
     }
 
-    /// The time counts from the first ping without an answer, so that no task ends early.
+    /// Returns when `stop_after` expires. It is measured from the first unanswered ping, so that no task is
+    /// stopped early.
     fn stop_at(&self, stop_after_ms: u64) -> u64 {
         (self.heard_ms + Contact::interval_ms(stop_after_ms)).saturating_add(stop_after_ms)
     }
@@ -57,7 +61,7 @@ impl NodeCore {
         self.copies_where(|task| of_job(task) && of_index(task) && task.holds_resources())
     }
 
-    /// Stops the copies, the newest first: a successor that is to end too does not take over.
+    /// Stops the copies, newest first, so that a successor that is also being stopped does not take over.
     pub(crate) fn give_up_all(&mut self, copies: Vec<CopyId>, reason: &str) {
         copies.into_iter().rev().for_each(|copy| self.give_up(copy, reason.to_string()));
     }
@@ -69,11 +73,12 @@ impl NodeCore {
         self.begin_removal(copy, Stopping { reason, by_node, ..Stopping::default() });
     }
 
-    /// The last run of a copy that was given up is removed.
+    /// Marks a locally stopped copy as ended, for the placer to see. Called once its last run has been
+    /// removed.
     pub(crate) fn keep_for_placer(&mut self, copy: CopyId) {
         let Some(task) = self.tasks.get_mut(&copy) else { return };
         if task.is_batch() {
-            // With another cause it would have failed for good.
+            // Any other cause would count as a permanent failure of the batch task.
             let cause = Cause::Stopped;
             task.record.exit.get_or_insert(Exit { code: None, signal: None, cause }).cause = cause;
         }
@@ -85,7 +90,7 @@ impl NodeCore {
         self.write(copy, Writing::Save);
     }
 
-    /// Stops the tasks whose `stop_after` has passed, and asks a silent placer for the others.
+    /// Stops the tasks whose `stop_after` has expired, and pings a silent placer on behalf of the others.
     pub(crate) fn watch_contact(&mut self) {
         let now = self.now.mono_ms;
         let mut ended = Vec::new();

@@ -1,15 +1,17 @@
-//! `depends_on`: each start of a task waits until other jobs have come far enough (PROTOCOL 182).
+//! Implements `depends_on`: each start of a task waits until its dependencies have reached the required
+//! condition (PROTOCOL 182).
 
 use placement::{ids::JobKey, job::stack::Condition};
 
 use super::{NodeCore, task::Task};
 use crate::{record::CopyId, services::reached};
 
-/// A task waits no longer than this while no placer is heard: the others may run, and this node cannot know.
+/// The maximum wait without contact to a placer. The dependencies may well be running, but this node cannot
+/// find out.
 const MAX_WAIT_ALONE_MS: u64 = 30_000;
 
 impl NodeCore {
-    /// Whether the start of a task has to wait. Then its reason says for what.
+    /// Returns whether the task must wait for a dependency. If so, sets the task's reason to name it.
     pub(crate) fn waits_for_dependency(&mut self, copy: CopyId) -> bool {
         let now = self.now.mono_ms;
         let Some(task) = self.tasks.get(&copy) else { return false };
@@ -30,7 +32,7 @@ impl NodeCore {
         true
     }
 
-    /// Looks again at the tasks that wait.
+    /// Rechecks the tasks that are waiting for dependencies.
     pub(crate) fn follow_dependencies(&mut self) {
         for copy in self.copies_where(|task| task.depends_since.is_some() && task.run.is_none()) {
             self.reconcile(copy);
@@ -46,7 +48,8 @@ impl NodeCore {
         since_ms.max(self.contact.heard_ms) + MAX_WAIT_ALONE_MS
     }
 
-    /// Of its own tasks this node knows more than the placer.
+    /// Returns the furthest condition that a job has reached. For local tasks, the node's own state overrides
+    /// the placer's list.
     fn reached(&self, job: &JobKey) -> Option<Condition> {
         let own = self.tasks.values().filter(|task| task.record.spec.job == *job);
         let listed = self.services.get(job).into_iter().flat_map(|service| &service.reached);

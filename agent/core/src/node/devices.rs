@@ -1,4 +1,5 @@
-//! Which task has which device. Admission only counts them; a task gets its own before its first run, when its victims have left.
+//! Allocates devices to tasks. Admission only counts devices. Specific ones are assigned before a task's
+//! first run, after its victims have left.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -40,7 +41,7 @@ impl NodeCore {
         self.end_tasks_of_lost_devices();
     }
 
-    /// Puts the devices into the node's capacity and labels. Labels of the operator stay.
+    /// Adds the devices to the node's capacity and labels, without overwriting labels set by the operator.
     pub(super) fn publish_devices(&mut self, before: &[Device]) {
         self.device_resources.extend(self.config.devices.iter().map(|device| device.resource.clone()));
         let counts = self.device_counts();
@@ -62,7 +63,8 @@ impl NodeCore {
         self.config.devices.iter().filter(|device| task.record.devices.contains(&device.path))
     }
 
-    /// They leave the node, and the placer finds them a new place. That does not count as their failure.
+    /// Removes the tasks whose devices have disappeared, so that the placer reschedules them. This does not
+    /// count as a task failure.
     pub(super) fn end_tasks_of_lost_devices(&mut self) {
         let is_lost = |path: &&String| self.config.devices.iter().all(|device| device.path != **path);
         let live = self.tasks.iter().filter(|(_, task)| task.record.outcome.is_none());
@@ -73,10 +75,10 @@ impl NodeCore {
         }
     }
 
-    /// Gives a task its devices, unless it has them.
+    /// Allocates devices to a task that has none yet.
     ///
     /// # Errors
-    /// Some have disappeared since it was accepted. The reason, for users.
+    /// Returns a user-facing reason if devices have disappeared since the task was accepted.
     pub(super) fn allot_devices(&mut self, copy: CopyId) -> Result<(), String> {
         let Some(task) = self.tasks.get(&copy).filter(|task| task.record.devices.is_empty()) else {
             return Ok(());

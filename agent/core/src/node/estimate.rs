@@ -16,12 +16,12 @@ use crate::eviction::memory_pressure;
 
 /// Interval of the estimator's samples. One is taken at once if a task uses more than its reservation.
 const SAMPLE_INTERVAL_MS: u64 = 10_000;
-/// Time from the last change until a decrease is reported, and between reports of profiles.
+/// How long after the last change a decrease may be reported. Also the interval between profile reports.
 pub(super) const DECREASE_DELAY_MS: u64 = 60_000;
-/// Smaller changes are ignored: the limit, or the capacity, divided by this.
+/// Changes smaller than the limit (or the node's capacity) divided by this value are ignored.
 const MIN_CHANGE_DIVISOR: u64 = 100;
-/// A decrease of the predicted peak by the capacity divided by this is reported at once, so that others can use it. So is
-/// such a change of the idle CPU, which follows the load.
+/// If the predicted peak drops by the capacity divided by this value, it is reported immediately, so that
+/// other tasks can use the room. The same threshold applies to changes in idle CPU, which follows the load.
 const LARGE_CHANGE_DIVISOR: u64 = 20;
 /// The estimator's settings and saved state.
 #[derive(Debug, Clone)]
@@ -31,10 +31,10 @@ pub struct EstimatorConfig {
     pub saved: Option<SavedState>,
 }
 
-/// The estimator with what the placer knows of it.
+/// The estimator, and what has yet to be reported to the placer.
 #[derive(Debug, Default)]
 pub(crate) struct Estimation {
-    /// None: tasks are not estimated, and their reservations are their limits.
+    /// `None` if estimation is disabled, in which case reservations equal limits.
     pub(super) active: Option<ActiveEstimator>,
     /// The predicted peak has changed since the last report.
     pub(crate) forecast_changed: bool,
@@ -65,15 +65,15 @@ pub(super) struct ActiveEstimator {
 /// The estimated need of one task.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct TaskNeed {
-    /// What the tasks of its job use on all nodes: from its offer.
+    /// The cell-wide usage profile of the task's job, received with the offer.
     pub(crate) profile: Option<Box<JobProfile>>,
-    /// Reservation of CPU and memory. None: the limit.
+    /// The CPU and memory reservation. `None` means that the limit applies.
     amounts: Option<[u64; 2]>,
     /// Monotonic time of the last change.
     changed_ms: u64,
-    /// Its limit in the estimator's list. None: it is not in the list.
+    /// The limit with which the task is registered in the estimator, or `None` if it is not registered.
     listed: Option<[u64; 2]>,
-    /// Measurements since the last sample: their number, the sum of CPU and the highest memory.
+    /// The number of measurements since the last sample. `cpu` is their sum, and `memory` is their maximum.
     looks: u32,
     cpu: f64,
     memory: f64,
@@ -90,8 +90,8 @@ fn amounts(of: &Resources) -> [u64; 2] {
 }
 
 impl TaskNeed {
-    /// Adds a measurement. A missing figure could not be measured: it counts as unknown (NaN), which the estimator takes for
-    /// the limit.
+    /// Adds a measurement. A missing value is recorded as NaN, which the estimator treats as usage at the
+    /// limit.
     pub(crate) fn add_measurement(&mut self, usage: &Resources) {
         let of = |name| usage.0.get(name).map_or(f64::NAN, |amount| *amount as f64);
         self.looks += 1;
@@ -112,12 +112,12 @@ impl TaskNeed {
         reservation
     }
 
-    /// Must be called when the task begins to be estimated.
+    /// Makes the task register with the estimator again. Must be called when estimation of the task begins.
     pub(crate) fn list_again(&mut self) {
         self.listed = None;
     }
 
-    /// Must be called when the run has ended.
+    /// Clears the current usage. Must be called when a run ends.
     pub(crate) fn ended(&mut self) {
         self.now = [0; 2];
     }
@@ -256,7 +256,8 @@ impl NodeCore {
         own.estimator.set_tasks(own.time.advance(self.now.mono_ms), &present);
     }
 
-    /// Updates reservations and the predicted peak. `at_once`: the list of tasks has changed, so every change is reported.
+    /// Updates the reservations and the predicted peak. Set `at_once` after the task list has changed, to
+    /// report even a small change.
     fn update_forecast(&mut self, at_once: bool) {
         let now_ms = self.now.mono_ms;
         let Some(own) = self.estimation.active.as_mut() else { return };
@@ -268,7 +269,8 @@ impl NodeCore {
         for (copy, task) in self.tasks.iter_mut().filter(|(_, task)| task.is_allocated()) {
             let limit = amounts(&task.held());
             let known = if task.is_estimated() { own.estimator.reservation(&task.id) } else { None };
-            // Prod takes its CPU back at once. The others compete with each other, so they count with their peaks.
+            // Prod tasks count with their current CPU, because they can reclaim more immediately. The others
+            // compete with each other, so they count with their peaks.
             let prod_cpu = known
                 .filter(|_| task.record.spec.band.is_prod())
                 .and_then(|_| own.estimator.present_cpu(&task.id));

@@ -20,12 +20,12 @@ use crate::{
     record::CopyId,
 };
 
-/// The pause before a restart on this node doubles from the minimum to the maximum.
+/// The backoff before an evicted task restarts on this node. It doubles from the minimum to the maximum.
 const MIN_PAUSE_MS: u64 = 5_000;
 const MAX_PAUSE_MS: u64 = 300_000;
 /// How long the placer prefers other nodes.
 const AVOID_NODE_MS: u64 = 60_000;
-/// Interval of the checks whether there is enough capacity again.
+/// How often to check whether there is enough capacity again.
 const CAPACITY_CHECK_INTERVAL_MS: u64 = 1_000;
 
 impl NodeCore {
@@ -62,7 +62,7 @@ impl NodeCore {
         self.retry_waiting(WaitsFor::Memory);
     }
 
-    /// Under disk pressure: the bytes that must stay free.
+    /// Returns the number of bytes that must stay free, or `None` if there is no disk pressure.
     pub fn min_free_disk(&self) -> Option<u64> {
         self.min_free_disk
     }
@@ -77,12 +77,12 @@ impl NodeCore {
             let text = "disk pressure is over: batch and free tasks are accepted again";
             self.record_node_event("disk_well", text.to_string());
         }
-        // The allocations contain it.
+        // Disk pressure is part of the reported allocations.
         self.node_changed |= before != kept;
         self.retry_waiting(WaitsFor::Disk);
     }
 
-    /// Checks again, without a pause, whether the waiting tasks can start.
+    /// Immediately rechecks whether the waiting tasks can start.
     fn retry_waiting(&mut self, waits_for: WaitsFor) {
         for copy in self.copies_where(|task| task.waits_for == Some(waits_for)) {
             self.tasks.entry(copy).and_modify(|task| task.not_before = self.now.mono_ms);
@@ -111,7 +111,7 @@ impl NodeCore {
         let failure = task.failure_record(why, now.wall_ms + AVOID_NODE_MS);
         let bad = FailureRecord { count: task.evictions, reclaimed: true, ..failure };
         self.add_failure(bad, AVOID_NODE_MS);
-        // Not stored: it expires in a minute.
+        // The failure record expires in a minute, so it is not written to disk.
         self.node_changed = true;
         let text = format!("{why}; restarts on another node, or here after {}", format_duration(pause));
         self.set_reason(copy, &text);
@@ -187,7 +187,7 @@ impl NodeCore {
         snapshot
     }
 
-    /// Where to read the task's own health figure, if its job defines one and the task runs.
+    /// Returns where to read the task's health signal, if its job defines one and the task is running.
     fn signal_of(&self, task: &Task) -> Option<SignalSource> {
         let signal = task.record.spec.container.signal.clone().filter(|_| task.goal == Goal::Run)?;
         let (run, _) = task.running_container()?;

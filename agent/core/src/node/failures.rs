@@ -1,5 +1,6 @@
-//! Tasks that failed repeatedly on this node. They are reported for some minutes, so that the placer prefers other nodes for
-//! them (docs/design.md, Failures). Also stored, but nothing waits for that write.
+//! Tracks tasks that failed repeatedly on this node. They are reported for several minutes, so that the
+//! placer prefers other nodes for them (docs/design.md, Failures). The list is also saved to disk in the
+//! background.
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
@@ -41,10 +42,10 @@ impl Task {
 }
 
 impl NodeCore {
-    /// Called after each failure of a service. A batch task's failures count against its retries instead, on any node; those
-    /// of a successor on trial are reported with the older copy.
+    /// Records a failure of a service task. A batch task's failures count against its retries instead, and
+    /// those of a successor on trial are reported with the older copy.
     ///
-    /// A start that cannot succeed is reported at once, since nobody should wait for more.
+    /// A start that can never succeed is reported after the first failure.
     pub(crate) fn remember_failure(&mut self, copy: CopyId, fault: Fault, why: &str) {
         let key = copy.key;
         let everywhere = fault == Fault::Job;
@@ -64,7 +65,8 @@ impl NodeCore {
         }
     }
 
-    /// Lists the record for this time. If the list is full, it replaces the oldest one of the job that has the most.
+    /// Adds a record that expires after `for_ms`. If the list is full, drops the oldest record of the job
+    /// that has the most.
     pub(crate) fn add_failure(&mut self, record: FailureRecord, for_ms: u64) {
         let key = record.key;
         let all = &mut self.config.node.failures;
@@ -92,8 +94,8 @@ impl NodeCore {
         self.store(vec![StoreChange::Failures(self.config.node.failures.clone())]);
     }
 
-    /// Continues the stored list of an earlier agent. The wall clock may have jumped since, so no entry lasts longer than a
-    /// new one.
+    /// Restores the list saved by the previous agent. The wall clock may have jumped since, so lifetimes are
+    /// capped at that of a new entry.
     pub(crate) fn recall_failures(&mut self) {
         let now = self.now;
         self.config.node.failures.retain(|bad| bad.until_ms > now.wall_ms);

@@ -1,8 +1,8 @@
-//! The gate of an update (`update.gate`): tasks of a new version are judged by their own metric.
+//! Update gates (`update.gate`), which evaluate the tasks of a new version by one of their own metrics.
 //!
-//! Only the placer knows how long an update is open, and waits and approvals can take days. So it offers tasks with a gate only
-//! while their update is open, and says when that is over (`EndGate`). All other tasks cost nothing. A successor on trial gets no
-//! requests yet, so its metrics say nothing.
+//! Only the placer knows how long an update stays open, and waits and approvals can take days. It therefore
+//! includes a gate in an offer only while the update is open, and sends `EndGate` afterwards. Other tasks
+//! have no overhead. A successor on trial is not evaluated, because it receives no requests yet.
 
 use placement::{
     job::update::Gate,
@@ -16,20 +16,20 @@ use crate::{
     record::CopyId,
 };
 
-/// What is known of the present run.
+/// The gate state of the current run.
 #[derive(Debug, Clone)]
 pub(crate) struct GateState {
-    /// Its metrics were not read yet, and this agent has started it.
+    /// Whether this agent started the run and has not read its metrics yet.
     pub(crate) from_start: bool,
-    /// Monotonic time since which the figure has been above the limit.
+    /// The monotonic time since which the value has been above the threshold.
     above_since: Option<u64>,
-    /// Monotonic time at which the last step of the report's figures began.
+    /// The monotonic time at which the last step of the reported series began.
     step_since: u64,
     report: GateReport,
 }
 
 impl GateState {
-    /// Returns whether the figure begins a new step.
+    /// Adds a value to the reported series. Returns true if it starts a new step.
     fn add_figure(&mut self, figure: i64, now: u64) -> bool {
         let figures = &mut self.report.figures;
         if let Some(highest) = figures.last_mut().filter(|_| now < self.step_since + GateReport::STEP_MS) {
@@ -56,7 +56,7 @@ impl Task {
         self.record.spec.gate.as_ref().filter(|_| self.is_running() && !self.is_on_trial())
     }
 
-    /// From where its metrics are to be read. None: it has no gate, or cannot answer.
+    /// Returns where to read the gate's metrics, or `None` if the task has no gate or is not ready.
     pub(crate) fn gate_source(&self) -> Option<GateSource> {
         let gate = self.gate().filter(|_| self.ready())?.clone();
         let (run, _) = self.running_container()?;
@@ -65,7 +65,8 @@ impl Task {
         Some(GateSource { run, gate, port, from_start })
     }
 
-    /// The same for the key `metrics`. They are also read while the task is not ready: they may say why.
+    /// Returns where to scrape the task's `metrics`. They are read even while the task is not ready, because
+    /// they may explain why.
     pub(crate) fn metrics_source(&self) -> Option<MetricsSource> {
         let spec = &self.record.spec;
         let metrics = spec.container.metrics.clone()?;
@@ -88,7 +89,7 @@ impl NodeCore {
         let Some(run) = task.run.as_mut().filter(|run| run.number == id.run) else { return };
         run.gate.from_start = false;
         let verdict = match figure {
-            // Not a sign of health: the time above the limit continues.
+            // Missing data does not count as healthy, so the time above the threshold keeps counting.
             Err(_) => GateVerdict::Unknown,
             Ok(figure) if i128::from(figure) <= i128::from(gate.above) => {
                 run.gate.above_since = None;
@@ -103,7 +104,7 @@ impl NodeCore {
                 }
             }
         };
-        // The placer gets a report for each step and for each verdict, not for each figure.
+        // Report to the placer on each new step or verdict, not on each value.
         if figure.as_ref().is_ok_and(|figure| run.gate.add_figure(*figure, now)) {
             self.dirty.insert(copy.key);
         }
@@ -121,7 +122,7 @@ impl NodeCore {
     }
 
     pub(crate) fn on_end_gate(&mut self, copy: CopyId) {
-        // Nothing is stored for it: a new agent reports the gate again, and is told again.
+        // This needs no write. A restarted agent reports the gate again, and the placer repeats `EndGate`.
         if let Some(task) = self.tasks.get_mut(&copy)
             && task.record.spec.gate.take().is_some()
         {

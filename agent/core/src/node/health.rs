@@ -26,7 +26,7 @@ pub(crate) struct Checks {
 
 #[derive(Debug, Clone, Copy, Default)]
 struct CheckState {
-    /// None: undecided.
+    /// Whether the check is passing, or `None` if there is no result yet.
     good: Option<bool>,
     /// Failures in a row. Those during startup do not count.
     failed: u32,
@@ -45,7 +45,7 @@ impl Checks {
         CheckResults { run, startup: self.startup.good, health: self.live.good, ready: self.ready.good }
     }
 
-    /// The startup or live check has failed: the run must be restarted.
+    /// Returns whether the startup or liveness check has failed, which requires a restart.
     fn has_failed(&self) -> bool {
         [self.startup.good, self.live.good].contains(&Some(false))
     }
@@ -60,7 +60,8 @@ impl Checks {
 }
 
 impl Task {
-    /// The result over all checks. None: there are no checks, or one is undecided.
+    /// Returns the combined result of all checks, or `None` if there are no checks or a result is still
+    /// outstanding.
     pub(crate) fn healthy(&self) -> Option<bool> {
         let run = self.run.as_ref().filter(|r| matches!(r.stage, Stage::Running { .. }))?;
         let mut checks = run.checks;
@@ -76,8 +77,8 @@ impl Task {
         }
     }
 
-    /// Whether it can serve requests. False as soon as it is being stopped. A task without checks can once its ports accept
-    /// connections.
+    /// Returns whether the task can serve requests. A stopping task never can. A task without checks is ready
+    /// once its ports accept connections.
     pub(crate) fn ready(&self) -> bool {
         if self.state_now() != State::Running {
             return false;
@@ -90,7 +91,8 @@ impl Task {
 }
 
 impl NodeCore {
-    /// Starts the health checks of a run: first the startup check; after its success the others.
+    /// Starts the startup check of a run or, if that has passed or is not configured, the liveness and
+    /// readiness checks.
     pub(crate) fn start_probes(&mut self, copy: CopyId) {
         let Some(task) = self.tasks.get_mut(&copy) else { return };
         let record = &task.record;
@@ -135,7 +137,7 @@ impl NodeCore {
         self.start_probes(copy);
     }
 
-    /// Stores the current results. Nothing waits for that write.
+    /// Saves the current results in the background.
     fn store_check_results(&mut self, copy: CopyId) {
         let Some(task) = self.tasks.get_mut(&copy) else { return };
         let Some(run) = task.run.as_ref() else { return };
@@ -170,7 +172,7 @@ impl NodeCore {
         said.good = Some(false);
         let failed = format!("{} {check} checks failed in a row", said.failed);
         let text = format!("{failed}: {text}");
-        // Every user sees reasons. A command and its output may contain passwords.
+        // Reasons are visible to all users, so omit the command and its output, which may contain passwords.
         let reason = match health.probe {
             Probe::Command { .. } => format!("{failed}: `covey events` has the output"),
             Probe::Http { .. } | Probe::Tcp { .. } => text.clone(),
@@ -187,7 +189,7 @@ impl NodeCore {
         self.end_and_restart(copy, Cause::Unhealthy, &reason);
     }
 
-    /// A check passed that was undecided or had failed.
+    /// Handles the first success of a check, or its recovery after a failure.
     fn on_check_passed(&mut self, copy: CopyId, check: Check, text: &str) {
         let kind = match check {
             Check::Startup => "started_up",

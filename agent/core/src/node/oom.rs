@@ -11,9 +11,9 @@ use crate::record::CopyId;
 
 /// A run records at most one event in this time.
 const EVENT_INTERVAL_MS: u64 = 10 * 60_000;
-/// `covey doctor` shows the kills of this time.
+/// `covey doctor` shows only kills that are more recent than this.
 const MAX_KILL_AGE_MS: u64 = 60 * 60_000;
-/// Tasks that `covey doctor` gets from a node: those with the most kills.
+/// The maximum number of tasks that a node reports to `covey doctor`. Those with the most kills are chosen.
 const MAX_REPORTED_TASKS: usize = 32;
 
 /// The OOM kills of one run.

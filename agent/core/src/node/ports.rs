@@ -31,7 +31,8 @@ impl Ports {
         }
     }
 
-    /// A port for each name. If there are too few, allots none and returns the number of free ports.
+    /// Allocates a port for each name. If too few are free, allocates none and returns the number of free
+    /// ports as the error.
     pub(crate) fn allot(
         &mut self,
         names: &[String],

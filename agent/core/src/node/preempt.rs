@@ -24,7 +24,7 @@ use crate::{
     record::{CopyId, Preemption, Stopping},
 };
 
-/// The longest grace period of a task for which one of higher priority waits.
+/// The maximum grace period of a task that is blocking a higher-priority task.
 const MAX_VICTIM_GRACE_MS: u64 = 30_000;
 
 type PortNumbers = BTreeMap<String, u16>;
@@ -33,7 +33,7 @@ fn copy_of(victim: &Victim) -> CopyId {
     CopyId { key: victim.key, generation: victim.generation }
 }
 
-/// What is free once these tasks have left.
+/// Returns the free capacity after the `leaving` allocations are released.
 fn free_without(free: &FreeCapacity, leaving: &Allocations) -> FreeCapacity {
     let mut free = free.clone();
     leaving.bands.iter().for_each(|(band, sums)| free.release(*band, &sums.limit, &sums.reservation));
@@ -41,7 +41,7 @@ fn free_without(free: &FreeCapacity, leaving: &Allocations) -> FreeCapacity {
 }
 
 impl Task {
-    /// The copies that must leave before it starts.
+    /// Returns the copies that must leave before this task can start.
     pub(crate) fn victims(&self) -> &[Victim] {
         self.record.preemption.as_ref().filter(|_| self.goal != Goal::Remove).map_or(&[], |p| &p.victims)
     }
@@ -56,7 +56,7 @@ impl Task {
         self.record.spec.grace_ms.min(most)
     }
 
-    /// It will release its resources without a further order.
+    /// Returns whether the task will release its resources without a further command.
     pub(crate) fn is_leaving(&self) -> bool {
         self.goal == Goal::Remove || self.record.outcome.is_some()
     }
@@ -72,7 +72,8 @@ impl Task {
 }
 
 impl NodeCore {
-    /// Finds resources and ports for an offered task: free ones, else those of the named victims. Ends nothing.
+    /// Finds resources and ports for an offered task, using those of the named victims only if necessary.
+    /// Does not stop any task.
     pub(crate) fn find_room(
         &mut self,
         spec: &TaskSpec,
@@ -99,25 +100,25 @@ impl NodeCore {
         Ok((ports, Some(Box::new(Preemption { victims, shortage, alternatives }))))
     }
 
-    /// A victim that still holds resources.
+    /// Returns the victim's task if it still holds resources.
     fn present(&self, victim: &Victim) -> Option<&Task> {
         self.tasks.get(&copy_of(victim)).filter(|task| task.is_allocated())
     }
 
-    /// The first task that waits for this one and has the right to end it.
+    /// Returns the first task that is waiting for `victim` and is allowed to preempt it.
     fn preemptor_of(&self, victim: &Task) -> Option<CopyId> {
         let waits = |task: &Task| task.victims().iter().any(|v| copy_of(v) == victim.record.copy_id());
         let found = self.tasks.iter().find(|(_, task)| victim.yields_to(&task.record.spec) && waits(task));
         found.map(|(copy, _)| *copy)
     }
 
-    /// The copies on whose room a task may count, each once: first those that leave anyway, named or not, then the other
-    /// named ones in their order.
+    /// Returns the copies whose resources a task may claim, without duplicates. Copies that are leaving
+    /// anyway come first, whether named or not, followed by the other named victims in order.
     fn candidates(&self, spec: &TaskSpec, named: &[Victim]) -> Vec<Victim> {
         if named.is_empty() {
             return Vec::new();
         }
-        // Not those whose grace period could keep it waiting for long.
+        // Exclude copies whose uncapped grace period could delay the new task for a long time.
         let leaving =
             self.tasks.iter().filter(|(_, task)| task.is_leaving() && (task.awaited || task.yields_to(spec)));
         let leaving =
@@ -128,7 +129,7 @@ impl NodeCore {
             if task.is_leaving() || task.yields_to(spec) {
                 return Some(victim);
             }
-            // Only the other task may end it.
+            // Only its existing preemptor may stop this victim.
             self.preemptor_of(task).map(|_| Victim { deferred: true, ..victim })
         };
         let mut all: Vec<Victim> =
@@ -150,7 +151,7 @@ impl NodeCore {
         held
     }
 
-    /// Free ports; if they are too few, also those of the first candidates.
+    /// Allocates free ports. If there are too few, also takes the ports of the first candidates.
     fn allot_ports(&mut self, spec: &TaskSpec, candidates: &[Victim]) -> Result<PortNumbers, OfferRefusal> {
         if spec.ports.is_empty() {
             return Ok(PortNumbers::new());
@@ -165,7 +166,8 @@ impl NodeCore {
         }
     }
 
-    /// The candidates that have to go. The last are spared first. None: all of them together are not enough.
+    /// Returns the candidates that must be preempted, sparing as many as possible from the end of the list.
+    /// Returns `None` if even all of them would not be enough.
     fn spare(
         &self,
         spec: &TaskSpec,
@@ -198,7 +200,8 @@ impl NodeCore {
     pub(crate) fn advance_preemptions(&mut self) {
         let waiting = self.tasks.iter().filter(|(_, task)| !task.victims().is_empty());
         let mut waiting: Vec<_> = waiting.map(|(copy, task)| (task.record.spec.priority, *copy)).collect();
-        // The highest first: lower ones may count on its victims, or be among them.
+        // Handle the highest priority first, because lower-priority tasks may depend on its victims or be
+        // victims themselves.
         waiting.sort_unstable();
         for (_, copy) in waiting.into_iter().rev() {
             self.advance_preemption(copy);
@@ -210,7 +213,7 @@ impl NodeCore {
         let Some(task) = self.tasks.get(&copy).filter(|task| !task.victims().is_empty()) else { return };
         let spec = task.record.spec.clone();
         let mut victims = self.remaining_victims(task);
-        // Until its record is on disk, victims may be spared, but none ends.
+        // Until the preemptor's record is on disk, victims may be spared, but none is stopped.
         if matches!(task.writing, Some((_, Writing::Accept))) {
             if task.victims() != victims {
                 self.set_victims(copy, victims);
@@ -237,7 +240,7 @@ impl NodeCore {
         self.set_victims(copy, victims);
     }
 
-    /// The victims that are still there, without those that need not go any more.
+    /// Returns the victims that are still present and still need to be preempted.
     fn remaining_victims(&self, task: &Task) -> Vec<Victim> {
         let present: Vec<Victim> =
             task.victims().iter().copied().filter(|v| self.present(v).is_some()).collect();
@@ -263,7 +266,7 @@ impl NodeCore {
             preemption.victims = victims;
             return self.set_reason(copy, &reason);
         }
-        // Written before the start, or the next agent would wait for spared victims again.
+        // Save this before the start. Otherwise a restarted agent would wait for spared victims again.
         task.record.preemption = None;
         task.record.reason = None;
         task.unsaved = true;
@@ -271,7 +274,7 @@ impl NodeCore {
         self.reconcile(copy);
     }
 
-    /// None: there is no victim.
+    /// Describes which victims a task is waiting for. Returns `None` if there are none.
     fn waiting_text(&self, victims: &[Victim]) -> Option<String> {
         let first = victims.iter().find(|victim| victim.deferred).or(victims.first())?;
         let name = self.present(first)?.name();
@@ -280,7 +283,8 @@ impl NodeCore {
         Some(format!("waits for room: {name}{more} must end first{when}"))
     }
 
-    /// A stop from the placer. If a task waits for the copy, this is its preemption.
+    /// Handles a stop from the placer. The stop counts as a preemption if another task is waiting for the
+    /// copy.
     pub(crate) fn stop_or_preempt(&mut self, copy: CopyId, reason: String) {
         let task = self.tasks.get(&copy).filter(|task| !task.is_leaving());
         match task.and_then(|task| self.preemptor_of(task)) {
@@ -318,8 +322,9 @@ impl NodeCore {
         }
     }
 
-    /// After the agent's start, and in a new session. The placer may disrupt other tasks of the victims' jobs meanwhile, or have
-    /// placed the waiting task elsewhere, so victims that are not ending yet wait for its stop.
+    /// Makes victims that are not yet stopping wait for the placer's stop. Called when the agent starts and
+    /// in each new session, because the placer may meanwhile disrupt other tasks of the victims' jobs, or
+    /// have placed the preemptor elsewhere.
     pub(crate) fn defer_victims(&mut self) {
         let waiting = self.tasks.values_mut().filter_map(|task| task.record.preemption.as_mut());
         waiting.flat_map(|preemption| &mut preemption.victims).for_each(|victim| victim.deferred = true);

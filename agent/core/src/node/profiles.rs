@@ -14,19 +14,21 @@ use super::{NodeCore, estimate::DECREASE_DELAY_MS};
 
 /// Maximum number of profiles in a message.
 const MAX_PROFILES: usize = 300;
-/// A profile is sent again if usage has changed by this share of the limit,
+/// A profile is sent again if its peak usage has changed by this share of the limit, in millionths.
 const MIN_CHANGE: u32 = 50_000;
-/// or if the job was measured for longer by a fourth and by this much.
+/// A profile is sent again if its observation time has grown by a quarter, and by at least
+/// `MIN_OBSERVED_GROWTH_S`.
 const OBSERVED_GROWTH_DIVISOR: u32 = 4;
 const MIN_OBSERVED_GROWTH_S: u32 = 60;
 
-/// What a new task starts with: the longer of both measurements. `offered`: from the offer.
+/// Returns the initial usage estimate of a new task: the local profile or the one from the offer, whichever
+/// was observed for longer.
 pub(super) fn usual(
     measured: Option<&estimate::JobProfile>,
     offered: Option<&JobProfile>,
     limit: Amounts,
 ) -> Option<UsualUsage> {
-    // Received values are not trusted: nothing is above the limit.
+    // Received values are untrusted, so clamp them to the limit.
     let amounts = |shares: [u32; 2]| [0, 1].map(|at| (f64::from(shares[at]) / 1e6).min(1.0) * limit[at]);
     let offered = offered.map(|offered| UsualUsage {
         peak: amounts(offered.peak),
@@ -37,7 +39,7 @@ pub(super) fn usual(
     [measured, offered].into_iter().flatten().max_by_key(|usual| usual.observed_ms)
 }
 
-/// The message form: shares of the limit, in millionths.
+/// Converts a profile to its wire format, which uses millionths of the limit.
 fn export(job: JobKey, usual: &UsualUsage, limit: &Resources, age_ms: u64) -> JobProfile {
     let limit = [limit.get(CPU), limit.get(MEMORY)];
     let shares = |of: Amounts| [0, 1].map(|at| (of[at] / limit[at].max(1) as f64 * 1e6).min(1e6) as u32);
@@ -58,7 +60,7 @@ fn has_changed(sent: &JobProfile, now: &JobProfile) -> bool {
 }
 
 impl NodeCore {
-    /// For a new session: the placer may have no profiles, so all are sent.
+    /// Queues all profiles for a new session, because the placer may not have any.
     pub(crate) fn send_all_profiles(&mut self) {
         self.estimation.profiles_to_send.clear();
         if let Some(own) = self.estimation.active.as_mut() {

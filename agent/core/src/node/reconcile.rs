@@ -16,8 +16,8 @@ use crate::{
     record::{CopyId, Stopping},
 };
 
-/// A SIGTERM that was requested this long ago was sent. The runner delays it by a second at most, until the program can
-/// handle signals.
+/// A SIGTERM that was requested this long ago is assumed to have been delivered. The runner delays it by at
+/// most a second, until the program can handle signals.
 const SIGTERM_SENT_AFTER_MS: u64 = 2_000;
 
 impl NodeCore {
@@ -88,10 +88,10 @@ impl NodeCore {
         let grace_ms = task.grace_ms();
         let Some(run) = task.run.as_mut() else { return };
         let number = run.number;
-        // A task above its disk limit would continue to write.
+        // A task above its disk limit gets no grace period, because it would keep writing.
         let hurry = run.kill_now;
         let at_once = task.goal == Goal::Restart(Cause::Disk) || hurry;
-        // An unhealthy task has left already.
+        // An unhealthy task has already stopped receiving connections.
         let serves = task.goal != Goal::Restart(Cause::Unhealthy);
         if run.termination.is_none() && !at_once && serves {
             match run.withdrawal {
@@ -209,8 +209,9 @@ impl NodeCore {
         self.out.extend(self.start_run(copy));
     }
 
-    /// A service may restart at any time. A batch task, every task after a restore from a backup, and one whose version may have
-    /// taken the machine down need an accepted offer or a `Keep` of the current session (PROTOCOL 22, 23, 73).
+    /// Returns whether the task is allowed to start. A service normally is. An accepted offer or a `Keep` in
+    /// the current session is required after a restore from a backup, for a batch task, and for a version
+    /// that may have crashed the machine (PROTOCOL 22, 23, 73).
     fn may_start(&self, task: &Task) -> bool {
         let alone = task.record.spec.kind == Kind::Service && !self.config.restored_from_backup;
         alone && !task.record.machine_lost
@@ -316,12 +317,12 @@ impl NodeCore {
             return;
         }
         if task.is_alloc() {
-            // It has no process, and its tasks have restarts of their own.
+            // An alloc has no process to restart, and its tasks are restarted individually.
             return self.reconcile(copy);
         }
         match task.run.as_ref().map(|r| r.stage) {
             Some(Stage::Starting | Stage::Running { .. }) => task.goal = Goal::Restart(cause),
-            // It will restart anyway: without the rest of the pause.
+            // The task is about to restart anyway, so just skip the rest of the backoff.
             Some(Stage::Ended { .. }) | None => task.not_before = self.now.mono_ms,
         }
         self.set_reason(copy, why);

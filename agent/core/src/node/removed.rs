@@ -1,4 +1,4 @@
-//! The node was removed from its cell: the cell starts its tasks on other nodes.
+//! Handles the removal of this node from its cell, which restarts the node's tasks elsewhere.
 
 use super::NodeCore;
 use crate::record::CopyId;
@@ -13,7 +13,7 @@ impl NodeCore {
         self.opening = None;
         self.session = None;
         for key in self.keys() {
-            // The newest first, as in `on_stop`.
+            // Stop the newest copy first, so that a successor does not take over.
             let unfinished = self.copies(key).rev().filter(|task| task.record.outcome.is_none());
             for copy in unfinished.map(|task| task.record.copy_id()).collect::<Vec<CopyId>>() {
                 self.end_for_good(copy, NODE_REMOVED_REASON.to_string());

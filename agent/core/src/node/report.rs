@@ -1,4 +1,5 @@
-//! Read access to the node: reports, allocations, running containers; and the events of tasks.
+//! Read access to the node's reports, allocations and running containers, and helpers that record task
+//! events.
 
 use estimate::JobProfile;
 use std::collections::{BTreeMap, BTreeSet};
@@ -51,8 +52,8 @@ impl NodeCore {
         self.copies(key).filter(|task| task.has_processes()).filter_map(Task::run_id).collect()
     }
 
-    /// The task that uses this volume (None: any volume) of an index, and its state: from its acceptance until its container is
-    /// removed.
+    /// Returns the task that uses an index's volume `name` (or any of its volumes, for `None`), with the
+    /// task's state. A task uses its volumes from acceptance until its container is removed.
     pub fn uses_volume(&self, job: &JobKey, index: u32, name: Option<&str>) -> Option<(VolumeKey, State)> {
         let holder = |t: &Task| t.record.spec.container.volume_holder(&t.record.spec.job, t.record.key.index);
         let copies = self.tasks.values().filter(|t| holder(t) == (job.clone(), index));
@@ -112,11 +113,12 @@ impl NodeCore {
         self.tasks.values().filter_map(limited).collect()
     }
 
-    /// The activation of the newest placer that this node has answered.
+    /// Returns the activation of the newest placer that this node has accepted.
     pub fn promise(&self) -> placement::ids::Activation {
         self.promise
     }
 
+    /// Returns the node's description as it is reported to the placer.
     pub fn node_info(&self) -> &NodeInfo {
         &self.config.node
     }
@@ -148,7 +150,7 @@ impl NodeCore {
         jobs.filter_map(profile).collect()
     }
 
-    /// Continues the history that an earlier agent stored.
+    /// Restores the history saved by the previous agent.
     pub fn restore_history(&mut self, history: History) {
         self.history.restore(history);
     }
@@ -163,7 +165,7 @@ impl NodeCore {
         &self.history
     }
 
-    /// The ports that cannot be allotted once the `released` copies have left.
+    /// Returns the ports that will still be unavailable after the `released` copies have left.
     pub(crate) fn ports_used(&self, released: &BTreeSet<CopyId>) -> BTreeSet<u16> {
         let holding = self.tasks.iter().filter(|(copy, t)| t.holds_resources() && !released.contains(*copy));
         let published =
@@ -205,7 +207,8 @@ impl NodeCore {
     }
 }
 
-/// What an event says about its task, so that the history can be grouped by it when the job is long gone.
+/// Returns the task attributes to attach to an event, so that the history can be grouped by them after the
+/// job is gone.
 fn described(kind: &str, spec: &placement::task::TaskSpec) -> Vec<(&'static str, serde_json::Value)> {
     use serde_json::json;
     let usual = || vec![("band", json!(spec.band)), ("image", json!(spec.image))];
@@ -221,7 +224,7 @@ fn described(kind: &str, spec: &placement::task::TaskSpec) -> Vec<(&'static str,
 }
 
 impl Task {
-    /// Without the other copy of the task.
+    /// Builds the report for this copy alone, ignoring any other copy of the task.
     pub(crate) fn report(&self) -> Report {
         let record = &self.record;
         let is_settling = self.state == State::Running && self.settles_at().is_some();

@@ -1,5 +1,5 @@
-//! The agent's start: combines its records with the containers that are found (PROTOCOL 19, 21, 23). Running containers are
-//! not touched.
+//! Restores the node when the agent starts, by matching the stored records with the containers that actually
+//! exist (PROTOCOL 19, 21, 23). Running containers are left untouched.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,8 +15,8 @@ use crate::{
 };
 
 impl NodeCore {
-    /// Continues the tasks of an earlier agent. `found`: every run that has a bundle or a cgroup. If a record could not be
-    /// read, it is missing in `records`, and its run is removed as an orphan.
+    /// Resumes the tasks of the previous agent. `found` lists every run that has a bundle or a cgroup. A
+    /// record that could not be read is absent from `records`, so its run is removed as an orphan.
     pub fn restore(
         config: NodeConfig,
         records: Vec<TaskRecord>,
@@ -29,7 +29,7 @@ impl NodeCore {
         core.recall_failures();
         for mut record in records {
             let newer = record.newer.take();
-            // If the older copy is gone, there is nothing left from which it could take over.
+            // A successor whose older copy is gone has nothing to take over from, so its trial is over.
             record.trial = record.trial.map(|_| Trial::Passed);
             let copies = [record].into_iter().chain(newer.map(|newer| *newer));
             core.tasks.extend(copies.map(|record| (record.copy_id(), Task::new(record))));
@@ -74,7 +74,7 @@ impl NodeCore {
         let ended = Stage::Ended { removing: false };
         let over = task.record.outcome.is_some();
         let alive = matches!(found, FoundRun::Running { .. } | FoundRun::Initializing { .. });
-        // Written with the number of the next run.
+        // This flag is saved together with the next run's number.
         task.record.machine_lost |= self.config.after_boot && !alive && task.is_untried();
         let stage = match found {
             _ if over => ended,

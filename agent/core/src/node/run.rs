@@ -18,7 +18,8 @@ use crate::{
     record::CopyId,
 };
 
-/// Errors quote texts of the job, and the reasons of all tasks must fit in one report.
+/// The maximum length of a reason. Errors may quote text from the job, and the reasons of all tasks must fit
+/// in one report.
 const MAX_REASON_BYTES: usize = 1_000;
 
 impl NodeCore {
@@ -30,7 +31,7 @@ impl NodeCore {
             }
             return;
         }
-        // The run has ended, or is unknown.
+        // Ignore events for runs that are unknown or no longer current.
         let copy = id.copy();
         let Some(task) = self.tasks.get_mut(&copy) else { return };
         let Some(run) = task.run.as_mut().filter(|r| r.number == id.run) else { return };
@@ -76,7 +77,7 @@ impl NodeCore {
             (RunEvent::Removed, Stage::Ended { .. }) => {
                 task.run = None;
                 if task.record.outcome.is_some() {
-                    // It no longer holds resources.
+                    // Report that the task no longer holds resources.
                     self.dirty.insert(copy.key);
                 }
             }
@@ -159,7 +160,8 @@ impl NodeCore {
             Stage::Running { since, ran_ms, .. } => now.mono_ms.saturating_sub(since) + ran_ms,
             _ => 0,
         };
-        // Killed by the kernel or another process: the agent notes in `termination` what it kills itself.
+        // The agent records its own kills in `termination`, so any other SIGKILL came from the kernel or
+        // another process.
         let unannounced = exit.signal == Some(9) && run.termination.is_none();
         let grace_ms = task.record.spec.grace_ms;
         let number = run.number;
@@ -207,7 +209,7 @@ impl NodeCore {
         }
         self.dirty.insert(copy.key);
         match goal {
-            // A success that came before the signal stays one (PROTOCOL 25).
+            // A stop never cancels a success that happened before the signal (PROTOCOL 25).
             _ if batch && exit.success() => self.end_with(copy, State::Succeeded, None),
             Goal::Remove => {}
             _ if cause == Cause::NodeLost => self.give_up(copy, LEASE_ENDED_REASON.to_string()),
@@ -216,7 +218,8 @@ impl NodeCore {
                 self.tasks.entry(copy).and_modify(|task| task.schedule_restart(now.mono_ms));
             }
             Goal::Restart(Cause::Reclaimed) if cause == Cause::Reclaimed => self.after_eviction(copy, &how),
-            // Not the task's own failure: a lost shim (mostly after a power failure), or a node out of memory.
+            // The task is not to blame for a lost shim (usually a power failure) or for the node running out
+            // of memory.
             Goal::Run | Goal::Restart(_) => {
                 let external = matches!(cause, Cause::ShimLost | Cause::OomHost);
                 let fault = if external { Fault::External } else { Fault::Task };
@@ -225,7 +228,8 @@ impl NodeCore {
         }
     }
 
-    /// Restarts the task after a pause, unless a batch task has used up its retries or cannot start at all.
+    /// Restarts the task after a backoff, unless it is a batch task that has used up its retries or can never
+    /// start.
     fn after_failure(&mut self, copy: CopyId, fault: Fault, ran_ms: u64, why: &str) {
         let now = self.now;
         let Some(task) = self.tasks.get_mut(&copy) else { return };
@@ -234,11 +238,12 @@ impl NodeCore {
         }
         let ran = task.run.is_some();
         let counts = fault != Fault::External;
-        // The check that ended it says more than its exit code.
+        // The failed health check is more informative than the exit code.
         let unhealthy = task.record.exit.as_ref().is_some_and(|exit| exit.cause == Cause::Unhealthy);
         let check = task.record.reason.clone().filter(|_| ran && unhealthy);
         let why = check.as_deref().unwrap_or(why);
-        // What prevented the start may pass, so a successor tries again.
+        // An external cause of a failed start may be transient, so a successor retries instead of failing its
+        // trial.
         if (ran || counts) && self.fail_trial(copy, counts, why) || self.makes_way(copy, false) {
             return;
         }
@@ -266,7 +271,7 @@ impl NodeCore {
         self.record_event(copy, "restarting", text);
     }
 
-    /// The end of a batch task.
+    /// Records the final outcome of a batch task.
     fn end_with(&mut self, copy: CopyId, outcome: State, reason: Option<String>) {
         let Some(task) = self.tasks.get_mut(&copy) else { return };
         task.goal = Goal::Run;

@@ -1,8 +1,8 @@
-//! Tasks that others connect to: when they are ready, and how they leave without losing a request.
+//! Readiness and connection draining for tasks that serve requests.
 //!
-//! A stop signal ends a program's listening socket, while other nodes may not know yet that the task is gone. So first the
-//! node leads new connections to other tasks of the job. Then it waits for a moment, because the kernel has accepted
-//! connections that the program has not. Only then does it send the signal.
+//! A stop signal closes a program's listening socket, possibly before other nodes know that the task is going
+//! away. The node therefore first routes new connections to the job's other tasks. It then waits briefly for
+//! the program to accept the connections that the kernel has queued, and only then sends the signal.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -16,20 +16,20 @@ use crate::{
     services::LocalServices,
 };
 
-/// How long a run continues after new connections were led elsewhere.
+/// How long a run continues after new connections have been routed elsewhere.
 const DRAIN_DELAY_MS: u64 = 100;
-/// If that cannot be done within this time, the run is stopped anyway. It includes the wait for a program that accepts
-/// connections late, and must leave time for an agent on an overloaded machine.
+/// The run is stopped anyway if draining takes longer than this. The timeout must allow for a program that
+/// accepts connections slowly, and for an agent on an overloaded machine.
 const WITHDRAWAL_TIMEOUT_MS: u64 = 5_000;
 
 /// Whether new connections may still reach a run that is being stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum Withdrawal {
-    /// It was never ready, so nobody connects to it.
+    /// The run was never ready, so it receives no connections.
     #[default]
     NotNeeded,
     Needed,
-    /// It began. The run gets its stop signal at this monotonic time.
+    /// Draining has begun. The run gets its stop signal at this monotonic time.
     Until(u64),
 }
 
@@ -49,7 +49,7 @@ impl Withdrawal {
 }
 
 impl NodeCore {
-    /// The services, for the part that leads connections to them.
+    /// Returns the service state that the agent needs to route connections.
     pub fn local_services(&self) -> LocalServices {
         let serving = self.tasks.values().filter(|task| !task.record.ports.is_empty());
         let own = serving.clone().filter(|task| task.ready() && !task.is_on_trial()).map(|task| {
@@ -98,7 +98,8 @@ impl NodeCore {
         self.out.push(Action::AwaitPorts { run: copy.run(run.number), ports, needed });
     }
 
-    /// Changes the list of services. A task may have started before the node knew which of its ports are published.
+    /// Applies changes to the service list, and restarts the affected port checks. A task may have started
+    /// before the node knew which of its ports are published.
     pub(crate) fn apply_services(&mut self, changes: ServiceChanges) {
         let publishes_others = |new: &&Service| {
             let old = self.services.get(&new.job).map(|old| public_ports(old));
@@ -111,7 +112,7 @@ impl NodeCore {
         waiting.into_iter().for_each(|copy| self.await_ports(copy));
     }
 
-    /// The result is stored for a restarted agent. Nothing waits for that write.
+    /// Marks the run as listening, and saves that in the background so that it survives an agent restart.
     pub(crate) fn on_listening(&mut self, copy: CopyId) {
         let Some(task) = self.tasks.get_mut(&copy).filter(|task| task.goal == Goal::Run) else { return };
         let Some(run) = task.run.as_mut() else { return };
@@ -137,7 +138,8 @@ fn ports_inside(record: &TaskRecord) -> Vec<u16> {
     record.ports.keys().filter_map(|name| record.port_inside(name)).collect()
 }
 
-/// The ports of which one has to be open: the published ones, unless all are UDP, and those to which an update moves clients.
+/// Returns the ports of which at least one must be open: the published ports (unless all are UDP), and those
+/// to which an update moves clients.
 fn public_ports(service: &Service) -> Vec<u16> {
     let has_tcp = service.published.iter().any(|port| !port.udp);
     let published = service.published.iter().filter(|_| has_tcp).map(|port| port.target);

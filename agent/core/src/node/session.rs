@@ -20,7 +20,7 @@ use crate::{
     record::CopyId,
 };
 
-/// Tombstones of tasks that are no longer on the node.
+/// The maximum number of tombstones kept for tasks that have left the node.
 const MAX_TOMBSTONES: usize = 1_024;
 
 /// The current session, and what the node remembers only as long as it lasts.
@@ -29,7 +29,8 @@ pub(crate) struct Session {
     pub(crate) id: SessionId,
     /// Number of the next message; 0 was the full report.
     number: u64,
-    /// The highest generation seen of each key, with the answer; also for refusals and stops (PROTOCOL 17).
+    /// The highest generation seen for each key and the response to it, including refusals and stops
+    /// (PROTOCOL 17).
     pub(crate) seen: BTreeMap<TaskKey, (Generation, Answer)>,
     /// The highest generation among the tombstones that were pruned. For a key that is not in `seen`, offers up to this
     /// generation are refused. Offers arrive in the order of their generations, so this refuses no new one; if it did, the
@@ -41,15 +42,16 @@ pub(crate) struct Session {
 
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Answer {
-    /// No refusal: the record is being written, or was written.
+    /// The offer was not refused. Its record is being written or is already on disk.
     None,
     Refused(OfferRefusal),
-    /// Stopped, or removed from the node.
+    /// The copy was stopped or has left the node.
     Over,
 }
 
 impl Session {
-    /// Above the maximum, forgets the older half of the tombstones: entries of keys that are not `here`.
+    /// Drops the older half of the tombstones if there are too many. A tombstone is an entry whose key is not
+    /// `here`.
     pub(crate) fn prune_tombstones(&mut self, here: impl Fn(&TaskKey) -> bool) {
         let mut gone: Vec<_> = self.seen.iter().filter(|(key, _)| !here(key)).collect();
         if gone.len() <= MAX_TOMBSTONES {
@@ -211,7 +213,8 @@ impl NodeCore {
         }
     }
 
-    /// Whether the copy of the task that is seen has no open offer. Otherwise the answer of the offer reports it.
+    /// Returns whether the task's visible copy has no pending offer. If it has one, the response to that
+    /// offer will report the task.
     fn is_answered(&self, key: TaskKey) -> bool {
         self.seen(key).is_some_and(|task| task.accepting.is_none())
     }
@@ -220,7 +223,7 @@ impl NodeCore {
         if let Some(session) = self.session.as_mut() {
             session.end_generation(CopyId { key, generation });
         }
-        // The newest first: a successor that is to end too does not take over.
+        // Stop the newest copy first, so that a successor that is also being stopped does not take over.
         let copies: Vec<CopyId> = self.copies(key).rev().map(|task| task.record.copy_id()).collect();
         if copies.is_empty() {
             self.gone.insert(key);
@@ -278,10 +281,11 @@ impl NodeCore {
         let answers = self.session.as_ref().is_some_and(|s| Some(s.id) == asked);
         if let Err(why) = result {
             self.record_event(copy, "refused", format!("cannot write the task's record: {why}"));
-            // A full report may have contained it.
+            // Report the removal, because a full report may already have included the copy.
             self.remove_copy(copy);
             if self.seen(copy.key).is_some() {
-                // A later write of the older copy may have contained it.
+                // Rewrite the record, because a later write for the older copy may have included the refused
+                // one.
                 self.save(copy.key);
             }
             if answers {
@@ -300,7 +304,7 @@ impl NodeCore {
         // reported once the record is deleted.
         self.record_event(copy, "accepted", text.to_string());
         self.reconcile(copy);
-        // The answer shows which victims end.
+        // Do this before responding, so that the response shows which victims are stopping.
         self.advance_preemptions();
         if answers {
             self.accept(copy);

@@ -11,7 +11,7 @@ use crate::record::CopyId;
 
 const SHUTDOWN_REASON: &str = "its machine is shutting down";
 
-/// How far a shutdown has got.
+/// The progress of a shutdown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ShutdownProgress {
     /// The number of containers that have not ended yet.
@@ -64,7 +64,8 @@ impl NodeCore {
         self.reconcile_all();
     }
 
-    /// A shutdown has ended a run. That is no failure of the task, so it uses up no retry and causes no pause.
+    /// Handles a run that was ended by a shutdown. This is not a task failure, so it consumes no retry and
+    /// causes no backoff.
     pub(crate) fn after_shutdown(&mut self, copy: CopyId, why: &str) {
         if self.fail_trial(copy, false, why) {
             return;

@@ -16,29 +16,32 @@ use crate::{
     record::CopyId,
 };
 
-/// A lease is renewed so often within its length.
+/// The number of renewals within one lease period.
 const RENEWALS_PER_LEASE: u64 = 10;
 /// How long the failures of a copy that has left are kept for the next one.
 const FAILURES_EXPIRY_MS: u64 = 600_000;
 pub(super) const LEASE_ENDED_REASON: &str = "its lease has ended: no placer has renewed it";
 
-/// K of PROTOCOL 27: the time from SIGKILL to the end of the lease.
+/// Returns the safety margin between SIGKILL and the end of the lease, which is K in the lease rule (PROTOCOL
+/// 27).
 fn kill_margin_ms(lease_ms: u64) -> u64 {
     (lease_ms / 10).clamp(200, 1_000)
 }
 
-/// Not stored: the shim of a running copy has the deadline, and other copies leave when the agent restarts.
+/// The lease of a strict singleton's copy. It is not persisted: the shim of a running copy knows the
+/// deadline, and other copies leave when the agent restarts.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct LeaseState {
     /// The fencing token, and the monotonic time of SIGKILL.
     pub(crate) granted: Option<(u64, u64)>,
     /// Monotonic time of the next request.
     pub(crate) ask_at: u64,
-    /// It has ended while the copy had a run. That is final.
+    /// The lease ended while the copy had a run, and can never be renewed.
     pub(crate) has_ended: bool,
 }
 
-/// What a copy leaves to the next one on this node, so that pauses grow and updates notice a version that fails.
+/// The failure history that a copy passes to the next one on this node, so that backoffs keep growing and
+/// updates detect a failing version.
 #[derive(Debug, Clone)]
 pub(crate) struct EarlierCopy {
     version: Version,
@@ -59,7 +62,8 @@ impl Task {
         self.run.as_ref().is_some_and(|run| !matches!(run.stage, Stage::Ended { .. }))
     }
 
-    /// Also while it is stopping: its grace period may be longer than its lease.
+    /// Returns whether the copy needs a lease. A stopping copy does, because its grace period may outlast the
+    /// lease.
     fn needs_lease(&self) -> bool {
         let waits = self.waits_for == Some(WaitsFor::Lease) && self.state_now() == State::Starting;
         self.is_strict() && !self.lease.has_ended && (waits || self.has_processes())
@@ -80,7 +84,8 @@ impl Task {
 }
 
 impl NodeCore {
-    /// The lease counts from the request, since the answer may have been on its way for any time.
+    /// Handles a granted lease. It is measured from the time of the request, because the response may have
+    /// been delayed arbitrarily.
     pub(crate) fn on_lease(&mut self, copy: CopyId, token: u64, asked_ms: u64) {
         let now = self.now.mono_ms;
         let Some(task) = self.tasks.get_mut(&copy).filter(|task| task.needs_lease()) else { return };
@@ -99,7 +104,7 @@ impl NodeCore {
         self.reconcile(copy);
     }
 
-    /// Sends the requests that are due. They follow the reports of their copies.
+    /// Sends the lease requests that are due. They must come after the reports of their copies.
     pub(crate) fn ask_for_leases(&mut self) {
         let asked_ms = self.now.mono_ms;
         let mut requests = Vec::new();
@@ -128,7 +133,8 @@ impl NodeCore {
         self.end_leases(|task| task.kill_at().is_some_and(|at| at <= now), LEASE_ENDED_REASON);
     }
 
-    /// The ledger of a recovered cell may lack the leases of earlier cell generations, so nobody would wait for them.
+    /// Ends the leases from earlier cell generations. The ledger of a recovered cell may have lost them, so
+    /// no placer would wait for them to expire.
     pub(crate) fn end_leases_before(&mut self, cell: u64) {
         let is_older =
             |task: &Task| task.is_strict() && !task.lease.has_ended && task.record.generation.cell < cell;
@@ -166,7 +172,7 @@ impl NodeCore {
         self.end_for_good(copy, "a strict singleton restarts as a new copy, with a new token".to_string());
     }
 
-    /// Gives a new copy the failures of the last one, if that was like it.
+    /// Passes the previous copy's failure history to a new copy with the same version and restart request.
     pub(crate) fn inherit_failures(&mut self, key: TaskKey, task: &mut Task) {
         let Some(earlier) = self.earlier_copies.remove(&key) else { return };
         let record = &mut task.record;

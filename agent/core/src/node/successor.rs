@@ -19,11 +19,12 @@ use crate::{
     record::{CopyId, Stopping, TaskRecord, Trial},
 };
 
-/// So many successors start without a pause: by default an update is taken back when they have failed.
+/// The number of successors that start without a backoff. By default, an update is rolled back once they have
+/// all failed.
 const QUICK_TRIES: u32 = 3;
 
 impl Task {
-    /// It was started beside an older copy, and has not taken over yet.
+    /// Returns whether this copy was started beside an older one and has not taken over yet.
     pub(crate) fn is_on_trial(&self) -> bool {
         self.record.trial == Some(Trial::On)
     }
@@ -32,7 +33,7 @@ impl Task {
         self.state_now() == State::Running
     }
 
-    /// Its part in the report of the older copy.
+    /// Describes this successor for the report of the older copy.
     fn as_successor(&self, failures: u32) -> Successor {
         let TaskRecord { generation, version, restart_at, reason, exit, since_ms, .. } = self.record.clone();
         Successor { generation, version, restart_at, state: self.state, failures, reason, exit, since_ms }
@@ -40,7 +41,8 @@ impl Task {
 }
 
 impl TaskRecord {
-    /// How many successors of this copy have failed that were like `next`.
+    /// Returns how many successors of this copy have failed with the same version and restart request as
+    /// `next`.
     fn failures_of(&self, next: &TaskRecord) -> u32 {
         let failed = self.failed_successor.as_deref();
         let like =
@@ -77,19 +79,19 @@ impl NodeCore {
         self.copies(key).find(|task| task.is_on_trial())
     }
 
-    /// The tasks of the node. Each has one copy that is seen.
+    /// Returns the keys of the node's tasks. Each task has exactly one visible copy.
     pub(crate) fn keys(&self) -> Vec<TaskKey> {
         let mut keys: Vec<TaskKey> = self.tasks.keys().map(|copy| copy.key).collect();
         keys.dedup();
         keys
     }
 
-    /// The report of the copy that is seen, with its successor.
+    /// Returns the report of the task's visible copy, including any successor.
     pub fn report(&self, key: TaskKey) -> Option<Report> {
         let task = self.seen(key)?;
         let mut report = task.report();
         match self.other(task.record.copy_id()) {
-            // Until its record is on disk, it is not accepted.
+            // A successor is reported only once its record is on disk and it has been accepted.
             Some(next) if next.is_on_trial() && next.accepting.is_none() => {
                 let mut successor = next.as_successor(task.record.failures_of(&next.record));
                 let failed = task.record.failed_successor.as_ref().filter(|_| successor.failures > 0);
@@ -102,7 +104,7 @@ impl NodeCore {
         Some(report)
     }
 
-    /// When a new copy may start, if it is a successor like others that have failed again and again.
+    /// Returns the earliest start time of a successor, if equivalent successors have failed repeatedly.
     pub(crate) fn successor_backoff(&self, next: &TaskRecord) -> Option<u64> {
         let pauses = self.seen(next.key)?.record.failures_of(next).checked_sub(QUICK_TRIES)?;
         Some(self.now.mono_ms + backoff_ms(pauses))
@@ -127,8 +129,8 @@ impl NodeCore {
         if alone && service && newest.is_running() { Ok(()) } else { Err(OfferRefusal::Busy { generation }) }
     }
 
-    /// All that is to be stored of a task: its copies, without those of which nothing is left. (The deletion of their records may have
-    /// failed, and is repeated.)
+    /// Builds the store change for all copies of a task, omitting those that are fully removed. Such a copy
+    /// may still be listed because the deletion of its record failed and is being retried.
     pub(crate) fn stored_copies(&self, key: TaskKey) -> StoreChange {
         let kept = self
             .copies(key)
@@ -150,8 +152,8 @@ impl NodeCore {
         }
     }
 
-    /// First the successor gets the connections, then the older copy ends. So the job loses none. Nothing is stored for it: a new
-    /// agent would do it again.
+    /// Promotes a successor. It receives connections before the older copy stops, so the job drops none. The
+    /// takeover needs no write, because a restarted agent would repeat it.
     fn take_over(&mut self, copy: CopyId) {
         let Some(task) = self.tasks.get_mut(&copy) else { return };
         task.record.trial = Some(Trial::Passed);
@@ -181,8 +183,8 @@ impl NodeCore {
         true
     }
 
-    /// Ends a successor on trial that has failed or was evicted. The older copy keeps the reason, for the placer. `counts`: it
-    /// failed by itself.
+    /// Ends a successor on trial that failed or was evicted, and saves the reason in the older copy for the
+    /// placer. `counts` means that the failure was its own fault. Returns false if the copy is not on trial.
     pub(crate) fn fail_trial(&mut self, copy: CopyId, counts: bool, why: &str) -> bool {
         let Some(next) = self.tasks.get(&copy).filter(|task| task.is_on_trial()) else { return false };
         let Some(older) = self.other(copy) else { return false };
@@ -207,7 +209,8 @@ impl NodeCore {
         true
     }
 
-    /// A new successor was accepted: failures of earlier ones count only if they were like it.
+    /// Clears the failures of earlier successors, unless they had the same version and restart request as the
+    /// newly accepted `copy`.
     pub(crate) fn forget_unlike(&mut self, copy: CopyId) {
         let Some(next) = self.tasks.get(&copy).filter(|task| task.is_on_trial()) else { return };
         if let Some(older) = self.other(copy).filter(|older| older.record.failures_of(&next.record) == 0) {
@@ -222,12 +225,13 @@ impl NodeCore {
         if self.tasks.get(&copy).is_some_and(Task::is_on_trial) {
             return self.end_for_good(copy, "its start beside the older version was cancelled".to_string());
         }
-        // The next report is the answer.
+        // The next report serves as the response.
         self.dirty.insert(copy.key);
     }
 
-    /// After the agent's start. If neither copy runs, the machine was off, most likely: then only the older one starts, because
-    /// the successor may have been the reason (PROTOCOL 52).
+    /// Resolves open trials when the agent starts. If neither copy is running, the machine probably went
+    /// down. The successor may have caused that, so it counts as failed and only the older copy restarts
+    /// (PROTOCOL 52).
     pub(crate) fn restore_trials(&mut self) {
         let is_down = |task: &Task| task.goal == Goal::Run && !task.has_processes();
         let are_down = |task: &Task| is_down(task) && self.other(task.record.copy_id()).is_some_and(is_down);

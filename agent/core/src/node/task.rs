@@ -19,10 +19,10 @@ use crate::{
     record::TaskRecord,
 };
 
-/// The pause before a restart in place doubles from the minimum to the maximum.
+/// The backoff before a restart in place. It doubles from the minimum to the maximum.
 const MIN_BACKOFF_MS: u64 = 500;
 const MAX_BACKOFF_MS: u64 = 60_000;
-/// A run that lasts this long resets the pause to the minimum.
+/// A run that lasts this long resets the backoff to the minimum.
 const BACKOFF_RESET_MS: u64 = 300_000;
 
 /// An exit reaches the core within this time, unless the agent was not running.
@@ -38,8 +38,8 @@ pub(crate) enum Goal {
     Remove,
 }
 
-/// Whether an exit came before the signal, by the wall clock. If it seems to be more than a minute older, the clock was set
-/// back, since an exit is reported sooner.
+/// Returns whether an exit preceded the signal, by the wall clock. Exits are reported within a minute, so a
+/// larger gap means that the clock was set back.
 fn is_before(exit_ms: u64, signal_ms: u64) -> bool {
     exit_ms < signal_ms && signal_ms - exit_ms < MAX_EXIT_DELAY_MS
 }
@@ -49,9 +49,9 @@ fn is_before(exit_ms: u64, signal_ms: u64) -> bool {
 pub(crate) enum WaitsFor {
     /// The placer's `Keep`: it confirms that there is no other copy.
     Keep,
-    /// The same after its machine went down: its version may be the reason.
+    /// The placer's `Keep` after the machine went down, which the task's version may have caused.
     Verdict,
-    /// As much free memory as it had when it was evicted.
+    /// As much free memory as the task was using when it was evicted.
     Memory,
     /// The end of the node's disk pressure.
     Disk,
@@ -79,11 +79,11 @@ impl fmt::Display for WaitsFor {
 /// The purpose of a write. It decides what follows once the record is on disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Writing {
-    /// The node accepts the offer.
+    /// Saves a new task, after which the node accepts the offer.
     Accept,
-    /// The outcome, or the number of the next run.
+    /// Saves the outcome, or the number of the next run.
     Save,
-    /// The record is deleted.
+    /// Deletes the record.
     Drop,
 }
 
@@ -100,26 +100,26 @@ pub(crate) struct Task {
     /// The record has changes that must be on disk before the next step.
     pub(crate) unsaved: bool,
     pub(crate) stored: Stored,
-    /// Why the record cannot be written, for users.
+    /// A user-facing explanation of why the record cannot be written.
     pub(crate) write_error: Option<String>,
     /// Monotonic time of the next write after a failed one.
     pub(crate) retry_at: Option<u64>,
     /// Monotonic time of the end of the back-off.
     pub(crate) not_before: u64,
-    /// Why it does not start although its back-off is over.
+    /// What still blocks the start after the backoff has expired.
     pub(crate) waits_for: Option<WaitsFor>,
     /// Monotonic time since which its start has waited for other jobs.
     pub(crate) depends_since: Option<u64>,
     /// Failures in a row, for the back-off.
     pub(crate) failures: u32,
-    /// Number of evictions, for the pause after the next one.
+    /// The number of evictions, which determines the next backoff.
     pub(crate) evictions: u32,
     pub(crate) evicted_for: Option<EvictedFor>,
-    /// It has volumes that only its image declares. A move to another node would delete them.
+    /// The task has volumes that only its image declares. Moving it to another node would delete them.
     pub(crate) has_image_volumes: bool,
-    /// It is ending, and a task of higher priority waits for its room.
+    /// The task is stopping, and a higher-priority task is waiting for its resources.
     pub(crate) awaited: bool,
-    /// The write of `record.pending_update`.
+    /// The ticket of the write in progress for `record.pending_update`.
     pub(crate) update_write: Option<Ticket>,
     pub(crate) usage: Resources,
     /// Usage as last reported.
@@ -135,20 +135,20 @@ pub(crate) struct Task {
 /// What the record on disk allows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Stored {
-    /// Nothing: it is not yet written, or its newest run was already started.
+    /// No run may start: the record is not written yet, or its latest run has already been started.
     UsedRun,
-    /// A start: it has the number of a run that was not yet started.
+    /// A run may start: the record has an unused run number.
     NextRun,
-    /// The outcome: the task has ended for good.
+    /// The final outcome is on disk, so the task never runs again.
     Outcome,
 }
 
 /// Why a task was evicted, and so what it needs before it restarts on this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum EvictedFor {
-    /// More available memory than it used, in bytes.
+    /// The task used this many bytes, and needs more than that to be available.
     Memory(u64),
-    /// The end of the disk pressure.
+    /// The task must wait for the disk pressure to end.
     Disk,
 }
 
@@ -157,34 +157,35 @@ pub(crate) enum EvictedFor {
 pub(crate) struct Run {
     pub(crate) number: u32,
     pub(crate) stage: Stage,
-    /// Set once it was told to end.
+    /// Set once the run has been signalled to stop.
     pub(crate) termination: Option<Termination>,
-    /// `record.pending_update` is being applied to it: the version.
+    /// The version of `record.pending_update`, while it is being applied to the container.
     pub(crate) updating_to: Option<Version>,
-    /// Which limit it exceeded, or why it is evicted, for users.
+    /// Tells users which limit the run exceeded, or why it is being evicted.
     pub(crate) limit_exceeded: Option<String>,
-    /// It must end without its grace period.
+    /// The run must be killed without a grace period.
     pub(crate) kill_now: bool,
-    /// Its start was cancelled.
+    /// The start of the run was cancelled.
     pub(crate) abandoned: bool,
     /// The container runs its init processes; the main process has not started.
     pub(crate) initializing: bool,
-    /// Without health checks: it has run for the task's `settle` time.
+    /// The run has lasted for the task's `settle` time. Used only for tasks without health checks.
     pub(crate) settled: bool,
-    /// Monotonic time since which it has been ready without interruption.
+    /// The monotonic time since which the run has been continuously ready.
     pub(crate) ready_since: Option<u64>,
-    /// That was for the task's `watch` time.
+    /// The run has been continuously ready for the task's `watch` time.
     pub(crate) watched: bool,
     pub(crate) gate: GateState,
-    /// Its address in the node's private network.
+    /// The container's address in the node's private network.
     pub(crate) address: Option<Ipv4Addr>,
-    /// Its ports accept connections.
+    /// The container's ports accept connections.
     pub(crate) listening: bool,
     pub(crate) withdrawal: Withdrawal,
     pub(crate) checks: Checks,
     /// Processes that the OOM killer killed while the run continued.
     pub(crate) oom_kills: Option<Killed>,
-    /// Its memory limit before it was raised in place, and until when kills may still be due to that.
+    /// The memory limit before it was raised in place, and the time until which OOM kills are still
+    /// attributed to that limit.
     pub(crate) raised_from: Option<(u64, u64)>,
 }
 
@@ -192,7 +193,8 @@ pub(crate) struct Run {
 pub(crate) enum Stage {
     #[default]
     Starting,
-    /// `since`: monotonic time at which this agent first saw it; `ran_ms`: how long it had run before.
+    /// The container is running. `since` is the monotonic time at which this agent first saw it, and `ran_ms`
+    /// is how long it had run before that.
     Running {
         pid: u32,
         since: u64,
@@ -206,7 +208,7 @@ pub(crate) enum Stage {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Termination {
     pub(crate) wall_ms: u64,
-    /// Monotonic time of SIGKILL. None: it was already sent.
+    /// The monotonic time at which to send SIGKILL, or `None` if it has been sent.
     pub(crate) kill_at: Option<u64>,
     pub(crate) notice: Notice,
 }
@@ -214,7 +216,7 @@ pub(crate) struct Termination {
 /// How much of its grace period a run gets when it is stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Notice {
-    /// None: SIGKILL at once.
+    /// An immediate SIGKILL.
     None,
     /// SIGTERM, and SIGKILL before the end of the grace period.
     Short,
@@ -296,7 +298,8 @@ impl Task {
         }
     }
 
-    /// Monotonic time at which the current run will have lasted for the task's `settle` time. None: it has, or need not.
+    /// Returns the monotonic time at which the current run completes the task's `settle` time, or `None` if
+    /// it already has or does not need to.
     pub(crate) fn settles_at(&self) -> Option<u64> {
         let run = self.run.as_ref().filter(|run| !run.initializing && !run.settled)?;
         let spec = &self.record.spec;
@@ -308,8 +311,8 @@ impl Task {
         }
     }
 
-    /// Monotonic time at which the current run will have been ready for the task's `watch` time. None: it is not ready, or need
-    /// not be watched.
+    /// Returns the monotonic time at which the current run will have been ready for the task's `watch` time,
+    /// or `None` if it is not ready or needs no watch.
     pub(crate) fn watched_at(&self) -> Option<u64> {
         let since = self.run.as_ref()?.ready_since.filter(|_| !self.is_batch())?;
         Some(since.saturating_add(self.record.spec.watch_ms))
@@ -324,20 +327,21 @@ impl Task {
             && !self.is_on_trial()
     }
 
-    /// For users: `running init processes: migrate`.
+    /// Returns a status text such as `running init processes: migrate`.
     pub(crate) fn init_processes(&self) -> String {
         let processes = self.record.spec.container.processes.iter().filter(|p| p.kind == ProcessKind::Init);
         let names: Vec<&str> = processes.map(|p| p.name.as_str()).collect();
         format!("running init processes: {}", names.join(", "))
     }
 
-    /// Whether it still counts in the allocations (PROTOCOL 20): until the outcome is on disk (else a new agent would run it
-    /// again) and the cgroup is removed.
+    /// Returns whether the task counts in the node's allocations (PROTOCOL 20). It does until its cgroup is
+    /// removed and its outcome is on disk, because a restarted agent would otherwise run it again.
     pub(crate) fn holds_resources(&self) -> bool {
         self.stored != Stored::Outcome || self.run.is_some()
     }
 
-    /// Its limits as the allocations count them: during an update in place, the larger value of each resource.
+    /// Returns the limits that count in the allocations. During an update in place, the larger value of each
+    /// resource applies.
     pub(crate) fn held(&self) -> Resources {
         let mut held = self.record.spec.limit.clone();
         if let Some(next) = &self.record.pending_update {
@@ -351,13 +355,14 @@ impl Task {
         self.record.spec.estimate && self.is_allocated() && self.record.preemption.is_none()
     }
 
-    /// Its reservation now: what it is expected to need.
+    /// Returns the task's current reservation, which is what it is expected to need.
     pub(crate) fn reservation(&self) -> Resources {
         self.need.reservation(&self.held())
     }
 
-    /// Why this run ended. An exit before SIGTERM was the task's own. In the same millisecond it counts as an answer to
-    /// SIGTERM: to count a success wrongly would lose work, to miss one only repeats it.
+    /// Determines why the run ended. An exit before SIGTERM was the task's own. An exit in the same
+    /// millisecond is attributed to SIGTERM, because a false success loses work, while a missed success only
+    /// repeats it.
     pub(crate) fn cause(&self, ended: &ContainerExit) -> Cause {
         // An earlier agent may have sent the first SIGTERM.
         let stopping = self.record.stopping.as_ref().and_then(|s| s.sigterm_ms);
@@ -400,9 +405,10 @@ impl Task {
         if is_normal { RunOutcome::Normal } else { RunOutcome::Failed }
     }
 
-    /// For a run that the node stopped with SIGTERM: whether it ended by itself or had its whole grace period.
+    /// Returns whether a run that was sent SIGTERM either exited by itself or got its full grace period.
+    /// Returns `None` for other runs.
     pub(crate) fn notified(&self, ended: &ContainerExit, cause: Cause) -> Option<bool> {
-        // It ended for another reason first.
+        // The run ended for another reason first.
         if matches!(cause, Cause::Exited | Cause::OomLimit | Cause::OomHost | Cause::ShimLost) {
             return None;
         }
@@ -419,7 +425,8 @@ impl Task {
         }
     }
 
-    /// Lets it start again at this monotonic time. With a bundle, the run did start: the next one needs a new number.
+    /// Schedules a restart at the monotonic time `at_ms`. If the previous run has a bundle, it did start, so
+    /// the next one needs a new number.
     pub(crate) fn schedule_restart(&mut self, at_ms: u64) {
         self.goal = Goal::Run;
         self.not_before = at_ms;
@@ -430,7 +437,7 @@ impl Task {
         }
     }
 
-    /// Counts a failure, and returns the pause before the next start.
+    /// Counts a failure, and returns the backoff before the next start.
     pub(crate) fn back_off(&mut self, ran_ms: u64, fault: Fault) -> u64 {
         if ran_ms >= BACKOFF_RESET_MS {
             self.failures = 0;
@@ -440,7 +447,8 @@ impl Task {
         if fault == Fault::Job { MAX_BACKOFF_MS } else { pause }
     }
 
-    /// A new version, or a requested restart: earlier failures do not count any more, except against a batch task's retries.
+    /// Clears the failure count after a new version or a requested restart. A batch task's failures still
+    /// count against its retries.
     pub(crate) fn reset_failures(&mut self) {
         if !self.is_batch() {
             self.record.failures = 0;
@@ -448,12 +456,12 @@ impl Task {
     }
 }
 
-/// The pause before a start, after this many earlier pauses.
+/// Returns the next backoff, given the number of earlier backoffs.
 pub(super) fn backoff_ms(pauses: u32) -> u64 {
     MIN_BACKOFF_MS.saturating_mul(1 << pauses.min(16)).min(MAX_BACKOFF_MS)
 }
 
-/// The sum of the first pauses of a task that keeps failing.
+/// Returns the sum of the first `pauses` backoffs of a task that keeps failing.
 pub(crate) fn total_backoff_ms(pauses: u32) -> u64 {
     (0..pauses.min(16)).map(backoff_ms).sum::<u64>() + u64::from(pauses.saturating_sub(16)) * MAX_BACKOFF_MS
 }

@@ -22,7 +22,8 @@ use crate::{
     refusal::update_refusal,
 };
 
-/// Kills by the OOM killer are counted every two seconds, so some of an earlier limit are reported after it was raised.
+/// OOM kills are polled every two seconds, so kills at the old limit may still be reported after it was
+/// raised.
 const OOM_REPORT_DELAY_MS: u64 = 5_000;
 
 impl NodeCore {
@@ -30,7 +31,7 @@ impl NodeCore {
         let Offer { key, generation, version, spec, .. } = update;
         let copy = CopyId { key, generation };
         let Some(task) = self.tasks.get(&copy) else {
-            // The next report is the answer.
+            // The next report serves as the response.
             match self.seen(key) {
                 Some(_) => self.dirty.insert(key),
                 None => self.gone.insert(key),
@@ -39,12 +40,12 @@ impl NodeCore {
         };
         let record = &task.record;
         if task.is_leaving() || record.version == version {
-            // The next report is the answer.
+            // The next report serves as the response.
             self.dirty.insert(copy.key);
             return;
         }
         if record.pending_update.as_ref().is_some_and(|next| next.version == version) {
-            // The answer follows when it is done.
+            // This update is already in progress, and is reported when it completes.
             return;
         }
         self.update_task_list();
@@ -96,7 +97,7 @@ impl NodeCore {
         let Some(task) = self.tasks.get_mut(&copy).filter(|t| t.update_write.is_none()) else { return };
         let Some(next) = &task.record.pending_update else { return };
         if task.record.outcome.is_some() {
-            // It ended with its old values.
+            // The task has already ended with its old spec.
             task.record.pending_update = None;
             return;
         }
@@ -167,7 +168,8 @@ impl NodeCore {
         task.record.spec = spec;
         task.reset_failures();
         if other_limits {
-            // What failed had other limits: this version starts at once, and without a record of failures.
+            // The failures happened under different limits, so start this version immediately and clear the
+            // failure history.
             task.failures = 0;
             task.not_before = 0;
         }

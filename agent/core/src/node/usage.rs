@@ -19,9 +19,9 @@ use super::{
 };
 use crate::{event::RunId, record::CopyId, slowness};
 
-/// Usage is reported when it has changed by more than one in so many parts of the limit,
+/// Usage is reported when it has changed by more than the limit divided by this value.
 const MIN_CHANGE_DIVISOR: u64 = 20;
-/// or, without a limit, by more than this.
+/// The usage of a resource without a limit is reported when it has changed by more than this.
 const MIN_CHANGE_UNLIMITED: u64 = 64 << 20;
 /// Pressure is reported when a share of time has changed by more than this.
 const MIN_PRESSURE_CHANGE_PERMILLE: u64 = 200;
@@ -50,7 +50,7 @@ impl NodeCore {
         self.sample_usage();
     }
 
-    /// Placement does not use it, so a small change waits for the next report.
+    /// Records pressure measurements. Placement does not use them, so small changes wait for the next report.
     pub(crate) fn on_strained(&mut self, strains: BTreeMap<RunId, ResourcePressure>) {
         for (id, strain) in strains {
             if let Some(task) = self.tasks.get_mut(&id.copy()).filter(|task| task.run_id() == Some(id)) {
@@ -59,7 +59,7 @@ impl NodeCore {
                 }
                 let spec = &task.record.spec;
                 let cpu_milli = task.usage.get(CPU);
-                // A task with a limit for IO waits for that.
+                // Skip tasks with an I/O limit, whose waits come from that limit and not from a slow node.
                 if spec.container.is_latency_sensitive(spec.band)
                     && spec.container.io.is_unlimited()
                     && slowness::is_busy(&strain, cpu_milli)
@@ -94,7 +94,7 @@ impl NodeCore {
         self.tasks.values().filter(is_measured).map(row).collect()
     }
 
-    /// What has become slow on this node, at this monotonic time.
+    /// Returns which part of this node is slow at the monotonic time `now_ms`, if any.
     pub fn slow_part(&self, now_ms: u64) -> Option<SlowPart> {
         self.slowness.slow_part(now_ms)
     }

@@ -14,7 +14,7 @@ use super::{Active, PlacerCore};
 
 /// Nodes that are lost within this time count together.
 const LOSS_WINDOW_MS: u64 = 60_000;
-/// The rate is per second.
+/// How often the brake's budget is refilled. Its rate is defined per second.
 const REFILL_INTERVAL_MS: u64 = 1_000;
 
 /// The nodes that were lost recently. Times are monotonic.
@@ -23,7 +23,7 @@ pub(super) struct Losses {
     at_ms: BTreeMap<NodeId, u64>,
     /// The ledger's index at the last loss.
     applied: u64,
-    /// When the next second begins.
+    /// When the budget is next refilled.
     refill_ms: u64,
 }
 
@@ -35,12 +35,12 @@ impl Losses {
 }
 
 impl Active {
-    /// Turns the brake on or off, and begins its next second. Returns whether a new plan is needed.
+    /// Turns the brake on or off, and refills its budget. Returns whether a new plan is needed.
     pub(super) fn update_brake(&mut self, now: Now) -> bool {
         if self.view.brake.is_some() && now.mono_ms < self.losses.refill_ms {
             return false;
         }
-        // While tasks wait, losses do not expire: all of these would start at once.
+        // Losses do not expire while tasks are waiting, because those tasks would then all start at once.
         let is_in_use = self.view.brake.is_some_and(|brake| brake.left == 0);
         self.losses.at_ms.retain(|id, at_ms| {
             self.view.nodes.get(id).is_some_and(|node| node.status == NodeStatus::Gone)
@@ -61,7 +61,7 @@ impl Active {
 }
 
 impl PlacerCore {
-    /// None: the brake is off, or this node is not the placer.
+    /// Returns the state of the brake, or `None` if it is off or this node is not the placer.
     pub fn brake(&self) -> Option<BrakeState> {
         let Brake { nodes, rate, .. } = self.view()?.1.brake?;
         let waiting = self.plan()?.pending.ranges().filter(|(.., pending)| {

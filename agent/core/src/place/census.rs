@@ -1,4 +1,5 @@
-//! The condition of each task, without copies of reports: the input of `problems` and `summary`. It costs far less than `rows`.
+//! Computes the condition of every task, as input for `problems` and `summary`. It borrows reports instead of
+//! cloning them, which makes it far cheaper than `rows`.
 
 use std::collections::BTreeMap;
 
@@ -23,11 +24,11 @@ use super::{Active, PlacerCore, TaskRow, jobs::is_outdated};
 pub(crate) struct Census<'a> {
     active: &'a Active,
     pub(crate) wanted: &'a DesiredJob,
-    /// By index.
+    /// The tasks, sorted by index.
     pub(crate) tasks: Vec<Counted<'a>>,
 }
 
-/// One task, or consecutive tasks without a copy that wait for the same.
+/// One task, or a range of consecutive tasks that have no copy and are pending for the same reason.
 pub(crate) struct Counted<'a> {
     pub(crate) index: u32,
     pub(crate) count: u32,
@@ -48,7 +49,7 @@ pub(crate) struct Located<'a> {
 }
 
 impl PlacerCore {
-    /// All jobs, by name.
+    /// Returns the census of every job, sorted by name.
     pub(crate) fn census(&self) -> Vec<Census<'_>> {
         let Some(active) = &self.active else { return Vec::new() };
         let mut copies: BTreeMap<Uid, Vec<Located<'_>>> = BTreeMap::new();
@@ -84,7 +85,8 @@ impl PlacerCore {
         node.tasks.iter().map(row).collect()
     }
 
-    /// The monotonic time at which a node that has reported to this placer was heard last. None while it is connected.
+    /// Returns the monotonic time at which a disconnected node was last heard from. Returns `None` if it is
+    /// connected or has never reported to this placer.
     pub(crate) fn last_heard_ms(&self, id: NodeId) -> Option<u64> {
         let active = self.active.as_ref()?;
         let (node, link) = active.view.nodes.get(&id).zip(active.links.get(&id))?;
@@ -141,7 +143,7 @@ impl Active {
         Census { active: self, wanted, tasks }
     }
 
-    /// The newest failure record of each index that is about its present version.
+    /// Returns the newest failure record of each index, considering only its current version.
     fn failures(&self, wanted: &DesiredJob) -> BTreeMap<u32, &FailureRecord> {
         let nodes = self.planner.nodes_with_failures(wanted.uid());
         let records =
@@ -158,7 +160,7 @@ impl Located<'_> {
         self.node.status != NodeStatus::Gone && self.report.state.holds_resources()
     }
 
-    /// As `covey tasks` shows it.
+    /// Returns the state that `covey tasks` shows.
     pub(super) fn state(self) -> State {
         let Located { node, report, .. } = self;
         match node.status {
@@ -190,7 +192,7 @@ impl Located<'_> {
 }
 
 impl<'a> Census<'a> {
-    /// Of a scheduled run: the job with the schedule.
+    /// For a scheduled run, returns the job that defines the schedule.
     pub(crate) fn parent(&self) -> Option<Uid> {
         self.wanted.record.run.as_ref()?;
         Some(self.active.intent.jobs.get(&self.wanted.key.base())?.uid())
@@ -202,7 +204,7 @@ impl<'a> Census<'a> {
         self.wanted.record.run.is_some() && self.active.intent.runs(&self.wanted.key.base()).any(is_later)
     }
 
-    /// Of a job with a schedule: the run that keeps later ones from starting.
+    /// For a job with a schedule, returns the run that is blocking later ones.
     pub(crate) fn blocking_run(&self, wall_ms: u64) -> Option<BlockingRun<'a>> {
         timed::blocking_run(&self.active.intent, self.wanted, wall_ms)
     }
@@ -231,7 +233,8 @@ impl<'a> Census<'a> {
         task.copy.map(|copy| (copy.id, copy.report)).or_else(last)
     }
 
-    /// The same as `PlacerCore::job` and `update_status`. Unless an update is open, it makes only the rows that decide the state.
+    /// Returns the results of `PlacerCore::job` and `update_status` more cheaply. Unless an update is open,
+    /// it builds only the rows that determine the job's state.
     pub(crate) fn status(&self) -> (JobSummary, Option<JobUpdate>) {
         let Census { active, wanted, tasks } = self;
         let desired = || tasks.iter().filter(|task| wanted.verdict(task.index) == Verdict::Wanted);

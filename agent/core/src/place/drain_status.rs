@@ -1,4 +1,4 @@
-//! How the drain of a node stands.
+//! The progress of a node's drain.
 
 use placement::{ids::NodeId, obstacle::Obstacle};
 use wire::documents::node::{BlockedTask, Drain};
@@ -6,12 +6,13 @@ use wire::documents::node::{BlockedTask, Drain};
 use super::PlacerCore;
 use crate::text::rfc3339;
 
-/// Jobs that are named for one node.
+/// The maximum number of blocking jobs listed for one node.
 const MAX_BLOCKERS: usize = 10;
 
 impl PlacerCore {
-    /// Names one task of each job whose tasks cannot leave now, and why. Those that only wait for their turn come last.
-    /// None: the node is not being drained, or this node is not the placer.
+    /// Lists one task of each job that cannot leave the node yet, with the reason. Tasks that are merely
+    /// waiting for their turn come last. Returns `None` if the node is not draining, or if this node is not
+    /// the placer.
     pub fn drain_status(&self, id: NodeId) -> Option<Drain> {
         let node = self.view()?.1.nodes.get(&id).filter(|node| node.draining)?;
         let blocked = &self.plan()?.blocked;
@@ -20,7 +21,7 @@ impl PlacerCore {
         copies.sort_by_key(|(_, obstacles)| obstacles.iter().all(|obstacle| obstacle.reason.is_passing()));
         copies.dedup_by_key(|(copy, _)| copy.key.uid);
         let blocked = copies.into_iter().take(MAX_BLOCKERS).map(|(copy, obstacles)| {
-            // That the node is being drained is no news here.
+            // The drain itself is an obvious obstacle here, so list it only if there is no other.
             let is_news = |obstacle: &&Obstacle| {
                 obstacles.len() == 1 || obstacle.reason != placement::obstacle::Infeasible::Draining
             };

@@ -1,4 +1,5 @@
-//! Ends a freeze at its time, and says what waits for it. What a freeze stops is the planner's matter.
+//! Ends a freeze when it expires, and reports the work that it is holding up. The planner enforces the freeze
+//! itself.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +12,7 @@ use placement::{
 
 use super::{Active, PlacerAction, PlacerCore, schedules::CLOCK_CHECK_INTERVAL_MS};
 
-/// An end that is not applied within this time is proposed again.
+/// A thaw that is not applied within this time is proposed again.
 const THAW_RETRY_INTERVAL_MS: u64 = 1_000;
 
 /// What would happen now if the cell were not frozen.
@@ -24,7 +25,7 @@ pub(crate) struct WaitingForThaw {
 }
 
 impl Active {
-    /// Returns the monotonic time at which to look again.
+    /// Proposes the thaw if the freeze has expired. Returns the monotonic time of the next check.
     pub(super) fn end_freeze(&mut self, now: Now) -> Option<u64> {
         let until_ms = self.intent.freeze.as_ref()?.until_ms?;
         if now.wall_ms < until_ms {
@@ -36,7 +37,8 @@ impl Active {
 }
 
 impl PlacerCore {
-    /// None: the cell is not frozen, or this node is not the placer.
+    /// Returns the work that the freeze is holding up, or `None` if the cell is not frozen or this node is
+    /// not the placer.
     pub(crate) fn waiting_for_thaw(&self) -> Option<WaitingForThaw> {
         let Active { intent, view, plan, .. } =
             self.active.as_ref().filter(|active| active.intent.freeze.is_some())?;

@@ -16,7 +16,8 @@ use wire::{Offer, PlacerCommand, TaskMove, ToAgent};
 use super::{Active, Completing, PlacerAction, timeouts::PROPOSAL_RETRY_INTERVAL_MS};
 
 impl Active {
-    /// Plans and sends commands until a plan is empty. That is the second one, unless a command released capacity for another.
+    /// Plans and sends commands until a plan is empty. That usually takes two rounds, unless one command
+    /// frees capacity for another.
     pub(super) fn replan(&mut self, now: Now) {
         self.repeat_stops();
         for _ in 0..4 {
@@ -69,7 +70,7 @@ impl Active {
             self.send(node, PlacerCommand::CancelSuccessor { key, generation });
         }
         for (node, key, generation) in plan.ended_gates {
-            // Until the node says that it still reads them.
+            // Assume that the gate has ended, unless the node reports it again.
             self.update_view(node, |node| node.tasks.get_mut(&key)?.gate.take());
             self.send(node, PlacerCommand::EndGate { key, generation });
         }
@@ -127,7 +128,8 @@ impl Active {
         self.send_or_hold(node, Box::new(offer));
     }
 
-    /// From where a task moves to this node, and why. None if it was nowhere else before.
+    /// Describes which node a task is moving from, and why. Returns `None` if it was not on another node
+    /// before.
     fn moved(&mut self, key: TaskKey, to: NodeId) -> Option<TaskMove> {
         let planned = self.move_reasons.remove(&key);
         let (from, report) = self.last.get(key, &self.view).filter(|(from, _)| *from != to)?;
@@ -171,7 +173,8 @@ impl Active {
         }
     }
 
-    /// A node keeps the record of a success until its own copy of the ledger has the completion (PROTOCOL 30).
+    /// Tells a node to delete a task's record. The node keeps the record of a success until its own copy of
+    /// the ledger has the completion (PROTOCOL 30).
     fn forget(&mut self, node: NodeId, key: TaskKey) {
         let mut has_succeeded = false;
         self.update_view(node, |node| {
@@ -185,7 +188,7 @@ impl Active {
         }
     }
 
-    /// Plans contain commands for live nodes only, so there is a session.
+    /// Sends a command on the node's session. Plans address only live nodes, which always have one.
     pub(super) fn send(&mut self, node: NodeId, order: PlacerCommand) {
         if let Some(session) = self.links.get(&node).and_then(|l| l.session) {
             self.out.push(PlacerAction::Send { node, message: ToAgent::new(session, order) });

@@ -20,10 +20,11 @@ use super::{
 };
 use crate::text::rfc3339;
 
-/// A row has so many sentences about nodes that a system job leaves out.
+/// The maximum number of reasons listed for why a system job skips nodes.
 const MAX_EXCLUDED: usize = 5;
 
 impl PlacerCore {
+    /// Returns a summary of every job. The list is empty if this node is not the placer.
     pub fn jobs(&self) -> Vec<JobSummary> {
         let Some(active) = &self.active else { return Vec::new() };
         let mut rows: BTreeMap<JobKey, Vec<TaskRow>> = BTreeMap::new();
@@ -35,6 +36,7 @@ impl PlacerCore {
         jobs.map(|wanted| active.job_row(wanted, rows.get(&wanted.key).unwrap_or(&none))).collect()
     }
 
+    /// Returns the summary of a job, or `None` if it does not exist or this node is not the placer.
     pub fn job(&self, job: &JobKey) -> Option<JobSummary> {
         let active = self.active.as_ref()?;
         Some(active.job_row(active.intent.jobs.get(job)?, &active.task_rows(Some(job))))

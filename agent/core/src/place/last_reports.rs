@@ -1,5 +1,7 @@
-//! The newest report of each task, for tasks that have no copy later. It is copied only when it leaves its node's view: a copy of each
-//! report would be a third of a placer's memory, and of the time in which a new one reads the reports.
+//! Remembers the newest report of each task, so that it remains available after the copy is gone.
+//!
+//! A report is cloned only when it leaves its node's view. Cloning every report would account for a third of
+//! the placer's memory, and a third of the time that a new placer needs to read the reports.
 
 use std::{collections::BTreeMap, ops::RangeInclusive};
 
@@ -19,7 +21,7 @@ pub(super) struct LastReports(BTreeMap<TaskKey, Last>);
 struct Last {
     node: NodeId,
     generation: Generation,
-    /// None: the view of the node has it.
+    /// The saved report, or `None` while it is still in the node's view.
     report: Option<Box<Report>>,
 }
 
@@ -33,7 +35,8 @@ impl LastReports {
         Some((*node, report.as_deref().or_else(|| view.nodes.get(node)?.tasks.get(&key))?))
     }
 
-    /// Notes a report that is in the view of `node`, unless a newer generation is known. Returns whether the task is new here.
+    /// Records that the view of `node` has this report, unless a newer generation is known. Returns true if
+    /// the task was not tracked before.
     pub(super) fn note(&mut self, node: NodeId, report: &Report) -> bool {
         let before = self.0.len();
         let generation = report.generation;
@@ -51,7 +54,7 @@ impl LastReports {
         }
     }
 
-    /// The same for all tasks of the node.
+    /// Saves the reports of all of a node's tasks. Must be called before its view is cleared or removed.
     pub(super) fn save_all(&mut self, id: NodeId, node: &NodeView) {
         node.tasks.keys().for_each(|key| self.save(id, node, *key));
     }
@@ -68,7 +71,7 @@ impl LastReports {
         delta.gone.iter().chain(replaced).for_each(|key| self.save(id, node, *key));
     }
 
-    /// Of these tasks, forgets those that `counts` denies.
+    /// Removes the tasks in `keys` for which `counts` returns false.
     pub(super) fn retain_in(&mut self, keys: RangeInclusive<TaskKey>, counts: impl Fn(&TaskKey) -> bool) {
         self.0.extract_if(keys, |key, _| !counts(key)).for_each(drop);
     }

@@ -1,4 +1,5 @@
-//! A read-only view of the cell while no placer answers, from the newest ledger that a node has and the nodes' own reports.
+//! A read-only view of the cell for when no placer responds. It is built from the newest available ledger and
+//! the nodes' own reports.
 
 use std::sync::Arc;
 
@@ -24,8 +25,8 @@ pub fn self_report(core: &NodeCore, applied: u64, voter: bool) -> NodeSnapshot {
 }
 
 impl PlacerCore {
-    /// The view of a placer that has reports of these nodes and of no other. A desired task that no node reports is `unknown`
-    /// if the report of a member is missing, and otherwise `pending`.
+    /// Builds the view that a placer would have with only these nodes' reports. A desired task that no node
+    /// reports is `unknown` if any member's report is missing, and `pending` otherwise.
     pub fn from_node_reports(ledger: Arc<Ledger>, parts: Vec<NodeSnapshot>, now: Now) -> PlacerCore {
         let mut active = Active::new(PlacerConfig::default(), Activation::default(), ledger, now);
         // There was no activation, so no member is newer than it.

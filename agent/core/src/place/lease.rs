@@ -1,11 +1,15 @@
-//! When this node acts as the placer (PROTOCOL 3, 5, 6): it leads the ledger, its own activation is applied, and a majority of
-//! the voters answered recently. No I/O: the agent calls `update` before it passes an event to the placer's core, whenever its
-//! role or the ledger may have changed, and four times a second for the quorum; then it carries out the returned step.
+//! Decides when this node acts as the placer: it must lead the ledger, its own activation must be applied,
+//! and a quorum must have responded recently (PROTOCOL 3, 5, 6).
+//!
+//! This module does no I/O. The agent calls `update` and executes the returned step. It does so before
+//! passing an event to the placer's core, whenever its role or the ledger may have changed, and four times a
+//! second to check the quorum.
 
 use placement::ids::{Activation, NodeId};
 
-/// E of PROTOCOL 6: the maximum age of the last heartbeats that a majority has answered. It is below the 500 ms for which
-/// voters refuse to vote after a leader's message, so that the old placer stops sending before a new leader can be elected.
+/// The maximum age of the last heartbeats acknowledged by a quorum (E in PROTOCOL 6). Voters refuse to vote
+/// for 500 ms after a leader's message, so this shorter limit stops the old placer before a new leader can be
+/// elected.
 pub const MAX_QUORUM_AGE_MS: u64 = 400;
 
 /// A placer without a quorum for this long steps down, and users are told that there is no placer. Until then it only sends no
@@ -18,7 +22,7 @@ pub struct LeaderObservation {
     /// The term that this node leads, and the number of the Raft core's start. A restarted core may lead the same term again,
     /// but needs a new activation.
     pub leading_term: Option<(u64, u64)>,
-    /// Time since the newest heartbeats were sent that a majority has answered.
+    /// The time since the newest heartbeats acknowledged by a quorum were sent.
     pub quorum_age_ms: Option<u64>,
     /// The activation in the ledger as applied on this node, and the node that it names.
     pub activation: Activation,
@@ -31,7 +35,7 @@ impl LeaderObservation {
         self.leading_term.filter(|_| self.quorum_age_ms.is_some_and(|age| age < MAX_QUORUM_AGE_MS))
     }
 
-    /// Whether it has had no quorum for so long that it must step down.
+    /// Returns whether the quorum has been lost for so long that the placer must step down.
     fn alone(&self) -> bool {
         self.quorum_age_ms.is_none_or(|age| age >= STEP_DOWN_TIMEOUT_MS)
     }
@@ -61,7 +65,7 @@ enum Phase {
     },
 }
 
-/// Kept by each node from its start.
+/// Tracks whether this node is the placer. Every node maintains one from startup.
 #[derive(Debug, Clone)]
 pub struct PlacerLease {
     me: NodeId,
@@ -73,7 +77,7 @@ impl PlacerLease {
         PlacerLease { me, phase: Phase::Idle }
     }
 
-    /// The activation under which it acts as the placer.
+    /// Returns the activation under which this node acts as the placer, if any.
     pub fn activation(&self) -> Option<Activation> {
         match self.phase {
             Phase::Acting { activation, .. } => Some(activation),
@@ -81,11 +85,13 @@ impl PlacerLease {
         }
     }
 
-    /// Whether it may send commands now. If not, the agent passes no events to the placer's core, so the core sends nothing.
+    /// Returns whether the placer may send commands now. If not, the agent withholds events from the placer's
+    /// core, so the core sends nothing.
     pub fn is_active(&self, observation: &LeaderObservation) -> bool {
         matches!(self.phase, Phase::Acting { term, .. } if observation.lease() == Some(term))
     }
 
+    /// Applies the current leadership state, and returns the step that the agent must take, if any.
     pub fn update(&mut self, observation: &LeaderObservation) -> Option<LeaseStep> {
         match self.phase {
             Phase::Idle => {
@@ -106,8 +112,10 @@ impl PlacerLease {
         }
     }
 
-    /// `done`: the proposed activation is applied on this node; otherwise that is not known. If this returns None, a later
-    /// `update` proposes again; wait a little before it.
+    /// Handles the result of proposing an activation. `done` is true if it was applied on this node, and
+    /// false if the outcome is unknown.
+    ///
+    /// If this returns `None`, the next `update` proposes again, so the caller should back off briefly.
     pub fn on_proposal_result(&mut self, done: bool, observation: &LeaderObservation) -> Option<LeaseStep> {
         let Phase::Proposing { term } = self.phase else { return None };
         self.phase = Phase::Idle;

@@ -10,7 +10,7 @@ use super::{Active, PlacerConfig};
 
 /// Membership declares a member dead after it has been suspected for at least this long.
 pub const MIN_SUSPICION_MS: u64 = 800;
-/// So many sessions with live nodes are opened at once (PROTOCOL 137).
+/// The maximum number of sessions with live nodes that are opened concurrently (PROTOCOL 137).
 pub const MAX_OPENING_SESSIONS: usize = 64;
 
 /// A node whose turn it is in an upgrade may be silent for this long: its new agent may need three starts (PROTOCOL 261).
@@ -22,17 +22,18 @@ pub(super) struct Link {
     pub(super) session: Option<SessionId>,
     /// Number of the next report; 0 before the full report.
     pub(super) next: u64,
-    /// Monotonic time of its last message; at first, of the activation (PROTOCOL 13).
+    /// The monotonic time of the member's last message, initially that of the activation. The timeout for
+    /// gone nodes counts from here (PROTOCOL 13).
     pub(super) heard_ms: u64,
     /// Monotonic time at which membership declared it dead.
     pub(super) dead_ms: Option<u64>,
-    /// `MachineSilent` has followed that verdict.
+    /// Whether `MachineSilent` was received after the member was declared dead.
     pub(super) machine_silent: bool,
     /// It is the node's turn in an upgrade.
     pub(super) upgrading: bool,
     /// Like `heard_ms`, but the end of a session does not count.
     pub(super) traffic_ms: u64,
-    /// Monotonic time of the oldest offer without an answer.
+    /// The monotonic time of the oldest unanswered offer.
     pub(super) offered_ms: Option<u64>,
     /// Digests of the node's list of services, until they are compared.
     pub(super) service_digests: Option<Vec<u32>>,
@@ -41,8 +42,8 @@ pub(super) struct Link {
 }
 
 impl Link {
-    /// The time at which the node counts as disconnected or gone if it stays silent. `turn_ms`: the time at which the placer
-    /// has last opened a first session, if nodes have to wait for their turn.
+    /// Returns when the node will count as disconnected or gone if it stays silent. If nodes have to queue
+    /// for their first session, `turn_ms` is when the placer last opened one.
     pub(super) fn deadline(&self, node: &NodeView, config: &PlacerConfig, turn_ms: u64) -> Option<u64> {
         let silent = |since: u64| since.saturating_add(config.silent_after_ms);
         // Silence alone must not end a longer `lost-after` early (PROTOCOL 12).
@@ -52,13 +53,15 @@ impl Link {
             (None, _) if self.upgrading && !self.machine_silent => {
                 Some(self.heard_ms.saturating_add(UPGRADE_SILENCE_MS.max(config.lost_after_ms)))
             }
-            // PROTOCOL 137.
+            // The node may still be queued, because only a limited number of sessions open at once (PROTOCOL
+            // 137).
             (None, NodeStatus::NotReported) if self.dead_ms.is_none() => {
                 Some(gone(self.heard_ms.max(turn_ms)))
             }
             // A live session has precedence over membership (PROTOCOL 13).
             (None, _) => {
-                // PROTOCOL 133.
+                // If the whole machine is silent, `lost-after` counts from the suspicion instead of the
+                // verdict (PROTOCOL 133).
                 let since = |dead_ms: u64| match self.machine_silent {
                     true => dead_ms.saturating_sub(MIN_SUSPICION_MS).max(self.traffic_ms),
                     false => dead_ms.max(self.heard_ms),
@@ -77,7 +80,7 @@ impl Link {
 }
 
 impl Active {
-    /// Notes whose turn it is in the newer ledger.
+    /// Updates which nodes are currently being upgraded, according to the new ledger.
     pub(super) fn apply_upgrade(&mut self, ledger: &Ledger) {
         for id in
             [&*self.ledger, ledger].iter().filter_map(|it| it.running_upgrade()).flat_map(|it| &it.turn.nodes)

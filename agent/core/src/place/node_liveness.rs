@@ -13,7 +13,8 @@ use placement::{
 
 use super::PlacerEvent;
 
-/// Kept by every node from its start, not only by the placer, since the time of the last change matters.
+/// Tracks which members are alive, and since when. Every node maintains this from startup, so that it knows
+/// those times when it becomes the placer.
 #[derive(Debug, Clone, Default)]
 pub struct NodeLiveness {
     seen: BTreeMap<NodeId, Verdict>,
@@ -52,13 +53,16 @@ impl NodeLiveness {
         news
     }
 
-    /// The events for a placer's core that was just activated, and so takes all members for alive.
+    /// Returns the initial events for a newly activated placer core, which otherwise assumes that all members
+    /// are alive.
     pub fn member_events(&self) -> Vec<PlacerEvent> {
         self.seen.iter().filter_map(|(id, known)| verdict(*id, *known)).collect()
     }
 
-    /// Input for `placement::voters::next_step`. `rack`: the node's label, empty if it has none; `drained`, `leaving`: from the
-    /// ledger; `silent`: set if the node does not answer the leader.
+    /// Builds the input for `placement::voters::next_step`.
+    ///
+    /// `rack` returns a node's rack label, or an empty string. `drained` and `leaving` come from the ledger.
+    /// `silent` returns a value if the node does not respond to the leader.
     pub fn voter_candidates(
         &self,
         rack: impl Fn(NodeId) -> String,

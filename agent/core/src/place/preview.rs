@@ -16,17 +16,19 @@ use wire::documents::diff::JobDiff;
 use super::PlacerCore;
 
 impl PlacerCore {
-    /// A copy of the state, for computations outside of the placer's loop. None: this node is not the placer.
+    /// Copies the state for computations outside of the placer's loop. Returns `None` if this node is not the
+    /// placer.
     pub fn forecast(&self) -> Option<Forecast> {
         let active = self.active.as_ref()?;
         Some(Forecast::new((*active.ledger).clone(), &active.intent, active.view.clone()))
     }
 }
 
-/// The effects of submitting jobs together, in their order. Each preview is computed when it is asked for.
+/// Previews the effects of submitting the jobs together. The previews are computed lazily, in the order of
+/// `jobs`.
 ///
 /// # Errors
-/// The ledger would refuse them.
+/// Fails if the ledger would reject the submission.
 pub fn preview_jobs(
     cell: &Forecast,
     jobs: Vec<Submission>,
@@ -41,7 +43,7 @@ pub fn preview_jobs(
     Ok(names.into_iter().map(move |job| preview_job(cell, &ledger, &job)))
 }
 
-/// `ledger`: the one after the submission.
+/// Previews one job. `ledger` is the state after the submission.
 fn preview_job(cell: &Forecast, ledger: &Ledger, job: &JobKey) -> Result<JobDiff, Refusal> {
     let record = ledger.jobs.get(job).ok_or_else(|| Refusal::no_job(job))?;
     let before = cell.ledger.jobs.get(job).filter(|before| before.uid == record.uid);
@@ -51,7 +53,7 @@ fn preview_job(cell: &Forecast, ledger: &Ledger, job: &JobKey) -> Result<JobDiff
         }
         _ => Vec::new(),
     };
-    // All tasks, as they are after the update.
+    // Compare against the state of all tasks once the update has completed.
     let mut after = (**record).clone();
     after.update = None;
     let mut jobs = cell.intent.jobs.clone();
@@ -69,7 +71,8 @@ fn preview_job(cell: &Forecast, ledger: &Ledger, job: &JobKey) -> Result<JobDiff
     })
 }
 
-/// A stage for a label that no node has passes at once, which is mostly a mistake.
+/// Formats a stage, with a warning if no node has its label. Such a stage passes immediately, which is
+/// usually a mistake.
 fn show_stage(stage: &Stage, view: &View) -> String {
     match stage {
         Stage::Label { label, value, .. }

@@ -40,7 +40,7 @@ impl Active {
         Some(JobProfile { age_s: profile.age_s.saturating_add(since_s), ..profile.clone() })
     }
 
-    /// Drops the profiles of those of these jobs that no longer exist.
+    /// Drops the profile of each job in `jobs` that no longer exists.
     pub(super) fn forget_profiles(&mut self, jobs: &[JobKey]) {
         for job in jobs.iter().filter(|job| !self.intent.jobs.contains_key(job)) {
             self.profiles.remove(job);

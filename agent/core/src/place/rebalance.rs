@@ -1,5 +1,5 @@
-//! When spreads are restored: once a node that was gone or drained has been back for `rebalance-after` (PROTOCOL 106). The planner
-//! chooses the moves.
+//! Triggers rebalancing once a node that was gone or drained has been back for `rebalance-after` (PROTOCOL
+//! 106). The planner chooses the moves.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,32 +12,34 @@ use placement::{
 
 use super::{Active, PlacerAction, timeouts::PROPOSAL_RETRY_INTERVAL_MS};
 
-/// The planner gets so many more jobs in each interval, so that no plan looks at all tasks of a large cell.
+/// The number of jobs handed to the planner per interval, so that no single plan examines all tasks of a
+/// large cell.
 const JOBS_PER_INTERVAL: usize = 50;
 const HANDOVER_INTERVAL_MS: u64 = 200;
 
-/// Times are monotonic.
+/// Tracks absent and returning nodes, and the rebalancing work that they cause. Times are monotonic.
 #[derive(Debug, Default)]
 pub(super) struct Returns {
     /// Nodes that were gone or drained, and are not back.
     away: BTreeSet<NodeId>,
-    /// Since when the others have been back without interruption.
+    /// The time since which each returned node has been continuously available.
     back_ms: BTreeMap<NodeId, u64>,
-    /// The jobs that the planner has yet to get, and when it gets the next ones.
+    /// The jobs not yet handed to the planner. The next batch is due at `next_ms`.
     backlog: Vec<JobKey>,
     next_ms: u64,
-    /// When to propose the ledger's mark again. None: it is right.
+    /// When to retry proposing the ledger's `rebalancing` flag, or `None` if the flag is up to date.
     again_ms: Option<u64>,
 }
 
 impl Returns {
-    /// If an earlier placer has not finished, this one's node stands for those that have returned.
+    /// If the previous placer left rebalancing unfinished, resumes it by treating this placer's own node as
+    /// just returned.
     pub(super) fn new(ledger: &Ledger, now: Now) -> Returns {
         let own = ledger.placer.filter(|_| ledger.rebalancing);
         Returns { back_ms: own.map(|id| (id, now.mono_ms)).into_iter().collect(), ..Returns::default() }
     }
 
-    /// The node was removed from the cell.
+    /// Forgets a node that was removed from the cell.
     pub(super) fn forget(&mut self, node: NodeId) {
         self.away.remove(&node);
     }
@@ -68,7 +70,8 @@ impl Active {
         true
     }
 
-    /// Keeps `Ledger::rebalancing` true from a node's absence to the last move. The return of a voter often causes an election.
+    /// Keeps `Ledger::rebalancing` set from when a node leaves until the last move. The flag must survive a
+    /// failover, because a returning voter often causes an election.
     pub(super) fn mark_rebalancing(&mut self, now: Now) {
         let Returns { away, back_ms, backlog, again_ms, .. } = &mut self.returns;
         let is_open = away.len() + back_ms.len() + backlog.len() + self.view.rebalancing.len() > 0;

@@ -12,19 +12,21 @@ use placement::{
 
 use super::{Active, PlacerCore, rows::TaskRow};
 
+/// The progress of a job's rollout.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RolloutStatus {
-    /// Service: all tasks run and are healthy (without health checks: have run for `settle`), and no task has an older version.
-    /// Batch: all tasks have succeeded.
+    /// All tasks of a service have the current version and are healthy (or, without health checks, have run
+    /// for `settle`). For a batch job, all tasks have succeeded.
     Complete,
-    /// What is still missing, for users.
+    /// The rollout is still running. The text tells users what it is waiting for.
     InProgress(String),
-    /// It will not complete without a change, for this reason.
+    /// The rollout cannot complete without intervention. The text says why.
     Failed(String),
 }
 
 impl PlacerCore {
-    /// None: this node is not the placer, or there is no such job.
+    /// Returns the status of a job's rollout, or `None` if the job does not exist or this node is not the
+    /// placer.
     pub fn rollout_status(&self, job: &JobKey) -> Option<RolloutStatus> {
         let active = self.active.as_ref()?;
         Some(active.status_of(active.intent.jobs.get(job)?))
@@ -99,7 +101,7 @@ impl Active {
         let open = rows.iter().filter(|row| !is_suspended(wanted, row.key)).filter(|row| {
             let index = row.key.index;
             if !row.is_wanted_by(wanted) {
-                // Not desired: it must end, if there is a copy.
+                // An unwanted task holds up the rollout until its copy has ended.
                 return row.report.as_ref().is_some_and(|_| row.node.is_some() && !row.state.is_final());
             }
             let Some(copy) = row.report.as_ref().filter(|_| row.state == State::Running) else { return true };
@@ -153,7 +155,8 @@ impl Active {
     }
 }
 
-/// The first of these tasks whose successors fail. Without an update nothing takes their version back.
+/// Describes the first task in `open` whose successors keep failing. Without an open update, nothing would
+/// roll their version back.
 fn failed_successor(wanted: &DesiredJob, job: &Job, open: &[&TaskRow]) -> Option<String> {
     open.iter().find_map(|row| {
         let index = row.key.index;
@@ -165,7 +168,7 @@ fn failed_successor(wanted: &DesiredJob, job: &Job, open: &[&TaskRow]) -> Option
     })
 }
 
-/// Whether it is the task of a system job that stays as it is.
+/// Returns whether the task belongs to a system job and is currently left unmanaged.
 fn is_suspended(wanted: &DesiredJob, key: TaskKey) -> bool {
     key.uid == wanted.uid() && matches!(wanted.verdict(key.index), Verdict::Unmanaged(_))
 }

@@ -19,10 +19,11 @@ use placement::{
 use super::{Active, PlacerCore, census::Located};
 use crate::usage_summary::Allocatable;
 
-/// A list has so many rows for tasks that wait for a node or have finished, which is all of one job. Beyond that,
-/// those that wait for the same share one row, and so do the succeeded and the failed tasks of a job.
+/// The maximum number of individual rows for pending and finished tasks, which is enough for one job of
+/// maximum size. Beyond that, tasks that are pending for the same reason share a row, as do a job's succeeded
+/// tasks and its failed tasks.
 const MAX_ROWS_WITHOUT_COPY: u32 = 10_000;
-/// Bounds of the reason of each, so that they fit in one answer. `covey why` has all obstacles.
+/// Limits on each row's reason, so that the list fits in one response. `covey why` shows all obstacles.
 const MAX_REASON_OBSTACLES: usize = 6;
 pub(super) const MAX_REASON_BYTES: usize = 240;
 const PORTS_CLOSED: &str = "not ready: no port is open";
@@ -49,7 +50,7 @@ pub struct TaskRow {
     pub report: Option<Report>,
     /// The number of further tasks that this row stands for.
     pub unlisted: u32,
-    /// It has no copy because a user has stopped it.
+    /// The task has no copy because a user stopped it.
     pub stopped: bool,
 }
 
@@ -58,21 +59,21 @@ impl TaskRow {
         self.key.uid == job.uid() && job.verdict(self.key.index) == Verdict::Wanted
     }
 
-    /// The job for which the task ends, or has ended and is on no node again.
+    /// Returns the job that preempted this task, until the task is placed again.
     pub fn preempted_by(&self) -> Option<&JobKey> {
         self.report.as_ref()?.preempted_by.as_ref()
     }
 }
 
-/// One member.
+/// One row of the node list.
 #[derive(Debug, Clone, PartialEq)]
 pub struct NodeRow {
     pub id: NodeId,
     pub name: String,
     pub status: NodeStatus,
-    /// Membership has declared it dead, though its session may still be open.
+    /// Membership has declared the node dead, though its session may still be open.
     pub suspect: bool,
-    /// None until the first report.
+    /// The node's description, or `None` until its first report.
     pub info: Option<NodeInfo>,
     /// The node's own labels, overridden by those that operators set.
     pub labels: BTreeMap<String, String>,
@@ -81,9 +82,10 @@ pub struct NodeRow {
     pub usage: Resources,
     /// The node's forecast of the peak usage of its tasks.
     pub predicted: Option<PredictedUsage>,
-    /// What it can still allocate; nothing while it is drained or lost.
+    /// The resources that are still allocatable. Empty while the node is drained or gone.
     pub allocatable: Allocatable,
-    /// Resources of which less is free than is kept for production, with the amount that is kept.
+    /// The resources whose free amount is below the reserve for production, each with the size of that
+    /// reserve.
     pub short: Resources,
     /// Number of copies that hold resources on the node.
     pub tasks: u32,
@@ -254,7 +256,7 @@ impl Active {
         }
     }
 
-    /// The node on which it failed before it was moved to this one.
+    /// Describes the task's failures on another node before it moved here.
     fn came_from(&self, here: NodeId, wanted: &DesiredJob, report: &Report) -> Option<String> {
         let others = self.planner.nodes_with_failures(report.key.uid).filter(|id| *id != here);
         let others = others.filter_map(|id| self.view.nodes.get(&id));
@@ -283,12 +285,12 @@ impl Active {
         let pending = self.plan.pending.get(&key);
         if let Some(seen) = copy {
             let row = self.row_of_copy(seen);
-            // Its node is gone: also show why it was not yet placed again.
+            // If the copy's node is gone, also show why the task has not been rescheduled.
             if row.state != State::Lost || pending.is_none() {
                 return row;
             }
             let obstacle = pending.and_then(|p| p.obstacles.first());
-            // That obstacle says itself that the node is gone.
+            // `VolumeUnavailable` already says that the node is gone.
             let gone = row
                 .reason
                 .filter(|_| !obstacle.is_some_and(|o| matches!(o.reason, Infeasible::VolumeUnavailable(_))));

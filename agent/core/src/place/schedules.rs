@@ -15,10 +15,10 @@ use wire::documents::{
 
 use super::{Active, PlacerAction, PlacerCore, timeouts::PROPOSAL_RETRY_INTERVAL_MS};
 
-/// The wall clock may be set, so it is read at least so often while anything waits for it.
+/// The wall clock can jump, so it is checked at least this often while a deadline is pending.
 pub(super) const CLOCK_CHECK_INTERVAL_MS: u64 = 10_000;
 
-/// Times are monotonic.
+/// The timer state for schedules and deadlines. Times are monotonic.
 #[derive(Debug, Default)]
 pub(super) struct Timers {
     /// When to look for steps. Each change of the ledger sets it to 0.
@@ -71,7 +71,8 @@ impl Active {
 }
 
 impl PlacerCore {
-    /// None: this node is not the placer, or there is no such job with a schedule.
+    /// Describes a job's schedule and its runs. Returns `None` if there is no such scheduled job, or if this
+    /// node is not the placer.
     pub fn schedule(&self, job: &JobKey) -> Option<JobSchedule> {
         let active = self.active.as_ref()?;
         let wanted = active.intent.jobs.get(job)?;

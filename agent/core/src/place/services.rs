@@ -1,4 +1,5 @@
-//! The services of the cell, from the nodes' reports, and their changes for all nodes (PROTOCOL 46 to 48).
+//! Builds the cell's service list from the nodes' reports, and sends its changes to all nodes (PROTOCOL 46 to
+//! 48).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,31 +24,33 @@ use crate::{
     standby::MIN_LARGE_CELL_MEMBERS,
 };
 
-/// Collecting the list reads all tasks, jobs and nodes. After that it pauses for a millisecond for each so many of them.
+/// Rebuilding the list scans all tasks, jobs and nodes. The next rebuild is delayed by one millisecond per
+/// this many items.
 const ITEMS_PER_MS: usize = 200;
 
-/// The list, as the nodes have it.
+/// The service list as last sent to the nodes, and the state of its distribution.
 #[derive(Debug, Default)]
 pub(super) struct Sharing {
     list: ServiceList,
-    /// Of `list`. None: not computed since it has changed.
+    /// The cached digests of `list`, cleared when it changes.
     digests: Option<Vec<u32>>,
     /// What this node knew before it became the placer. It counts for nodes that have not reported yet: an endpoint is
     /// removed only when its node says so or is gone.
     earlier: ServiceList,
     /// The list may be out of date.
     pub(super) changed: bool,
-    /// The nodes of which all others know that they are gone.
+    /// The nodes that have already been announced as gone.
     gone: BTreeSet<NodeId>,
     /// The earliest time for the next message.
     next_ms: u64,
-    /// The same for new endpoints of large services, and whether some wait for it.
+    /// The earliest time at which to send new endpoints of large services. `has_growth` is set while some are
+    /// waiting.
     next_growth_ms: u64,
     has_growth: bool,
 }
 
 impl Sharing {
-    /// Takes the endpoints out of `newest` that have to wait.
+    /// Removes the new endpoints of large services from `newest` if they are not yet due to be sent.
     fn gather_growth(&mut self, newest: &mut BTreeMap<JobKey, Service>, now_ms: u64) {
         self.has_growth = false;
         for service in newest.values_mut() {
@@ -65,15 +68,16 @@ impl Sharing {
 impl Active {
     pub(super) fn set_earlier_services(&mut self, earlier: ServiceList) {
         if earlier.iter().next().is_some() {
-            // The list that was made without them must not reach a node (PROTOCOL 47).
+            // Rebuild immediately. A list without the earlier services would remove the endpoints of nodes
+            // that have not reported yet (PROTOCOL 47).
             self.services.next_ms = 0;
         }
         self.services.earlier = earlier;
         self.services.changed = true;
     }
 
-    /// Sends all nodes what has changed. In a cell of N nodes changes are gathered for 0.3 ms × N, so that this costs a
-    /// limited share of the placer's time.
+    /// Sends service changes to all nodes. In a cell of N nodes, changes are batched for 0.3 ms × N, which
+    /// bounds the share of the placer's time that this takes.
     pub(super) fn share_services(&mut self, now: Now) {
         if self.services_due().is_some_and(|at| at <= now.mono_ms) {
             self.services.changed = false;
@@ -83,7 +87,7 @@ impl Active {
             changes.lost_nodes = self.newly_gone();
             let items = self.last.len() + self.intent.jobs.len() + self.links.len();
             self.services.next_ms = now.mono_ms + (items / ITEMS_PER_MS) as u64;
-            // PROTOCOL 313.
+            // After a failover, opening the sessions takes priority (PROTOCOL 313).
             let opens_sessions = self.view.gathering && self.links.len() >= MIN_LARGE_CELL_MEMBERS;
             if opens_sessions || !changes.is_empty() {
                 self.services.next_ms += (self.links.len() as u64 * 3).div_ceil(10);
@@ -172,7 +176,7 @@ impl Active {
     }
 }
 
-/// Of two copies of an index, the newer one counts.
+/// Adds an endpoint. If an index has two copies, the newer one wins.
 fn add(service: &mut Service, index: u32, endpoint: Endpoint) {
     let is_newer = |other: &Endpoint| other.generation < endpoint.generation;
     if service.endpoints.get(&index).is_none_or(is_newer) {
@@ -180,14 +184,15 @@ fn add(service: &mut Service, index: u32, endpoint: Endpoint) {
     }
 }
 
-/// The jobs for which the tasks of this one wait.
+/// Returns the jobs that this job depends on.
 fn dependencies(wanted: &DesiredJob) -> impl Iterator<Item = JobKey> {
     let job = wanted.job.as_ref().ok().filter(|_| !wanted.record.stopped);
     let names = job.into_iter().flat_map(|job| job.task.container.depends_on.keys());
     names.map(|name| JobKey { owner: wanted.key.owner.clone(), name: name.clone() })
 }
 
-/// Adds what a task shows of its job, beside an endpoint. `counts`: for those that depend on the job (PROTOCOL 182).
+/// Records a task's node for its stack and, if `counts` is set, its progress. Nodes use the progress to
+/// evaluate `depends_on` (PROTOCOL 182).
 fn note_task(service: &mut Service, wanted: &DesiredJob, node: NodeId, report: &Report, counts: bool) {
     let Some(condition) = reached(report.state, report.ready) else { return };
     let uses_node = wanted.template(report.key.index).is_some_and(|task| task.container.network.is_host());
@@ -202,7 +207,8 @@ fn note_task(service: &mut Service, wanted: &DesiredJob, node: NodeId, report: &
     }
 }
 
-/// None: nobody needs to know of the job, or it is a scheduled run.
+/// Builds a job's service entry without its endpoints. Returns `None` for a scheduled run, or if no node
+/// needs to know about the job.
 fn without_endpoints(wanted: &DesiredJob, is_awaited: bool) -> Option<Service> {
     let record = &wanted.record;
     let job = wanted.job.as_ref().ok().filter(|_| !record.is_ended());
@@ -227,7 +233,8 @@ fn without_endpoints(wanted: &DesiredJob, is_awaited: bool) -> Option<Service> {
         stack,
         published: job.map(|job| job.publish.clone()).unwrap_or_default(),
         moved_ports: wanted.moved_ports.clone(),
-        // The next job of this name may start before its node has the next list.
+        // Treat an ended job as closed, because a new job with the same name may start before its node
+        // receives the updated list.
         closed: record.is_closed() || record.is_ended(),
         reached: Vec::from_iter(
             has_succeeded.then_some(Reached { condition: Condition::Succeeded, node: None }),

@@ -15,7 +15,7 @@ use wire::{AgentReport, Delta, FromAgent, OfferRefusal, PlacerCommand, SessionId
 use super::{Active, Effect, MAX_OPENING_SESSIONS, PlacerAction};
 use crate::refusal::{offer_refusal, update_refusal};
 
-/// The pause after a refusal doubles from the minimum to the maximum.
+/// The backoff after a refusal. It doubles from the minimum to the maximum.
 const MIN_REFUSAL_PAUSE_MS: u64 = 1_000;
 const MAX_REFUSAL_PAUSE_MS: u64 = 15_000;
 
@@ -23,7 +23,7 @@ impl Active {
     pub(super) fn on_session_opened(&mut self, id: NodeId, session: SessionId, now: Now) -> Effect {
         let has_queue = self.links.len() > MAX_OPENING_SESSIONS;
         let Some(link) = self.links.get_mut(&id) else {
-            // Not in the roster: not a member of this cell.
+            // The node is not in the roster, so it is not a member of this cell.
             self.out.push(PlacerAction::CloseSession { node: id, session });
             return Effect::Nothing;
         };
@@ -53,7 +53,7 @@ impl Active {
         Effect::Replan
     }
 
-    /// Ends the session with a node. `Effect::Nothing`: there is none.
+    /// Closes the session with a node. Returns `Effect::Nothing` if none is open.
     pub(super) fn close_session(&mut self, node: NodeId, now: Now) -> Effect {
         let Some(session) = self.links.get(&node).and_then(|link| link.session) else {
             return Effect::Nothing;
@@ -79,7 +79,7 @@ impl Active {
             return Effect::Nothing;
         };
         if link.session != Some(from.session) {
-            // From another session: ignored, and that session is closed.
+            // Ignore a report from a stale session, and close that session.
             self.out.push(PlacerAction::CloseSession { node: id, session: from.session });
             return Effect::Nothing;
         }
@@ -174,7 +174,7 @@ impl Active {
         effect
     }
 
-    /// Keeps the newest report of each task, for tasks that have no copy later.
+    /// Remembers the newest report of each task, for use after its copy is gone.
     fn update_last_reports(&mut self, id: NodeId) {
         let Some(node) = self.view.nodes.get(&id) else { return };
         for report in node.tasks.values() {
@@ -216,7 +216,7 @@ impl Active {
     }
 }
 
-/// The changes that a report has beside its answer.
+/// Returns the delta that a report carries, if any.
 pub(super) fn delta_of(report: &AgentReport) -> Option<&Delta> {
     match report {
         AgentReport::Delta(delta)
@@ -297,7 +297,7 @@ fn apply_task_report(node: &mut NodeView, report: Report, now: Now) {
             remember_refusal(node, key, why, report.version, report.restart_at, false, now);
         }
         State::Running => {
-            // The next successor follows after a pause that gets longer.
+            // Back off before offering the next successor.
             let failed =
                 |report: &Report| report.successor.clone().filter(|next| next.state == State::Failed);
             match failed(&report) {
@@ -329,7 +329,7 @@ fn is_pending_stop(report: &Report, stop: Generation) -> bool {
     report.generation <= stop && !report.state.is_final()
 }
 
-/// Ignores figures that change all the time and do not matter to placement.
+/// Compares two reports, ignoring measurements that change constantly and do not affect placement.
 fn differs(before: &Report, after: &Report) -> bool {
     let bare = |r: &Report| {
         let mut r = r.clone();

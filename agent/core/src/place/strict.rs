@@ -18,7 +18,8 @@ use super::{Active, PlacerAction};
 /// An entry that is not applied within this time is proposed again.
 const PROPOSAL_RETRY_INTERVAL_MS: u64 = 1_000;
 
-/// W of PROTOCOL 27, for clocks whose rates are off by 1 %.
+/// Returns how long to wait before a lease has certainly expired, allowing for 1% clock drift (W in PROTOCOL
+/// 27).
 fn wait_ms(lease_ms: u64) -> u64 {
     lease_ms.saturating_mul(101).div_ceil(99)
 }
@@ -28,16 +29,17 @@ pub(super) struct Singletons {
     /// The leases of the ledger that was read last.
     known: Leases,
     held: BTreeMap<IndexName, Held>,
-    /// The newest request of each copy that has no answer yet.
+    /// The newest unanswered request of each copy.
     requests: BTreeMap<(NodeId, TaskKey), (SessionId, LeaseRequest)>,
-    /// Set while an entry is on its way: when to propose it again.
+    /// When to retry the proposal. Set only while one is in flight.
     again_ms: Option<u64>,
 }
 
 #[derive(Debug)]
 struct Held {
     lease: Lease,
-    /// Monotonic time by which its processes have ended without a renewal. None: they have, and it is never renewed.
+    /// The monotonic time by which the holder's processes are dead unless the lease is renewed. `None` once
+    /// the lease has ended, after which it is never renewed.
     ends_ms: Option<u64>,
 }
 
@@ -80,7 +82,8 @@ impl Active {
         !ended.is_empty()
     }
 
-    /// An earlier placer may have renewed a lease until now, so each one that is new to this placer gets the whole wait.
+    /// Loads the leases from the ledger. A previous placer may have renewed a lease just now, so each newly
+    /// seen lease gets the full wait.
     fn read_leases(&mut self, now: Now) {
         let singletons = &mut self.singletons;
         if singletons.known == self.ledger.leases {
@@ -100,8 +103,9 @@ impl Active {
         }
     }
 
-    /// A copy that was last reported as running has ended with its lease, although its node is not gone. The session does not work, and
-    /// the next one will show the node's state (PROTOCOL 123).
+    /// Drops a copy whose lease expired while it was reported as running, so that it is replaced even though
+    /// its node is not gone (PROTOCOL 123). The session is evidently broken and is closed. The next one will
+    /// report the node's real state.
     fn drop_silent_copy(&mut self, holder: &Holder, now: Now) {
         let id = holder.node;
         let Some(node) = self.view.nodes.get_mut(&id).filter(|node| node.status != NodeStatus::Gone) else {
@@ -116,7 +120,7 @@ impl Active {
         self.close_session(id, now);
     }
 
-    /// Answers the requests of holders, and proposes leases for the other copies that may start.
+    /// Grants the requests of current holders, and proposes leases for the other copies that may start.
     pub(super) fn grant_leases(&mut self, now: Now) {
         let mut granted = Vec::new();
         for ((id, key), (session, request)) in std::mem::take(&mut self.singletons.requests) {
@@ -144,7 +148,8 @@ impl Active {
         }
     }
 
-    /// The copy that a request is about. None: the request is out of date, or the copy is from before a recovery (PROTOCOL 124).
+    /// Returns the copy that is requesting a lease. Returns `None` if the request is stale or the copy
+    /// predates a recovery, which no lease outlasts (PROTOCOL 124).
     fn asking_copy(&self, id: NodeId, session: SessionId, request: &LeaseRequest) -> Option<Holder> {
         let LeaseRequest { key, generation, lease_ms, .. } = *request;
         let node = self.view.nodes.get(&id)?;

@@ -1,4 +1,4 @@
-//! What changes with time alone: silent members are gone, refusals expire, proposals are repeated.
+//! The placer's timers: they mark silent members as gone, expire refusals, and retry proposals.
 
 use placement::{
     ids::TaskKey, intent::Verdict, ledger::Command, obstacle::Infeasible, time::Now, view::NodeStatus,
@@ -23,7 +23,7 @@ impl Active {
             changed = true;
             self.planner.node_changed(*id);
             if let Some(session) = link.session.take() {
-                // It does not report, or does not answer offers. A new session will show its state.
+                // The node is not reporting or not responding to offers. A new session will show its state.
                 self.out.push(PlacerAction::CloseSession { node: *id, session });
                 if node.status == NodeStatus::Live {
                     node.status = NodeStatus::Disconnected;
@@ -35,7 +35,8 @@ impl Active {
             if std::mem::replace(&mut node.status, NodeStatus::Gone) != NodeStatus::Gone {
                 self.losses.add(*id, now, self.ledger.applied);
             }
-            // It may still have accepted offers. If it comes back, its full report will show that (PROTOCOL 15).
+            // The node may have accepted its unanswered offers. If it returns, its full report resolves them
+            // (PROTOCOL 15).
             node.offers.clear();
             link.offered_ms = None;
         }
@@ -50,7 +51,7 @@ impl Active {
         changed || updates || self.refusals().any(|until| self.wake.is_none() && due(&until))
     }
 
-    /// The end of the wait for first reports. None: all live members have reported.
+    /// Returns when the wait for first reports ends, or `None` if all live members have reported.
     fn gathers_until(&self) -> Option<u64> {
         let missing = self
             .watched()
@@ -63,7 +64,7 @@ impl Active {
         for (key, completing) in &mut self.completing {
             if completing.again_ms <= now.mono_ms {
                 completing.again_ms = now.mono_ms + PROPOSAL_RETRY_INTERVAL_MS;
-                // The ledger would ignore it while the index is not wanted.
+                // The ledger ignores the completion of an index that is not wanted.
                 if self.intent.verdict(*key) == Verdict::Wanted {
                     done.push(completing.done.clone());
                 }
@@ -74,7 +75,7 @@ impl Active {
         }
     }
 
-    /// The times at which refusals expire that pending tasks wait for.
+    /// Returns the expiry times of the refusals that are blocking tasks.
     fn refusals(&self) -> impl Iterator<Item = u64> {
         let waits = |key: &TaskKey| {
             let refused = |no: &Infeasible| matches!(no, Infeasible::Refused(_));

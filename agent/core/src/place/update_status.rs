@@ -1,4 +1,4 @@
-//! The update of a job for users: how far it is, what it waits for, and which tasks are down.
+//! Describes a job's update for users: its progress, what it is waiting for, and which tasks are down.
 
 use placement::{
     ids::JobKey,
@@ -13,7 +13,7 @@ use wire::documents::job::{JobUpdate, Unavailable};
 use super::{Active, PlacerCore, rows::TaskRow};
 use crate::text::rfc3339;
 
-/// Tasks that are down are named up to this number.
+/// The maximum number of unavailable tasks that are listed by name.
 const MAX_NAMED: usize = 3;
 
 /// Whether the job's update waits for `covey promote`.
@@ -24,7 +24,8 @@ pub(crate) fn needs_approval(wanted: &DesiredJob) -> bool {
 }
 
 impl PlacerCore {
-    /// The update that is open, or the last one. None: this node is not the placer, or the job was never updated.
+    /// Describes the open or most recent update. Returns `None` if the job was never updated, or if this node
+    /// is not the placer.
     pub fn update_status(&self, job: &JobKey) -> Option<JobUpdate> {
         let active = self.active.as_ref()?;
         let wanted = active.intent.jobs.get(job)?;
@@ -76,7 +77,7 @@ impl Active {
             (UpdateState::Back, _) => {
                 let after = update.ended_ms.unwrap_or(update.began_ms).saturating_sub(update.began_ms) / 1000;
                 let after = (after > 0).then(|| format!(" after {}", format_duration(after * 1000)));
-                format!("version {to} was taken back{}: {why}", after.unwrap_or_default())
+                format!("version {to} was rolled back{}: {why}", after.unwrap_or_default())
             }
             (UpdateState::Queued, _) => {
                 format!("waits until {} is ready and has its new version", job.after.join(" and "))
@@ -149,7 +150,7 @@ fn failing(wanted: &DesiredJob, update: &Update, rows: &[TaskRow]) -> Option<Str
     })
 }
 
-/// What the gate of a new task says, if its stage has to wait for that.
+/// Describes the first gate of a new task that is holding up the stage.
 fn gate_text(wanted: &DesiredJob, update: &Update, rows: &[TaskRow]) -> Option<String> {
     let new = rows.iter().filter(|row| row.version == update.to).filter_map(|row| {
         let report = row.report.as_ref().filter(|report| report.watched)?;

@@ -18,7 +18,7 @@ use wire::{Offer, PlacerCommand, SessionId};
 use super::{Active, PlacerAction, PlacerCore, timeouts::PROPOSAL_RETRY_INTERVAL_MS};
 
 const MAX_UPDATES_PER_ENTRY: usize = 200;
-/// A review looks at all nodes and volumes. After it, the placer pauses for a millisecond for each so many of them.
+/// A review scans all nodes and volumes. The next review is delayed by one millisecond per this many items.
 const REVIEWED_PER_PAUSE_MS: usize = 10;
 
 /// The placer's state for the records of volumes. Times are monotonic.
@@ -30,7 +30,7 @@ pub(super) struct VolumeBookkeeping {
     next_review_ms: u64,
     /// The records for which an update is on its way, each with the revision that the update expects.
     proposed: BTreeSet<(VolumeKey, Option<u64>)>,
-    /// When to assume that those updates were lost.
+    /// When to assume that the updates in `proposed` were lost.
     retry_ms: Option<u64>,
 }
 

@@ -1,5 +1,10 @@
-//! The placer and workers. An offer waits until the ledger entrusts its task to the worker (PROTOCOL 271), reports count only within
-//! that (275), and tasks that are over are withdrawn (276). Without workers nothing here has state or a timer.
+//! The placer's handling of workers.
+//!
+//! - An offer waits until the ledger entrusts its task to the worker (PROTOCOL 271).
+//! - A worker's reports count only for entrusted tasks (PROTOCOL 275).
+//! - Tasks that have ended are withdrawn (PROTOCOL 276).
+//!
+//! In a cell without workers, this module has no state and sets no timers.
 
 mod review;
 
@@ -17,11 +22,12 @@ use wire::{AgentReport, Delta, FromAgent, OfferRefusal, PlacerCommand, ToAgent};
 use super::{Active, PlacerAction};
 use crate::workers::Belief;
 
-/// An entry that is not applied within this time is proposed again. Tasks are withdrawn no more often.
+/// An entry that is not applied within this time is proposed again. This is also the minimum interval between
+/// withdrawals.
 const RETRY_INTERVAL_MS: u64 = 1_000;
-/// The most tasks in one entry.
+/// The maximum number of tasks in one ledger entry.
 const MAX_TASKS_PER_ENTRY: usize = 200;
-/// The most copies that are stopped for one report.
+/// The maximum number of stray copies that are stopped in response to one report.
 const MAX_STRAYS: usize = 2_000;
 
 #[derive(Debug, Default)]
@@ -30,13 +36,14 @@ pub(super) struct Workers {
     roster: SharedMap<NodeId, Member>,
     ids: BTreeSet<NodeId>,
     waiting: BTreeMap<NodeId, Waiting>,
-    /// Copies that should have ended: their generation, and the monotonic time at which they are withdrawn all the same.
+    /// Copies that should have ended, each with its generation and the monotonic time at which it is
+    /// withdrawn regardless.
     overdue: BTreeMap<(NodeId, TaskKey), (Generation, u64)>,
-    /// Monotonic time of the next look at all that is entrusted.
+    /// The monotonic time of the next review of all entrusted tasks.
     review_ms: Option<u64>,
 }
 
-/// The messages to one worker, of which the first waits for the ledger.
+/// The queued messages for one worker. The first one is waiting for a ledger entry.
 #[derive(Debug, Default)]
 struct Waiting {
     messages: VecDeque<ToAgent>,
@@ -51,7 +58,7 @@ impl Workers {
     }
 }
 
-/// What the ledger lacks for this message.
+/// Returns the task that the ledger must entrust to the worker before this message can be sent.
 fn lacking(message: &ToAgent, entrusted: &Entrusted) -> Option<(TaskKey, EntrustedTask)> {
     let (PlacerCommand::Offer(offer) | PlacerCommand::UpdateInPlace(offer)) = &message.command else {
         return None;
@@ -61,7 +68,8 @@ fn lacking(message: &ToAgent, entrusted: &Entrusted) -> Option<(TaskKey, Entrust
 }
 
 impl Active {
-    /// Takes the messages to workers out of the actions, and puts back those that may be sent now, in their order.
+    /// Holds back outgoing messages to workers until the ledger has entrusted their tasks, preserving their
+    /// order.
     pub(super) fn entrust(&mut self, now: Now) {
         let Workers { ids, waiting, .. } = &mut self.workers;
         if ids.is_empty() && waiting.is_empty() {
@@ -70,7 +78,8 @@ impl Active {
         let is_held = |action: &mut PlacerAction| matches!(action, PlacerAction::Send { node, .. } if ids.contains(node));
         for action in self.out.extract_if(.., is_held) {
             if let PlacerAction::Send { node, message } = action {
-                // No recovery reads a worker's part, so the worker need not wait for it (PROTOCOL 30).
+                // Full nodes keep a success until their ledger has the completion (PROTOCOL 30). A worker
+                // need not wait, because recovery never reads its part.
                 waiting.entry(node).or_default().messages.push_back(ToAgent { needs_entry: 0, ..message });
             }
         }
@@ -101,7 +110,7 @@ impl Active {
             let (PlacerCommand::Offer(offer) | PlacerCommand::UpdateInPlace(offer)) = &message.command else {
                 continue;
             };
-            // A later offer of the same task has its turn when this one is sent.
+            // A later offer for the same task is handled only after the first has been sent.
             if seen.insert(offer.key) && waiting.proposed.insert((offer.key, offer.generation, offer.version))
             {
                 new.extend(
@@ -116,7 +125,7 @@ impl Active {
         }
     }
 
-    /// Adds what the copy that is there may still need.
+    /// Extends `task` with what the worker's existing copy may still need.
     fn with_earlier(&self, key: TaskKey, mut task: EntrustedTask, entrusted: &Entrusted) -> EntrustedTask {
         let Some(earlier) = entrusted.tasks.get(&key) else { return task };
         task.generation = task.generation.max(earlier.generation);
@@ -132,11 +141,11 @@ impl Active {
         task
     }
 
-    /// Corrects the report of a worker. Copies that were not entrusted to it are told to end.
+    /// Sanitizes a worker's report, and stops any copies that were not entrusted to the worker.
     pub(super) fn believe(&mut self, id: NodeId, from: &mut FromAgent, now: Now) {
         let Some(node) = self.view.nodes.get(&id).filter(|_| self.ledger.is_worker(id)) else { return };
         let belief = Belief::new(&self.ledger, id);
-        // They would change what tasks on other nodes reserve.
+        // Ignore a worker's usage profiles, because they would affect reservations on other nodes.
         from.profiles.clear();
         let mut end_strays = |tasks: &[Report]| {
             for stray in tasks.iter().filter(|report| !belief.has(report)).take(MAX_STRAYS) {

@@ -12,7 +12,8 @@ use wire::problems::{ProblemKind, ProblemSeverity};
 use super::{Found, counted, subject};
 use crate::{api::Seen, doctor};
 
-/// One for each kind. Notes of one kind can have different causes, so they are one only if their texts are the same.
+/// Groups the findings by kind. Notes of one kind can have different causes, so they are merged only if their
+/// texts match.
 pub(super) fn of_nodes(view: &View, seen: &Seen) -> Vec<Found> {
     let is_live = |id: &NodeId| view.nodes.get(id).map(|node| node.status == NodeStatus::Live);
     let mut groups: BTreeMap<_, (&NodeFinding, BTreeSet<NodeId>)> = BTreeMap::new();

@@ -30,15 +30,16 @@ use crate::{
     place::census::{Census, Counted},
 };
 
-/// A task that has failed so often is a problem until it has run for this time.
+/// A task that has failed this many times is a problem until it has run for `MIN_STABLE_MS`.
 const MIN_FAILURES: u32 = 2;
 const MIN_STABLE_MS: u64 = 15 * 60_000;
-/// A task that is not ready after the first time is a problem. After the second it does not count as starting any more.
+/// A task that is not ready after `USUAL_START_MS` is a problem. After `MAX_START_MS`, it no longer counts as
+/// starting.
 const USUAL_START_MS: u64 = 10_000;
 const MAX_START_MS: u64 = 5 * 60_000;
-/// For how long a failed batch job is a problem.
+/// How long a failed batch job is listed as a problem.
 const MAX_FAILED_AGE_MS: u64 = 24 * 3_600_000;
-/// No limit is proposed that is lower than the present one divided by this.
+/// A suggested limit is never lower than the current one divided by this value.
 const MAX_CUT_DIVISOR: u64 = 4;
 
 struct Job<'a> {
@@ -48,7 +49,8 @@ struct Job<'a> {
     now: Now,
 }
 
-/// Tasks that are lost with their node are left out: they belong to the node's problem.
+/// Returns the problems of a job. Tasks that were lost with their node are reported under the node's problem
+/// instead.
 pub(crate) fn of_job(census: &Census<'_>, view: &View, now: Now) -> Vec<Found> {
     if census.wanted.record.stopped || census.wanted.record.summary.is_some() {
         return Vec::new();
@@ -77,7 +79,8 @@ pub(crate) fn of_job(census: &Census<'_>, view: &View, now: Now) -> Vec<Found> {
     all.into_iter().flatten().collect()
 }
 
-/// The obstacle that says most about a task: one of the job itself, then a shortage, then one of some nodes.
+/// Returns a task's most informative obstacle. An issue with the job itself comes first, then a shortage,
+/// then an obstacle specific to some nodes.
 pub(super) fn main_obstacle<'a>(task: &Counted<'a>) -> Option<&'a Obstacle> {
     let lasting = task.pending?.obstacles.iter().filter(|obstacle| !obstacle.reason.is_passing());
     lasting.min_by_key(|obstacle| {
@@ -119,7 +122,8 @@ impl<'a> Job<'a> {
         found
     }
 
-    /// The problem of the selected tasks, and the first of them. Its cause is begun with the verb for one task or for several.
+    /// Builds a problem for the selected tasks, and returns it with the first of them. The cause starts with
+    /// the singular verb `one` or the plural verb `several`.
     fn select(
         &self,
         kind: ProblemKind,
@@ -233,7 +237,8 @@ impl<'a> Job<'a> {
         let why = row.reason.or(row.exit.map(|exit| exit.to_string()));
         found.problem.cause.extend(why.map(|why| format!(": {why}")));
         self.explain_failure(&mut found, task);
-        // Else its node has ended it, as at the end of a lease, and the next placer starts it again.
+        // If the task is not recorded as finished, its node stopped it (for example, when a lease expired),
+        // and the next placer restarts it anyway.
         if record.finished.contains_key(&task.index) {
             found.fix(format!("covey restart {}/{}", self.key, task.index), "starts the task again");
         }
@@ -289,7 +294,8 @@ impl<'a> Job<'a> {
         found.failed = Some(FailedRun { node, run });
     }
 
-    /// Of a scheduled run it changes the later runs.
+    /// Returns the command that sets a limit. For a scheduled run, it changes the parent job, and so affects
+    /// later runs.
     fn set_limit(&self, resource: &str, amount: u64) -> String {
         let name = resource_name(resource);
         let amount = exact_amount(resource, amount);
@@ -309,7 +315,8 @@ impl<'a> Job<'a> {
         Some(found)
     }
 
-    /// For how long a task has been starting, for instance since the image does not arrive or a port is never opened.
+    /// Returns how long a task has been starting, for example because its image pull is stuck or it never
+    /// opens a port.
     fn starting_ms(&self, task: &Counted<'_>) -> u64 {
         let unready = task.copy.filter(|_| task.condition == Condition::Starting);
         let unready = unready.and_then(|copy| copy.node.unready.get(&copy.report.key));
@@ -369,7 +376,8 @@ impl<'a> Job<'a> {
         Some(found)
     }
 
-    /// A command against the only obstacle of `waiting` tasks from the index `first`. Unlike `covey why JOB`, it does not search.
+    /// Suggests a command that removes the only obstacle of the `waiting` tasks starting at index `first`.
+    /// Unlike `covey why JOB`, this does not search for a fix.
     fn remove_obstacle(
         &self,
         obstacle: &Obstacle,

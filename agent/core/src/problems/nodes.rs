@@ -1,4 +1,5 @@
-//! The problems of nodes: no majority, nodes that do not answer, blocked drains, the brake, and quotas that they cannot keep.
+//! Node-level problems: a lost quorum, unresponsive nodes, blocked drains, the brake, and quotas that exceed
+//! the capacity.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -90,8 +91,8 @@ impl Cell<'_> {
         }
     }
 
-    /// Groups nodes by their likely common cause: a zone or a rack of which they are more than half. The others are one group if
-    /// they are many. Returns the subject of each group.
+    /// Groups nodes by their likely common cause, which is a zone or rack with more than half of its nodes
+    /// affected. The remaining nodes form one group if there are many. Returns each group with its subject.
     fn groups(&self, mut nodes: BTreeSet<NodeId>) -> Vec<(String, BTreeSet<NodeId>)> {
         let mut groups = Vec::new();
         for label in ["zone", "rack"] {
@@ -119,8 +120,8 @@ impl Cell<'_> {
         groups
     }
 
-    /// Adds nodes that do not answer to their problem, with their tasks. Returns the most important task. A task without a copy
-    /// may be on any node that has not reported.
+    /// Attaches unresponsive nodes and their tasks to a problem, and returns the most important task. A task
+    /// without a known copy may be on any node that has not reported.
     fn add_silent(&self, found: &mut Found, nodes: BTreeSet<NodeId>) -> Option<(&Census<'_>, &Counted<'_>)> {
         let mut views = nodes.iter().filter_map(|id| self.view.nodes.get(id));
         let is_unreported = views.any(|node| node.status == NodeStatus::NotReported);
@@ -138,7 +139,7 @@ impl Cell<'_> {
         first
     }
 
-    /// Without a placer, all nodes that do not answer are part of one problem.
+    /// Reports the missing placer, and includes all unresponsive nodes in that one problem.
     fn no_placer(&self) -> Found {
         let silent = self.select(|_, node| node.status != NodeStatus::Live);
         let all = self.seen.voters.len();

@@ -5,10 +5,11 @@ use std::collections::BTreeSet;
 use super::LocalServices;
 
 impl LocalServices {
-    /// The ports that must be closed, given those that are. `is_in_use`: whether a port that no task has now may still lead to one.
+    /// Returns the ports that must be closed, given the currently `closed` ones. `is_in_use` tells whether a
+    /// port that belongs to no task may still route to one.
     ///
-    /// The port of a task that does not run yet is not added: it may turn out to be that of another program of the node, such
-    /// as sshd. Its start closes it.
+    /// The port of a task that is not running yet is not added, because another program on the node, such as
+    /// sshd, may turn out to use it. That port is closed when the task starts.
     pub fn closed_ports(&self, closed: &BTreeSet<u16>, is_in_use: impl Fn(u16) -> bool) -> BTreeSet<u16> {
         let stays = |port: &u16| self.ports.get(port).copied().unwrap_or_else(|| is_in_use(*port));
         let running = self.ports.keys().filter(|port| !self.assigned.contains(port));

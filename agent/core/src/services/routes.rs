@@ -1,4 +1,5 @@
-//! Where one node leads connections to service addresses. Computes what to change in the node's packet rules.
+//! Decides where a node routes connections to service addresses, and computes the changes to its packet
+//! rules.
 
 use std::{
     cmp::Reverse,
@@ -17,11 +18,13 @@ use super::{GROWTH_INTERVAL_MS, LocalServices, MANY_ENDPOINTS};
 
 /// How long connections wait for the first ready task. Clients repeat a SYN after 1 and 3 seconds.
 const MAX_WAIT_MS: u64 = 5_000;
-/// How long a new task of this node waits for the placer's list, in a service with many endpoints. Then one write has both.
+/// In a service with many endpoints, a new local task waits this long for the placer's list, so that one rule
+/// update covers both.
 const OWN_GROWTH_DELAY_MS: u64 = 2 * GROWTH_INTERVAL_MS;
-/// Endpoints that have left and are remembered; the oldest ones are forgotten.
+/// The maximum number of departed endpoints to remember. The oldest are dropped first.
 const MAX_DEPARTED: usize = 1_024;
-/// Redirects that are kept; the oldest ones end. All of a job change with each of its stops, so their number must not grow.
+/// The maximum number of redirects. The oldest are removed first. A limit is needed because each stop of a
+/// task updates all of its job's redirects.
 const MAX_REDIRECTS: usize = 256;
 /// A redirect lasts at least this long, unless its port has a new task: far longer than other nodes need to hear of a stop.
 const MIN_REDIRECT_MS: u64 = 60_000;
@@ -29,9 +32,9 @@ const MIN_REDIRECT_MS: u64 = 60_000;
 /// The routes of one service address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ServiceRoutes {
-    /// The number of the address in the cell's range.
+    /// The offset of the address within the cell's service range.
     pub address: u16,
-    /// By the port that clients use. Empty: the service is gone.
+    /// The routes for each client-facing port. Empty if the service was removed.
     pub ports: BTreeMap<u16, PortRoutes>,
 }
 
@@ -49,27 +52,29 @@ impl ServiceRoutes {
     }
 }
 
+/// The destinations of one port of a service.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct PortRoutes {
     /// Ready tasks, this node's own first.
     pub endpoints: Vec<SocketAddrV4>,
-    /// There is none, but one is expected: connections wait. Otherwise they are refused.
+    /// There is no endpoint yet, but one is expected, so connections wait instead of being refused.
     pub waiting: bool,
 }
 
-/// What has changed.
+/// The changes to apply to the node's packet rules and tracked connections.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct RouteChanges {
     pub services: Vec<ServiceRoutes>,
-    /// Ports of this node whose task has left, and another task of the job that takes its late connections. None: the port has
-    /// a new task, or no other task is left.
+    /// Maps each local port whose task has left to another task of the job, which receives its late
+    /// connections. `None` removes the redirect, because the port has a new task or no other task is left.
     pub redirects: BTreeMap<u16, Option<SocketAddrV4>>,
-    /// Endpoints that have left or do not answer. Clients that are still connecting to them must choose again, and UDP clients,
-    /// which never connect.
+    /// Endpoints that have left or are unresponsive. Connections still being established and all UDP flows
+    /// must pick a new endpoint.
     pub left: Vec<SocketAddrV4>,
     /// Endpoints on nodes that are gone: connections to them can only time out, so they must be ended.
     pub lost: Vec<SocketAddrV4>,
-    /// Nodes that are gone. Tasks here would keep the connections of clients there for hours, and a database its locks.
+    /// The addresses of nodes that are gone. Local tasks would otherwise keep connections from them open for
+    /// hours, and a database would keep their locks.
     pub lost_clients: Vec<Ipv4Addr>,
 }
 
@@ -79,18 +84,19 @@ impl RouteChanges {
     }
 }
 
-/// Where a node is.
+/// The address and liveness of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NodeAddress {
     /// Its address in the cell, or its last one.
     pub addr: Ipv4Addr,
-    /// By this node's membership, which also works without a placer.
+    /// Whether local membership sees the node as alive. This works without a placer.
     pub alive: bool,
-    /// It is alive, and has not answered a probe. The verdict can take seconds; connections avoid it meanwhile (PROTOCOL 48).
+    /// The node is alive but missed a probe. The verdict can take seconds, so new connections avoid it
+    /// meanwhile (PROTOCOL 48).
     pub suspected: bool,
 }
 
-/// The present routes of a node.
+/// The current routes of a node.
 #[derive(Debug, Default)]
 pub struct Routes {
     me: NodeId,
@@ -118,7 +124,7 @@ struct Known {
 }
 
 impl Known {
-    /// When the routes change by time alone.
+    /// Returns when a timeout next changes the routes.
     fn due_ms(&self) -> Option<u64> {
         self.waits_until.or(self.is_behind.then_some(self.changed_ms + OWN_GROWTH_DELAY_MS))
     }
@@ -126,7 +132,7 @@ impl Known {
 
 #[derive(Debug)]
 struct Moved {
-    /// The job and the name of the port. None: only an earlier agent knew them.
+    /// The job and the port's name, or `None` if the redirect was inherited from a previous agent.
     service: Option<(JobKey, String)>,
     /// Where late connections go.
     to: Option<SocketAddrV4>,
@@ -134,12 +140,13 @@ struct Moved {
 }
 
 impl Routes {
-    /// Without services.
+    /// Creates an empty routing table for the node `me`.
     pub fn new(me: NodeId) -> Routes {
         Routes { me, ..Routes::default() }
     }
 
-    /// The routes after a change. `nodes`: this node, all living ones, and the dead ones that still have endpoints or were lost.
+    /// Recomputes the routes, and returns the changes. `nodes` must contain this node, all live nodes, and
+    /// dead nodes that still have endpoints or were lost.
     pub fn update(
         &mut self,
         local: LocalServices,
@@ -193,20 +200,22 @@ impl Routes {
         changes
     }
 
-    /// Takes over the redirects of an earlier agent, to end them. Otherwise they would lead the clients of a port's next task to
-    /// another job.
+    /// Adopts the redirects of a previous agent so that they can be removed. Otherwise they would route the
+    /// clients of a port's next task to another job.
     pub fn inherit(&mut self, redirects: BTreeMap<u16, SocketAddrV4>, now_ms: u64) {
         for (number, to) in redirects {
             self.moved.entry(number).or_insert(Moved { service: None, to: Some(to), since_ms: now_ms });
         }
     }
 
-    /// Let the next update return all routes, also those that have not changed: the packet rules may lack some.
+    /// Makes the next update return all routes, including unchanged ones. Use this when the packet rules may
+    /// be incomplete.
     pub fn repeat(&mut self) {
         self.known.clear();
     }
 
-    /// The published ports, and the ready tasks to which they lead. A port that a task of this node has stays the task's.
+    /// Returns the published ports and the ready tasks that they route to. A port that is allocated to a
+    /// local task is skipped.
     pub fn published(&self) -> Vec<(Published, Vec<SocketAddrV4>)> {
         let own = self.local.own.values().flat_map(|endpoint| endpoint.ports.values());
         let is_free = |port: u16| !own.clone().chain(&self.local.assigned).any(|used| *used == port);
@@ -263,8 +272,8 @@ impl Routes {
         self.known.insert(known.service.job.clone(), known);
     }
 
-    /// The ready tasks: of this node those that it knows itself, of others those on living nodes. Those on suspected nodes count
-    /// only if there is no other.
+    /// Returns a service's ready tasks: local ones from this node's own state, and remote ones on live nodes.
+    /// Tasks on suspected nodes are used only if there are no others.
     fn endpoints<'a>(&'a self, service: &'a Service) -> Vec<(Ipv4Addr, &'a Endpoint)> {
         let own = self.local.own.range((service.job.clone(), 0)..=(service.job.clone(), u32::MAX));
         let own = own.map(|(_, endpoint)| endpoint);
@@ -330,7 +339,7 @@ impl Routes {
         }
     }
 
-    /// Leads late connections to these ports to another task of their job.
+    /// Redirects late connections to the ports of departed tasks to another task of the same job.
     fn redirect(&mut self, has_changed: impl Fn(&JobKey) -> bool, changes: &mut RouteChanges) {
         let list = self.local.list.clone();
         let mut moved = std::mem::take(&mut self.moved);

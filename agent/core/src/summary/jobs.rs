@@ -1,4 +1,4 @@
-//! A job with its tasks counted and summed, its worst tasks, and its versions.
+//! Job summaries: task counts, resource totals, the least healthy tasks, and versions.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +21,7 @@ use crate::{
     place::{TaskRow, census::Census},
 };
 
-/// Numbers of tasks, the worst condition first.
+/// The number of tasks in each condition, worst first.
 pub(super) type Counts = BTreeMap<Condition, u32>;
 
 /// A job with its tasks counted. Summing their resources costs several times as much, so that is done only for jobs that are shown.
@@ -30,9 +30,9 @@ pub(super) struct Tally {
     pub(super) uid: Uid,
     pub(super) row: JobSummary,
     pub(super) counts: Counts,
-    /// The condition by which it is sorted.
+    /// The condition that the job is sorted by.
     pub(super) worst: Condition,
-    /// A problem affects it.
+    /// Whether any problem affects the job.
     pub(super) troubled: bool,
 }
 
@@ -73,7 +73,7 @@ impl Tally {
         Tally { uid: record.uid, row, counts, worst, troubled: false }
     }
 
-    /// Adds the job to the numbers of the cell.
+    /// Adds the job to the cell's totals.
     pub(super) fn add_to(&self, cell: &mut CellSummary, census: &Census<'_>) {
         cell.job_counts.all += 1;
         *cell.job_counts.bands.entry(self.row.band.to_string()).or_default() += 1;
@@ -107,7 +107,7 @@ pub(super) fn lines<'a>(view: &View, jobs: impl Iterator<Item = &'a Tally> + Clo
     jobs.map(|job| job.line(sums.remove(&job.uid).unwrap_or_default())).collect()
 }
 
-/// At most `most` tasks, worst first. The one with the index `wanted` is among them.
+/// Returns up to `most` tasks, worst first, always including the index `wanted`.
 pub(super) fn worst_tasks(census: &Census<'_>, wanted: Option<u32>, most: usize) -> Vec<TaskLine> {
     let mut tasks: Vec<_> = census.tasks.iter().collect();
     tasks.sort_by_key(|task| task.condition);
@@ -125,7 +125,7 @@ pub(super) fn task_line(row: &TaskRow, condition: Condition) -> TaskLine {
     TaskLine { task: api::task(row), condition: condition.into() }
 }
 
-/// Newest first.
+/// Lists a job's versions, newest first.
 pub(super) fn versions(record: &JobRecord, ledger: &Ledger) -> Vec<VersionLine> {
     let line = |HistoryItem { version, state, by, time, changed, .. }| VersionLine {
         version,

@@ -1,4 +1,5 @@
-//! The nodes in the summary of a cell: the map of all, and the documents of the worst.
+//! The node part of the cell summary: a compact map of all nodes, and full documents for the least healthy
+//! ones.
 
 use std::cmp::Reverse;
 
@@ -24,7 +25,7 @@ use crate::{
 const MAX_NODES: usize = 60;
 const MAX_PAGES: usize = 8;
 
-/// Worst first.
+/// A node's state on the map, ordered from worst to best.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum MapState {
     Gone,
@@ -39,14 +40,14 @@ struct Entry<'a> {
     rack: &'a str,
     name: &'a str,
     state: MapState,
-    /// All of these are 0 for a node that is gone.
+    /// The capacity, usage and task count are all 0 for a node that is gone.
     capacity: Amounts,
     cpu_percent: u8,
     memory_percent: u8,
     tasks: u32,
 }
 
-/// A summary with all that is not about jobs or problems.
+/// Builds the parts of the cell summary that do not concern jobs or problems.
 pub(super) fn summary(core: &PlacerCore, view: &View, seen: &Seen) -> CellSummary {
     let name = |id: &NodeId| view.nodes.get(id).map(|node| node.name.clone());
     let missing =

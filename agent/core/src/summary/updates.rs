@@ -1,4 +1,4 @@
-//! An update by stages, and what users can do about it.
+//! The progress of an update by stage, and the actions available to users.
 
 use std::cmp::Ordering;
 
@@ -30,7 +30,7 @@ pub(super) fn needs_decision(census: &Census<'_>) -> bool {
     needs_approval(census.wanted) || matches!(state, Some(UpdateState::Paused | UpdateState::Halted))
 }
 
-/// Removes what only those see who may read the job.
+/// Removes the fields that require read access to the job.
 pub(super) fn redact(update: &mut UpdateProgress) {
     update.by = None;
     update.gate = None;
@@ -83,7 +83,8 @@ pub(super) fn progress(census: &Census<'_>, status: &JobUpdate, ledger: &Ledger)
     })
 }
 
-/// The figures of all tasks end at about the same time, so they are aligned at their ends. None: there are none.
+/// Merges the gate series of all tasks, taking the maximum at each step. They are aligned at their ends,
+/// which are roughly simultaneous. Returns `None` if there is no data.
 fn gate_series<'a>(gate: &Gate, reports: impl Iterator<Item = &'a GateReport>) -> Option<GateSeries> {
     let mut figures: Vec<i64> = Vec::new();
     for report in reports {
@@ -100,7 +101,7 @@ fn gate_series<'a>(gate: &Gate, reports: impl Iterator<Item = &'a GateReport>) -
     (!series.figures.is_empty()).then_some(series)
 }
 
-/// Gives each stage as many tasks as it releases, beginning with those that are furthest.
+/// Assigns each stage as many tasks as it releases, starting with the tasks that are furthest along.
 fn stages(census: &Census<'_>, job: &Job, update: &Update) -> Vec<StageProgress> {
     let listed =
         census.tasks.iter().filter(|task| task.index < job.count && task.condition != Condition::Stopped);
@@ -128,7 +129,7 @@ fn stages(census: &Census<'_>, job: &Job, update: &Update) -> Vec<StageProgress>
         let concerned = tasks.iter_mut().filter(|(_, _, copy, _)| {
             label.is_none_or(|(label, value)| copy.is_some_and(|copy| copy.node.has_label(label, value)))
         });
-        // The number of a stage includes the tasks of earlier stages.
+        // A stage's task count is cumulative, so it includes the tasks of earlier stages.
         let (earlier, left): (Vec<_>, Vec<_>) = concerned.partition(|(.., is_assigned)| *is_assigned);
         for (state, index, _, is_assigned) in
             left.into_iter().take((most as usize).saturating_sub(earlier.len()))

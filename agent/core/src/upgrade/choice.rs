@@ -1,19 +1,20 @@
-//! Which binary a node runs: the installed one, or one that `covey upgrade` has brought (PROTOCOL 262).
+//! Chooses which binary a node runs: the installed one, or one delivered by `covey upgrade`. Starts of a new
+//! binary are counted, so that a broken one is rolled back (PROTOCOL 262).
 
 use placement::ledger::UnknownFields;
 use serde::{Deserialize, Serialize};
 
-/// A new binary that has not got well in so many starts is given up.
+/// A new binary is abandoned if it has not become healthy after this many starts.
 pub const MAX_STARTS: u32 = 3;
 
 /// The content of `binaries/choice.json`. The installed binary reads it, and may be older than the one that wrote it.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Choice {
-    /// The newest binary that got well. None: the installed one.
+    /// The newest binary that became healthy, or `None` for the installed one.
     pub current: Option<Candidate>,
     pub trial: Option<Trial>,
-    /// The last upgrade whose binary was given up, and why.
+    /// The id of the last upgrade whose binary was abandoned, and the reason.
     pub failed: Option<(u64, String)>,
     /// The identity of the installed binary at its last start.
     pub installed: String,
@@ -28,7 +29,7 @@ pub struct Candidate {
     pub version: String,
 }
 
-/// A binary that has not got well yet.
+/// A new binary that has not become healthy yet.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Trial {
     pub binary: Candidate,
@@ -39,10 +40,11 @@ pub struct Trial {
 }
 
 impl Choice {
-    /// Counts a start of the installed binary, which the service manager runs. `identity` changes when its file is replaced.
-    /// Afterwards [`Choice::chosen`] is what it hands over to.
+    /// Records a start of the installed binary by the service manager. `identity` changes whenever that file
+    /// is replaced. Afterwards, [`Choice::chosen`] returns the binary to execute.
     pub fn start(&mut self, version: &str, identity: &str) {
-        // A package that was there before the upgrade does not win: the upgrade may have been a downgrade.
+        // A package installed before the upgrade does not take precedence, because the upgrade may have been
+        // a downgrade.
         let is_new = self.installed != identity;
         identity.clone_into(&mut self.installed);
         let loses = |binary: &Candidate| is_new && !is_older(version, &binary.version);
@@ -52,19 +54,19 @@ impl Choice {
                 self.give_up(format!("the package of covey {version} was installed meanwhile"));
             }
             Some(trial) if trial.starts >= MAX_STARTS => self.give_up(format!(
-                "the new agent did not get well in {MAX_STARTS} starts, so the previous one runs again"
+                "the new agent did not become healthy in {MAX_STARTS} starts, so the previous one runs again"
             )),
             Some(trial) => trial.starts += 1,
             None => {}
         }
     }
 
-    /// None: the installed binary.
+    /// Returns the binary to run, or `None` for the installed one.
     pub fn chosen(&self) -> Option<&Candidate> {
         self.trial.as_ref().map(|trial| &trial.binary).or(self.current.as_ref())
     }
 
-    /// Goes back from the chosen binary to the one before it.
+    /// Rolls back from the chosen binary to the previous one.
     pub fn give_up(&mut self, why: String) {
         match self.trial.take() {
             Some(trial) => self.failed = Some((trial.upgrade, why)),
@@ -72,7 +74,7 @@ impl Choice {
         }
     }
 
-    /// The binary on trial has got well.
+    /// Makes the binary on trial the current one, after it has become healthy.
     pub fn keep(&mut self) {
         if let Some(trial) = self.trial.take() {
             self.current = Some(trial.binary);

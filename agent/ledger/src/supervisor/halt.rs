@@ -25,10 +25,12 @@ impl RaftSupervisor {
     ) -> Result<(), ProposeError> {
         self.setup.core.send_replace(None);
         self.role_task.abort();
+        // The task was just aborted, so a cancellation error is expected.
         let _ = (&mut self.role_task).await;
         self.setup.role.send_replace(Role::Follower { leader: None });
+        // This fails only if the core panicked, in which case it has stopped anyway.
         let _ = self.raft.shutdown().await;
-        // From now on, writes that the core has left behind are rejected.
+        // Reopening the file rejects any writes that the stopped core still has queued.
         let logged = match self.reopen().await {
             Ok(()) => self.on_disk(generation::replay).await,
             Err(error) => Err(error),
@@ -36,6 +38,7 @@ impl RaftSupervisor {
         let logged = match logged {
             Ok(logged) => Arc::new(logged),
             Err(error) => {
+                // The caller may have stopped waiting. The error is also returned to the supervisor.
                 let _ = caller.send(Err(error.clone()));
                 return Err(error);
             }
@@ -52,13 +55,15 @@ impl RaftSupervisor {
         let replaced = async {
             let changes = self.on_disk(move |file| generation::replacement(file, ledger, leader)).await?;
             self.setup.file.write(changes).await?;
-            // These were made for the old generation.
+            // Reject the queued proposals, which were meant for the old generation.
             while let Ok(request) = queue.try_recv() {
+                // The proposer may have stopped waiting.
                 let _ = request.reply.send(Err(ProposeError::NotLeader { leader: None }));
             }
             self.restart().await
         };
         let replaced = replaced.await;
+        // The caller may have stopped waiting. The result is also returned to the supervisor.
         let _ = done.send(replaced.clone());
         replaced
     }

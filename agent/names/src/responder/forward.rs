@@ -1,4 +1,5 @@
-//! A question that the host's own resolver answers. Question and answer pass unchanged, but for the id.
+//! Forwards a query to the host's resolver. The query and its response pass through unchanged, except for the
+//! id.
 
 use std::{
     io,
@@ -14,38 +15,39 @@ use nix::poll::PollFlags;
 use super::stream::Stream;
 use crate::answer::{Fallback, Transport};
 
-/// When the next server is asked too.
+/// How long to wait before also querying the next server.
 const NEXT_SERVER_AFTER: Duration = Duration::from_millis(1500);
-/// When a question is given up. Clients ask again after 2.5 to 5 s.
+/// The timeout of a forwarded query. Clients retry after 2.5 to 5 s.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
-/// The same if the name may belong to a job. Before the client gives up: in a network without DNS, `db.ann` must work.
+/// The timeout if the name may belong to a job. It is shorter than the client's, so that `db.ann` resolves
+/// even in a network without DNS.
 const FALLBACK_TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_ANSWER_BYTES: usize = u16::MAX as usize;
 
 pub(super) struct Forward {
-    /// The client's id of the question.
+    /// The client's original query id.
     id: [u8; 2],
-    /// With an id of its own, which nobody can guess.
+    /// The query, with a new, unpredictable id.
     question: Vec<u8>,
     transport: Transport,
     fallback: Fallback,
-    /// Those that were not asked yet.
+    /// The servers that have not been tried yet.
     servers: vec::IntoIter<SocketAddr>,
     links: Vec<Link>,
-    /// An answer that another server may improve.
+    /// An error response to use if no other server does better.
     refusal: Option<Vec<u8>>,
     next_server: Instant,
     expires: Instant,
 }
 
-/// A socket for one question to one server, so that each has a port of its own.
+/// A socket for one query to one server, so that each query has its own source port.
 enum Link {
     Udp(UdpSocket),
     Tcp(Stream),
 }
 
 impl Forward {
-    /// `question` must have a header.
+    /// Prepares to forward `question`, which must contain a complete header.
     pub(super) fn new(
         mut question: Vec<u8>,
         id: [u8; 2],
@@ -70,7 +72,8 @@ impl Forward {
         }
     }
 
-    /// Ask, listen, and return the answer when it is known.
+    /// Reads responses and queries further servers, without blocking. Returns the final response once it is
+    /// known.
     pub(super) fn progress(&mut self, now: Instant, buffer: &mut [u8]) -> Option<Vec<u8>> {
         let mut index = 0;
         while let Some(link) = self.links.get_mut(index) {
@@ -92,7 +95,7 @@ impl Forward {
         (self.links.is_empty() || now >= self.expires).then(|| self.give_up())
     }
 
-    /// The answer when there is no time left.
+    /// Abandons the query, and returns the best available response.
     pub(super) fn give_up(&mut self) -> Vec<u8> {
         match self.refusal.take() {
             Some(refusal) => self.final_answer(refusal),
@@ -109,7 +112,7 @@ impl Forward {
         answer
     }
 
-    /// When [`Forward::progress`] has to be called, whatever arrives until then.
+    /// Returns when [`Forward::progress`] must be called even if no socket becomes ready.
     pub(super) fn deadline(&self) -> Instant {
         self.next_server.min(self.expires)
     }
@@ -135,7 +138,7 @@ impl Link {
         };
         let socket = UdpSocket::bind(any)?;
         socket.set_nonblocking(true)?;
-        // From now on the kernel drops what others send.
+        // Connecting makes the kernel drop datagrams from other senders.
         socket.connect(server)?;
         socket.send(question)?;
         Ok(Link::Udp(socket))
@@ -166,7 +169,8 @@ impl Link {
     }
 }
 
-/// Whether `answer` is one to this question. A server that cannot read the question need not repeat it.
+/// Returns whether `answer` is a response to `question`. An error response may omit a question that the
+/// server could not parse.
 fn answers(answer: &[u8], question: &[u8]) -> bool {
     let (Ok(answer), Ok(question)) = (Message::from_slice(answer), Message::from_slice(question)) else {
         return false;
@@ -183,7 +187,7 @@ fn code(message: &[u8]) -> Option<Rcode> {
     Message::from_slice(message).ok().map(|message| message.header().rcode())
 }
 
-/// The C library asks the next server after these too.
+/// Returns whether the next server should be tried after this response, as the C library would.
 fn is_refusal(answer: &[u8]) -> bool {
     matches!(code(answer), None | Some(Rcode::SERVFAIL | Rcode::NOTIMP | Rcode::REFUSED))
 }

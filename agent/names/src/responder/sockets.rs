@@ -13,9 +13,9 @@ use nix::sys::socket::{
 
 use crate::answer::Transport;
 
-/// How often a port is tried that is free for UDP but not for TCP.
+/// How many ports to try in search of one that is free for both UDP and TCP.
 const PORT_ATTEMPTS: usize = 64;
-/// For about a thousand questions. Memory of the kernel, used only while they wait.
+/// Enough for about a thousand queries. The kernel uses this memory only while queries are queued.
 const RECEIVE_BUFFER_BYTES: usize = 1 << 20;
 
 pub(crate) struct Sockets {
@@ -23,13 +23,13 @@ pub(crate) struct Sockets {
     pub(crate) tcp: TcpListener,
 }
 
-/// Who has asked, and where the answer goes.
+/// The sender of a query, and where to send the response.
 #[derive(Clone, Copy)]
 pub(super) struct Asker {
     pub(super) client: SocketAddrV4,
-    /// The address that the question was sent to.
+    /// The address that the query was sent to.
     pub(super) asked: Ipv4Addr,
-    /// The number of its TCP connection. None: it has asked over UDP.
+    /// The id of the TCP connection, or `None` for UDP.
     pub(super) connection: Option<u64>,
 }
 
@@ -40,7 +40,7 @@ impl Asker {
 }
 
 impl Sockets {
-    /// `port` if it is free, else another.
+    /// Binds to `port` if it is free, and otherwise to any free port.
     pub(crate) fn bind(port: u16) -> io::Result<Sockets> {
         (0..PORT_ATTEMPTS).fold(Sockets::try_bind(port), |bound, _| bound.or_else(|_| Sockets::try_bind(0)))
     }
@@ -49,23 +49,24 @@ impl Sockets {
         let udp = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port))?;
         let tcp = TcpListener::bind((Ipv4Addr::UNSPECIFIED, udp.local_addr()?.port()))?;
         setsockopt(&udp, sockopt::Ipv4PacketInfo, &true)?;
-        // Questions of one task must not push out those of others so soon.
+        // Best effort: a larger buffer makes it harder for one task's queries to crowd out those of others.
         let _ = setsockopt(&udp, sockopt::RcvBufForce, &RECEIVE_BUFFER_BYTES);
         udp.set_nonblocking(true)?;
         tcp.set_nonblocking(true)?;
         Ok(Sockets { udp, tcp })
     }
 
-    /// Take the sockets of the running process `pid`: what has arrived there is not lost. Since Linux 5.6.
+    /// Takes over the sockets of the running process `pid`, so that queued queries are not lost. Requires
+    /// Linux 5.6.
     pub(crate) fn take(pid: i32, [udp, tcp]: [i32; 2]) -> io::Result<Sockets> {
         // SAFETY: plain system calls; the descriptors that they return are new and ours.
         let owned = |result: libc::c_long| match i32::try_from(result) {
             Ok(fd @ 0..) => Ok(unsafe { OwnedFd::from_raw_fd(fd) }),
             _ => Err(io::Error::last_os_error()),
         };
-        // SAFETY: see above.
+        // SAFETY: `pidfd_open` takes no pointers, and returns a new descriptor.
         let process = owned(unsafe { libc::syscall(libc::SYS_pidfd_open, pid, 0) })?;
-        // SAFETY: see above.
+        // SAFETY: `pidfd_getfd` takes no pointers, and returns a new descriptor.
         let take =
             |fd: i32| owned(unsafe { libc::syscall(libc::SYS_pidfd_getfd, process.as_raw_fd(), fd, 0) });
         Ok(Sockets { udp: take(udp)?.into(), tcp: take(tcp)?.into() })
@@ -79,7 +80,7 @@ impl Sockets {
         [self.udp.as_raw_fd(), self.tcp.as_raw_fd()]
     }
 
-    /// The length of a datagram, and its sender. An error if nothing has arrived.
+    /// Receives a datagram, and returns its length and sender. Fails if none is waiting.
     pub(super) fn receive(&self, buffer: &mut [u8]) -> io::Result<(usize, Asker)> {
         let mut parts = [IoSliceMut::new(buffer)];
         let mut control = nix::cmsg_space!(libc::in_pktinfo);
@@ -93,7 +94,7 @@ impl Sockets {
         Ok((received.bytes, Asker { client: client.into(), asked, connection: None }))
     }
 
-    /// Send from the address that was asked: clients drop an answer from another. If it cannot be sent, they ask again.
+    /// Sends a response from the address that was queried, because clients drop responses from any other.
     pub(super) fn send(&self, answer: &[u8], Asker { client, asked, .. }: Asker) {
         let info = libc::in_pktinfo {
             ipi_ifindex: 0,
@@ -103,11 +104,12 @@ impl Sockets {
         let control = [ControlMessage::Ipv4PacketInfo(&info)];
         let parts = [IoSlice::new(answer)];
         let flags = MsgFlags::MSG_DONTWAIT;
+        // A failed send is like a lost datagram: the client retries.
         let _ = sendmsg(self.udp.as_raw_fd(), &parts, &control, flags, Some(&SockaddrIn::from(client)));
     }
 }
 
-/// Numbers that nobody can guess: hashes, with the random key of this process, of a counter.
+/// Generates unpredictable numbers by hashing a counter with a random per-process key.
 #[derive(Default)]
 pub(super) struct Random {
     key: RandomState,

@@ -1,4 +1,4 @@
-//! DNS messages over TCP: each follows its length. Nothing here blocks.
+//! Non-blocking, length-prefixed DNS messages over TCP.
 
 use std::{
     io::{self, Read, Write},
@@ -12,9 +12,9 @@ use nix::{
     sys::socket::{AddressFamily, SockFlag, SockType, SockaddrStorage, connect, socket},
 };
 
-/// The length before a message.
+/// The size of the length prefix.
 const LENGTH_BYTES: usize = 2;
-/// While more than this waits to be sent, nothing is read.
+/// Reading pauses while more than this is waiting to be sent.
 const MAX_OUTPUT_BYTES: usize = 1 << 16;
 
 pub(super) struct Stream {
@@ -22,18 +22,18 @@ pub(super) struct Stream {
     input: Vec<u8>,
     output: Vec<u8>,
     max_message_bytes: usize,
-    /// The other side sends no more.
+    /// The peer has closed its sending side.
     pub(super) ended: bool,
 }
 
 impl Stream {
-    /// A longer message than `max_message_bytes` is an error.
+    /// Wraps a socket. Receiving a message longer than `max_message_bytes` is an error.
     pub(super) fn new(socket: TcpStream, max_message_bytes: usize) -> io::Result<Stream> {
         socket.set_nonblocking(true)?;
         Ok(Stream { socket, input: Vec::new(), output: Vec::new(), max_message_bytes, ended: false })
     }
 
-    /// Begin to connect. The first call of [`Stream::progress`] after a failure returns it.
+    /// Starts a non-blocking connect. A later failure is returned by the next call to [`Stream::progress`].
     pub(super) fn connect(server: SocketAddr, max_message_bytes: usize) -> io::Result<Stream> {
         let family = if server.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
         let flags = SockFlag::SOCK_NONBLOCK | SockFlag::SOCK_CLOEXEC;
@@ -59,9 +59,10 @@ impl Stream {
         (LENGTH_BYTES + self.max_message_bytes).saturating_sub(self.input.len())
     }
 
-    /// Send and receive what is possible.
+    /// Sends and receives as much as possible without blocking.
     pub(super) fn progress(&mut self) -> io::Result<()> {
-        // If nothing is to be read or written, no other call would return it.
+        // Check for a socket error explicitly, because it would go unnoticed if there is nothing to read or
+        // write.
         if let Some(error) = self.socket.take_error()? {
             return Err(error);
         }
@@ -104,7 +105,7 @@ impl Stream {
         }
     }
 
-    /// Whether the other side reads too slowly to get more now.
+    /// Returns whether the output buffer is full because the peer reads too slowly.
     pub(super) fn is_full(&self) -> bool {
         self.output.len() > MAX_OUTPUT_BYTES
     }

@@ -2,8 +2,8 @@
 
 use super::*;
 
-/// Three voters. One misses the last entries, another one loses its ledger, and the third one is off: the first two must
-/// not elect a leader without the entries.
+/// Of three voters, the first misses the latest entries, the second loses its ledger, and the third is down.
+/// The first two must not elect a leader that lacks those entries.
 async fn scenario() -> usize {
     let none_stopped = BTreeSet::new();
     let mut scenario = Scenario::begin().await;

@@ -1,10 +1,11 @@
-//! The leader fails while it takes a node's vote away.
+//! The leader fails while it is demoting a voter.
 
 use super::*;
 
-/// Four voters. The leader takes the vote of one of them away. Only that node hears of it, and the leader crashes. The
-/// other two and the removed one are a majority of the voters that they know: they must elect a leader. Returns
-/// whether the leader crashed in time.
+/// The leader of four voters demotes one of them, and crashes when only that node has received the change.
+/// The three survivors are a majority of the voters that they know, so they must elect a leader.
+///
+/// Returns whether the leader crashed before the change was applied.
 async fn scenario() -> bool {
     let mut cell = Cell::new(4).await;
     let found = Command::CreateCell { cell: CellId("ab".repeat(32)), name: "sim".into(), generation: 1 };
@@ -15,6 +16,7 @@ async fn scenario() -> bool {
     let raft = cell.raft(leader).unwrap();
     let changing = raft.clone();
     spawn_in(cell.group(leader).unwrap(), async move {
+        // The scenario interrupts this change on purpose, so it may fail.
         let _ = change_voters(&changing, VoterStep::Demote(removed)).await;
     });
     let proposed = || {

@@ -41,9 +41,9 @@ pub(super) struct Agent {
     pub(super) group: Group,
     pub(super) epoch: u64,
     pub(super) core: NodeCore,
-    /// of the last `SetTimer`.
+    /// The sequence number of the latest `SetTimer` action. Older timers are ignored.
     wake: u64,
-    /// The stream for the answer to the last hello. Later it carries the session's reports.
+    /// The stream for the response to the latest hello. It later carries the session's reports.
     pub(super) hello_stream: Option<StreamId>,
     pub(super) session: Option<(SessionId, StreamId)>,
     /// The node that opened the session.
@@ -100,7 +100,7 @@ impl World {
             standby: Standby::default(),
         };
         self.agents.insert(id, agent);
-        self.log(|_| format!("n{} its agent starts, the {epoch}th time", id.0));
+        self.log(|_| format!("n{} agent starts (epoch {epoch})", id.0));
         self.perform(id, actions);
         self.join_membership(id);
         self.break_streams_of_earlier_agent(id);
@@ -135,7 +135,7 @@ impl World {
         };
         let agent = self.agents.get_mut(&id).unwrap();
         let actions = agent.core.handle(event, now);
-        // Of two copies, the report is about the newer one.
+        // If the task has two copies, the report describes the newer one.
         let report = ended
             .and_then(|run| agent.core.report(run.key).filter(|report| report.generation == run.generation));
         if let Some(report) = report {
@@ -185,7 +185,7 @@ impl World {
         self.check_machine(id);
     }
 
-    /// Notes which containers are told to end, for the checks.
+    /// Records the `Keep` commands, stop commands and evictions that the checks need to know about.
     fn note_orders(&mut self, id: NodeId, event: &Event) {
         if let Event::Command(ToAgent { command: PlacerCommand::Keep { key, generation }, .. }) = event {
             self.checks.failed_machines.kept(id, *key, *generation);
@@ -278,7 +278,7 @@ impl World {
                 self.send(stream, Direction::ToPlacer, Frame::End);
             }
             Frame::Welcome(_) | Frame::Report(_) | Frame::FirstReport { .. } => {
-                unreachable!("only agents say that")
+                unreachable!("only agents send these frames")
             }
         }
     }

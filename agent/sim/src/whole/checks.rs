@@ -54,13 +54,14 @@ pub(super) struct Checks {
     taken_back: taken_back::TakenBack,
     placers: placers::Placers,
     pub(super) promises: promises::Promises,
-    /// The highest ledger index that was checked. At the same index all ledgers are equal.
+    /// The highest ledger index checked so far. All ledgers are equal at a given index, so each index is
+    /// checked once.
     applied: u64,
-    /// The desired state in that ledger.
+    /// The desired state as of index `applied`.
     intent: Intent,
 }
 
-/// An error describes what is wrong.
+/// The result of a check. The error describes the violation.
 type CheckResult = Result<(), String>;
 
 impl Checks {
@@ -78,7 +79,7 @@ impl Checks {
         }
     }
 
-    /// A node has applied entries.
+    /// Updates the desired state after a node has applied entries.
     pub(super) fn ledger(&mut self, ledger: &Ledger) {
         if ledger.applied > self.applied {
             self.applied = ledger.applied;
@@ -87,7 +88,8 @@ impl Checks {
         }
     }
 
-    /// A node has applied entries. `ledger`: as its state machine has it.
+    /// Checks that no acknowledged request is missing after a node has applied entries. `ledger` comes from
+    /// the node's state machine.
     pub(super) fn acked_in(&mut self, ledger: &Ledger) {
         if ledger.applied > self.applied {
             let verdict = self.acked.ledger(ledger);
@@ -95,7 +97,7 @@ impl Checks {
         }
     }
 
-    /// An entry is applied. It is the same on all nodes.
+    /// Checks the effect of applying one entry, which is the same on all nodes.
     pub(super) fn entry(&mut self, entry: &Entry, before: &Ledger, after: &Ledger) {
         self.record("job_settings", job_settings::unchanged(entry, before, after));
         let verdict = self.taken_back.entry(entry, before, after);
@@ -107,12 +109,12 @@ impl Checks {
         self.record("going_back", going_back::leads_to_what_worked(after));
     }
 
-    /// Id and next step of the job's open update.
+    /// Returns the ID and the next step number of the job's open update.
     pub(super) fn open_update(&self, uid: Uid) -> Option<(u64, u32)> {
         self.intent.by_uid(uid)?.record.open_update().map(|update| (update.id, update.seq))
     }
 
-    /// Something changed on a machine.
+    /// Checks a machine after its state has changed.
     pub(super) fn machine(&mut self, id: NodeId, machine: &Machine) {
         let verdict = capacity::enough(id, machine);
         self.record("capacity", verdict);
@@ -125,13 +127,13 @@ impl Checks {
         self.record("label_stage", verdict);
     }
 
-    /// A node sends its placer what has changed.
+    /// Records the task reports that a node sends to its placer.
     pub(super) fn reported(&mut self, tasks: &[Report]) {
         self.first_task.reported(tasks);
         self.disruption_limit.reported(tasks);
     }
 
-    /// The placer ends a ready copy of a task that should run.
+    /// Checks the disruption limit when the placer stops a ready copy of a task that should be running.
     pub(super) fn ends_ready(
         &mut self,
         key: TaskKey,
@@ -144,19 +146,20 @@ impl Checks {
         self.record("disruption_limit", verdict);
     }
 
-    /// A program is killed, since its limit was lowered below what it uses.
+    /// Called when a program is killed because its limit was lowered below its usage.
     pub(super) fn killed_by_limit(&mut self, key: TaskKey, now_ms: u64) {
         let verdict = self.killed_by_limit.kills(key, now_ms, &self.intent);
         self.record("killed_by_limit", verdict);
     }
 
-    /// A successor has taken over from an older copy.
+    /// Called when a successor has taken over from an older copy.
     pub(super) fn took_over(&mut self, id: NodeId, machine: &Machine, next: RunId) {
         let verdict = going_back::took_over(id, machine, next);
         self.record("going_back", verdict);
     }
 
-    /// `restart_at`: the task's last requested restart. `epoch`: the start of the node's agent.
+    /// Checks that a run is allowed to start. `restart_at` identifies the task's latest requested restart,
+    /// and `epoch` is the epoch of the node's agent.
     pub(super) fn starts(&mut self, id: NodeId, run: RunId, restart_at: u64, epoch: u64, now_ms: u64) {
         let verdict = self.finished.starts(id, run);
         self.record("finished", verdict);
@@ -166,7 +169,7 @@ impl Checks {
         self.record("failed_machines", verdict);
     }
 
-    /// A container with a volume starts. Returns whether its data was on the node before.
+    /// Checks the start of a container with a volume. Returns whether its data was already on the node.
     pub(super) fn mounts(
         &mut self,
         id: NodeId,
@@ -217,7 +220,8 @@ impl Checks {
         self.record("offers", verdict);
     }
 
-    /// The nodes that the placer of this activation considers lost. Returns whether there are new ones.
+    /// Records the nodes that this activation's placer considers lost. Returns whether any of them is newly
+    /// lost.
     pub(super) fn nodes_lost(&mut self, activation: Option<Activation>, gone: BTreeSet<NodeId>) -> bool {
         self.copies.nodes_lost(activation, gone, self.generations.newest())
     }

@@ -1,4 +1,5 @@
-//! Users' requests. Each is sent to some node, and repeated through others until it is answered.
+//! Simulated user requests. Each is sent to a random node, and retried through other nodes until it gets a
+//! response.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -57,7 +58,8 @@ fn random_verb() -> UpdateVerb {
     }
 }
 
-/// The job's settings for updates. Watch and deadline are short, so that updates end within a run.
+/// Returns random update settings. The watch period and the deadline are short, so that updates finish within
+/// a run.
 fn update_settings() -> Value {
     let stages = [
         json!([1]),
@@ -86,7 +88,7 @@ fn submit(job: JobKey, kind: &str, count: u32, defective: bool) -> Command {
     Command::Submit { job, document, images, expect, again: chance(300), force: false }
 }
 
-/// `defective`: the program of a service fails on every machine.
+/// Builds a random submission. If `defective` is set, a service's program fails on every machine.
 fn submission(job: JobKey, kind: &str, count: u32, defective: bool) -> Submission {
     let cpu = [200, 300, 400][random_in(0..3) as usize];
     let band = if chance(300) { "production" } else { "batch" };
@@ -98,7 +100,7 @@ fn submission(job: JobKey, kind: &str, count: u32, defective: bool) -> Submissio
         "task": {
             "image": "hello:1", "cpu": format!("{cpu}m"), "grace": "400ms", "settle": "300ms", "volumes": volumes,
             "ports": ports,
-            // Other limits are applied in place; other variables need a new container.
+            // A changed limit is applied in place, whereas a changed variable needs a new container.
             "env": {"LEVEL": if chance(300) { "debug" } else { "info" }},
         },
     });
@@ -134,7 +136,7 @@ fn contending(mut command: Command) -> Command {
     command
 }
 
-/// Two services, of which one starts after the other.
+/// Submits two services, one of which starts after the other.
 fn submit_several(defective: bool) -> Command {
     let first = usize::from(chance(500));
     let jobs = [first, 1 - first].map(|at| {
@@ -148,7 +150,8 @@ fn submit_several(defective: bool) -> Command {
     Command::SubmitAll { jobs: vec![one, other], again: chance(300), force: false }
 }
 
-/// The node to ask, and the node that it forwards the request to: the leader, as far as it knows.
+/// Picks a node to receive the request. Returns that node and the leader that it would forward the request
+/// to.
 fn choose_route(world: &World, nodes: &[NodeId]) -> Option<(NodeId, NodeId)> {
     let at = nodes[random_in(0..nodes.len() as u64) as usize];
     let agent = world.agents.get(&at)?;
@@ -159,7 +162,8 @@ fn choose_route(world: &World, nodes: &[NodeId]) -> Option<(NodeId, NodeId)> {
 fn choose_command(world: &mut World, submits: bool, nodes: &[NodeId]) -> Command {
     let mut command = match world.history.submitted_again() {
         Some(again) if !submits && chance(100) => again,
-        // The accidents without a rule are rare, and rarer still while tasks wait for room.
+        // A disabled rule rarely causes a failure, and even less often while tasks wait for capacity, so
+        // avoid contention.
         _ if world.disabled_rule.is_some() => random_command(submits, nodes),
         _ => with_cut_off_keys(contending(random_command(submits, nodes))),
     };
@@ -179,7 +183,7 @@ fn choose_command(world: &mut World, submits: bool, nodes: &[NodeId]) -> Command
     command
 }
 
-/// Sends a random request, and repeats it until it is answered.
+/// Sends a random request, and retries it until it gets a response or runs out of attempts.
 pub(super) fn spawn_request(shared: &SharedWorld, submits: bool) {
     let (command, nodes, number) = {
         let mut world = shared.lock().unwrap();
@@ -201,7 +205,7 @@ pub(super) fn spawn_request(shared: &SharedWorld, submits: bool) {
     };
     let mut entry = Entry::new(Some(stamp.clone()), number, command);
     if chance(200) {
-        // A kind that older versions do not know.
+        // Pretend that older versions do not know this kind of entry.
         entry.level = NEWER;
     }
     shared.lock().unwrap().log(|_| format!("request {number}: {:?}", entry.command));
@@ -228,7 +232,7 @@ pub(super) fn spawn_request(shared: &SharedWorld, submits: bool) {
                     break;
                 }
                 let raft = placer.map(|(raft, _)| raft);
-                // By the clock of the node that proposes it.
+                // The timestamp comes from the clock of the proposing node.
                 entry.at_ms = world.lock().unwrap().machines[&leader].now().wall_ms;
                 if let Some(raft) = raft
                     && let Some(answer) = propose(&raft, &entry).await
@@ -250,7 +254,8 @@ pub(super) fn spawn_request(shared: &SharedWorld, submits: bool) {
 }
 
 impl World {
-    /// Whether the node that was asked is still running, to return the answer.
+    /// Records an acknowledged request. Returns false if the node `at` is no longer running and so cannot
+    /// deliver the response.
     fn record_answer(&mut self, stamp: &RequestStamp, at: NodeId, answer: Answer) -> bool {
         if !self.agents.contains_key(&at) {
             return false;

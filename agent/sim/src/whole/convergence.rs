@@ -31,8 +31,8 @@ fn no_placer(world: &World) -> String {
     format!("no node acts as the placer: {ledgers:#?}")
 }
 
-/// Each wanted index runs on one of these nodes, unless there is no capacity for it. Batch tasks may also have
-/// ended.
+/// Checks that each desired index runs on a node in `side`, unless there is no capacity for it. Batch tasks
+/// may also have finished.
 pub(super) fn has_recovered(simulation: &Simulation, side: &BTreeSet<NodeId>) -> Result<(), String> {
     // A change of voters that was chosen before the last node died may still need that node.
     if simulation.majority_side().is_none_or(|now| now != *side) {
@@ -63,13 +63,13 @@ fn desired_job(agent: &Agent, key: TaskKey) -> Option<&DesiredJob> {
     agent.placer.core.view()?.0.by_uid(key.uid)
 }
 
-/// How the program fails that the task should run.
+/// Returns the permanent defect of the program that the task should run, if it has one.
 fn defect(agent: &Agent, key: TaskKey) -> Option<Defect> {
     let template = desired_job(agent, key)?.template(key.index)?;
     Defect::of(&template.env, &template.limit).filter(|defect| defect.is_lasting())
 }
 
-/// A task waits for the node with its volume while that is gone or drained.
+/// Whether the task is waiting because the node with its volume is gone or drained.
 fn waits_for_its_node(agent: &Agent, key: TaskKey) -> bool {
     let core = &agent.placer.core;
     let (Some((_, view)), Some(plan)) = (core.view(), core.plan()) else { return false };
@@ -115,7 +115,7 @@ fn waits_for_job(agent: &Agent, name: &JobKey) -> bool {
         })
 }
 
-/// Exactly the wanted copies run, and the placer has nothing left to do.
+/// Checks that exactly the desired copies run, and that the placer has nothing left to do.
 pub(super) fn has_converged(simulation: &Simulation) -> Result<(), String> {
     let world = simulation.world.lock().unwrap();
     let Some((_, agent, ledger)) = active_placer(&world) else { return Err(no_placer(&world)) };
@@ -137,13 +137,14 @@ pub(super) fn has_converged(simulation: &Simulation) -> Result<(), String> {
             usize::from(lacks_capacity(agent, key) || runs.is_empty() && plan.blocked.contains_key(&key));
         let mine = runs.iter().filter(|(_, run)| run.key == key).count();
         if let Some(job) = desired_job(agent, key) {
-            // An update without a place waits for its deadline, and the default one is longer than a run.
+            // An update that cannot be placed waits for its deadline, and the default deadline is longer than
+            // a run.
             let no_place = |key| plan.blocked.contains_key(&key) || lacks_capacity(agent, key);
             let names_deadline = ledger.jobs[&job.key].document.get("update").is_some();
             if names_deadline || !job.indexes().any(|index| no_place(job.task(index))) {
                 updates_end::has_ended(job)?;
             }
-            // The old copy stays if there is no place for the new version, or if that is never ready.
+            // The old copy stays if the new version cannot be placed or never becomes ready.
             if !plan.blocked.contains_key(&key) && defect(agent, key).is_none() {
                 going_back::has_its_versions(job, &runs, &world.agents)?;
             }
@@ -166,7 +167,7 @@ pub(super) fn has_converged(simulation: &Simulation) -> Result<(), String> {
     }
     for (name, record) in &ledger.jobs {
         let mut keys = record.desired_indexes().map(|index| TaskKey { uid: record.uid, index });
-        // Such a task also keeps its old version.
+        // A task that is blocked, defective or short of capacity also keeps its old version.
         let waits = keys.any(|key| {
             lacks_capacity(agent, key) || plan.blocked.contains_key(&key) || defect(agent, key).is_some()
         });
@@ -188,7 +189,7 @@ pub(super) fn has_converged(simulation: &Simulation) -> Result<(), String> {
     world.checks.acked.all_in(&agent.placer.view.ledger())
 }
 
-/// Every node knows every ready task of services, and no other.
+/// Checks that the endpoints known to each node are exactly the ready service tasks.
 fn services_are_known(world: &World, ledger: &Ledger) -> Result<(), String> {
     let ready = world.agents.iter().flat_map(|(id, agent)| {
         let own = agent.core.local_services().own;

@@ -1,4 +1,5 @@
-//! Cells that are frozen now and then. During a freeze, the placer may give only the orders that a user has asked for.
+//! Simulates cells that are frozen from time to time. During a freeze, the placer may only send commands that
+//! a user has requested.
 
 use std::sync::Mutex;
 
@@ -19,10 +20,10 @@ use crate::{
     seeds::{run_seeds, seeds},
 };
 
-/// A cell without faults commits an entry within so many attempts.
+/// A cell without faults must commit an entry within this many attempts.
 const MAX_COMMIT_ATTEMPTS: u32 = 600;
 
-/// Checks the orders that placers give during a freeze.
+/// Checks the commands that placers send during a freeze.
 #[derive(Default)]
 pub(super) struct FreezeCheck {
     /// The newest ledger when the freeze was proposed.
@@ -61,11 +62,12 @@ impl FreezeCheck {
         Ok(())
     }
 
-    /// Whether a user has changed the job since the freeze began. It does not look at what the ledger has noted about that.
+    /// Whether a user has changed the job since the freeze began. This compares the job records instead of
+    /// trusting the ledger's own list of changed jobs.
     fn was_changed(&self, job: &JobKey, now: &JobRecord) -> bool {
         let of = |it: &JobRecord| (it.uid, it.version, it.revision, it.restarts.clone(), it.update.is_some());
         let before = self.thawed.as_ref().and_then(|ledger| ledger.jobs.get(job));
-        // `covey resume` changes nothing else.
+        // `covey resume` changes none of these fields, so it is detected separately.
         before.is_none_or(|before| {
             of(before) != of(now) || before.open_update().is_some() && now.is_update_asked()
         })
@@ -97,7 +99,8 @@ async fn freeze(cell: &mut Simulation) -> Result<(), String> {
     commit(cell, Command::Freeze { for_ms }).await
 }
 
-/// Random actions, first without a freeze and then in one. Returns the number of orders during the freeze.
+/// Performs random actions before and then during a freeze. Returns the number of commands sent during the
+/// freeze.
 async fn scenario() -> Result<u64, String> {
     let mut cell = Simulation::begin_at_level(random_in(3..6), 0, TraceMode::Off, None, Some(NEWER)).await;
     cell.world.lock().unwrap().freeze = Some(FreezeCheck::default());

@@ -1,6 +1,7 @@
-//! The entries of the ledger, one after the other, for checks; and the ledger that they add up to without one of its rules.
+//! Replays the ledger's entries one by one for the checks, optionally with one ledger rule disabled.
 //!
-//! The state machines of the nodes know all rules. If one of the ledger's is left out, placers and checks read the ledger from here.
+//! The nodes' state machines always apply all rules. When a ledger rule is disabled, placers and checks read
+//! the ledger from this module instead.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -19,16 +20,17 @@ use crate::runtime::random_in;
 #[derive(Default)]
 pub(super) struct History {
     newest: Arc<Ledger>,
-    /// The ledgers without the rule, by the index of their last entry.
+    /// The ledgers computed with the rule disabled, by the index of their last entry.
     without_rule: BTreeMap<u64, Arc<Ledger>>,
 }
 
 impl History {
-    /// A robot submits the newest version of a job again, whatever has become of it.
+    /// Resubmits the newest version of a random job regardless of its outcome, as an automated deployment
+    /// would.
     pub(super) fn submitted_again(&self) -> Option<Command> {
         let jobs = &self.newest.jobs;
         let (job, record) = jobs.iter().nth(random_in(0..jobs.len().max(1) as u64) as usize)?;
-        // Without settings for updates its deadline would be longer than a run.
+        // Without update settings, the deadline would be longer than a run.
         let newest = record.versions.last().filter(|newest| newest.document.value()["update"].is_object())?;
         let document = newest.document.value();
         let images = newest.images.clone();
@@ -37,12 +39,13 @@ impl History {
         Some(Command::Submit { job, document, images, expect, again: false, force: false })
     }
 
-    /// The present document of a service, with less memory than its program uses. That is applied in place, to all tasks at once.
+    /// Returns a service's current document with a memory limit below its program's usage. This change is
+    /// applied in place, to all tasks at once.
     pub(super) fn with_too_little_memory(&self, job: &JobKey) -> Option<Value> {
         let record = self.newest.jobs.get(job).filter(|record| !record.is_ended() && !record.is_batch())?;
         let mut document = record.document.clone();
         if document["task"].get("ready").is_some() {
-            // It could succeed just before the program is killed.
+            // The readiness check could succeed just before the program is killed.
             return None;
         }
         document["update"].as_object_mut()?.remove("stages");
@@ -50,7 +53,7 @@ impl History {
         Some(document)
     }
 
-    /// Whether an update of the job can go back.
+    /// Whether the job has a passed version that an update can roll back to.
     pub(super) fn has_passed(&self, job: &JobKey) -> bool {
         let record = self.newest.jobs.get(job).filter(|record| !record.is_ended());
         record.is_some_and(|record| record.versions.iter().any(|known| known.passed))
@@ -70,7 +73,7 @@ impl World {
         loop {
             let entries = match view.updates_since(self.history.newest.applied) {
                 LedgerUpdate::Entries(entries) => entries,
-                // It has started from a snapshot.
+                // The node has started from a snapshot.
                 LedgerUpdate::Full(ledger) => {
                     self.history.newest = ledger;
                     continue;
@@ -100,7 +103,7 @@ fn apply(before: &Ledger, entry: &Entry, without: Option<Rule>) -> Ledger {
         (Some(Rule::TakenBack), Command::Submit { again, .. } | Command::SubmitAll { again, .. }) => {
             *again = true;
         }
-        // One index after the other.
+        // Roll back one index at a time.
         (Some(Rule::BackAtOnce), Command::StepUpdate { uid, step, .. })
             if matches!(step, UpdateStep::GoBack { .. }) =>
         {
@@ -109,7 +112,7 @@ fn apply(before: &Ledger, entry: &Entry, without: Option<Rule>) -> Ledger {
                 *step = UpdateStep::Release { indexes: [].into(), withdrawn: [*last].into() };
             }
         }
-        // It waits for a task that it could try.
+        // Instead of halting, the update waits for a task that it could try.
         (Some(Rule::EmptyStage), Command::StepUpdate { step, .. })
             if matches!(step, UpdateStep::Halt { index: None, .. }) =>
         {
@@ -138,7 +141,7 @@ pub(super) fn earlier<'a>(
     before.jobs.get(job).filter(|was| was.uid == record.uid)
 }
 
-/// Whether this entry has taken the update of a job back.
+/// Whether the job's update was rolled back between `was` and `record`.
 pub(super) fn went_back(was: &JobRecord, record: &JobRecord) -> bool {
     let back = |record: &JobRecord| {
         let update = record.update.as_ref().filter(|update| update.state == UpdateState::Back);
@@ -147,7 +150,8 @@ pub(super) fn went_back(was: &JobRecord, record: &JobRecord) -> bool {
     back(record).is_some() && back(was) != back(record)
 }
 
-/// Changes a record as if the ledger did not know the rule. `index`: of the entry that was just applied.
+/// Changes a record as if the ledger did not apply the rule `without`. `index` is the index of the entry that
+/// was just applied.
 fn change(was: &JobRecord, record: &mut JobRecord, index: u64, without: Option<Rule>) {
     let back = went_back(was, record);
     let Some(update) = &mut record.update else { return };

@@ -21,22 +21,22 @@ use crate::runtime::{Group, chance, random_in};
 /// The ledger level of the version to which nodes are upgraded.
 pub(super) const NEWER: u32 = placement::ledger::level::TEST_LEVEL;
 
-/// The variable that says how a program fails.
+/// The environment variable that selects how a program fails.
 const DEFECT: &str = "DEFECT";
 
 /// The memory that each program uses, in bytes. It is killed if its limit is lower.
 pub(super) const MEMORY_USE: u64 = 96 << 20;
-/// A limit below that.
+/// A memory limit below `MEMORY_USE`.
 pub(super) const TOO_LITTLE_MEMORY: &str = "64MiB";
 
 /// A defect of a version, which its program has on every machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Defect {
-    /// It ends soon after each start.
+    /// The program exits soon after each start.
     Crashes,
-    /// Its readiness check fails.
+    /// The program's readiness check fails.
     NeverReady,
-    /// Soon after its start its machine fails, as long as there are random faults.
+    /// The program crashes its machine soon after starting, but only while random faults are enabled.
     TakesMachineDown,
 }
 
@@ -51,7 +51,7 @@ impl Defect {
         document["task"]["env"][DEFECT].as_str().map(Defect::named).or(killed)
     }
 
-    /// Whether it never runs as it should.
+    /// Whether the defect persists after the faults have stopped.
     pub(super) fn is_lasting(self) -> bool {
         self != Defect::TakesMachineDown
     }
@@ -66,14 +66,15 @@ impl Defect {
 }
 
 pub(super) struct Machine {
-    /// Killed when the power fails; `None` while it is off.
+    /// The task group that is killed when the power fails, or `None` while the machine is off.
     pub(super) power: Option<Group>,
     booted_ms: u64,
-    /// No agent has started since then.
+    /// Whether no agent has started since the last boot.
     pub(super) after_boot: bool,
-    /// The error of its wall clock.
+    /// The offset of the machine's wall clock.
     skew_ms: u64,
-    /// The index of the activation in force when the ledger admitted it (PROTOCOL 8).
+    /// The index of the activation that was in force when the ledger admitted this node. It is the node's
+    /// initial promise (PROTOCOL 8).
     pub(super) admitted: u64,
     /// Counts the starts of its agent.
     pub(super) epoch: u64,
@@ -82,9 +83,10 @@ pub(super) struct Machine {
     pub(super) runs: BTreeMap<RunId, Container>,
     /// How often each copy was evicted here.
     pub(super) evicted: BTreeMap<(TaskKey, Generation), u32>,
-    /// A job whose containers fail here, and how many more of them.
+    /// A job whose containers fail on this machine, and the number of failures left.
     pub(super) failing_job: Option<(JobKey, u32)>,
-    /// Events of runs arrive in order: none before this virtual time, in microseconds.
+    /// The virtual delivery time of the latest run event, in microseconds. No later event arrives before it,
+    /// which keeps events in order.
     pub(super) last_event_at: u64,
 }
 
@@ -95,7 +97,7 @@ pub(super) struct Container {
     pub(super) batch: bool,
     pub(super) version: Version,
     pub(super) defect: Option<Defect>,
-    /// The placer has ordered its end, or it was evicted.
+    /// Whether the placer has told the container to stop, or it was evicted.
     pub(super) told_to_end: bool,
     pub(super) band: Band,
     pub(super) limit: Resources,
@@ -155,7 +157,7 @@ impl Machine {
         self.booted_ms = now_ms() - random_in(1_000..5_000);
     }
 
-    /// All processes end with the power.
+    /// Cuts the power, which ends all processes.
     pub(super) fn switch_off(&mut self) {
         self.power = None;
         let at_ms = self.now().wall_ms;
@@ -165,7 +167,7 @@ impl Machine {
         self.agent_dies();
     }
 
-    /// Unfinished starts leave a bundle, or nothing.
+    /// Simulates an agent crash. An unfinished start may or may not leave a bundle behind.
     pub(super) fn agent_dies(&mut self) {
         self.store.crash();
         self.runs.retain(|_, run| run.stage != Stage::Starting || !chance(300));
@@ -194,7 +196,7 @@ impl Machine {
         self.runs.iter().map(found).collect()
     }
 
-    /// The time of its own clocks.
+    /// Returns the time according to this machine's clocks.
     pub(super) fn now(&self) -> Now {
         Now { mono_ms: now_ms() - self.booted_ms, wall_ms: now_ms() + self.skew_ms }
     }
@@ -226,7 +228,7 @@ impl Machine {
         }
     }
 
-    /// The full capacity, or less.
+    /// Returns the machine's capacity, with less CPU if `small` is set.
     pub(super) fn capacity(&self, small: bool) -> Resources {
         let mut capacity = self.info.capacity.clone();
         if small {

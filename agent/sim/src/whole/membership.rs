@@ -39,7 +39,7 @@ fn time() -> Duration {
 }
 
 impl World {
-    /// Like after a real start, with all known addresses.
+    /// Announces the node to all known addresses, as a real agent does at startup.
     pub(super) fn join_membership(&mut self, id: NodeId) {
         let others = self.ids().into_iter().filter(|other| *other != id).map(address).collect();
         self.handle_swim_input(id, Input::Announce(others));
@@ -92,7 +92,7 @@ impl World {
             Output::Up(peer) => self.log(|_| format!("n{} sees n{}", id.0, peer.id.0)),
             Output::Down(peer) => {
                 self.count_event("down");
-                self.log(|_| format!("n{} sees n{} no more", id.0, peer.id.0));
+                self.log(|_| format!("n{} no longer sees n{}", id.0, peer.id.0));
                 self.close_streams_between(id, peer.id);
             }
             Output::Preconnect(_) => {}
@@ -102,7 +102,8 @@ impl World {
         }
     }
 
-    /// Needs both directions, since it uses a stream.
+    /// Performs a state sync between two nodes. It uses a stream, so the network must work in both
+    /// directions.
     fn exchange(&mut self, one: NodeId, other: NodeId) {
         if self.net.is_cut(one, other) {
             return;

@@ -1,4 +1,5 @@
-//! What of an agent acts as the placer, if it may: by `agent_core::place::lease`, over sessions to everybody in the roster.
+//! The placer role of a simulated agent. `agent_core::place::lease` decides when the agent may act, and it
+//! then keeps a session with every node in the roster.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -44,20 +45,20 @@ pub(super) struct Placer {
     pub(super) responses: ResponseTracker,
     pub(super) view: Arc<LedgerView>,
     metrics: watch::Receiver<RaftMetrics<NodeId, EmptyNode>>,
-    /// The latest time at which the leader can have sent what a majority has answered; and the time of the last
-    /// check.
+    /// The time at which the leader sent the latest message that a quorum has acknowledged, as estimated by
+    /// `observe_metrics`.
     acked_ms: u64,
     observed_ms: u64,
-    /// The index of the newest ledger for the core, and the ledger that the core has.
+    /// The index of the newest ledger that was queued for the core.
     applied: u64,
     pub(super) known: Arc<Ledger>,
-    /// No new activation before this time.
+    /// The node attempts no new activation before this time.
     retry_at_ms: u64,
     pub(super) changing_voters: bool,
-    /// Events that wait until a majority answers.
+    /// Events that are held back until a quorum responds.
     queued: VecDeque<PlacerEvent>,
     pub(super) sessions: BTreeMap<NodeId, Session>,
-    /// Identifies the last `WakeAt`; earlier ones are void.
+    /// Identifies the latest `SetTimer` action. Earlier timers are ignored.
     wake: u64,
 }
 
@@ -216,7 +217,7 @@ impl World {
             LeaseStep::Propose => {}
             LeaseStep::Activate(activation) => self.begin_placing(id, activation),
             LeaseStep::Deactivate => {
-                self.log(|_| format!("n{} acts no more", id.0));
+                self.log(|_| format!("n{} is no longer the placer", id.0));
                 let placer = &mut self.agents.get_mut(&id).unwrap().placer;
                 placer.retry_at_ms = now_ms() + RETRY_INTERVAL_MS;
                 placer.queued.clear();

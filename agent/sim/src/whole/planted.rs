@@ -1,5 +1,5 @@
-//! How the rules between placer and agents (PROTOCOL 1 to 26) are disabled. The cores stay as they are: each bug changes what a
-//! core is told, or what becomes of its actions.
+//! Planted bugs that disable the rules between placer and agents (PROTOCOL 1 to 26). The cores are not
+//! modified: each bug alters either a core's input or the handling of its actions.
 
 use std::{sync::Arc, time::Duration};
 
@@ -65,7 +65,7 @@ impl World {
         }
     }
 
-    /// The placer takes the offers that `node` has not answered for refused.
+    /// Makes the placer treat all unanswered offers to `node` as refused.
     fn give_up_offers(&mut self, id: NodeId, node: NodeId, session: SessionId) {
         let placer = &self.agents[&id].placer;
         let Some(seen) = placer.core.view().and_then(|(_, view)| view.nodes.get(&node)).cloned() else {
@@ -82,7 +82,8 @@ impl World {
         }
     }
 
-    /// Without rule 330, the records of volumes end with the placer that has made them.
+    /// Deletes the volume records of earlier placers, if the rule that the ledger records volumes
+    /// (PROTOCOL 330) is disabled.
     pub(super) fn forget_volumes(&mut self, id: NodeId, ledger: &Ledger) {
         if self.disabled_rule != Some(Rule::VolumeRecords) {
             return;
@@ -93,7 +94,7 @@ impl World {
         }
     }
 
-    /// Whether the placer leaves out this command to `node`.
+    /// Whether a planted bug drops this command to `node`.
     pub(super) fn is_left_out(&self, node: NodeId, command: &PlacerCommand) -> bool {
         let PlacerCommand::Stop { key, generation, .. } = command else { return false };
         self.disabled_rule == Some(Rule::RepeatedStops)
@@ -107,7 +108,8 @@ impl World {
         }
     }
 
-    /// A session has opened on the node `id`. Without rule 23, its batch tasks need not wait for the placer.
+    /// Called when a session opens on the node `id`. Fakes a `Keep` for each batch task, if the rule that
+    /// they wait for the placer's `Keep` (PROTOCOL 23) is disabled.
     pub(super) fn keep_unasked(&mut self, id: NodeId) {
         if self.disabled_rule != Some(Rule::Keep) {
             return;

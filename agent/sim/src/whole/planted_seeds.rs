@@ -9,10 +9,11 @@ use super::{replay_command, rules::Rule, scenario, world::TraceMode};
 use crate::{runtime::run, seeds::run_seeds};
 
 const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/whole/planted_seeds.txt");
-/// A rule that no check misses in this many seeds is not checked well enough.
+/// If disabling a rule fails no check within this many seeds, the rule is not checked well enough.
 const MAX_SEEDS: u64 = 2_000;
 
-/// How the failure of a run without this rule may begin: with the name of a check, or with a timeout.
+/// Returns the prefixes that the failure message may have when this rule is disabled: check names or a
+/// timeout.
 fn expected_failures(rule: Rule) -> &'static [&'static str] {
     match rule {
         Rule::QuorumCheck => &["placers"],
@@ -51,7 +52,7 @@ fn is_expected(rule: Rule, failure: &str) -> bool {
     expected_failures(rule).iter().any(|check| failure.starts_with(check))
 }
 
-/// The failure of one run without the rule. `None`: all checks have passed.
+/// Runs one seed with the rule disabled. Returns the failure, or `None` if all checks passed.
 fn failure_without(rule: Rule, seed: u64) -> Option<String> {
     run(seed, scenario(seed, TraceMode::Off, Some(rule))).0.err()
 }
@@ -61,7 +62,7 @@ fn search(rule: Rule) -> u64 {
     let found = run_seeds(0..MAX_SEEDS, |seed| {
         failure_without(rule, seed).filter(|failure| is_expected(rule, failure)).map_or(Ok(()), Err)
     });
-    let Some((seed, failure)) = found else { panic!("no check misses {rule:?}") };
+    let Some((seed, failure)) = found else { panic!("no check fails when {rule:?} is disabled") };
     println!("{}\n  {failure:.200}", replay_command(seed, Some(rule)));
     assert_eq!(
         failure_without(rule, seed),

@@ -1,6 +1,7 @@
 //! Rules that can be disabled, to prove that the checks notice.
 
-/// The numbers are those of `docs/protocol.md`.
+/// A protocol rule that can be disabled. Each variant describes the resulting bug; the numbers refer to
+/// `docs/protocol.md`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Rule {
     /// Disables rule 1: a reported task belongs to the job that has its name now.
@@ -9,11 +10,11 @@ pub(super) enum Rule {
     Names,
     /// Disables rule 3: a node that becomes the placer again uses its last activation.
     NewActivation,
-    /// Disables rule 7: an agent answers every placer.
+    /// Disables rule 7: an agent accepts every placer.
     Promise,
     /// Disables rule 10: the placer knows only the members that gossip sees.
     Roster,
-    /// Disables rule 12: a member that does not report is waited for without end.
+    /// Disables rule 12: the placer waits forever for a member that does not report.
     SilentNodes,
     /// Disables rule 14: the loss of a report is not noticed.
     ReportNumbers,
@@ -25,11 +26,12 @@ pub(super) enum Rule {
     Scan,
     /// Disables rule 23: batch tasks start again without a `Keep`.
     Keep,
-    /// Disables rule 6: a leader acts although no majority answers.
+    /// Disables rule 6: a leader acts even without a quorum.
     QuorumCheck,
     /// Disables rules 9 and 11: nodes that have not reported to a new placer count as empty.
     WaitForReports,
-    /// Disables a part of rule 311: a node sends the difference to its own standby report, whichever the placer has.
+    /// Disables part of rule 311: a node sends the difference from its own standby report, even if the placer
+    /// has another one.
     StandbyDigest,
     /// Disables rule 19: the disk confirms writes before they are durable.
     DurableWrites,
@@ -37,17 +39,18 @@ pub(super) enum Rule {
     CancelOnTrial,
     /// Disables a part of rule 60: the placer acts before the ledger says which indexes have the new version.
     ReleaseInLedger,
-    /// Disables rule 61: a step of an update counts whatever has happened since it was computed.
+    /// Disables rule 61: an update step is applied regardless of what has happened since it was computed.
     StepNumbers,
-    /// Disables a part of rule 62: an update goes back to the version before, whether that has passed or not.
+    /// Disables part of rule 62: an update rolls back to the previous version, even if that version has not
+    /// passed.
     LastPassed,
-    /// Disables a part of rule 62: an update goes back one index after the other.
+    /// Disables part of rule 62: an update rolls back one index at a time.
     BackAtOnce,
-    /// Disables a part of rule 62: copies of a version that was taken back stay, since they are newer.
+    /// Disables part of rule 62: copies of a rolled-back version stay, because they are newer.
     NewerCopies,
-    /// Disables rule 63: what was taken back begins again when it is submitted again.
+    /// Disables rule 63: a rolled-back version is deployed again when it is resubmitted.
     TakenBack,
-    /// Disables a part of rule 64: an update that goes back restores the count of the old version.
+    /// Disables part of rule 64: a rollback restores the count of the old version.
     CountOfJob,
     /// Disables rule 65: any number of tasks may be down.
     DisruptionLimit,
@@ -59,15 +62,15 @@ pub(super) enum Rule {
     EmptyStage,
     /// Disables rule 68: updates have no deadline.
     Deadline,
-    /// Disables rule 69: the placer takes a successor on trial for the newest copy.
+    /// Disables rule 69: the placer treats a successor on trial as the newest copy.
     OnTrial,
-    /// Disables a part of rule 70: each update goes back alone.
+    /// Disables part of rule 70: jobs that were updated together roll back independently.
     BackTogether,
-    /// Disables a part of rule 73: an update goes on however many nodes were lost.
+    /// Disables part of rule 73: an update continues no matter how many nodes were lost.
     LostNodes,
     /// Disables rule 74: a node lowers a limit below what the program uses.
     LimitBelowUse,
-    /// Disables a part of rule 73: a machine that went down starts again what may be the reason.
+    /// Disables part of rule 73: a machine that crashed restarts the task that may have caused the crash.
     KeepAfterLoss,
     /// Disables rule 331: a task whose node is gone starts elsewhere, with an empty volume.
     WaitForData,

@@ -29,7 +29,7 @@ fn millis(range: std::ops::Range<u64>) -> Duration {
     Duration::from_micros(random_in(range.start * 1_000..range.end * 1_000))
 }
 
-/// Of the volumes that stay with the index.
+/// Returns the names of the volumes that stay with the task's index.
 fn volume_names(container: &container::Container) -> BTreeSet<String> {
     let name = |source: &Source| match source {
         Source::Name(name) => Some(name.clone()),
@@ -94,7 +94,7 @@ impl World {
             return self.send_run_event(
                 id,
                 run,
-                RunEvent::StartFailed { reason: "luck".into(), fault: Fault::External },
+                RunEvent::StartFailed { reason: "injected fault".into(), fault: Fault::External },
             );
         }
         this.stage = Stage::Running { since_ms: wall_ms };
@@ -130,7 +130,8 @@ impl World {
         }
     }
 
-    /// A node refuses a limit below what the program uses. Sometimes the kernel refuses another one.
+    /// Updates a run in place. The node refuses a limit below the program's usage, and the kernel
+    /// occasionally refuses a valid one.
     pub(super) fn update_run(&mut self, id: NodeId, amend: UpdateRun) {
         let Some(group) = self.agents.get(&id).map(|agent| agent.group) else { return };
         let UpdateRun { run, version, to, .. } = amend;
@@ -148,7 +149,7 @@ impl World {
             if !matches!(this.stage, Stage::Running { .. }) {
                 return;
             }
-            let result = if refused { Err("luck".to_string()) } else { Ok(()) };
+            let result = if refused { Err("injected fault".to_string()) } else { Ok(()) };
             if result.is_ok() {
                 if !kills && this.limit.get(MEMORY) < MEMORY_USE {
                     this.defect = None;
@@ -166,7 +167,7 @@ impl World {
         });
     }
 
-    /// A health check begins. One result is enough: it never changes.
+    /// Starts a health check. It reports only once, because the result never changes.
     pub(super) fn probe(&mut self, id: NodeId, run: RunId, check: Check) {
         let Some(group) = self.agents.get(&id).map(|agent| agent.group) else { return };
         self.schedule(group, millis(5..300), move |w| {
@@ -177,7 +178,7 @@ impl World {
         });
     }
 
-    /// Memory is short: evicts a random container. Production must never be evicted.
+    /// Simulates memory pressure by evicting a random container. Production tasks must never be evicted.
     pub(super) fn evict(&mut self, id: NodeId) {
         let machine = self.machines.get_mut(&id).unwrap();
         let here: Vec<(RunId, bool)> = machine.living().map(|(run, one)| (run, one.band.is_prod())).collect();
@@ -220,7 +221,7 @@ impl World {
         self.ended(id, run, Some(1), None);
     }
 
-    /// Has no effect if the container has already started.
+    /// Cancels a start. Has no effect if the container has already started.
     pub(super) fn abandon(&mut self, id: NodeId, run: RunId) {
         if chance(500) && self.run(id, run).is_some_and(|run| run.stage == Stage::Starting) {
             self.machines.get_mut(&id).unwrap().runs.remove(&run);

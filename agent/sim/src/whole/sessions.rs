@@ -12,7 +12,7 @@ use super::{
 };
 use crate::runtime::random_in;
 
-/// After this time without an answer, the session is opened again.
+/// A session that gets no response within this time is reopened.
 const CONNECT_TIMEOUT_MS: u64 = 3_000;
 
 /// The session with one agent.
@@ -23,7 +23,7 @@ pub(super) struct Session {
     pub(super) reports: u64,
     /// The node's standby report, until the first report has arrived.
     pub(super) standby: Option<Base>,
-    /// When it was last opened, or when it is to be opened again.
+    /// When the session was last opened, or when it is due to be reopened.
     at_ms: u64,
 }
 
@@ -98,7 +98,7 @@ impl World {
                 self.queue_placer_event(id, PlacerEvent::Report { node: from, message: report })
             }
             Frame::FirstReport { sent, whole } => {
-                let base = link.standby.take().expect("the hello has named one");
+                let base = link.standby.take().expect("the hello named a standby report");
                 if let Some(report) = self.restore_report(from, base, sent, &whole) {
                     self.placer_receives(id, from, stream, Frame::Report(report));
                 }
@@ -110,7 +110,7 @@ impl World {
                     self.queue_placer_event(id, PlacerEvent::SessionClosed { node: from, session });
                 }
             }
-            Frame::Hello(_) | Frame::Command(_) => unreachable!("only placers say that"),
+            Frame::Hello(_) | Frame::Command(_) => unreachable!("only placers send these frames"),
         }
     }
 
@@ -119,7 +119,7 @@ impl World {
         let roster: Vec<NodeId> = self.agents[&id].placer.view.ledger().roster.keys().copied().collect();
         for node in roster {
             let session = SessionId { placer: 0, agent: 0 };
-            // One that was removed and is in the roster again has no machine yet.
+            // A node that was removed and has rejoined the roster has no machine yet.
             let Some(machine) = self.machines.get(&node) else { continue };
             let info = machine.info.clone();
             let allocations = Allocations::default();

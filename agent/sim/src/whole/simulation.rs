@@ -1,4 +1,4 @@
-//! Runs the simulation: random faults and requests, and the end of all faults.
+//! Drives the simulation: injects random faults and requests, and finally repairs everything.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -20,13 +20,14 @@ use crate::{
     runtime::{chance, kill, now, random_in, sleep},
 };
 
-/// The cell. Its ledgers are apart from the world, since starting them is asynchronous.
+/// A simulated cell. The ledgers live outside the `World`, because starting them is asynchronous.
 pub(super) struct Simulation {
     pub(super) cell: Cell,
     pub(super) world: SharedWorld,
     /// The ledger level that new nodes know. In most cells it is the newest one from the start; the others are upgraded.
     level: u32,
-    /// Task groups of machines; far above the numbers of agents' groups.
+    /// The task group most recently assigned to a machine. These numbers are far above those of the agents'
+    /// groups.
     last_machine_group: u64,
 }
 
@@ -36,7 +37,7 @@ impl Simulation {
         Simulation::begin_at_level(size, late, telling, remove, None).await
     }
 
-    /// The same with this ledger level, or with a random one.
+    /// Like `begin`, but with the given ledger level. `None` picks a random level.
     pub(super) async fn begin_at_level(
         size: u64,
         late: u64,
@@ -164,7 +165,7 @@ impl Simulation {
         world.check_machine(id);
     }
 
-    /// One random action, then some time passes.
+    /// Performs one random action, then lets some time pass.
     pub(super) async fn random_action(&mut self) {
         let ids = self.ids();
         let anyone = ids[random_in(0..ids.len() as u64) as usize];
@@ -187,8 +188,8 @@ impl Simulation {
             65..67 => self.world.lock().unwrap().make_job_fail(anyone),
             _ => spawn_request(&self.world, false),
         }
-        // Mostly a short time. Sometimes there is time for an election, or to detect a dead node and replace
-        // its tasks.
+        // Most pauses are short. Some are long enough for an election, or for a dead node to be detected and
+        // its tasks replaced.
         let awaits_losses = std::mem::take(&mut self.world.lock().unwrap().awaits_losses);
         let millis = match random_in(0..20) {
             _ if awaits_losses => 20_000,
@@ -201,7 +202,8 @@ impl Simulation {
 
     pub(super) async fn advance(&mut self, mut millis: u64) {
         {
-            // They failed while a join or a start was awaited. Their tasks may have passed the watch since.
+            // These machines were due to crash while we awaited a join or a start. Their tasks may have
+            // passed the watch period since then.
             let world = &mut *self.world.lock().unwrap();
             world.failed_machines.iter().for_each(|id| world.checks.failed_machines.forget(*id));
         }
@@ -279,9 +281,11 @@ impl Simulation {
         }
     }
 
-    /// The largest side of a partition that can work: all its nodes reach each other, and have a majority of
-    /// every set of voters in force. There must be no one-way cuts to others: such a node would call elections
-    /// again and again, or stay leader without answers.
+    /// Returns the largest side of a partition that can make progress: all its nodes reach each other, and
+    /// they form a majority of every voter set in force.
+    ///
+    /// The side must have no one-way cuts to other nodes, because such a node would keep calling elections,
+    /// or remain leader without getting responses.
     pub(super) fn majority_side(&self) -> Option<BTreeSet<NodeId>> {
         let live = self.cell.live();
         let net = &self.cell.net;

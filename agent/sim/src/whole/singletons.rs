@@ -1,4 +1,5 @@
-//! Strict singletons: what their shims do, the check that two never run at once, and faults that aim at one (PROTOCOL 27).
+//! Strict singletons: the simulated shim, the check that two copies never run at once (PROTOCOL 27), and
+//! faults that target a singleton.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,7 +25,7 @@ use crate::{
     seeds::{run_seeds, seeds},
 };
 
-/// The lease of a container, as its shim has it.
+/// A container's lease as its shim knows it.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ShimLease {
     token: u64,
@@ -43,7 +44,7 @@ impl ShimLease {
     }
 }
 
-/// A bug that is planted, to prove that the check notices it.
+/// A planted bug, which proves that the check detects it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Bug {
     /// Only the agent enforces the lease.
@@ -59,7 +60,7 @@ pub(super) struct Singletons {
 }
 
 impl Singletons {
-    /// A report arrives at the placer.
+    /// Applies the planted bug, if any, to a report that arrives at the placer.
     pub(super) fn reported(&self, report: &mut AgentReport) {
         if let (AgentReport::AskLease(request), Some(Bug::PlacerWaitsHalf)) = (report, self.bug) {
             request.lease_ms /= 2;
@@ -105,8 +106,8 @@ impl World {
         }
     }
 
-    /// The program of a container begins. If it is a strict singleton, no other one of its index runs, whatever was lost, and its token is
-    /// higher than all before.
+    /// Checks a container whose program has just started. A strict singleton must be the only running copy of
+    /// its index, even if nodes were lost, and its fencing token must exceed all earlier ones.
     pub(super) fn check_singleton(&mut self, id: NodeId, run: RunId) {
         let container = &self.machines[&id].runs[&run];
         let Some(lease) = container.lease else { return };
@@ -137,7 +138,7 @@ impl World {
 }
 
 const FAULTS_PER_SEED: usize = 10;
-/// The goal for the longest time in which no copy runs, beyond the lease.
+/// How far the time without a running copy may exceed the lease.
 const MAX_EXTRA_MS: u64 = 3_000;
 const DEFAULT_LEASE_MS: u64 = 10_000;
 
@@ -147,9 +148,9 @@ enum Fault {
     AgentKilled,
     Cut,
     NotHeard,
-    /// Membership still sees the node, through the others.
+    /// The node is cut off from the placer only. Membership still sees it through the other nodes.
     CutFromPlacer,
-    /// The node and the placer at once.
+    /// The node and the placer are cut off together.
     CutWithPlacer,
     AgentRestarts,
     PlacerLost,
@@ -160,7 +161,7 @@ struct Trial {
     cell: Simulation,
     index: IndexName,
     lease_ms: u64,
-    /// When a copy was last seen running, and the longest time without one.
+    /// When a copy was last seen running.
     seen_ms: u64,
     longest_ms: u64,
 }
@@ -217,7 +218,7 @@ impl Trial {
         self.watch(|trial| trial.copy().is_some() && trial.cell.is_whole()).await
     }
 
-    /// Returns the longest time without a copy.
+    /// Injects a fault and repairs it. Returns the longest time without a running copy, in milliseconds.
     async fn fault(&mut self, fault: Fault) -> Result<u64, String> {
         let before = self.copy().ok_or("no copy runs")?;
         let node = before.0;
@@ -235,7 +236,7 @@ impl Trial {
         let is_harmless = matches!(fault, Fault::AgentRestarts | Fault::PlacerLost);
         match is_harmless {
             true => self.pass(random_in(50..3_000)).await?,
-            // It may end at any moment of the takeover.
+            // The fault may end at any point during the takeover.
             false => self.pass(random_in(100..2 * self.lease_ms + MAX_EXTRA_MS)).await?,
         }
         self.rest().await?;
@@ -249,7 +250,8 @@ impl Trial {
     }
 }
 
-/// Returns the faults, each with how much longer than the lease no copy ran, in milliseconds.
+/// Injects random faults. Returns each fault with the time by which the outage exceeded the lease, in
+/// milliseconds.
 async fn faults(mode: TraceMode, bug: Option<Bug>) -> Result<Vec<(Fault, i64)>, String> {
     use Fault::*;
     let mut trial = Trial::begin(mode, bug).await?;
@@ -283,7 +285,7 @@ fn a_strict_singleton_never_runs_twice_and_soon_again() {
     let worst = worst.into_inner().unwrap();
     if let Some((seed, text)) = failed {
         panic!(
-            "seed {seed}: {text}\nplay it alone: SEED={seed} cargo nextest run -p simulation --no-capture never_runs_twice"
+            "seed {seed}: {text}\nreplay it with: SEED={seed} cargo nextest run -p simulation --no-capture never_runs_twice"
         );
     }
     println!("{} faults; longest time with none, minus the lease, in ms: {worst:?}", count * FAULTS_PER_SEED);
@@ -293,7 +295,7 @@ fn a_strict_singleton_never_runs_twice_and_soon_again() {
 fn a_lease_that_is_not_kept_is_noticed() {
     for bug in [Bug::ShimIgnoresLease, Bug::PlacerWaitsHalf] {
         let found = run_seeds(0..100, |seed| run(seed, faults(TraceMode::Off, Some(bug))).0.map(drop));
-        // While the node is not gone, the check of all copies notices it first.
+        // Unless the node is gone, the `copies` check detects the duplicate first.
         let is_twice = |text: &str| text.starts_with("singletons") || text.starts_with("copies");
         assert!(found.as_ref().is_some_and(|(_, text)| is_twice(text)), "{bug:?}: {found:?}");
     }

@@ -1,5 +1,6 @@
-//! Standby reports (PROTOCOL 310, 311), in cells of four members and more. They are old, missing or of an earlier agent, as the
-//! faults leave them. They use no random numbers, so a run is the same with and without them.
+//! Standby reports (PROTOCOL 310, 311) in cells of four or more members. Faults can leave a report stale,
+//! missing, or from an earlier agent. This module uses no random numbers, so a run is the same with and
+//! without it.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +17,7 @@ use super::{
 const MIN_LARGE_CELL_MEMBERS: usize = 4;
 /// Shorter than in the real agent, since runs are short.
 const REFRESH_INTERVAL_MS: u64 = 700;
-/// For this long, a third of the pairs of nodes pass no reports.
+/// In each interval of this length, a third of the node pairs exchange no reports.
 const LATE_INTERVAL_MS: u64 = 3_000;
 
 #[derive(Default)]
@@ -25,7 +26,8 @@ pub(super) struct Standby {
     next_ms: u64,
     /// The digest in the last hello, and its stream.
     pub(super) named: Option<(StreamId, u64)>,
-    /// Of other nodes. Unlike a real voter, it keeps them also when their agents have died.
+    /// The standby reports of other nodes. Unlike a real voter, this one keeps them even after their agents
+    /// have died.
     pub(super) kept: BTreeMap<NodeId, Base>,
 }
 
@@ -65,7 +67,7 @@ impl World {
         Frame::FirstReport { sent: shorten(standby.own.as_ref(), digest, report.clone()), whole: report }
     }
 
-    /// What the placer makes of a first report. It must be what the node's core has sent.
+    /// Reconstructs a first report as the placer does, and checks that it equals what the node's core sent.
     pub(super) fn restore_report(
         &mut self,
         from: NodeId,

@@ -39,7 +39,7 @@ impl Store {
         }
     }
 
-    /// The agent dies. Some of the pending writes are done, in their order.
+    /// Simulates an agent crash. Only a random prefix of the pending writes reaches the disk.
     pub(super) fn crash(&mut self) {
         let landed = random_in(0..self.waiting.len() as u64 + 1) as usize;
         let waiting = std::mem::take(&mut self.waiting);

@@ -1,5 +1,5 @@
-//! Streams between a placer and an agent. Frames of one stream arrive in order, those of different streams in
-//! any order. Lost messages are repeated, which delays the frames.
+//! Streams between a placer and an agent. Frames are ordered within a stream, but not across streams. Lost
+//! messages are retransmitted, which delays the frames.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -27,7 +27,7 @@ pub(super) enum Frame {
     Welcome(Welcome),
     Command(Box<ToAgent>),
     Report(Box<FromAgent>),
-    /// `whole` is only for the check of what the placer restores.
+    /// The first report of a session. `whole` is only used to check what the placer reconstructs.
     FirstReport {
         sent: FirstReport,
         whole: Box<FromAgent>,
@@ -46,7 +46,8 @@ pub(super) enum Direction {
 struct Stream {
     placer: NodeId,
     agent: NodeId,
-    /// The starts of the two agents. `agent_epoch` is `None` if that agent was not running.
+    /// The epoch of the placer's agent. `agent_epoch` is that of the other end, or `None` if no agent was
+    /// running there.
     placer_epoch: u64,
     agent_epoch: Option<u64>,
     in_flight: BTreeMap<Direction, VecDeque<Frame>>,
@@ -84,7 +85,7 @@ impl World {
     pub(super) fn reset(&mut self, id: StreamId) {
         let Some(stream) = self.streams.0.get_mut(&id) else { return };
         if let Some(queue) = stream.in_flight.get_mut(&Direction::ToAgent) {
-            // The first one is on its way. The end replaces it.
+            // A delivery is already scheduled for the first frame, so `End` takes its place.
             let carried = !queue.is_empty();
             queue.clear();
             if carried {
@@ -137,7 +138,7 @@ impl World {
         }
     }
 
-    /// A dead sender repeats nothing.
+    /// Whether the sender is still running. A dead sender does not retransmit.
     fn sender_lives(&self, id: StreamId, way: Direction) -> bool {
         self.streams.0.get(&id).is_some_and(|stream| {
             let (from, epoch) = match way {
@@ -175,7 +176,8 @@ impl World {
         }
     }
 
-    /// The agent died, and its machine runs: the kernel closes the connections. Other nodes notice it if they can be reached.
+    /// Closes the streams of an agent that died on a running machine, as the kernel would. Only reachable
+    /// nodes notice.
     pub(super) fn close_streams_of(&mut self, node: NodeId) {
         let of_node = |s: &Stream| {
             let other = if s.agent == node { s.placer } else { s.agent };

@@ -1,4 +1,4 @@
-//! Updates in stages: what their checks need to know of the placer, and how their rules are disabled.
+//! Staged updates: feeds the placer's state to the update checks, and disables update rules.
 
 use std::{sync::Arc, time::Duration};
 
@@ -22,9 +22,9 @@ use super::{
 use crate::runtime::random_in;
 
 impl World {
-    /// The placer `id` sends a command to `node`. Checks the limit for disruptions if it ends a ready task.
+    /// Checks the disruption limit if the command that the placer `id` sends to `node` stops a ready task.
     pub(super) fn check_disruption(&mut self, id: NodeId, node: NodeId, command: &PlacerCommand) {
-        // The node refuses others if the task is ready (PROTOCOL 72).
+        // Only unconditional stops matter: the node refuses an `if_down` stop of a ready task (PROTOCOL 72).
         let PlacerCommand::Stop { key, generation, if_down: false, .. } = command else { return };
         let key = *key;
         let generation = *generation;
@@ -34,7 +34,8 @@ impl World {
         }
         let placer = &self.agents[&id].placer;
         let Some(((intent, view), plan)) = placer.core.view().zip(placer.core.plan()) else { return };
-        // The limit for victims is another one (PROTOCOL 82). `agent/core/tests/place/cell/contention.rs` checks it.
+        // Preemption victims have a separate limit (PROTOCOL 82), which
+        // `agent/core/tests/place/cell/contention.rs` checks.
         let mut awaited =
             view.nodes.values().flat_map(|seen| seen.tasks.values()).flat_map(|copy| &copy.waits_for);
         if awaited.any(|victim| (victim.key, victim.generation) == (key, generation)) {
@@ -46,7 +47,7 @@ impl World {
         let job = record.and_then(|record| Job::from_document(&record.document).ok());
         let Some(job) = job.filter(|job| serves && job.kind == Kind::Service) else { return };
         let elsewhere = self.checks.running().get(&(report.job.clone(), key.index)).map_or(0, Vec::len) > 1;
-        // It returned after its index was started anew on another node.
+        // A copy is superseded if it came back after its index was restarted on another node.
         let superseded = |(other, seen): (&NodeId, &NodeView)| {
             *other != node && seen.tasks.get(&key).is_some_and(|copy| copy.generation > report.generation)
                 || seen.offers.get(&key).is_some_and(|offer| offer.generation > generation)
@@ -55,7 +56,7 @@ impl World {
         if elsewhere || superseded || intent.verdict(key) != Verdict::Wanted {
             return;
         }
-        // What the placer knows: the copy may have settled only now.
+        // Use the placer's view, because the copy may have only just settled.
         let settled = |seen: &NodeView| {
             let copy = seen.tasks.get(&key).filter(|copy| copy.state == State::Running);
             !seen.draining
@@ -101,7 +102,7 @@ impl World {
     }
 }
 
-/// The ledger as a placer reads it that does not know the rule.
+/// Returns the ledger as a placer would see it if it did not know the rule.
 pub(super) fn without_rule(ledger: &Arc<Ledger>, rule: Option<Rule>) -> Arc<Ledger> {
     let change: fn(&mut JobRecord) = match rule {
         Some(Rule::DisruptionLimit) => |record| record.document["max_unavailable"] = json!("100%"),
@@ -110,7 +111,7 @@ pub(super) fn without_rule(ledger: &Arc<Ledger>, rule: Option<Rule>) -> Arc<Ledg
                 settings["deadline"] = json!("24h");
             }
         },
-        // It leaves copies alone whose version it does not know.
+        // The placer ignores copies whose version it does not know.
         Some(Rule::NewerCopies) => |record| {
             let present = record.version;
             record.versions.retain(|known| known.version <= present);
@@ -137,7 +138,7 @@ pub(super) fn without_rule(ledger: &Arc<Ledger>, rule: Option<Rule>) -> Arc<Ledg
     Arc::new(ledger)
 }
 
-/// Reports as a placer reads them that does not know the rule.
+/// Alters a report to what a placer would see if it did not know the rule.
 pub(super) fn believe(report: &mut AgentReport, rule: Option<Rule>) {
     let change: fn(&mut Report) = match rule {
         Some(Rule::Watch) => |task| task.watched |= task.state == State::Running,
@@ -183,7 +184,8 @@ impl World {
         }
     }
 
-    /// Lets the placer believe that its entry is applied already. Returns when the entry is proposed.
+    /// Makes the placer believe that its entry is already applied, if the disabled rule calls for that.
+    /// Returns how long to delay the proposal.
     pub(super) fn act_before_entry(&mut self, id: NodeId, entry: &Entry) -> Duration {
         let releases = matches!(&entry.command, Command::StepUpdate { step: UpdateStep::Release { .. }, .. });
         match self.disabled_rule {
@@ -200,7 +202,8 @@ impl World {
         }
     }
 
-    /// Without rule 53, a cancellation that arrives late ends a successor that has taken over.
+    /// Delays a cancellation and lets it stop a successor that has already taken over, which PROTOCOL 53
+    /// forbids.
     pub(super) fn cancel_late(&mut self, id: NodeId, mut order: ToAgent) {
         let PlacerCommand::CancelSuccessor { key, generation } = order.command else { return };
         let group = self.agents[&id].group;
@@ -217,7 +220,7 @@ impl World {
         });
     }
 
-    /// Without rule 61, a step applies to whatever update is open.
+    /// Makes a step apply to whichever update is open, if the step number check (PROTOCOL 61) is disabled.
     pub(super) fn renumber_step(&self, command: &mut Command) {
         if let Command::StepUpdate { uid, update, seq, .. } = command
             && self.disabled_rule == Some(Rule::StepNumbers)

@@ -35,7 +35,7 @@ impl World {
         let world = self.weak();
         self.log(|_| format!("n{} {change:?}", id.0));
         spawn_in(self.agents[&id].group, async move {
-            // A step that failed is chosen again, or another.
+            // If the step fails, the next round retries it or chooses another.
             let what = match change {
                 VoterChange::Step(step) => {
                     change_voters(&raft, step).await.map_or("failed_step", |()| "step")

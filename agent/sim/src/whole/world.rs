@@ -36,22 +36,23 @@ pub(super) struct World {
     pub(super) streams: Streams,
     pub(super) checks: Checks,
     pub(super) history: History,
-    /// None: the orders during a freeze are not checked.
+    /// Checks the commands sent during a freeze. `None` disables the check.
     pub(super) freeze: Option<super::freeze::FreezeCheck>,
     pub(super) singletons: super::singletons::Singletons,
     /// The rule that is disabled, to prove that a check notices.
     pub(super) disabled_rule: Option<Rule>,
     pub(super) sent_stops: BTreeSet<(NodeId, TaskKey, Generation)>,
-    /// Machines that a program takes down now.
+    /// Machines that a defective program is about to crash.
     pub(super) failed_machines: Vec<NodeId>,
-    /// Whether such a program was submitted just now. It takes time until its machines count as lost.
+    /// Whether a program that crashes machines was just submitted. Its machines need some time to count as
+    /// lost.
     pub(super) awaits_losses: bool,
     /// Whether random faults have ended.
     pub(super) faults_stopped: bool,
     pub(super) event_counts: EventCounts,
     /// Updates by id, with the states that were counted.
     pub(super) counted_updates: BTreeSet<(u64, &'static str)>,
-    /// Requests without an answer yet.
+    /// The number of requests that are still waiting for a response.
     pub(super) pending_requests: usize,
     trace: Trace,
     numbers: u64,

@@ -19,7 +19,7 @@ impl PlacerLoop {
             return;
         }
         let event = match command {
-            Command::Thaw { .. } => Some(of_cell("thawed", "the freeze has ended at its time".into())),
+            Command::Thaw { .. } => Some(of_cell("thawed", "the freeze has expired".into())),
             _ => self.failed_update(&command),
         };
         let entry = Entry::new(None, clock::now().wall_ms, command);
@@ -30,13 +30,14 @@ impl PlacerLoop {
                 (Ok(Answer::Done { changed: true, .. }), Some(event)) => journal.add(event),
                 (Ok(_), _) => {}
                 (Err(error), _) => {
-                    tracing::warn!("the ledger did not take an entry of the placer yet: {error}")
+                    tracing::warn!("cannot commit the placer's entry yet: {error}")
                 }
             }
         });
     }
 
-    /// Whether the cell may have been recovered without this node (PROTOCOL 117). A member with a session has not done it.
+    /// Whether the cell may have been recovered without this node (PROTOCOL 117). A member that has a session
+    /// with this placer cannot have recovered it.
     fn may_be_outdated(&self) -> bool {
         self.roster.keys().any(|node| !self.obeys(node) && self.cell.may_have_recovered(*node))
     }
@@ -45,11 +46,11 @@ impl PlacerLoop {
         self.sessions.get(node).is_some_and(|link| link.open.is_some())
     }
 
-    /// The event for an entry that gives up an update.
+    /// Returns the event to record if the command rolls back or halts an update.
     fn failed_update(&self, command: &Command) -> Option<EventRecord> {
         let Command::StepUpdate { uid, step, .. } = command else { return None };
         let (kind, what, reason) = match step {
-            UpdateStep::GoBack { reason, .. } => ("taken_back", "was taken back", reason),
+            UpdateStep::GoBack { reason, .. } => ("taken_back", "was rolled back", reason),
             UpdateStep::Halt { reason, .. } => ("update_halted", "is halted", reason),
             _ => return None,
         };

@@ -19,8 +19,9 @@ use crate::{
 const DEAD_NODE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Buffer size of the stream to this node's own agent, in bytes.
 const PIPE_BYTES: usize = 64 << 10;
-/// A session counts as being opened until its first report, but at most this long (PROTOCOL 137). An overloaded placer takes
-/// longer than a fraction of a second, and must not open further sessions then.
+/// A session holds one of the limited opening slots until its first report arrives, but at most this long
+/// (PROTOCOL 137). The timeout is generous because an overloaded placer is slow, and must not open even more
+/// sessions.
 const MAX_OPENING_TIME: Duration = Duration::from_secs(2);
 
 impl PlacerLoop {
@@ -50,6 +51,7 @@ impl PlacerLoop {
                 if let PlacerEnd::Report { .. } = end {
                     reported.notify_one();
                 }
+                // The placer's loop only stops receiving when the agent shuts down.
                 let _ = tell.send(PlacerMsg::Session(end));
             };
             let open = || Opening {
@@ -85,6 +87,7 @@ impl PlacerLoop {
                 DEAD_NODE_RETRY_INTERVAL
             })
             .await;
+            // The placer's loop only stops receiving when the agent shuts down.
             let _ = tell.send(PlacerMsg::Over { node, attempt });
         }
     }

@@ -21,25 +21,25 @@ use super::{super::locked, endpoint::Endpoint, error::RequestFailure};
 const MANIFEST_TYPES: &str = "application/vnd.oci.image.index.v1+json, \
     application/vnd.docker.distribution.manifest.list.v2+json, application/vnd.oci.image.manifest.v1+json, \
     application/vnd.docker.distribution.manifest.v2+json";
-/// Most bytes of a manifest, or of the response with a token.
+/// The maximum size of a manifest or a token response, in bytes.
 const MAX_DOCUMENT_BYTES: usize = ImageBlob::MAX_MANIFEST_BYTES as usize;
-/// Most bytes of an error response.
+/// The maximum number of bytes read from an error response.
 const MAX_ERROR_BYTES: usize = 16 << 10;
-/// Most repositories whose authorization is cached.
+/// The maximum number of repositories whose authorization is cached.
 const MAX_GRANTS: usize = 1000;
-/// Most bytes of a token, which is cached.
+/// The maximum size of a token in bytes, which bounds the cache.
 const MAX_TOKEN_BYTES: usize = 32 << 10;
 const MAX_REDIRECTS: usize = 10;
 
-/// Clones share the cached authorizations.
+/// An HTTP client for one registry. Clones share the cached authorizations.
 #[derive(Clone)]
 pub(super) struct Client {
     http: reqwest::Client,
-    /// `https://HOST`
+    /// The base URL, such as `https://HOST`.
     root: String,
     login: Option<Login>,
     response_timeout: Duration,
-    /// Scope → the authorization of its requests. It may have expired, and is then requested again.
+    /// The cached authorization for each scope. An expired one is requested again.
     granted: Arc<Mutex<BTreeMap<String, Authorization>>>,
 }
 
@@ -50,7 +50,7 @@ enum Authorization {
     Token(Secret),
 }
 
-/// The response of a token service. It has one of the fields, or both, as that of Docker Hub.
+/// The response of a token service. It has either of the fields or, like Docker Hub's, both.
 #[derive(Deserialize)]
 struct Token {
     token: Option<Secret>,
@@ -66,10 +66,10 @@ impl Client {
     ) -> Result<Client, RequestFailure> {
         let builder = || {
             reqwest::Client::builder()
-                // Otherwise a redirect, or the address of a token service, could lead to the node's loopback or to a cloud's
-                // metadata service, whose token the registry would then get.
+                // Without this, a redirect or a token service URL could point at the node's loopback or at a
+                // cloud's metadata service, whose token would then leak to the registry.
                 .https_only(!endpoint.plain_http)
-                // `send` follows them.
+                // `send` follows redirects itself.
                 .redirect(Policy::none())
                 .connect_timeout(response_timeout / 2)
                 .read_timeout(response_timeout)
@@ -90,7 +90,7 @@ impl Client {
         self.login.as_ref()
     }
 
-    /// `version`: a tag or a digest.
+    /// Fetches a manifest. `version` is a tag or a digest.
     pub(super) async fn manifest(&self, repository: &str, version: &str) -> Result<Vec<u8>, RequestFailure> {
         let url = format!("{}/v2/{repository}/manifests/{version}", self.root);
         let answer =
@@ -98,7 +98,8 @@ impl Client {
         read_body(answer).await
     }
 
-    /// The blob from the offset `from` on, or all of it if the registry does not support ranges.
+    /// Requests a blob starting at the offset `from`. A registry that does not support ranges sends the whole
+    /// blob.
     pub(super) async fn blob(
         &self,
         repository: &str,
@@ -118,8 +119,8 @@ impl Client {
         self.get(&format!("{}/v2/", self.root), "", |request| request).await.map(drop)
     }
 
-    /// A successful response. After a 401 the client gets the authorization that the registry asks for, and
-    /// retries once.
+    /// Sends a GET request, and returns the response if it is successful. After a 401, obtains the
+    /// authorization that the registry asks for, and retries once.
     async fn get(
         &self,
         url: &str,
@@ -156,8 +157,8 @@ impl Client {
         check_status(answer).await
     }
 
-    /// Follows redirects. After one to another host, no request has the authorization. reqwest would send it again with
-    /// a second redirect, within that host.
+    /// Sends a request and follows redirects. The authorization is dropped for good after a redirect to
+    /// another host; reqwest would send it again on a second redirect within that host.
     async fn send(&self, request: RequestBuilder) -> Result<Response, RequestFailure> {
         let failed = |error: reqwest::Error| match error.is_timeout() && !error.is_connect() {
             true => RequestFailure::Timeout(self.response_timeout),

@@ -18,7 +18,7 @@ use wire::{
 use super::{endpoint::DOCKER_HUB, locked};
 use crate::dir::{self, DirError};
 
-/// Errors of credentials. The messages contain no secrets.
+/// A failure to read or store credentials. The messages contain no secrets.
 #[derive(Debug, thiserror::Error)]
 pub enum CredentialsError {
     #[error(transparent)]
@@ -82,7 +82,7 @@ impl Credentials {
         Ok(true)
     }
 
-    /// Only in memory. Returns whether they differ from the known ones.
+    /// Replaces all credentials, in memory only. Returns whether they changed.
     pub(super) fn replace(&self, credentials: Vec<Credential>) -> bool {
         let new: BTreeMap<_, _> = credentials.into_iter().map(|it| (it.registry.clone(), it)).collect();
         std::mem::replace(&mut *locked(&self.known), new.clone()) != new
@@ -102,7 +102,8 @@ impl Credentials {
     }
 }
 
-/// Read each time, so that changes take effect without a restart of the agent.
+/// Looks up a registry's login in a Docker `config.json`. The file is read on every call, so changes take
+/// effect without restarting the agent.
 fn from_file(path: &Path, registry: &str) -> Result<Option<Login>, CredentialsError> {
     let failed = |why: String| CredentialsError::File { path: path.to_path_buf(), why };
     let text = dir::if_found(fs::read(path)).map_err(|error| failed(error.to_string()))?;
@@ -126,7 +127,8 @@ fn from_file(path: &Path, registry: &str) -> Result<Option<Login>, CredentialsEr
     }
 }
 
-/// The `host[:port]` of a registry. Users also write a scheme, a path, or one of Docker Hub's other names.
+/// Extracts a registry's `host[:port]` from user input, which may include a scheme or a path, or use one of
+/// Docker Hub's aliases.
 pub(in crate::images) fn host(text: &str) -> &str {
     let text = text.split_once("://").map_or(text, |(_, rest)| rest);
     match text.split('/').next().unwrap_or(text) {

@@ -58,7 +58,7 @@ impl Settings {
         reference.registry().or(self.default.as_deref()).filter(|registry| !registry.is_empty())
     }
 
-    /// The registry's mirrors and the registry itself, in the order of requests.
+    /// Returns the registry's mirrors and the registry itself, in the order in which they are tried.
     pub(super) fn endpoints(&self, reference: &Reference) -> Vec<Endpoint> {
         let Some(registry) = self.registry(reference) else { return Vec::new() };
         let mirror = |mirror: &Mirror| {
@@ -98,9 +98,9 @@ fn is_localhost(host: &str) -> bool {
 pub(super) struct Endpoint {
     pub(super) host: String,
     pub(super) plain_http: bool,
-    /// The registry that it mirrors.
+    /// The registry that this endpoint mirrors, if it is a mirror.
     mirror_of: Option<String>,
-    /// Comes before the name of each repository.
+    /// The path that is prepended to each repository name.
     prefix: String,
 }
 

@@ -1,4 +1,4 @@
-//! Errors of registries. No message contains a URL (some include keys) or a secret.
+//! Registry errors. No message contains a secret or a URL, because some URLs include keys.
 
 use std::{error::Error, io, path::PathBuf, time::Duration};
 
@@ -8,7 +8,7 @@ use serde::Deserialize;
 use super::credentials::CredentialsError;
 use crate::root_cause::root_cause;
 
-/// Errors of the registry settings.
+/// Why the registry settings could not be loaded.
 #[derive(Debug, thiserror::Error)]
 pub enum RegistriesError {
     #[error("the certificates of registries in {path} cannot be read: {why}")]
@@ -97,7 +97,7 @@ pub(super) enum RequestFailure {
     },
     /// The token service refused.
     Denied,
-    /// A response that violates the protocol, and how.
+    /// The response violates the protocol, as the text describes.
     InvalidResponse(String),
     Timeout(Duration),
     Credentials(CredentialsError),
@@ -116,7 +116,7 @@ struct ErrorDetail {
     message: String,
 }
 
-/// Most characters of a registry's text in a message.
+/// The maximum number of characters quoted from a registry in a message.
 const MAX_TEXT_CHARS: usize = 300;
 
 impl RequestFailure {
@@ -168,7 +168,7 @@ impl RequestFailure {
     }
 }
 
-/// Whether the answer to a TLS handshake was something else than TLS.
+/// Whether the server responded to a TLS handshake with something other than TLS.
 fn is_not_tls(error: &(dyn Error + 'static)) -> bool {
     if let Some(rustls::Error::InvalidMessage(kind)) = error.downcast_ref() {
         return matches!(kind, rustls::InvalidMessage::InvalidContentType);

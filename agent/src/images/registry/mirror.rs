@@ -1,4 +1,4 @@
-//! The address of a mirror, as the agent's configuration has it.
+//! Parses the address of a mirror in the agent's configuration.
 
 use std::str::FromStr;
 
@@ -8,15 +8,16 @@ use serde_with::DeserializeFromStr;
 /// A registry that has the images of another one, for instance as a pull-through cache: `[http://|https://]HOST[:PORT][/PATH]`.
 #[derive(Debug, Clone, PartialEq, Eq, DeserializeFromStr)]
 pub struct Mirror {
-    /// `host[:port]`
+    /// The mirror's `host[:port]`.
     pub(super) host: String,
-    /// `None`: as for a registry at that host.
+    /// Whether the address selects plain HTTP. Without a scheme, the mirror is treated like a registry at
+    /// that host.
     pub(super) plain_http: Option<bool>,
-    /// Comes before the name of each repository: empty, or a path that ends with a slash.
+    /// The path that is prepended to each repository name. It is empty or ends with a slash.
     pub(super) prefix: String,
 }
 
-/// A text is not the address of a mirror.
+/// The error for a string that is not a valid mirror address.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "this is not the address of a mirror: write HOST[:PORT][/PATH], with http:// before it if it has no TLS; \

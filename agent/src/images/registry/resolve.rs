@@ -12,12 +12,12 @@ use tokio::time::timeout;
 
 use super::{Registries, RegistryError};
 
-/// Most levels of nested image indexes.
+/// The maximum nesting depth of image indexes.
 const MAX_INDEX_DEPTH: usize = 4;
 
 /// What a name stands for.
 pub(in crate::images) enum Resolved {
-    /// Only its config names its architecture.
+    /// A single manifest, whose architecture is recorded only in its config.
     Manifest(Digest),
     Index(Variants),
 }
@@ -27,13 +27,15 @@ fn unusable(reference: &Reference, why: impl ToString) -> RegistryError {
 }
 
 impl Registries {
-    /// An index must have a variant for one of the `wanted` architectures.
+    /// Resolves a reference at its registry. If the result is an index, it must have a variant for one of the
+    /// `wanted` architectures.
     pub(in crate::images) async fn resolve(
         &self,
         reference: &Reference,
         wanted: &[&str],
     ) -> Result<Resolved, RegistryError> {
-        // `covey run` waits for this, possibly over several mirrors and indexes.
+        // Limit the total time, because `covey run` is waiting and this may involve several mirrors and
+        // indexes.
         let response_timeout = self.0.settings.response_timeout * 5 / 4;
         timeout(response_timeout, self.resolve_variants(reference, wanted)).await.unwrap_or_else(|_| {
             Err(RegistryError::Timeout { registry: self.registry_host(reference), response_timeout })

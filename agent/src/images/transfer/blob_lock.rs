@@ -1,4 +1,5 @@
-//! One transfer of a blob at a time: two images may need the same blob, and a new fetch may follow a cancelled one.
+//! Allows only one transfer of a blob at a time. Two images may need the same blob, and a new fetch may
+//! follow a cancelled one.
 
 use std::sync::{Arc, Weak};
 

@@ -1,4 +1,4 @@
-//! The bytes of one blob from one node, written to the store chunk by chunk.
+//! Downloads one blob from one node, and writes it to the store chunk by chunk.
 
 use std::time::Duration;
 
@@ -28,14 +28,15 @@ use super::{
 };
 use crate::peers::AskError;
 
-/// Bytes of each blob that are in memory.
+/// The size of the buffer for each incoming blob, in bytes.
 pub(super) const CHUNK_BYTES: usize = 256 << 10;
 
 /// How fast a node must send.
 pub(super) enum MinRate {
-    /// It has the blob: so many bytes within each `Timing::chunk_timeout`.
+    /// The node has the blob, and must send this many bytes within each `Timing::chunk_timeout`.
     Bytes(usize),
-    /// It still pulls the blob: not much slower than this image's registry is for this node.
+    /// The node is still pulling the blob, and must not be much slower than a direct download from the
+    /// registry.
     Registry(Reference),
 }
 
@@ -45,13 +46,14 @@ impl Images {
         size.is_some() && (blob.size.is_none() || blob.size == size) && self.is_readable(blob)
     }
 
-    /// A manifest is read, since it may be damaged. Other blobs are verified when they are unpacked.
+    /// Whether a stored blob is usable. A manifest is parsed, because it may be damaged; other blobs are
+    /// verified when they are unpacked.
     fn is_readable(&self, blob: &ImageBlob) -> bool {
         let missing = || self.0.store.missing_blobs(&blob.digest);
         blob.size.is_some() || missing().is_ok_and(|missing| missing.iter().all(|blob| blob.size.is_some()))
     }
 
-    /// What an earlier transfer has left. It is read to compute its hash.
+    /// Reopens the partial blob left by an earlier transfer, and reads it to compute its hash.
     pub(super) async fn resume(
         &self,
         image: &str,
@@ -119,7 +121,7 @@ impl Transfer<'_> {
         Ok(TransferEnd::Complete)
     }
 
-    /// Why the rest of the blob should not come from the node that pulls it.
+    /// Returns a reason to stop downloading from a node that is relaying its pull, if there is one.
     async fn reason_to_leave(
         &self,
         node: NodeId,
@@ -136,7 +138,7 @@ impl Transfer<'_> {
         is_slow.then_some("is much slower than the registry")
     }
 
-    /// The size of the whole blob, and the stream with the bytes that are missing.
+    /// Requests the missing bytes from a node. Returns the size of the whole blob, and the stream.
     async fn request_blob(&self, node: NodeId) -> Result<(u64, Stream), TransferEnd> {
         let digest = self.blob.digest.to_string();
         let from = self.received();
@@ -149,7 +151,7 @@ impl Transfer<'_> {
         let mut answers = self.images.0.cell.peers.begin(node, &request).await.map_err(failed)?;
         match answers.next().await.map_err(failed)? {
             PeerResponse::Image(ImageResponse::Blob { size }) => Ok((size, answers.stream)),
-            _ => Err(TransferEnd::Invalid("sent an answer to another request".into())),
+            _ => Err(TransferEnd::Invalid("sent an unexpected response".into())),
         }
     }
 }
@@ -165,7 +167,7 @@ pub(super) async fn write_chunk(
     written.await.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))
 }
 
-/// Changes the numbers of a fetch, if it transfers blobs now.
+/// Updates a fetch's progress if it is currently transferring blobs.
 pub(in crate::images) fn update_progress(
     phase: &watch::Sender<FetchPhase>,
     change: impl FnOnce(&mut FetchProgress),
@@ -179,8 +181,8 @@ pub(in crate::images) fn update_progress(
     });
 }
 
-/// Fills the chunk. Returns the bytes read, and why no more will come. At least `min_bytes` must come within
-/// the timeout.
+/// Fills the chunk. Returns the number of bytes read and, if the stream has stopped, the reason. At least
+/// `min_bytes` must arrive within the timeout.
 async fn read_chunk(
     stream: &mut Stream,
     chunk: &mut [u8],

@@ -1,7 +1,7 @@
-//! Whether a node that passes on its pull is slow, or the registry is (PROTOCOL 211).
+//! Decides whether a node that relays its pull is slow, or the registry is (PROTOCOL 211).
 //!
-//! No fixed rate can tell: behind a slow line all nodes are slow, and more pulls would make it worse. So the receiver measures
-//! the node's rate, and then downloads a sample from the registry itself.
+//! A fixed threshold would not work: behind a slow link all nodes are slow, and more pulls would make it
+//! worse. Instead, the receiver measures the node's rate and compares it with a sample from the registry.
 
 use std::time::Duration;
 
@@ -10,18 +10,18 @@ use tokio::time::{Instant, timeout};
 
 use super::super::{Images, registry::Order};
 
-/// The receiver leaves the node if the registry is this many times faster.
+/// The receiver abandons the node if the registry is this many times faster.
 const MIN_SPEEDUP: u64 = 4;
-/// A smaller sample would measure buffers.
+/// The minimum sample size. A smaller sample would only measure buffers.
 const MIN_SAMPLE_BYTES: u64 = 256 << 10;
-/// Enough for TCP to reach some MB/s over a long distance.
+/// The maximum sample size, which is enough for TCP to reach several MB/s over a long distance.
 const MAX_SAMPLE_BYTES: u64 = 4 << 20;
-/// Between those limits, a sample is at most this part of the bytes that are missing.
+/// Within its size limits, a sample is at most the number of missing bytes divided by this.
 const SAMPLE_DIVISOR: u64 = 16;
 /// At a steady rate, samples are taken after 1, 8, 64, … intervals.
 const SAMPLE_BACKOFF_FACTOR: u32 = 8;
 
-/// The registry is faster than the node if it sends so many bytes in this time.
+/// A speed test: the registry counts as faster than the node if it sends `bytes` in the time `within`.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Sample {
     bytes: u64,
@@ -43,12 +43,13 @@ impl Pace {
         Pace { interval, start: (now, received), intervals: 0, sampled: None }
     }
 
-    /// Begins an interval. The time that a sample takes belongs to none.
+    /// Starts a new interval, so that the time spent on a sample is not counted against the node.
     pub(super) fn restart(&mut self, now: Instant, received: u64) {
         self.start = (now, received);
     }
 
-    /// The sample to take now: after the first interval, whenever the rate has halved, and ever more rarely otherwise.
+    /// Returns the sample to take now, if any. One is due after the first interval, whenever the rate has
+    /// halved, and otherwise with exponential backoff.
     pub(super) fn due_sample(&mut self, now: Instant, received: u64, size: u64) -> Option<Sample> {
         let elapsed = now - self.start.0;
         let gained = received - self.start.1;
@@ -73,7 +74,8 @@ impl Pace {
 }
 
 impl Images {
-    /// Whether the registry sends the start of the blob in time. The wait for its first answer does not count.
+    /// Whether the registry sends the start of the blob in time. The wait for its initial response is not
+    /// counted.
     pub(super) async fn is_registry_faster(
         &self,
         reference: &Reference,

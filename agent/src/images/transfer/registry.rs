@@ -15,14 +15,16 @@ use crate::images::{
     registry::{BlobDownload, Order},
 };
 
-/// A slow pull writes smaller chunks, so many in each `Timing::chunk_timeout`. Otherwise it would look stopped to other nodes.
+/// A slow pull writes partial chunks this many times per `Timing::chunk_timeout`, so that it does not look
+/// stalled to other nodes.
 const MIN_WRITES_PER_TIMEOUT: u32 = 8;
 
 /// One attempt to pull a blob.
 pub(super) struct RegistryPull {
     pub(super) reference: Reference,
     pub(super) order: Order,
-    /// It lasts until the blob is stored: other nodes could not know earlier that it is here.
+    /// The claim is held until the blob is stored, because until then it is how other nodes find the blob
+    /// here.
     pub(super) claim: PullClaim,
 }
 

@@ -1,4 +1,4 @@
-//! Which node a blob is downloaded from, so that the load is spread over all that have it.
+//! Chooses the node to download a blob from, spreading the load over all nodes that have it.
 
 use oci::digest::Digest;
 use placement::ids::NodeId;
@@ -24,8 +24,8 @@ impl Drop for ActiveSource {
 }
 
 impl Images {
-    /// The node with the fewest failures; of these the one that sends the fewest blobs to this node now. The hash gives
-    /// each blob its own order of otherwise equal nodes.
+    /// Picks the node with the fewest failures, and then the one currently sending the fewest blobs to this
+    /// node. A hash breaks ties differently for each blob.
     pub(super) fn choose_node(
         &self,
         nodes: &[NodeId],

@@ -30,16 +30,16 @@ use serde::{Deserialize, Serialize};
 use super::Rendered;
 use crate::sync::locked;
 
-/// The first of these that is a tmpfs has the files.
+/// The candidate locations for the files. The first one that is a tmpfs is used.
 const PLACES: [&str; 2] = ["/run", "/dev/shm"];
-/// Of the bytes and of the inodes of the tmpfs, one part in so many stays free for the node's other programs.
+/// 1/`FREE_SHARE` of the tmpfs's bytes and inodes is kept free for the node's other programs.
 const FREE_SHARE: u64 = 4;
 
-/// The directory with the files of all runs. It exists while there are any.
+/// The directory that holds the files of all runs. It exists only while some run has files.
 pub(super) struct Root {
-    /// None: the node has no tmpfs.
+    /// The directory's path, or `None` if the node has no tmpfs.
     path: Option<PathBuf>,
-    /// Held while it is created or removed.
+    /// Held while the directory is created or removed.
     changing: Mutex<()>,
 }
 
@@ -47,18 +47,18 @@ pub(super) struct Root {
 #[derive(Clone)]
 pub(super) struct Directory(PathBuf);
 
-/// What a run should have, and what it has.
+/// The desired and the actual files of a run.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct State {
     pub(super) job: JobKey,
     pub(super) files: Files,
-    /// The variables of its start, for templates.
+    /// The variables that the run was started with, for use in templates.
     pub(super) variables: BTreeMap<String, String>,
     /// The id of the container's root on the host.
     first_id: u32,
-    /// By path: the SHA-256 of content, mode and owner.
+    /// For each written path, the SHA-256 of its content, followed by its mode and owner.
     written: BTreeMap<String, String>,
-    /// What the task has not got yet for the last changes.
+    /// The notifications that the task has not yet received for the latest changes.
     pub(super) pending: BTreeSet<OnChange>,
 }
 
@@ -91,7 +91,7 @@ impl Root {
         self.path.as_deref().ok_or_else(none)
     }
 
-    /// Every user may create files in /dev/shm, so only a directory of root counts.
+    /// Whether the directory belongs to root. This matters because any user can create files in `/dev/shm`.
     pub(super) fn is_ours(&self) -> bool {
         self.path().and_then(fs::symlink_metadata).is_ok_and(|meta| meta.is_dir() && meta.uid() == 0)
     }
@@ -125,7 +125,7 @@ impl Root {
         let _changing = locked(&self.changing);
         if self.is_ours() && self.of(run)?.0.exists() {
             fs::remove_dir_all(self.of(run)?.0)?;
-            // Fails while other runs have files.
+            // This is expected to fail while other runs have files.
             let _ = fs::remove_dir(self.path()?);
         }
         Ok(())
@@ -143,18 +143,18 @@ impl Directory {
         &self.0
     }
 
-    /// Where the file is that the container has at `path`.
+    /// Returns the host path of the file that the container sees at `path`.
     pub(super) fn file(&self, path: &str) -> PathBuf {
         self.0.join("root").join(path.trim_start_matches('/'))
     }
 
-    /// Makes the files what `rendered` says, and adds to `state.pending` what the task must get for that. Returns the paths that have
-    /// changed.
+    /// Updates the files to match `rendered`, and adds the resulting notifications to `state.pending`.
+    /// Returns the paths that have changed.
     pub(super) fn write(&self, state: &mut State, rendered: &Rendered) -> io::Result<Vec<String>> {
         let is_gone = |path: &&String| rendered.files.iter().all(|(file, _)| file.path != **path);
         let mut changed: Vec<String> = state.written.keys().rev().filter(is_gone).cloned().collect();
         for path in &changed {
-            // A directory stays while a volume is mounted in it.
+            // A directory cannot be removed while a volume is mounted in it, so it stays.
             let _ = fs::remove_file(self.file(path)).or_else(|_| fs::remove_dir(self.file(path)));
             state.written.remove(path);
         }
@@ -173,7 +173,8 @@ impl Directory {
         Ok(changed)
     }
 
-    /// A mount shows the file that it was made of, so that one is overwritten. Others are replaced atomically.
+    /// Writes one file. A bind-mounted file is overwritten in place, because the mount refers to its inode.
+    /// Other files are replaced atomically.
     fn put(&self, file: &files::File, bytes: &[u8], first_id: u32, is_mount: bool) -> io::Result<()> {
         let own = |path: &Path| {
             chown(path, Some(first_id + file.uid), Some(first_id + file.gid))?;
@@ -186,7 +187,7 @@ impl Directory {
         {
             return Err(io::Error::other(format!("the tmpfs with {} is nearly full", self.0.display())));
         }
-        // An earlier version may have had the other kind at this path.
+        // An earlier version may have had a directory here instead of a file, or vice versa.
         let is_directory = file.content == Content::Directory;
         match fs::symlink_metadata(&path) {
             Ok(old) if old.is_dir() && !is_directory => fs::remove_dir_all(&path)?,
@@ -199,14 +200,15 @@ impl Directory {
         make_directories(path.parent().unwrap_or(&self.0), first_id)?;
         let target = if is_mount { path.clone() } else { self.0.join("new") };
         let mut open = private_files::open_file(&target)?;
-        // First: the old mode may let more users read it.
+        // Set the owner and mode before writing, because the old mode may let more users read the file.
         own(&target)?;
         open.write_all(bytes)?;
         open.set_len(bytes.len() as u64)?;
         if is_mount { Ok(()) } else { fs::rename(target, path) }
     }
 
-    /// Nothing can be created in a read-only directory later, so the volumes in it get their mount points now.
+    /// Creates the mount points of volumes inside the job's directories. Those are mounted read-only, so this
+    /// cannot be done later.
     pub(super) fn make_mount_points(
         &self,
         state: &State,
@@ -249,7 +251,7 @@ impl Directory {
     }
 }
 
-/// Creates a directory below that of a run, with its parents, for the container's root.
+/// Creates a directory and its parents inside a run's directory, owned by the container's root user.
 fn make_directories(path: &Path, owner: u32) -> io::Result<()> {
     let missing: Vec<&Path> = path.ancestors().take_while(|at| !at.is_dir()).collect();
     missing.into_iter().rev().try_for_each(|at| {

@@ -29,9 +29,9 @@ use crate::{
     sync::locked,
 };
 
-/// How long the command of a change may run.
+/// How long the command that is run after a change may take.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
-/// An event names so many changed files.
+/// The maximum number of changed files named in an event.
 const MAX_NAMED_FILES: usize = 3;
 
 /// A running container with files.
@@ -40,12 +40,13 @@ pub(super) struct Followed {
     init: Process,
     bundle: Bundle,
     directory: Directory,
-    /// With the inputs of the files that are written. None: they may be others.
+    /// The run's state, and the inputs that its current files were rendered from. `None` forces a new
+    /// rendering.
     state: Mutex<(State, Option<Inputs>)>,
-    /// Asks for another look at the files.
+    /// Triggers another check of the files.
     wake: Notify,
     task: OnceLock<AbortHandle>,
-    /// Held while files are written. True: the run was removed.
+    /// Whether the run was removed. The lock is held while files are written.
     ended: std::sync::Mutex<bool>,
 }
 
@@ -63,11 +64,13 @@ impl Containers {
             task: OnceLock::new(),
             ended: Default::default(),
         });
+        // The `OnceLock` was just created, so this cannot fail.
         let _ = followed.task.set(tokio::spawn(followed.clone().follow(self.clone())).abort_handle());
         locked(&self.files.followed).insert(run, followed);
     }
 
-    /// Gives a running container the files of another version of its job. After an error it gets the old ones again.
+    /// Gives a running container the files of another version of its job. On error, the old files are
+    /// restored.
     pub(in crate::runner) async fn change_files(&self, run: RunId, files: Files) -> Result<(), String> {
         let followed =
             locked(&self.files.followed).get(&run).cloned().ok_or("its files are not there any more")?;
@@ -85,7 +88,8 @@ impl Containers {
 }
 
 impl State {
-    /// Returns the old ones. A signal or command that the new ones do not have is not due any more.
+    /// Replaces the desired files, and returns the old ones. Drops any pending signal or command that the new
+    /// files do not use.
     fn replace_files(&mut self, files: Files) -> Files {
         self.pending.retain(|due| files.entries().any(|file| file.on_change == *due));
         std::mem::replace(&mut self.files, files)
@@ -93,7 +97,7 @@ impl State {
 }
 
 impl Followed {
-    /// No file is written after this has returned.
+    /// Stops following the run. No file is written after this returns.
     pub(super) fn end(&self) {
         self.task.get().inspect(|task| task.abort());
         *locked(&self.ended) = true;
@@ -106,7 +110,7 @@ impl Followed {
         loop {
             let mut held = self.state.lock().await;
             let now = self.refresh(&containers, &mut held, Age::AsInOwnLedger).await.err();
-            // The first attempt often fails after the start of the agent, when it knows no placer yet.
+            // Do not report the first failure, which is common while a newly started agent knows no placer.
             if let Some(why) = now.as_ref().filter(|_| pause > RETRY_INTERVALS[0] && now != failure) {
                 self.record(&containers, &held.0, "reload_failed", format!("{why}; trying again"));
                 failure.clone_from(&now);
@@ -117,6 +121,7 @@ impl Followed {
                 pause = RETRY_INTERVALS[0];
             }
             tokio::select! {
+                // This cannot fail, because `TaskFiles` keeps the sender alive.
                 _ = changed.changed() => {}
                 () = self.wake.notified() => {}
                 () = sleep(pause), if now.is_some() => pause = (pause * 2).min(RETRY_INTERVALS[1]),
@@ -155,7 +160,7 @@ impl Followed {
         Ok(())
     }
 
-    /// The files are in memory, so `write` does not block for long.
+    /// Calls `write` unless the run has ended. The files are in memory, so this does not block for long.
     fn unless_ended<T>(&self, write: impl FnOnce() -> std::io::Result<T>) -> Result<T, String> {
         match self.ended.lock() {
             Ok(ended) if !*ended => write().map_err(|error| format!("cannot change its files: {error}")),
@@ -163,7 +168,7 @@ impl Followed {
         }
     }
 
-    /// Returns what was done, if anything.
+    /// Notifies the program of changed files. Returns a description of what was done, if anything.
     async fn tell(&self, containers: &Containers, due: &OnChange) -> Result<Option<String>, String> {
         // A main process that has not started will read the new files.
         let has_init_processes = self.bundle.config().is_ok_and(|config| config.init_processes);
@@ -196,7 +201,8 @@ impl Followed {
     }
 }
 
-/// Runs a command in the container. Its output is dropped, since it may quote a secret. An error continues a sentence about it.
+/// Runs a command in the container. Its output is discarded, because it may quote a secret. The error text is
+/// meant to follow the command's name in a sentence.
 fn execute(exe: &std::path::Path, bundle: &Bundle, words: &[String]) -> Result<(), String> {
     let not_run = |why: &dyn std::fmt::Display| format!("was not run: {why}");
     let env = crate::probe::environment(bundle).map_err(|why| not_run(&why))?;

@@ -1,4 +1,5 @@
-//! The content of a task's files and secret variables. Pure. No error has the value of a secret.
+//! Renders the content of a task's files and secret variables. This module does no I/O, and its errors never
+//! contain a secret's value.
 
 use std::collections::BTreeMap;
 
@@ -7,26 +8,27 @@ use placement::job::files::{Content, File, Files, Piece, SecretVariable};
 
 use crate::secrets::{Value, as_variable, one_line};
 
-/// The most bytes in all files and secret variables of a task. They are in the node's memory.
+/// The maximum total size of a task's files and secret variables, which are held in the node's memory.
 const MAX_TASK_BYTES: usize = 4 << 20;
 
-/// The values of the cell that files can have.
+/// The values from the cell that files can refer to.
 #[derive(Default, PartialEq, Eq)]
 pub(super) struct Inputs {
-    /// By name.
+    /// The values of secrets, by name.
     pub(super) secrets: BTreeMap<String, Value>,
     pub(super) labels: BTreeMap<String, String>,
 }
 
-/// What a task gets.
+/// The rendered files and secret variables of a task.
 pub(in crate::runner) struct Rendered {
-    /// In the order of their paths. The content of a directory is the list of the paths in it.
+    /// The files, sorted by path. The content of a directory is the list of the paths in it.
     pub(super) files: Vec<(File, Vec<u8>)>,
-    /// Each is `NAME=value` and a zero byte.
+    /// The secret variables, each as `NAME=value` followed by a zero byte.
     pub(super) variables: Vec<u8>,
 }
 
-/// `variables`: those that covey sets. An error is a sentence that says what is missing.
+/// Renders a task's files and secret variables. `variables` are those that covey sets. The error is a
+/// sentence that says what is missing.
 pub(super) fn render(
     all: &Files,
     inputs: &Inputs,

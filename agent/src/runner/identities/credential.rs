@@ -13,11 +13,12 @@ use ring::rand::{SecureRandom as _, SystemRandom};
 
 use crate::sync::locked;
 
-/// The credentials of a run that are valid. Times are milliseconds since the boot, so they hold for the next agent too.
+/// The valid credentials of a run. Times are in milliseconds since boot, so they remain valid for the next
+/// agent.
 pub(crate) struct Credential {
     file: PathBuf,
     lifetime_ms: u64,
-    /// The one in the file, and the one before. Each is `SECRET.EXPIRY`.
+    /// The current credential and the previous one, each in the form `SECRET.EXPIRY`.
     texts: Mutex<[String; 2]>,
 }
 
@@ -26,7 +27,8 @@ fn expiry_ms(text: &str) -> u64 {
 }
 
 impl Credential {
-    /// Continues with what an earlier agent has written. Only root can write to the directory of `file`.
+    /// Loads the credential that an earlier agent wrote, if any. It can be trusted because only root can
+    /// write to the directory of `file`.
     pub(super) fn open(file: PathBuf, lifetime_ms: u64) -> Credential {
         let texts = Mutex::new([fs::read_to_string(&file).unwrap_or_default(), String::new()]);
         Credential { file, lifetime_ms, texts }
@@ -51,8 +53,10 @@ impl Credential {
         Ok(self.lifetime_ms / 2)
     }
 
+    /// Checks a credential that the task has presented.
+    ///
     /// # Errors
-    /// `unauthenticated`: it is not a credential of this run, or has expired.
+    /// Returns `unauthenticated` if it does not belong to this run or has expired.
     pub(crate) fn check(&self, given: &str, now_ms: u64) -> Result<(), Refusal> {
         let texts = locked(&self.texts);
         if texts.iter().any(|text| text == given && now_ms < expiry_ms(text)) {
@@ -64,7 +68,7 @@ impl Credential {
     }
 }
 
-/// A reader sees the old text or the new one. Every user of the task may read it.
+/// Replaces the file atomically, and makes it readable by every user in the task.
 fn replace(file: &Path, text: &str) -> io::Result<()> {
     let new = file.with_extension("new");
     fs::write(&new, text)?;

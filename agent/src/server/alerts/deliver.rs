@@ -1,4 +1,5 @@
-//! Sends alerts to their receivers. There is no queue: each attempt takes what the receiver does not know from the present alerts.
+//! Sends alerts to their receivers. There is no queue: each attempt sends those current alerts that the
+//! receiver has not seen.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -18,28 +19,28 @@ use tokio::{
 use crate::{identity::IdentityHandle, root_cause::root_cause, secrets};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// The pause after a failure grows by this with each further one, up to the maximum.
+/// The retry delay grows by this much with each further failure, up to `MAX_PAUSE`.
 const RETRY_STEP: Duration = Duration::from_secs(1);
 const MAX_PAUSE: Duration = Duration::from_secs(20);
-/// An Alertmanager forgets its alerts when it restarts, so it gets those that fire again and again.
+/// How often firing alerts are resent to an Alertmanager, which forgets them when it restarts.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
-/// Alerts in one request to an Alertmanager.
+/// The maximum number of alerts in one request to an Alertmanager.
 const MAX_BATCH: usize = 100;
 const ALERTMANAGER_PATH: &str = "/api/v2/alerts";
 
-/// The key of a receiver, the alerts that it has accepted, and why it has not accepted all.
+/// A receiver's key, the alerts that it accepted, and the error if it did not accept all of them.
 type Outcome = (String, Vec<(String, Alert)>, Option<String>);
 
-/// The attempts to reach the receivers: at most one for each at a time.
+/// The delivery attempts in progress, at most one per receiver.
 #[derive(Default)]
 pub(super) struct Deliveries {
     running: JoinSet<Outcome>,
-    /// By the receiver's key.
+    /// The timers of each receiver, by its key.
     timers: BTreeMap<String, Timers>,
 }
 
 struct Timers {
-    /// None: an attempt is under way.
+    /// When the next attempt may start, or `None` while one is in progress.
     next_attempt: Option<Instant>,
     next_repeat: Instant,
     failures: u32,
@@ -50,7 +51,7 @@ impl Deliveries {
     pub(super) fn collect(&mut self, tracker: &mut Tracker) {
         while let Some(ended) = self.running.try_join_next() {
             let Ok((key, accepted, failure)) = ended else {
-                // It is not known whose attempt has panicked.
+                // We cannot tell which receiver's attempt panicked, so reset all timers.
                 self.timers.clear();
                 continue;
             };
@@ -63,7 +64,7 @@ impl Deliveries {
         }
     }
 
-    /// Starts an attempt for each receiver that has something to get.
+    /// Starts an attempt for each receiver that has alerts pending.
     pub(super) fn start(&mut self, tracker: &Tracker, ledger: &Ledger, identity: &IdentityHandle) {
         let now = Instant::now();
         let mut before = std::mem::take(&mut self.timers);
@@ -96,7 +97,7 @@ impl Deliveries {
     }
 }
 
-/// An alert that the receiver refuses does not hold up the others.
+/// Sends alerts to one receiver. An alert that the receiver rejects does not hold up the others.
 async fn send(
     receiver: Receiver,
     identity: IdentityHandle,
@@ -116,7 +117,7 @@ async fn send(
                 items.map(|it| messages::for_alertmanager(&it, clock::now().wall_ms)).collect()
             }
         };
-        // Its answer is not read: only the status counts.
+        // Only the status matters, so the response body is not read.
         let status = client.post(url.clone()).json(&body).send().await.map_err(describe)?.status();
         if status.is_success() {
             accepted.extend_from_slice(batch);
@@ -130,7 +131,7 @@ async fn send(
     result
 }
 
-/// Opens the URL, and makes a client for it. That reads files.
+/// Decrypts a receiver's URL, and builds an HTTP client for it. Blocks, because it reads files.
 fn connect(receiver: &Receiver, identity: &IdentityHandle) -> Result<(Client, Url), String> {
     if secrets::is_value_lost(identity, &receiver.url) {
         return Err("its URL was lost with the cell's earlier authority, and must be set again".into());
@@ -143,7 +144,7 @@ fn connect(receiver: &Receiver, identity: &IdentityHandle) -> Result<(Client, Ur
         url.set_path(&path);
     }
     let client = Client::builder()
-        // A receiver must not lead the agent to the node's loopback, or to a cloud's metadata service.
+        // A receiver must not redirect the agent to the node's loopback or to a cloud's metadata service.
         .redirect(Policy::none())
         // With plain HTTP there is nothing to verify, and this machine needs no root certificates.
         .tls_danger_accept_invalid_certs(url.scheme() == "http")
@@ -152,7 +153,7 @@ fn connect(receiver: &Receiver, identity: &IdentityHandle) -> Result<(Client, Ur
     Ok((client.build().map_err(describe)?, url))
 }
 
-/// The deepest cause, which has no URL.
+/// Describes an error by its root cause, without revealing the URL.
 fn describe(error: reqwest::Error) -> String {
     if error.is_timeout() {
         return format!("no answer within {} s", REQUEST_TIMEOUT.as_secs());

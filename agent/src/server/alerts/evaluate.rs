@@ -1,5 +1,7 @@
-//! Evaluates the rules of alerts. The placer does that, and stores the alerts in the ledger. While there is none, the first voter that
-//! is alive stands in: it fires alerts and resolves none, and hands them to the next placer.
+//! Evaluates alert rules.
+//!
+//! Normally the placer does this, and stores the alerts in the ledger. While there is no placer, the first
+//! live voter stands in: it fires alerts but resolves none, and hands them over to the next placer.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -36,16 +38,17 @@ use crate::{
 };
 
 const ROUND_INTERVAL: Duration = Duration::from_secs(2);
-/// In a large cell the rules are evaluated less often: after this time for each node.
+/// Each node adds this much to the interval between evaluations, so a large cell is evaluated less often.
 const INTERVAL_PER_NODE: Duration = Duration::from_millis(5);
-/// A voter stands in when no placer has answered for this time.
+/// A voter stands in once no placer has responded for this long.
 const STAND_IN_AFTER: Duration = Duration::from_secs(6);
-/// For the answer of another node, and for an entry of the ledger.
+/// The timeout for another node's response, and for committing a ledger entry.
 const TIMEOUT: Duration = Duration::from_millis(1_500);
-/// Alerts that other nodes have handed over since the last round.
+/// The maximum number of alerts that other nodes can hand over between two rounds.
 const MAX_HANDED_OVER: usize = 10_000;
 
-/// The alerts that other nodes have handed to this one. None: it does not evaluate the rules as the placer.
+/// The alerts that other nodes have handed over to this one. `None` unless this node evaluates the rules as
+/// the placer.
 #[derive(Default)]
 pub(crate) struct HandOver(Mutex<Option<BTreeMap<String, Alert>>>);
 
@@ -60,27 +63,28 @@ impl HandOver {
     }
 }
 
-/// What the rules are compared with.
+/// The state of the cell that the rules are evaluated against.
 struct Look {
     problems: Vec<Affected>,
-    /// The nodes that are asked for figures, with their jobs.
+    /// The nodes to query for metrics, each with its jobs.
     nodes: BTreeMap<NodeId, BTreeSet<JobKey>>,
-    /// Each node has reported, or is gone.
+    /// Whether every node has either reported or is gone.
     is_complete: bool,
 }
 
 struct Evaluator<'a> {
     services: &'a Services,
-    /// None: another node evaluates the rules.
+    /// The alert state, or `None` while another node evaluates the rules.
     tracker: Option<Tracker>,
-    /// Of the placer whose state the tracker has.
+    /// The placer activation that the tracker's state belongs to.
     activation: Option<Activation>,
     placer_seen: Instant,
     next_look: Instant,
     deliveries: Deliveries,
 }
 
-/// Never returns. It has no timer while the cell has no rule and no receiver.
+/// Evaluates the rules for the lifetime of the agent. No timer runs while the cell has no rules and no
+/// receivers.
 pub(crate) async fn run(services: Arc<Services>) {
     let cell = &services.cell;
     loop {
@@ -138,21 +142,24 @@ impl Evaluator<'_> {
             }
         }
         tracker.prune(&ledger.settings.alerts.receivers);
-        // First the entry, so that the next placer resolves what was sent. If that fails, the alerts are sent all the same.
+        // Commit the alerts before sending them, so that the next placer can resolve them.
         if let Some(step) = activation.and_then(|_| tracker.step(&ledger.alerts)) {
+            // Alerts must be sent even without a quorum. The next round retries the commit.
             let _ = timeout(TIMEOUT, cell.propose(Command::Monitoring(step))).await;
         }
         self.deliveries.start(tracker, &ledger, &services.identity);
     }
 
-    /// Whether this node has to evaluate the rules although it is not the placer. If there is one, it gets this node's alerts.
+    /// Whether this node must evaluate the rules although it is not the placer. If there is a placer, hands
+    /// this node's alerts over to it.
     async fn stands_in(&mut self) -> bool {
         let cell = &self.services.cell;
         let identity = &self.services.identity;
         let me = cell.me();
         let voters = cell.ledger.voters();
         let first = voters.iter().copied().find(|voter| cell.peers.is_alive(*voter));
-        // Only the holders of the authority can open the URLs. Beside a single voter, a second node has it, and may know no voter.
+        // Only holders of the authority's key can decrypt the URLs. With a single voter, a second node holds
+        // the key too, and it may not know any voter.
         let has_key = voters.contains(&me) || identity.authority_key().is_ok_and(|key| key.is_some());
         let is_concerned = has_key || self.tracker.is_some();
         let mut has_placer = !is_concerned;
@@ -173,7 +180,8 @@ impl Evaluator<'_> {
     }
 }
 
-/// What the rules say, and whether all nodes were seen. None: this node has just lost its role.
+/// Evaluates the rules. Returns the observations and whether all nodes were covered, or `None` if this node
+/// has just lost its role.
 async fn evaluate(
     services: &Services,
     ledger: &Arc<Ledger>,

@@ -72,6 +72,7 @@ impl Inlet {
                     if waiting > INPUT_WINDOW_BYTES {
                         return;
                     }
+                    // If the writer has finished, further input is deliberately discarded.
                     let _ = self.goes.send(Some(bytes));
                 }
                 Part::InEnd => drop(self.goes.send(None)),
@@ -104,7 +105,9 @@ pub(super) async fn feed(mut input: Input, sink: impl AsyncWrite + Unpin, how: A
                     As::Chunks => &oci::copy::END_CHUNK,
                     As::Keys => &[END_OF_INPUT],
                 };
+                // The command may already have closed its input.
                 let _ = sink.write_all(last).await;
+                // A sink that is already closed needs no shutdown.
                 let _ = sink.shutdown().await;
             }
             if how != As::Keys {

@@ -57,7 +57,7 @@ pub(super) async fn inside(
 fn absolute(path: &str) -> Result<PathBuf, Refusal> {
     match path.starts_with('/') && !path.contains('\0') {
         true => Ok(path.into()),
-        false => Err(invalid(format!("`{path}` is no path in a container: it begins with /"))),
+        false => Err(invalid(format!("`{path}` is not a valid path in a container: it must begin with /"))),
     }
 }
 
@@ -96,6 +96,7 @@ async fn carry(
     let ending = async {
         let mut report = Vec::new();
         let reading = async {
+            // An incomplete report fails to parse below, and is reported then.
             let _ = (&mut stderr).take(MAX_RESULT_BYTES).read_to_end(&mut report).await;
         };
         let (status, ()) = tokio::join!(in_own_thread(move || end.wait()), reading);
@@ -115,15 +116,17 @@ async fn carry(
                 let why = match status {
                     Ok(Ok(status)) => format!("it ended with code {}", status.shell_code()),
                     Ok(Err(error)) => error.to_string(),
-                    Err(_) => "nobody waited for it".to_string(),
+                    Err(_) => "its exit status is unknown".to_string(),
                 };
-                let message = format!("the process that copies was interrupted: {why}");
+                let message = format!("the copy process was interrupted: {why}");
                 Part::Failed(Refusal::new(ErrorCode::Failed, message, Some("does the task still run?")))
             }
         };
+        // This fails only if the client has disconnected.
         let _ = say.send(last).await;
     };
     tokio::select! {
+        // Both futures return `()`.
         _ = async { tokio::join!(ending, carry::speak(said, out)) } => {}
         () = inlet.hear(read, |_| {}) => {}
         () = feeding => {}

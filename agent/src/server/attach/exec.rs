@@ -76,6 +76,7 @@ async fn attend(running: RunningCommand, read: Incoming<'_>, out: &mut Out) {
         (Ok(terminal), Ok(signals)) => (terminal, HangUp(signals)),
         (Err(error), _) | (_, Err(error)) => {
             let message = format!("the command's streams cannot be read: {error}");
+            // This fails only if the client has disconnected.
             let _ = out.part(&Part::Failed(failed(message))).await;
             return;
         }
@@ -88,6 +89,7 @@ async fn attend(running: RunningCommand, read: Incoming<'_>, out: &mut Out) {
             Ok(Err(error)) => Part::Failed(failed(error)),
             Err(_) => Part::Failed(broke_off()),
         };
+        // This fails only if the client has disconnected.
         let _ = say.send(last).await;
     };
     let other = |part: Part| match (part, &terminal) {
@@ -96,12 +98,13 @@ async fn attend(running: RunningCommand, read: Incoming<'_>, out: &mut Out) {
         _ => {}
     };
     tokio::select! {
+        // Both futures return `()`.
         _ = async { tokio::join!(ending, carry::speak(said, out)) } => {}
         () = inlet.hear(read, other) => {}
     }
 }
 
-/// Ends the command when it is dropped: the client has disconnected, or has lost its access.
+/// A guard that ends the command when dropped, which happens when the client disconnects or loses its access.
 pub(super) struct HangUp(pub(super) exec::Signals);
 
 impl Drop for HangUp {

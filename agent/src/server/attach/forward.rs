@@ -20,10 +20,12 @@ use super::{
 };
 use crate::server::{Answered, sink::Sink};
 
-/// Answers as if the connection was opened. The program may not listen yet.
+/// Validates the port and responds as if a connection had been opened. It does not connect, because the
+/// program may not be listening yet.
 pub(super) async fn check(here: &Here<'_>, port: &str, out: &mut Sink<'_, PortForwarded>) -> Answered {
     let port = number(here, port).await?;
     let out = out.start(PortForwarded { node: here.node.clone(), port }).await?;
+    // This fails only if the client has disconnected.
     let _ = out.part(&Part::End(json!({}))).await;
     Ok(())
 }
@@ -64,12 +66,15 @@ pub(super) async fn forward(
     let carrying = async {
         let all_out = async {
             drain(from, Part::Out, say.clone()).await;
+            // This fails only if the client has disconnected.
             let _ = say.send(Part::OutEnd).await;
         };
         tokio::join!(all_out, feed(input, to, As::Bytes, say.clone()));
+        // This fails only if the client has disconnected.
         let _ = say.send(Part::End(json!({}))).await;
     };
     tokio::select! {
+        // Both futures return `()`.
         _ = async { tokio::join!(carrying, carry::speak(said, out)) } => {}
         () = inlet.hear(read, |_| {}) => {}
     }
@@ -106,6 +111,6 @@ async fn number(here: &Here<'_>, port: &str) -> Result<u16, Refusal> {
         let names: Vec<&str> = known.keys().map(String::as_str).collect();
         let has = if names.is_empty() { "none with a name".into() } else { names.join(", ") };
         let message = format!("{job}/{index} has no port called `{port}`: it has {has}");
-        Refusal { code: ErrorCode::NotFound, message, hint: Some("a port's number does as well".into()) }
+        Refusal { code: ErrorCode::NotFound, message, hint: Some("you can also use a port number".into()) }
     })
 }

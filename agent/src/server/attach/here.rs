@@ -75,7 +75,8 @@ impl<'a> Here<'a> {
         self.cx.services.journal.by(user, about_task(&self.about.job, self.run.copy(), event));
     }
 
-    /// Starts a helper process in the container. `start` gets the covey binary, which runs it. `what`: for the refusal.
+    /// Starts a helper process in the container. `start` receives the path of the covey binary, and `what`
+    /// describes the action for error messages.
     pub(super) async fn spawn(
         &self,
         what: &str,
@@ -89,7 +90,7 @@ impl<'a> Here<'a> {
             Ok(Err(exec::Error::NotRunning(record))) => (
                 ErrorCode::NotFound,
                 format!("{job}/{index} does not run (any more){}", ended(record.as_ref())),
-                format!("covey task {job}/{index} shows what becomes of it, covey logs what it said"),
+                format!("covey task {job}/{index} shows its state, covey logs its output"),
             ),
             Ok(Err(exec::Error::Failed(why))) => {
                 (ErrorCode::Invalid, format!("{job}/{index}: {why}"), why.hint)

@@ -15,8 +15,11 @@ use crate::{logs, server::Services};
 /// Timeout for a node to report its retained files.
 const LIST_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Finds the newest run with retained files, and its node. With `earlier`, the job's name, it includes
-/// earlier jobs of that name. If there is none, returns `nothing` with an explanation.
+/// Finds the newest run with retained files, and its node. If `earlier` names the job, earlier jobs of that
+/// name are included.
+///
+/// # Errors
+/// Returns `nothing` with an added explanation if there is no such run.
 pub(super) async fn find(
     services: &Services,
     task: TaskKey,

@@ -5,11 +5,12 @@ use placement::{job::container::Source, text::truncate};
 use super::Index;
 use crate::{images::own_manifest, server::Services, volumes::anonymous::mount_points};
 
-/// The list is stored with each backup.
+/// The maximum number of paths listed. It is small because the list is stored with each backup.
 const MAX_PATHS: usize = 20;
 const MAX_LINE_BYTES: usize = 400;
 
-/// The paths that the task can write to and that outlive a restart, each with its kind in words. Empty if the job was deleted.
+/// Describes the writable paths that survive a restart but are not backed up. Returns an empty list if the
+/// job was deleted.
 pub(super) fn left_out(services: &Services, (key, index): &Index) -> Vec<String> {
     let Some(record) = services.cell.state().jobs.get(key).cloned() else { return Vec::new() };
     let Some(spec) = record.job().ok().and_then(|job| job.task_spec(*index, key, &record.images, 0).ok())

@@ -35,20 +35,21 @@ use super::{
 };
 use crate::server::{Context, Services, member::find, request_limits::admit};
 
-/// After a longer pass, so much may have changed that another live pass shortens the interruption.
+/// If a pass takes longer than this, enough may have changed for another live pass to shorten the downtime.
 const SHORT_PASS: Duration = Duration::from_millis(500);
 const MAX_LIVE_PASSES: u32 = 5;
-/// The tasks are stopped during the last pass, so a disk that hangs must not prolong it for ever.
+/// The time limit for the last pass. The tasks are stopped during it, so a hung disk must not prolong it
+/// forever.
 const LAST_PASS_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Where a client wants the volumes to go. Nodes are given by name.
 pub(super) enum Destination {
     Node(String),
-    /// Any suitable node, provided that the volumes are on this one.
+    /// Any suitable node, provided that the volumes are currently on the named one.
     AwayFrom(String),
 }
 
-/// Answers a client of this node.
+/// Handles a move request from a client of this node.
 pub(super) async fn request(
     cx: &Context<'_>,
     task: Index,
@@ -72,6 +73,7 @@ pub(super) async fn request(
     let request = BackupRequest::Move { job, index, to, by: cx.stamp.principal.clone() };
     let response = tokio::select! {
         response = ask(cx.services, source, request) => response?,
+        // The generic refusal is replaced by one that explains the state of the move.
         _ = transfer::gone(cx.services, source) => {
             let source = cx.cell.name(source);
             let hint = format!("no data is lost; {source} finishes or cancels the move when it is back, and starts the task again");
@@ -84,7 +86,8 @@ pub(super) async fn request(
     }
 }
 
-/// Moves volumes of this node. If the request is cancelled before the tasks are stopped, the move ends. After that, it goes on.
+/// Moves volumes away from this node. Cancelling the request aborts the move only if the tasks have not been
+/// stopped yet.
 pub(super) async fn run(
     services: &Services,
     of: Index,
@@ -180,7 +183,7 @@ async fn copy_live(transfer: &mut Transfer<'_>) -> Result<u64, Refusal> {
     Ok(total)
 }
 
-/// Stops the tasks, copies what they have changed, and has the target install its copy.
+/// Stops the tasks, copies the remaining changes, and tells the target to install its copy.
 async fn copy_rest(
     services: &Services,
     transfer: &mut Transfer<'_>,
@@ -203,14 +206,14 @@ async fn copy_rest(
     timeout(LAST_PASS_TIMEOUT, rest).await.map_err(too_slow)?
 }
 
-/// Adds to an error that it has come before the tasks were stopped.
+/// Extends an error message to say that the task was not stopped and its volumes have not moved.
 fn unchanged(services: &Services, why: Refusal) -> Refusal {
     let message =
         format!("{}; the task was not stopped, and its volumes stay on {}", why.message, services.name());
     Refusal { message, ..why }
 }
 
-/// A new request that this node makes in the name of the user who has asked for the move.
+/// Creates a request on behalf of the user who started the move.
 fn on_behalf<'a>(services: &'a Services, by: &Principal, call: Call) -> Result<Context<'a>, Refusal> {
     let unique = format!("{} {} {call:?}", services.cell.me(), clock::now().wall_ms);
     let id = RequestId(wire::hex(&digest(&SHA256, unique.as_bytes()).as_ref()[..16]));

@@ -1,4 +1,5 @@
-//! Runs the process that copies (`backup::child`), and tells it which tasks to freeze. They are thawed whatever becomes of it.
+//! Runs the copy process (`backup::child`), and tells it which tasks to freeze. The tasks are thawed no
+//! matter what happens to the process.
 
 use std::{
     fs, io,
@@ -34,28 +35,31 @@ use crate::{
     },
 };
 
-/// The names of the processes' cgroups begin with it.
+/// The name prefix of the copy processes' cgroups.
 const CGROUP_PREFIX: &str = "backup-";
-/// The files with a cgroup's CPU weight. Beside production tasks a process has that of a task with a twentieth of a CPU, and in a
-/// pause the greatest.
+/// The cgroup files for the CPU weight, each with a normal and an urgent value. A copy process normally
+/// weighs as much as a production task with a twentieth of a CPU, and gets the maximum weight during a pause.
 const WEIGHTS: [(&str, [&str; 2]); 2] = [("cpu.weight", ["2", "10000"]), ("cpu.shares", ["50", "262144"])];
-/// Shorter than the time for which a repository keeps data that only a running backup needs.
+/// The time limit for a copy. It must be shorter than the time for which a repository keeps data that only a
+/// running backup needs.
 const COPY_TIMEOUT: Duration = Duration::from_secs(20 * 3600);
 const LIST_TIMEOUT: Duration = Duration::from_secs(300);
-/// The process ends a pause itself. If it has not done so this long after the time, it is killed.
+/// The process normally ends a pause itself. It is killed if it overruns the maximum pause by this much.
 const PAUSE_MARGIN: Duration = Duration::from_secs(2);
 const MAX_MESSAGE_BYTES: u64 = 4 << 20;
 
-/// Processes of one kind that run at a time, and those of them for one owner.
+/// The maximum number of concurrent processes of one kind. One owner can use at most `MAX_OWNER_PROCESSES` of
+/// them.
 const MAX_PROCESSES: usize = 3;
 const MAX_OWNER_PROCESSES: usize = 2;
 
-/// Limits the processes of one kind. An owner can make his take hours, so others do not wait behind them.
+/// Limits the number of processes of one kind. An owner's copies can take hours, so the limit is shared
+/// fairly to keep others from waiting behind them.
 #[derive(Default)]
 pub(super) struct Turns(FairTurns<MAX_PROCESSES, MAX_OWNER_PROCESSES>);
 
 impl Turns {
-    /// `repository`: `volumes/OWNER/…`, or that of the cell.
+    /// Waits for a turn. `repository` is either `volumes/OWNER/…` or the cell's repository.
     pub(super) async fn take(&self, repository: &str) -> Option<Turn> {
         let owner = Principal(repository.split('/').nth(1).unwrap_or_default().into());
         self.0.take(&owner).await
@@ -69,7 +73,7 @@ struct Process {
     frozen: Vec<(RunId, Placement)>,
 }
 
-/// Carries out a request, when it is its turn. Only for detached work.
+/// Waits for a turn, and executes a request in a copy process. Call this only from detached work.
 pub(super) async fn run(
     services: &Services,
     turns: &Turns,
@@ -82,20 +86,21 @@ pub(super) async fn run(
     let mut process = Process { containers: services.containers.clone(), cgroup, frozen: Vec::new() };
     let most = if matches!(request.work, Work::List | Work::Prepare) { LIST_TIMEOUT } else { COPY_TIMEOUT };
     let outcome = cancel.or(timeout(most, process.attend(&mut child, &request))).await;
+    // The process has usually exited already.
     let _ = child.start_kill();
-    // At once, since it may hang on a disk; and again, since it may have been about to freeze.
+    // Thaw immediately, because the process may be stuck on a disk. `end_pause` thaws again, in case the
+    // process was just about to freeze the tasks.
     process.thaw();
     let status = child.wait().await;
     process.end_pause();
+    // A leftover cgroup is removed at the agent's next start.
     let _ = blocking(move || process.cgroup.remove().map_err(io::Error::other)).await;
     let node = services.name();
     let url = &request.store.url;
     let (fault, text) = match outcome? {
         Ok(Ok(Some(Ok(outcome)))) => return Ok(outcome),
         Ok(Ok(Some(Err(error)))) => (error.fault, error.text),
-        Ok(Ok(None)) => {
-            (Fault::Local, format!("the process that copies has ended: {}", status.map_err(failed)?))
-        }
+        Ok(Ok(None)) => (Fault::Local, format!("the copy process has ended: {}", status.map_err(failed)?)),
         Ok(Err(refusal)) => (Fault::Local, refusal.message),
         Err(_) => (
             Fault::Store,
@@ -120,9 +125,9 @@ pub(super) async fn run(
     Err(Refusal::new(code, format_args!("on {node}: {text}"), hint))
 }
 
-/// The command for a process that copies, with pipes for its input and output.
+/// Builds the command for a copy process, with piped input and output.
 pub(super) fn command(services: &Services, subcommand: &str) -> Command {
-    // Not the path of the binary: an upgrade may have replaced that.
+    // Use `/proc/self/exe`, because an upgrade may have replaced the binary at its path.
     let mut command = Command::new("/proc/self/exe");
     command.arg0(&services.containers.exe).arg(subcommand).current_dir("/").process_group(0);
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
@@ -130,7 +135,7 @@ pub(super) fn command(services: &Services, subcommand: &str) -> Command {
 }
 
 pub(super) fn spawn(command: &mut Command) -> Result<Child, Refusal> {
-    command.spawn().map_err(|why| failed(format_args!("cannot start the process that copies: {why}")))
+    command.spawn().map_err(|why| failed(format_args!("cannot start the copy process: {why}")))
 }
 
 /// Moves a process into a new cgroup with a low CPU weight, which the caller must remove. If that fails, the process stays in the
@@ -143,15 +148,16 @@ pub(super) async fn join_cgroup(services: &Services, child: &Child) -> Placement
         new.create().map_err(io::Error::other)?;
         new.dirs().iter().try_for_each(|dir| fs::write(dir.join("cgroup.procs"), pid.to_string()))
     };
+    // The copy also works in the agent's cgroup, just without its own CPU weight.
     let _ = blocking(join).await;
     set_weight(&cgroup, false);
     cgroup
 }
 
-/// `is_urgent`: a task waits for the process.
+/// Sets the CPU weight of a copy process. `is_urgent` means that a task is waiting for it.
 pub(super) fn set_weight(cgroup: &Placement, is_urgent: bool) {
     for dir in cgroup.dirs() {
-        // A hierarchy has at most one of the files.
+        // Each hierarchy has at most one of these files, so the other write is expected to fail.
         WEIGHTS
             .iter()
             .for_each(|(file, values)| drop(fs::write(dir.join(file), values[usize::from(is_urgent)])));
@@ -160,13 +166,14 @@ pub(super) fn set_weight(cgroup: &Placement, is_urgent: bool) {
 
 async fn send(to: &mut ChildStdin, message: &impl Serialize) -> Result<(), Refusal> {
     let line = serde_json::to_string(message).map_err(failed)? + "\n";
-    // If it has ended, the next read shows that.
+    // If the process has exited, the next read detects that.
     let _ = to.write_all(line.as_bytes()).await;
     Ok(())
 }
 
 impl Process {
-    /// Returns the last message. None: it has ended without one.
+    /// Sends the request, and serves the process until it reports its result. Returns `None` if it exits
+    /// without one.
     async fn attend(
         &mut self,
         child: &mut Child,
@@ -230,7 +237,7 @@ fn unified(cgroup: &Placement) -> Option<PathBuf> {
 fn writers(bundles: &Path, dir: &Path) -> io::Result<Vec<(RunId, Placement)>> {
     let mut found = Vec::new();
     for entry in fs::read_dir(bundles)? {
-        // One without a configuration has no container yet, or no more.
+        // A bundle without a configuration has no container yet, or no longer has one.
         let Ok(config) = Bundle::at(entry?.path()).config() else { continue };
         if config.binds.iter().any(|bind| bind.source.starts_with(dir)) {
             found.push((
@@ -247,12 +254,14 @@ pub(super) fn end_leftovers(tree: &Tree) {
     let (left, runs): (Vec<_>, Vec<_>) =
         tree.list().into_iter().partition(|(_, name)| name.starts_with(CGROUP_PREFIX));
     for (_, name) in &left {
+        // This is best effort: the tasks must be thawed even if a process cannot be killed.
         let _ = tree.kill(name);
     }
     for (band, run) in runs {
         tree.placement(band, &run).freeze(false);
     }
     for (_, name) in &left {
+        // A cgroup that cannot be removed is tried again at the next start.
         let _ = tree.remove(name);
     }
 }

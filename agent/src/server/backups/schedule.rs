@@ -1,5 +1,5 @@
-//! Starts the backups of this node's volumes when they are due, and on the placer the snapshots of the cell. Keeps what `covey doctor`
-//! says about them.
+//! Starts the backups of this node's volumes when they are due and, on the placer, the cell's snapshots. Also
+//! tracks their status for `covey doctor`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,23 +21,23 @@ use wire::backup::{MissedBackup, Step};
 use super::{Index, blocking, moving, process, snapshots, step, volumes::holders};
 use crate::{server::Services, sync::locked, volumes::Volumes};
 
-/// The time between two looks, at least and at most.
+/// The minimum interval between two checks of the schedules.
 const MIN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// After a failure, unless the schedule has an earlier time.
+/// The retry delay after a failure, unless the next scheduled time comes sooner.
 const RETRY_INTERVAL_MS: u64 = 300_000;
-/// A backup that has not ended so long after its time is reported.
+/// A backup that has not finished this long after its scheduled time is reported as late.
 const MAX_DELAY_MS: u64 = 3_600_000;
 const MAX_REPORTED: usize = 100;
 
-/// The volumes of an index. None: the cell.
+/// What is backed up: the volumes of an index, or the cell if `None`.
 type Target = Option<Index>;
 
-/// Of one schedule. Times are milliseconds since 1970.
+/// The status of one schedule. Times are in milliseconds since the Unix epoch.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 struct Status {
-    /// No time of the schedule up to this one is open.
+    /// All scheduled times up to this one have been handled.
     since_ms: u64,
     last_ms: Option<u64>,
     /// When and why the last attempt has failed.
@@ -46,7 +46,7 @@ struct Status {
 }
 
 impl Status {
-    /// When the next attempt is due.
+    /// Updates the status for the current time, and returns when the next attempt is due.
     fn advance(&mut self, calendar: &Calendar, now_ms: u64) -> u64 {
         let next = |after_ms: u64| calendar.next(after_ms).unwrap_or(u64::MAX);
         // The clock may have been set back.
@@ -62,7 +62,7 @@ impl Status {
     }
 }
 
-/// Of all schedules on this node.
+/// The statuses of all schedules on this node.
 #[derive(Default)]
 pub(crate) struct Statuses {
     all: Mutex<BTreeMap<Target, Status>>,
@@ -70,7 +70,7 @@ pub(crate) struct Statuses {
 }
 
 impl Statuses {
-    /// Also after a backup by command.
+    /// Records a successful backup, whether it was scheduled or started by a command.
     pub(super) fn succeeded(&self, target: &Target) {
         let now_ms = clock::now().wall_ms;
         self.change(target, |status| {
@@ -93,7 +93,8 @@ impl Statuses {
         missed.take(MAX_REPORTED).map(report).collect()
     }
 
-    /// Makes these the schedules. Returns those to start now, and the next time of any other.
+    /// Replaces the set of schedules with `wanted`. Returns the targets to start now, and the earliest due
+    /// time.
     fn advance(&self, wanted: &BTreeMap<Target, Calendar>, now_ms: u64) -> (Vec<Target>, u64) {
         let mut all = locked(&self.all);
         let mut running = locked(&self.running);
@@ -111,7 +112,7 @@ impl Statuses {
     }
 }
 
-/// Runs as long as the agent. Without a store it only looks at changes of the ledger.
+/// Runs the scheduler for the lifetime of the agent. Without a store, it only waits for ledger changes.
 pub(crate) async fn run(services: Arc<Services>) {
     let state = &services.backups;
     let volumes = &services.storage.volumes;
@@ -133,9 +134,10 @@ pub(crate) async fn run(services: Arc<Services>) {
         let ledger = services.cell.state();
         let here = volumes.clone();
         if ledger.settings.backups.store.is_none() {
-            // A node's copy of the ledger is empty at first.
+            // Keep the statuses while the ledger copy is still empty, as it is after startup.
             locked(&state.statuses.all).retain(|_, _| ledger.cell.is_none());
             drop(ledger);
+            // This fails only when the agent shuts down, and the sleep prevents a busy loop.
             let _ = applied.changed().await;
             sleep(MIN_CHECK_INTERVAL).await;
             continue;
@@ -192,7 +194,8 @@ async fn attempt(services: Arc<Services>, target: Target) {
             statuses.change(&target, |status| *status = Status { since_ms: now_ms, ..Status::default() })
         }
         Err(why) => {
-            // All users read it. These errors may name files in a volume, or quote a task.
+            // All users can read the status, but these errors may name files in a volume or quote a task's
+            // output.
             let is_private = why.code == ErrorCode::Failed && target.is_some();
             let why = if is_private { "the volumes could not be copied".into() } else { why.message };
             statuses.change(&target, |status| status.failure = Some((now_ms, why)));
@@ -201,7 +204,8 @@ async fn attempt(services: Arc<Services>, target: Target) {
     locked(&statuses.running).remove(&target);
 }
 
-/// Returns false if the volumes here are not the newest: their backup would look newer than the right one.
+/// Runs a scheduled backup. Skips it and returns false if this node's volumes are not the newest, because
+/// their backup would look newer than the correct one.
 async fn back_up(services: &Services, index: &Index) -> Result<bool, Refusal> {
     let is_newest = match holders(services, index).await {
         Ok(all) => all.last().is_some_and(|newest| newest.node == services.cell.me()),

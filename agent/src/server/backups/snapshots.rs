@@ -1,4 +1,5 @@
-//! The secrets of a snapshot, and snapshots in the store. There the secrets are sealed to the store's password.
+//! The secrets of a snapshot, and snapshots in the store. In the store, the secrets are sealed to the store's
+//! password.
 
 use std::{fs, io::Read as _, path::Path, sync::Arc};
 
@@ -25,11 +26,11 @@ use crate::{
     server::{Services, snapshot},
 };
 
-/// Where a backup of the cell has the snapshot.
+/// The directory that holds the snapshot inside a backup of the cell.
 const DIRECTORY: &str = "cell";
 const FILE: &str = "cell/snapshot.json";
 
-/// Answers `BackupRequest::Secrets` of the node `from`.
+/// Handles `BackupRequest::Secrets` from the node `from`.
 pub(super) async fn seal(
     services: &Services,
     from: NodeId,
@@ -56,7 +57,8 @@ pub(super) async fn seal(
     .await?
 }
 
-/// All secrets and the receivers of alerts, sealed to `recipient`. `key`: its private key under a passphrase.
+/// Returns all secrets and alert receivers, sealed to `recipient`. `key` is the matching private key,
+/// encrypted with a passphrase.
 pub(super) async fn secrets(
     services: &Services,
     by: &Principal,
@@ -86,7 +88,7 @@ pub(super) async fn secrets(
     Err(unexpected())
 }
 
-/// Saves a snapshot to the store. `by`: none for a scheduled one.
+/// Saves a snapshot to the store. `by` is `None` for a scheduled snapshot.
 pub(super) async fn save(services: &Services, by: Option<Principal>) -> Result<Backup, Refusal> {
     let claim = services.backups.claim(FIRST_REPOSITORY)?;
     save_claimed(services, claim, by).await
@@ -102,6 +104,7 @@ pub(super) async fn save_claimed(
         let _claim = claim;
         let work = services.storage.volumes.work_dir(FIRST_REPOSITORY);
         let saved = write(&services, by.as_ref(), &work, &cancel).await;
+        // Leftovers are deleted by the next snapshot, or at the agent's next start.
         let _ = blocking(move || delete_tree(&work)).await;
         let Outcome { backups, warning } = saved.inspect_err(|why| {
             services
@@ -152,7 +155,7 @@ async fn write(
     process::run(services, turns, request, cancel).await
 }
 
-/// The file of a snapshot in the store.
+/// Downloads a snapshot file from the store.
 pub(super) async fn fetch(services: &Services, backup: Option<String>) -> Result<String, Refusal> {
     detached(services, |services, cancel| async move {
         let _claim = services.backups.claim("fetched")?;
@@ -168,7 +171,8 @@ pub(super) async fn fetch(services: &Services, backup: Option<String>) -> Result
     .await
 }
 
-/// A hostile backup could have a link or a pipe there.
+/// Reads a restored snapshot. It must be a regular file, because a hostile backup could contain a symlink or
+/// a pipe at that path.
 fn read(path: &Path) -> std::io::Result<String> {
     if !fs::symlink_metadata(path)?.is_file() {
         return Err(std::io::Error::other("the backup has no snapshot"));

@@ -1,4 +1,4 @@
-//! What this node does with the volumes of an index.
+//! The steps that this node performs on the volumes of an index.
 
 use std::{io::ErrorKind, path::Path, sync::Arc};
 
@@ -23,7 +23,7 @@ use super::{
 };
 use crate::{journal::of_job, machine, probe, server::Services, volumes::relative_path};
 
-/// Of `before_backup`.
+/// The timeout for the `before_backup` command.
 const COMMAND_TIMEOUT_MS: u64 = 3_600_000;
 
 /// The path of an index's repository in the store.
@@ -31,7 +31,7 @@ pub(super) fn repository((job, index): &Index) -> String {
     format!("volumes/{}", relative_path(job, *index))
 }
 
-/// `by`: none for a scheduled backup.
+/// Performs one step on this node. `by` is `None` for a scheduled backup.
 pub(super) async fn run(
     services: &Services,
     index: Index,
@@ -67,6 +67,7 @@ pub(super) async fn run_claimed(
         }
         let work = here.services.storage.volumes.work_dir(&repository(&here.index));
         let done = here.step(&step, &work).await;
+        // The error is logged, and leftovers are deleted at the agent's next start.
         let _ = blocking(move || delete_tree(&work)).await.inspect_err(|why| tracing::warn!("{why}"));
         here.record(&step, &done);
         done
@@ -83,7 +84,7 @@ async fn discard(services: &Services, of: Index, generation: Generation) -> Resu
     }
     let (job, index) = of;
     blocking(move || {
-        // This thread goes on if the request is cancelled.
+        // Move the guard into this thread, which continues even if the request is cancelled.
         let _quiet = quiet;
         volumes.discard_moved(&job, index, generation)
     })
@@ -113,23 +114,23 @@ pub(super) async fn is_in_use(services: &Services, (job, index): &Index) -> Resu
     let bundles = services.containers.bundles.clone();
     let job = job.clone();
     let is_mounted = move || Ok(volumes.are_mounted(&job, index, None, &bundles));
-    Ok(user.ok_or_else(|| failed("the agent is ending"))?.is_some() || blocking(is_mounted).await?)
+    Ok(user.ok_or_else(|| failed("the agent is shutting down"))?.is_some() || blocking(is_mounted).await?)
 }
 
-/// The refusal of a restore. `node`: its name.
+/// The refusal of a restore because a task on the node named `node` uses the volumes.
 pub(super) fn in_use((job, index): &Index, node: &str) -> Refusal {
     let hint =
         format!("covey stop {job}/{index} ends the task; after the restore: covey restart {job}/{index}");
     Refusal::conflict(format_args!("a task on {node} uses the volumes of {job}/{index}"), &hint)
 }
 
-/// The same if it would delete data.
+/// The refusal of a restore that would overwrite existing volumes.
 pub(super) fn exists((job, index): &Index, node: &str) -> Refusal {
-    let hint = "--replace gives up what they contain; `covey volume backup` saves it first";
+    let hint = "--replace discards their data; `covey volume backup` saves it first";
     Refusal::conflict(format_args!("{job}/{index} has volumes on {node}"), hint)
 }
 
-/// Creates a directory, and deletes what it had.
+/// Creates an empty directory, deleting any previous contents.
 pub(super) async fn empty_dir(dir: &Path) -> Result<(), Refusal> {
     let dir = dir.to_owned();
     blocking(move || delete_tree(&dir).and_then(|()| private_files::create_directory(&dir))).await
@@ -203,7 +204,7 @@ impl Here {
         let store = store::open(services).await?;
         let record = services.cell.state().jobs.get(job).cloned();
         let policy = record.as_ref().and_then(|record| record.job().ok()).map(|job| job.backup);
-        // Of a job that was deleted it is not known how many are wanted.
+        // If the job was deleted, we do not know how many backups to keep.
         let keep = policy.as_ref().map(|policy| policy.keep);
         let BackupPolicy { before, max_pause_ms, .. } = policy.unwrap_or_default();
         if let Some(record) = record.filter(|_| !before.is_empty()) {

@@ -1,5 +1,5 @@
-//! The cell's store, and the changes of admins. The ledger has the password and the keys only sealed; a node gets them for each
-//! backup, and never writes them to its disk.
+//! The cell's backup store, and the admin commands that change it. The ledger holds the password and keys
+//! only in sealed form. A node fetches them for each backup, and never writes them to disk.
 
 use placement::{
     error::ErrorCode,
@@ -30,7 +30,7 @@ fn stored(services: &Services) -> Result<BackupStore, Refusal> {
     store.ok_or_else(|| Refusal::not_found("the cell has no store for backups", SET_HINT))
 }
 
-/// On a node with the authority.
+/// Decrypts the store's settings. This node must hold the authority's key.
 pub(super) fn unseal(services: &Services) -> Result<NewStore, Refusal> {
     let sealed = stored(services)?.sealed;
     if secrets::is_value_lost(&services.identity, &sealed) {
@@ -44,7 +44,7 @@ pub(super) fn unseal(services: &Services) -> Result<NewStore, Refusal> {
         .map_err(|_| failed("the store's settings are damaged"))
 }
 
-/// On any node.
+/// Obtains the store's settings from a node that holds the authority's key.
 pub(super) async fn open(services: &Services) -> Result<backup::Store, Refusal> {
     match ask_authority(services, BackupRequest::Store).await? {
         BackupResponse::Store(store) => Ok(for_process(store)),
@@ -56,9 +56,10 @@ fn for_process(NewStore { url, password, region, key_id, secret_key }: NewStore)
     backup::Store { url, region, key_id, secret_key: secret_key.0, password: password.0 }
 }
 
-/// Tries a new store from this node, and creates its first repository. From then on it accepts only that password.
+/// Tests a new store from this node, and creates its first repository. From then on, the store accepts only
+/// this password.
 pub(in crate::server) async fn try_new(cx: &Context<'_>, new: &NewStore, out: &mut Out) -> Answered {
-    // For other changes only the placer checks the rights.
+    // Normally only the placer checks the rights for a change, but this one takes effect here first.
     let ledger = cx.ledger();
     let command = Command::Backup(BackupStep::Store(None));
     ledger.authorize(&cx.stamp.principal, &command)?;

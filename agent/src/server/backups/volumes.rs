@@ -1,4 +1,4 @@
-//! `covey volume backup`, `restore`, `files` and `rm-files`, on the node that takes the request.
+//! `covey volume backup`, `restore`, `files` and `rm-files`, on the node that receives the request.
 
 use std::time::Duration;
 
@@ -21,13 +21,13 @@ use crate::server::{Context, Services, forward::CHANGE_TIMEOUT, member::find, no
 
 /// How long the placer may take to learn of a change of volumes.
 pub(super) const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
-/// The same for volumes that a task has created just now.
+/// How long the placer may take to learn of volumes that a task has just created.
 const NEW_VOLUME_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a stop may take beyond the task's grace period.
 pub(super) const STOP_MARGIN: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Waits until `look` says yes. Returns false if the time is over before.
+/// Polls `look` until it returns true. Returns false if `patience` runs out first.
 pub(super) async fn until<F>(patience: Duration, look: impl Fn() -> F) -> Result<bool, Refusal>
 where
     F: Future<Output = Result<bool, Refusal>>,
@@ -42,7 +42,7 @@ where
     Ok(true)
 }
 
-/// The placer's answer.
+/// Lists the nodes that hold the volumes of an index. Runs on the placer.
 pub(super) async fn holders_here(
     services: &Services,
     (job, index): Index,
@@ -68,7 +68,8 @@ fn no_placer() -> Refusal {
     no_quorum("no placer answers, and only it knows which node has the newest volumes".into())
 }
 
-/// The nodes with volumes of the index, also those that are gone; the newest data last. Waits for a placer as long as a change does.
+/// Returns the nodes that have volumes of the index, including nodes that are gone, with the newest data
+/// last. Waits for a placer for as long as a change would.
 pub(super) async fn holders(services: &Services, (job, index): &Index) -> Result<Vec<Holder>, Refusal> {
     let deadline = Instant::now() + CHANGE_TIMEOUT;
     loop {
@@ -87,7 +88,7 @@ pub(super) async fn holders(services: &Services, (job, index): &Index) -> Result
     }
 }
 
-/// The index to which the volumes of a task belong. That is another one if the task has `volumes_of`.
+/// Returns the index that owns a task's volumes. With `volumes_of`, this is not the task's own index.
 pub(super) fn volume_holder(ledger: &Ledger, (key, index): Index) -> Index {
     match ledger.jobs.get(&key).and_then(|record| record.job().ok()) {
         Some(job) => job.template(index).container.volume_holder(&key, index),
@@ -113,7 +114,7 @@ pub(super) async fn home(services: &Services, of: &Index) -> Result<NodeId, Refu
             ))
         }
         None => {
-            let hint = Some("covey volume ls shows which there are");
+            let hint = Some("covey volume ls lists all volumes");
             Err(Refusal::new(
                 ErrorCode::NotFound,
                 format_args!("{job}/{index} has no volumes on any node"),
@@ -123,7 +124,7 @@ pub(super) async fn home(services: &Services, of: &Index) -> Result<NodeId, Refu
     }
 }
 
-/// Has a node do a step that copies.
+/// Runs a step that copies data on `node`.
 async fn copy(cx: &Context<'_>, of: &Index, node: NodeId, step: Step) -> Result<VolumesCopied, Refusal> {
     let (job, index) = of.clone();
     let request = BackupRequest::Step { job: job.clone(), index, step, by: Some(cx.stamp.principal.clone()) };
@@ -134,13 +135,14 @@ async fn copy(cx: &Context<'_>, of: &Index, node: NodeId, step: Step) -> Result<
     Ok(VolumesCopied { owner: job.owner, job: job.name, index, node, backup, stopped_ms: None, warning })
 }
 
-/// Has a node do a step that copies nothing. Returns whether a task there uses the volumes.
+/// Runs a step that copies nothing on `node`. Returns whether a task there uses the volumes.
 pub(super) async fn look(services: &Services, of: &Index, node: NodeId, step: Step) -> Result<bool, Refusal> {
     let request = BackupRequest::Step { job: of.0.clone(), index: of.1, step, by: None };
     Ok(ask(services, node, request).await? != BackupResponse::InUse(false))
 }
 
-/// Returns when no task on the node uses the volumes. Waits only for a task that was stopped.
+/// Waits until no task on the node uses the volumes. Fails at once if the task using them has not been
+/// stopped.
 async fn wait_unused(services: &Services, of: &Index, node: NodeId) -> Result<(), Refusal> {
     let record = services.cell.state().jobs.get(&of.0).cloned();
     let grace = |job: Job| Duration::from_millis(job.template(of.1).grace_ms);
@@ -154,8 +156,8 @@ async fn wait_unused(services: &Services, of: &Index, node: NodeId) -> Result<()
     }
 }
 
-/// The generation just above those of all copies so far. A task that starts later with an earlier copy reaches it, so that copy
-/// stays the current one.
+/// Returns the generation just above those of all existing copies. If a task later starts with an older copy,
+/// that copy reaches this generation too, and so remains the current one.
 pub(super) async fn next_generation(services: &Services, of: &Index) -> Result<Generation, Refusal> {
     let reported = holders(services, of).await?.pop().map(|holder| holder.generation);
     services.cell.catch_up().await;

@@ -7,7 +7,7 @@ use wire::JobDocument;
 
 use crate::server::{Context, image};
 
-/// For a `Run`: the digests of the job's images, resolved by the node that received the request.
+/// Resolves the images of the jobs in a request to digests. This runs on the node that received the request.
 pub(super) async fn images(
     cx: &Context<'_>,
     documents: &[&mut JobDocument],
@@ -19,7 +19,8 @@ pub(super) async fn images(
     Ok(images)
 }
 
-/// The digests that one job of a request needs. With all of them for each job, the size would be quadratic.
+/// Selects the digests that one job of a request needs. Giving every job all digests would make the size
+/// quadratic.
 pub(in crate::server) fn digests_of(job: &Job, all: &BTreeMap<String, String>) -> BTreeMap<String, String> {
     job.images().into_iter().filter_map(|name| Some((name.to_string(), all.get(name)?.clone()))).collect()
 }

@@ -1,4 +1,5 @@
-//! Tells a misspelt name from a selection without events. A name exists if the cell has it now, or its history does.
+//! Distinguishes a misspelt name from a filter that simply matches no events. A name exists if it is in the
+//! cell or in its history.
 
 use placement::{error::ErrorCode, ids::JobKey, ledger::Refusal, text::nearest};
 use wire::EventsCall;

@@ -1,4 +1,4 @@
-//! Finds the nodes that have logs of a task's runs, and lists the nodes that did not answer.
+//! Finds the nodes that have logs of a task's runs, and lists the nodes that did not respond.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -26,9 +26,9 @@ pub(super) struct Found {
     runs: BTreeMap<RunId, NodeId>,
     /// The newest run of the copy that users see.
     newest: Option<RunId>,
-    /// Names of the nodes that did not answer.
+    /// The names of the nodes that did not respond.
     pub(super) missing: Vec<String>,
-    /// The node of the task did not answer, so the newest log that was found is not the task's newest log.
+    /// Whether the task's node did not respond, so that the newest log found may not be the task's newest.
     pub(super) newest_missing: bool,
 }
 
@@ -38,15 +38,15 @@ impl Found {
         self.runs.extend(told.all.into_iter().map(|run| (run, node)));
     }
 
-    /// The newest run. With `previous`, the newest one besides: it can belong to a successor that has failed, or to an
-    /// earlier job of the same name.
+    /// Chooses the newest run or, with `previous`, the newest other run. That run may belong to a failed
+    /// successor, or to an earlier job of the same name.
     pub(super) fn choose(&self, task: TaskKey, previous: bool) -> Option<(RunId, NodeId)> {
         let others = previous && self.newest.is_some_and(|run| run.key == task);
         let mut runs = self.runs.iter().rev().map(|(run, node)| (*run, *node));
         runs.find(|(run, _)| (Some(*run) == self.newest) != others)
     }
 
-    /// The end of an error message about a missing log: the nodes that did not answer.
+    /// Returns a suffix for an error about a missing log, which names the nodes that did not respond.
     pub(super) fn but(&self) -> String {
         match self.missing.is_empty() {
             true => String::new(),

@@ -209,7 +209,7 @@ async fn who_does_not_place_names_who_does() {
     b.now(Does::Refuses(ErrorCode::Unknown("gone".into())));
     assert!(matches!(
         pass(&scene.cell, NodeId(1), &stop()).await.map(drop),
-        Err(ForwardError::Broken(why)) if why.contains("nobody knows its address")
+        Err(ForwardError::Broken(why)) if why.contains("its address is unknown")
     ));
 }
 

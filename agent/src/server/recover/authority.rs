@@ -1,4 +1,5 @@
-//! A new certificate authority, for a cell that has lost all nodes with the key of the old one (PROTOCOL 118).
+//! Creates a new certificate authority for a cell that has lost every node holding the old authority's key
+//! (PROTOCOL 118).
 
 use gossip::tls::Credentials;
 use placement::{
@@ -15,7 +16,8 @@ use crate::{
     server::{Services, invalid},
 };
 
-/// A node that has missed a rotation finds no majority, although the cell has one. `is_explained`: the member answers, or is declared off.
+/// Rejects recovery on a node that missed a rotation: it cannot reach a majority even though the cell has
+/// one. `is_explained` returns whether a member responded or was declared off.
 pub(super) fn check_not_replaced(cell: &Cell, is_explained: impl Fn(&NodeId) -> bool) -> Result<(), Refusal> {
     let ledger = cell.state();
     let ahead = ledger.roster.keys().find(|node| !is_explained(node) && cell.is_ahead_in_authority(**node));
@@ -24,20 +26,23 @@ pub(super) fn check_not_replaced(cell: &Cell, is_explained: impl Fn(&NodeId) -> 
     Err(Refusal::conflict(format_args!("{name} answers with another authority"), &hint))
 }
 
-/// Makes a new authority, and trusts only it. Returns the command that makes another node trust it.
+/// Creates a new authority and makes it the only trusted one. Returns the command that makes another node
+/// trust it.
 pub(super) fn replace(services: &Services) -> Result<String, Refusal> {
     let credentials = services.identity.create_authority().map_err(failed)?;
     present(services, &credentials)?;
     Ok(trust_command(services))
 }
 
-/// The command that makes another node trust the authority of this one.
+/// Returns the command that makes another node trust this node's authority.
 pub(crate) fn trust_command(services: &Services) -> String {
     format!("covey recover trust {} {}", services.addr, services.identity.identity().cell.0)
 }
 
-/// `covey recover trust`: gets a certificate from the node at `address`, which must show the authority with this fingerprint, and
-/// must have this node in its roster. `secret`: of a token, which a node needs that has missed a rotation (PROTOCOL 297).
+/// `covey recover trust`: obtains a certificate from the node at `address`. That node must present the
+/// authority with the given fingerprint and have this node in its roster.
+///
+/// A node that missed a rotation also needs a token, passed as `secret` (PROTOCOL 297).
 pub(crate) async fn trust(
     services: &Services,
     address: String,
@@ -72,7 +77,8 @@ pub(crate) async fn trust(
     Ok(Trusted { name: identity.name, authority: identity.cell.0 })
 }
 
-/// The cell must not give way to a ledger from before its rotation. `theirs`: the number of the cell's generation.
+/// Ensures that the cell will not give way to a ledger that predates its rotation. `theirs` is the cell's
+/// generation number.
 fn check_generation(services: &Services, theirs: u64) -> Result<(), Refusal> {
     if services.cell.ledger.generation().number <= theirs {
         return Ok(());
@@ -83,7 +89,7 @@ fn check_generation(services: &Services, theirs: u64) -> Result<(), Refusal> {
     Err(Refusal::conflict(message, hint))
 }
 
-/// Uses the credentials of another authority, and closes the connections that were made with the old ones.
+/// Switches to credentials from another authority and closes the connections that used the old ones.
 fn present(services: &Services, credentials: &Credentials) -> Result<(), Refusal> {
     let transport = services.cell.peers.transport();
     transport.trust(credentials, Default::default()).map_err(failed)?;

@@ -1,4 +1,4 @@
-//! Recovers the cell without an operator, if its setting `recover-after` says so (PROTOCOL 119).
+//! Recovers the cell without an operator if the `recover-after` setting is enabled (PROTOCOL 119).
 
 use std::{sync::Arc, time::Duration};
 
@@ -8,18 +8,20 @@ use wire::recovery::RecoverCall;
 use super::{recover, survey};
 use crate::server::Services;
 
-/// Interval between two questions to the placer.
+/// How often to check that the placer is active.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Interval between two looks at the setting, while it is off.
+/// How often to check the setting while it is disabled.
 const IDLE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Runs as long as the agent.
+/// Monitors the placer for the lifetime of the agent, and recovers the cell when there has been none for too
+/// long.
 pub(crate) async fn run(services: Arc<Services>) {
-    // A placer was last known to have a majority.
+    // The last time that a placer was known to have a quorum.
     let mut since = Instant::now();
     loop {
         let after = services.cell.state().settings.node_loss.recover_after_ms().map(Duration::from_millis);
-        // It never makes a new authority, so only nodes with the key take part.
+        // Automatic recovery never creates a new authority, so only nodes that hold the authority's key take
+        // part.
         let Some(after) = after.filter(|_| {
             services.identity.authority().is_some() && services.identity.identity().removed.is_none()
         }) else {

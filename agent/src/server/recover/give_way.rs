@@ -1,5 +1,5 @@
-//! A node that meets a newer cell generation gives way: it notes what it alone had, replaces its ledger, and reports to the new placer
-//! (PROTOCOL 116).
+//! A node that encounters a newer cell generation gives way: it saves the changes that only it had, replaces
+//! its ledger, and reports those changes to the new placer (PROTOCOL 116).
 
 use std::{
     ops::Bound::{Excluded, Unbounded},
@@ -30,15 +30,16 @@ use crate::{
 
 /// Pause after a failed attempt.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
-/// The same if the disk has failed.
+/// The delay before a retry after a disk failure.
 const DISK_RETRY_INTERVAL: Duration = Duration::from_secs(5);
-/// Interval at which one other member is asked for its generation. A node that was off may not know the new placer, and then
-/// refuses its sessions.
+/// How often to poll one other member for its generation. A node that was offline may not know the new
+/// placer, in which case it rejects the placer's sessions.
 const ASK_INTERVAL: Duration = Duration::from_secs(5);
-/// Most completions in one entry.
+/// The maximum number of task completions in one ledger entry.
 const MAX_COMPLETIONS: usize = 1_000;
 
-/// Runs as long as the agent. `path`: the file in which the [`Surplus`] stays until it is reported.
+/// Follows newer cell generations for the lifetime of the agent. The [`Surplus`] is stored at `path` until it
+/// has been reported.
 pub(crate) async fn run(services: Arc<Services>, path: PathBuf) {
     tokio::select! {
         () = follow(&services, &path) => {}
@@ -75,7 +76,7 @@ async fn follow(services: &Services, path: &Path) {
             match give_way(services, node, is_promised, path).await {
                 Ok(has_changed) => (other, must_report) = (None, must_report || has_changed),
                 Err(why) if why.code == ErrorCode::NoQuorum => {
-                    tracing::debug!("the cell generation of another node: {why}")
+                    tracing::debug!("cannot get the cell generation of another node: {why}")
                 }
                 Err(why) => {
                     services.journal.warn(format!("cannot follow the recovered cell: {why}"));
@@ -86,13 +87,13 @@ async fn follow(services: &Services, path: &Path) {
         if must_report {
             let reported = report(services, path).await;
             must_report = reported
-                .inspect_err(|why| tracing::debug!("not reported after the recovery yet: {why}"))
+                .inspect_err(|why| tracing::debug!("cannot send the recovery report yet: {why}"))
                 .is_err();
         }
     }
 }
 
-/// Asks the live member after `asked`. Returns it if its generation is newer.
+/// Polls the next live member after `asked`, and returns that member if its generation is newer.
 async fn newer_member(cell: &Cell, asked: &mut NodeId) -> Option<NodeId> {
     *asked = {
         let roster = &cell.state().roster;
@@ -106,7 +107,7 @@ async fn newer_member(cell: &Cell, asked: &mut NodeId) -> Option<NodeId> {
     (standing.generation.number > cell.ledger.generation().number).then_some(*asked)
 }
 
-/// Enters the generation of `node`, if that is newer. Returns whether it has.
+/// Adopts the generation of `node` if it is newer. Returns whether the generation was adopted.
 async fn give_way(
     services: &Services,
     node: NodeId,
@@ -135,7 +136,7 @@ async fn give_way(
     let path = path.to_owned();
     let noted = spawn_blocking(move || {
         let new = match newer_copy {
-            // A worker has nothing that the cell would take from it.
+            // The cell would not accept any changes from a worker.
             _ if theirs.part_of.is_some() || own.part_of.is_some() => Surplus::default(),
             Some(copy) => own.surplus_after_loss(me, &theirs, copy.changed_ms),
             None => own.surplus(me, &theirs),
@@ -165,7 +166,7 @@ fn read(path: &Path) -> Result<Surplus, Refusal> {
     Ok(read.map_err(failed)?.unwrap_or_default())
 }
 
-/// Reports all to the placer. It is safe to repeat this.
+/// Reports the whole surplus to the placer. This is idempotent.
 async fn report(services: &Services, path: &Path) -> Result<(), Refusal> {
     let cell = &services.cell;
     let placer = cell.placer().ok_or_else(|| no_quorum("no placer is known".into()))?;
@@ -178,7 +179,7 @@ async fn report(services: &Services, path: &Path) -> Result<(), Refusal> {
         for done in succeeded.chunks(MAX_COMPLETIONS) {
             send(ReportPart::Succeeded(done.to_vec())).await?;
         }
-        // The rest may have to wait until an operator has made room.
+        // Save the progress, because the remaining parts may have to wait until an operator frees up space.
         write_json(path, &Surplus { held: held.clone(), succeeded: Vec::new() }).map_err(failed)?;
     }
     for part in held.into_iter().map(ReportPart::Held).chain([ReportPart::End]) {

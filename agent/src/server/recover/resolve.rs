@@ -1,4 +1,5 @@
-//! The placer's part after a recovery: it takes the reports of nodes that have given way, and the decisions of operators.
+//! The placer's work after a recovery: it handles reports from nodes that have given way, and operators'
+//! decisions.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -23,7 +24,7 @@ use crate::{
     server::{Context, Decided, Services, member, no_quorum},
 };
 
-/// Timeout for a node that is said to be off.
+/// The timeout for pinging a node that was declared off.
 const PING_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Commits a part of a node's report.
@@ -54,7 +55,7 @@ pub(super) async fn take_report(
     services.cell.commit(command, no_quorum).await.map(drop)
 }
 
-/// On the placer: the jobs whose tasks are held (PROTOCOL 28).
+/// Returns the jobs whose tasks are held after a recovery (PROTOCOL 28). Runs on the placer.
 pub(crate) async fn held_jobs(services: &Services) -> BTreeMap<JobKey, BTreeSet<Uid>> {
     let mut jobs = BTreeMap::<JobKey, BTreeSet<Uid>>::new();
     if services.cell.state().recoveries.is_empty() {
@@ -71,7 +72,8 @@ pub(crate) async fn held_jobs(services: &Services) -> BTreeMap<JobKey, BTreeSet<
     read.await.flatten().unwrap_or_default()
 }
 
-/// Commits an operator's decision on the named nodes or changes. `all`: on all held changes.
+/// Commits an operator's decision about the named nodes or changes. With `all`, the decision covers every
+/// held change.
 pub(in crate::server) async fn resolve(
     cx: &Context<'_>,
     verb: Resolution,
@@ -125,7 +127,8 @@ pub(in crate::server) async fn resolve(
     Ok(Resolved { names: decided, unheard: names(&ledger, ledger.unheard()), changed })
 }
 
-/// Membership may be late to notice a death, so the nodes that it sees alive are asked.
+/// Checks that the nodes are really off. Membership can be slow to detect a failure, so nodes that it
+/// considers alive are pinged.
 async fn check_off(cell: &Cell, nodes: &BTreeSet<NodeId>) -> Result<(), Refusal> {
     for node in nodes.iter().copied().filter(|node| cell.peers.is_alive(*node)) {
         if node == cell.me() || cell.peers.ask_within(node, &PeerRequest::Ping, PING_TIMEOUT).await.is_ok() {

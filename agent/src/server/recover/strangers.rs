@@ -1,4 +1,5 @@
-//! A node that was off may find only nodes that have joined after a recovery. It asks them for the proof of that (PROTOCOL 116).
+//! A node that was offline may find only nodes that joined after a recovery. It asks these strangers for
+//! proof of the recovery before it gives way (PROTOCOL 116).
 
 use std::{convert::Infallible, time::Duration};
 
@@ -13,15 +14,15 @@ use tokio::{
 use super::survey;
 use crate::{cell::Cell, server::Services};
 
-/// The most strangers that are asked at once.
+/// The maximum number of strangers to query at once.
 const MAX_ASKED: usize = 8;
 /// Shortest time between two rounds.
 const PAUSE: Duration = Duration::from_millis(250);
-/// Interval at which they are asked while nothing changes.
+/// How often strangers are polled while nothing changes.
 const ASK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Asks the nodes outside of the roster that open a stream, or that membership sees alive. It runs beside `give_way`, so that a stranger
-/// which does not answer delays nothing.
+/// Queries nodes outside the roster that open a stream or that membership considers alive. Runs concurrently
+/// with `give_way`, so that an unresponsive stranger delays nothing.
 pub(super) async fn watch(services: &Services) -> Infallible {
     let cell = &services.cell;
     let mut members = cell.peers.watch();
@@ -32,12 +33,12 @@ pub(super) async fn watch(services: &Services) -> Infallible {
         let is_stranger = |node: &NodeId| !ledger.roster.contains_key(node) && !ledger.removed.contains(node);
         let mut nodes: Vec<NodeId> =
             members.borrow_and_update().keys().copied().filter(is_stranger).collect();
-        // They take turns.
+        // Go through the strangers in round-robin order.
         nodes.sort_by_key(|node| *node <= last);
         nodes.truncate(MAX_ASKED);
         last = nodes.last().copied().unwrap_or(last);
         nodes.extend(caller.borrow_and_update().filter(is_stranger));
-        // A node without a ledger refuses nobody.
+        // A node without a ledger accepts every peer, so it needs no proof.
         nodes.retain(|_| ledger.roster.contains_key(&cell.me()));
         drop(ledger);
         let mut asked: JoinSet<_> = nodes.into_iter().map(|node| with_proof(cell.clone(), node)).collect();
@@ -55,7 +56,7 @@ pub(super) async fn watch(services: &Services) -> Infallible {
     }
 }
 
-/// The node, if it proves a newer generation.
+/// Returns `node` if it can prove a newer generation.
 async fn with_proof(cell: Cell, node: NodeId) -> Option<NodeId> {
     let standing = cell.standing(node, survey::ANSWER_TIMEOUT).await?;
     is_recovered(&cell.state(), &standing.proofs).then_some(node)

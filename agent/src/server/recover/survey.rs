@@ -1,4 +1,4 @@
-//! The questions of a recovery to other nodes, and this node's answers.
+//! Sends recovery requests to other nodes, and handles theirs.
 
 use std::{
     collections::BTreeSet,
@@ -25,16 +25,18 @@ use wire::{
 use super::resolve;
 use crate::{cell::Cell, peers::AskError, server::Services, sync::locked};
 
-/// Timeout for the answer of a node that membership sees alive.
+/// The response timeout for a node that membership considers alive.
 pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
-/// The same for any other node. It is asked all the same: membership may be wrong.
+/// The response timeout for a node that membership considers dead. Such nodes are still queried, because
+/// membership may be wrong.
 const DEAD_NODE_TIMEOUT: Duration = Duration::from_millis(700);
 /// Timeout for each part of a ledger.
 const PART_TIMEOUT: Duration = Duration::from_secs(10);
-/// For so long a claim keeps other nodes from recovering. By then its node is the placer, or has failed.
+/// How long a claim prevents other nodes from recovering the cell. By then, the claiming node has either
+/// become the placer or failed.
 const CLAIM_DURATION: Duration = Duration::from_secs(5);
 
-/// What this node remembers of recoveries while its agent runs.
+/// This node's in-memory recovery state.
 #[derive(Default)]
 pub(crate) struct State {
     claim: Mutex<Option<Claim>>,
@@ -44,7 +46,7 @@ pub(crate) struct State {
     pub(super) stranger: watch::Sender<Option<NodeId>>,
 }
 
-/// The last number that was claimed from this node.
+/// The latest claim on a generation number that this node has granted.
 #[derive(Clone, Copy)]
 struct Claim {
     number: u64,
@@ -53,27 +55,29 @@ struct Claim {
 }
 
 impl State {
-    /// Notes the generation that another node has named in a request.
+    /// Records the generation that another node sent in a request.
     pub(crate) fn saw(&self, cell: &Cell, node: NodeId, generation: CellGeneration) {
         if generation.number > cell.ledger.generation().number {
             self.newer.send_replace(Some(node));
         }
     }
 
-    /// Notes a node with a certificate that is not in the roster. It may have joined after a recovery.
+    /// Records a node that has a certificate but is not in the roster. It may have joined after a recovery.
     pub(crate) fn met_stranger(&self, node: NodeId) {
         self.stranger.send_replace(Some(node));
     }
 }
 
-/// Asks all members but workers.
+/// Collects the standing of every member except workers.
 ///
 /// # Errors
-/// `conflict`: a node answers, but not this question. It may belong to a majority, and could not give way.
+/// Returns `conflict` if a node responds to pings but not to this request. That node may be part of a
+/// majority, and would be unable to give way.
 pub(super) async fn survey(services: &Services) -> Result<Survey, Refusal> {
     let before = standing(services).await.highest_number;
     let survey = ask_all(services).await?;
-    // Live nodes answer at once, and then dead ones are awaited. A recovery in that time is missing in the answers.
+    // Live nodes respond immediately, and then the survey waits for dead ones. The responses would not
+    // reflect a recovery that happened during that wait.
     match survey.get(&services.cell.me()).is_some_and(|own| own.highest_number > before) {
         true => ask_all(services).await,
         false => Ok(survey),
@@ -100,7 +104,8 @@ async fn standing_of(cell: Cell, node: NodeId) -> Result<Option<(NodeId, Standin
         && cell.peers.is_alive(node)
         && cell.peers.ask_within(node, &PeerRequest::Ping, DEAD_NODE_TIMEOUT).await.is_ok()
     {
-        let message = format_args!("{} answers, but does not say what it has of the ledger", cell.name(node));
+        let message =
+            format_args!("{} responds, but does not report the state of its ledger", cell.name(node));
         let hint = "repeat the command, or stop the agent of that node first";
         return Err(Refusal::conflict(message, hint));
     }
@@ -111,7 +116,7 @@ pub(super) fn patience(cell: &Cell, node: NodeId) -> Duration {
     if cell.peers.is_alive(node) { ANSWER_TIMEOUT } else { DEAD_NODE_TIMEOUT }
 }
 
-/// This node's answer.
+/// Returns this node's response to a survey.
 pub(super) async fn standing(services: &Services) -> Standing {
     let cell = &services.cell;
     let is_placer =
@@ -135,7 +140,8 @@ pub(super) async fn standing(services: &Services) -> Standing {
         proofs: ledger.recoveries.proofs.clone(),
     };
     match cell.ledger.newer_copy() {
-        // Like a voter that has lost all of its ledger: it is no majority, no source, and no place to recover.
+        // Act like a voter that has lost its whole ledger: this node cannot form a majority, supply the
+        // ledger or run the recovery.
         Some(_) => {
             Standing { applied: 0, is_placer: false, quorums: Vec::new(), has_authority: false, ..standing }
         }
@@ -143,7 +149,7 @@ pub(super) async fn standing(services: &Services) -> Standing {
     }
 }
 
-/// Sends a request that is answered by `Done`. The node may be this one.
+/// Sends a request that expects `Done` in response. `node` may be the local node.
 pub(super) async fn ask(services: &Services, node: NodeId, request: RecoveryRequest) -> Result<(), Refusal> {
     let cell = &services.cell;
     if node == cell.me() {
@@ -156,7 +162,7 @@ pub(super) async fn ask(services: &Services, node: NodeId, request: RecoveryRequ
     }
 }
 
-/// Answers a request of the node `from`, other than that for the ledger.
+/// Handles any recovery request from the node `from`, except a request for the ledger.
 pub(crate) async fn answer(
     services: &Services,
     from: NodeId,
@@ -178,7 +184,7 @@ pub(crate) async fn answer(
     Ok(PeerResponse::Done)
 }
 
-/// The whole ledger of another node.
+/// Fetches another node's entire ledger.
 pub(super) async fn fetch(cell: &Cell, node: NodeId) -> Result<Arc<Ledger>, Refusal> {
     let fetched = async {
         let silent = |_| AskError::Silent { node, after: PART_TIMEOUT };

@@ -104,7 +104,7 @@ async fn requests_under_way_take_no_more_than_their_share() {
     let (ann, why) = fill("ann").await;
     assert_eq!(
         (ann.len(), why.as_str()),
-        (15, "your requests to this node take all of the 32 MiB that they may")
+        (15, "your requests to this node have reached the memory limit of 32 MiB")
     );
     // Other principals can send requests until the total limit is reached. Root on this machine always can.
     let (bob, _) = fill("bob").await;

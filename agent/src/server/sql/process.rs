@@ -1,4 +1,5 @@
-//! The agent's side of the process that runs a statement (`query::child`). The process is not trusted: it runs a user's program.
+//! The agent's interface to the process that runs a statement (`query::child`). The process runs user code,
+//! so it is untrusted.
 
 use std::{collections::BTreeMap, os::unix::process::ExitStatusExt, process::Stdio};
 
@@ -16,9 +17,10 @@ use tokio::{
 
 use super::sources::{OpenScan, Sources};
 
-/// The longest message of the process.
+/// The maximum size of a message from the process.
 const MAX_LINE_BYTES: u64 = 4 << 20;
-/// The most tables that a statement reads at a time. Each has some pages in the agent's memory.
+/// The maximum number of tables that a statement may scan at once. Each scan keeps a few pages in the agent's
+/// memory.
 const MAX_OPEN_SCANS: usize = 12;
 
 /// A running statement. Dropping it kills its process.
@@ -41,9 +43,9 @@ fn failed(why: impl std::fmt::Display) -> Refusal {
 }
 
 impl<'a> Statement<'a> {
-    /// Returns when SQLite has accepted the statement.
+    /// Spawns the process and waits until SQLite has accepted the statement.
     pub(super) async fn start(start: Start, sources: Sources<'a>) -> Result<Statement<'a>, Refusal> {
-        // The file at the binary's path may be another version by now.
+        // Use `/proc/self/exe`, because the binary on disk may have been replaced by another version.
         let mut command = Command::new("/proc/self/exe");
         command.arg0("covey").arg(SUBCOMMAND).env_clear().current_dir("/").kill_on_drop(true);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
@@ -61,21 +63,21 @@ impl<'a> Statement<'a> {
         Ok(statement)
     }
 
-    /// The next rows of the result. None after the last.
+    /// Returns the next batch of result rows, or `None` after the last batch.
     pub(super) async fn rows(&mut self) -> Result<Option<Vec<Vec<Value>>>, Refusal> {
         match self.serve().await? {
             FromChild::Rows(rows) => Ok(Some(rows)),
             FromChild::Done => Ok(None),
-            _ => Err(failed("sends something else than rows")),
+            _ => Err(failed("sent an unexpected message instead of rows")),
         }
     }
 
-    /// The names of the nodes that have not answered so far.
+    /// Returns the names of the nodes that have failed to respond so far.
     pub(super) fn missing(&self) -> Vec<String> {
         self.sources.missing()
     }
 
-    /// Gives the process the pages that it asks for, until it sends a part of the result.
+    /// Serves the process's page requests until it sends part of the result.
     async fn serve(&mut self) -> Result<FromChild, Refusal> {
         loop {
             match self.receive().await? {
@@ -103,8 +105,8 @@ impl<'a> Statement<'a> {
     }
 
     async fn send(&mut self, message: &(impl Serialize + Sync)) -> Result<(), Refusal> {
-        let mut line =
-            serde_json::to_vec(message).map_err(|error| failed(format_args!("gets no message: {error}")))?;
+        let mut line = serde_json::to_vec(message)
+            .map_err(|error| failed(format_args!("could not be sent a message: {error}")))?;
         line.push(b'\n');
         if self.to.write_all(&line).await.is_err() {
             return Err(self.ended().await);
@@ -114,7 +116,7 @@ impl<'a> Statement<'a> {
 
     async fn receive(&mut self) -> Result<FromChild, Refusal> {
         let mut line = Vec::new();
-        // An error is treated like the end.
+        // A read error is treated as end of file.
         let _ = (&mut self.from).take(MAX_LINE_BYTES).read_until(b'\n', &mut line).await;
         if line.ends_with(b"\n") {
             serde_json::from_slice(&line)
@@ -127,10 +129,10 @@ impl<'a> Statement<'a> {
         }
     }
 
-    /// Why the process has ended without a last message.
+    /// Explains why the process exited without a final message.
     async fn ended(&mut self) -> Refusal {
         match self.child.wait().await {
-            // That is how Rust ends a process in which an allocation fails.
+            // Rust aborts the process when an allocation fails.
             Ok(status) if status.signal() == Some(libc::SIGABRT) => out_of_memory(self.memory_bytes),
             Ok(status) if status.signal() == Some(libc::SIGKILL) => {
                 let message = "the process of the statement was killed; the node may be short of memory";

@@ -1,5 +1,6 @@
-//! Where the rows of a statement come from. Each history file is read from one holder: its node, or else the keeper of the most
-//! complete copy. If a holder fails, the next one continues with the next page.
+//! Fetches the rows for a statement. Each history file is read from one holder: the node that wrote it, or
+//! else the keeper of the most complete copy. If a holder fails, the scan continues with the next page from
+//! the next holder.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -23,40 +24,41 @@ use crate::{
     sync::locked,
 };
 
-/// The files of which a scan fetches a page at a time.
+/// The maximum number of files from which a scan fetches pages concurrently.
 const MAX_FETCHING: usize = 8;
 const PAGE_TIMEOUT: Duration = Duration::from_secs(20);
-/// A node that has not sent a page after the first time gets a ping, and is given up if it does not answer that within the second.
+/// A node that has not sent a page within this time is pinged. The scan gives up on the node if the ping
+/// exceeds `PING_TIMEOUT`.
 const PING_AFTER: Duration = Duration::from_millis(500);
 const PING_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A history file, or the daily sums of a node.
 #[derive(Clone)]
 struct Source {
-    /// Tells its rows from those of other files.
+    /// Distinguishes this source's rows from those of other files.
     number: u16,
     file: Option<FileId>,
-    /// The best first.
+    /// The nodes that have this source, in order of preference.
     holders: Vec<NodeId>,
 }
 
-/// What all scans of a statement share.
+/// State shared by all scans of a statement.
 struct Fetcher {
     peers: Peers,
     history: History,
-    /// Nodes that do not answer, and those of which a file could not be read.
+    /// Nodes that did not respond, or that have a file that could not be read.
     missing: Mutex<BTreeSet<NodeId>>,
-    /// Those that do not answer. They are not asked again.
+    /// Nodes that did not respond. They are not queried again.
     silent: Mutex<BTreeSet<NodeId>>,
 }
 
 /// The sources of one statement.
 pub(super) struct Sources<'a> {
     services: &'a Services,
-    /// Those whose jobs the user may see. None: all.
+    /// The owners whose jobs the user may see, or `None` for all owners.
     owners: Option<BTreeSet<String>>,
     fetcher: Arc<Fetcher>,
-    /// The files, and the full nodes that have answered. Known from the first scan on.
+    /// The files, and the full nodes that responded. Filled in by the first scan.
     known: Option<(Vec<Source>, BTreeSet<NodeId>)>,
 }
 
@@ -69,7 +71,7 @@ impl<'a> Sources<'a> {
         Sources { services, owners, fetcher, known: None }
     }
 
-    /// By name.
+    /// Returns the sorted names of the nodes whose data may be missing.
     pub(super) fn missing(&self) -> Vec<String> {
         let names = locked(&self.fetcher.missing).iter().map(|node| self.services.cell.name(*node)).collect();
         BTreeSet::<String>::into_iter(names).collect()
@@ -86,12 +88,12 @@ impl<'a> Sources<'a> {
             answer.files.iter().map(|id| (*id, vec![id.node])).collect();
         answer.copies.iter().for_each(|copy| files.entry(copy.file).or_default().push(copy.keeper));
         let source = |(number, (file, holders))| Source { number, file: Some(file), holders };
-        // Daily sums are read from full nodes: a worker could forge those of others.
+        // Daily sums are read only from full nodes, because a worker could forge other nodes' sums.
         let holders = answer.nodes.into_iter().filter(|node| !cell.peers.is_worker(*node)).collect();
         ((0..=u16::MAX).zip(files).map(source).collect(), holders)
     }
 
-    /// None: the scan is not valid.
+    /// Starts a scan. Returns `None` if the scan is invalid.
     pub(super) async fn open(&mut self, scan: Scan) -> Option<OpenScan> {
         let table = Table::of(&scan)?;
         if self.known.is_none() {
@@ -109,7 +111,7 @@ impl<'a> Sources<'a> {
     }
 }
 
-/// The pages of one scan. Of each source, it fetches the next page while the process works on the last.
+/// The pages of one scan. Each source's next page is prefetched while the process works on the previous one.
 pub(super) struct OpenScan {
     fetcher: Arc<Fetcher>,
     request: PageRequest,
@@ -147,7 +149,7 @@ impl OpenScan {
 }
 
 impl Fetcher {
-    /// A page from the first holder that sends one. Those before it are removed.
+    /// Fetches a page from the first holder that can supply it. Holders that fail are removed from `holders`.
     async fn fetch(&self, holders: &mut Vec<NodeId>, request: PageRequest) -> Option<Page> {
         while let Some(&holder) = holders.first() {
             let is_silent = locked(&self.silent).contains(&holder);
@@ -169,10 +171,10 @@ impl Fetcher {
         tokio::select! {
             biased;
             answer = self.peers.ask_within(node, &question, PAGE_TIMEOUT) => match answer {
-                // A node must not keep the scan at one place.
+                // Require the cursor to advance, so that a node cannot stall the scan.
                 Ok(PeerResponse::Page(page)) if page.next.is_none() || page.next > request.from => return Some(page),
                 Ok(_) | Err(AskError::Refused { .. }) => return None,
-                Err(error) => tracing::debug!("a page of the history: {error}"),
+                Err(error) => tracing::debug!("cannot fetch a history page: {error}"),
             },
             () = self.peers.fails_ping(node, PING_AFTER, PING_TIMEOUT) => {}
         }

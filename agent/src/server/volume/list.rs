@@ -1,4 +1,4 @@
-//! `covey volume ls`: what the nodes report, and what the ledger knows about nodes that do not.
+//! `covey volume ls`: combines the nodes' reports with the ledger's records for nodes that have not reported.
 
 use placement::ledger::{Ledger, Refusal, VolumeKey};
 use wire::{

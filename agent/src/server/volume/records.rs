@@ -45,7 +45,8 @@ pub(in crate::server) async fn start_empty(cx: &Context<'_>, key: VolumeKey) -> 
     Ok(document(&key, kept, node))
 }
 
-/// The node may have returned since the user last looked. Its task must not lose its data then.
+/// Checks that the task is still waiting for its volumes. Their node may have returned since the user last
+/// looked, in which case the task must keep its data.
 async fn check_needs_other_volumes(cx: &Context<'_>, key: &VolumeKey) -> Result<(), Refusal> {
     let ledger = cx.ledger();
     let Some(record) = ledger.volumes.get(key) else { return Ok(()) };
@@ -86,7 +87,8 @@ fn document(from: &VolumeKey, to: Option<&VolumeKey>, node: String) -> VolumesRe
     }
 }
 
-/// Waits for the node's report first. While the placer still sees the volumes, it would record them again.
+/// Removes deleted volumes from the ledger. Waits for the node's report first, because the placer would
+/// record the volumes again as long as it still sees them.
 pub(in crate::server) async fn forget(
     cx: &Context<'_>,
     key: VolumeKey,

@@ -1,4 +1,5 @@
-//! What a worker does for clients. Root on it keeps what concerns this node alone; all others are sent on to a full node.
+//! How a worker serves clients. Local root may make requests that concern only this node. All other clients
+//! are redirected to a full node.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -23,7 +24,7 @@ use crate::{
     },
 };
 
-/// For how long a worker that leaves looks for a placer.
+/// How long a leaving worker tries to reach a placer.
 const PLACER_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -32,7 +33,7 @@ fn full_nodes(cell: &Cell) -> Vec<SocketAddr> {
     cell.full_nodes_alive().into_iter().filter_map(|node| cell.peers.address(node)).collect()
 }
 
-/// What to do on a worker that sees no full node.
+/// Returns the hint to show on a worker that cannot see any full node.
 pub(in crate::server) fn way_back(cell: &Cell) -> &'static str {
     if cell.is_left_behind() { crate::join::MISSED_HINT } else { WITHOUT_FULL_NODE }
 }
@@ -46,7 +47,7 @@ fn refusal(services: &Services) -> Refusal {
         return Refusal::new(ErrorCode::Worker, message, Some(way_back(&services.cell)));
     };
     let hint =
-        format!("give the command on a full node, or log in: covey login --node {address} --token TOKEN");
+        format!("run the command on a full node, or log in: covey login --node {address} --token TOKEN");
     Refusal::new(
         ErrorCode::Worker,
         format_args!("{name} is a worker: it answers only about itself, and its root is no admin"),
@@ -54,15 +55,16 @@ fn refusal(services: &Services) -> Refusal {
     )
 }
 
-/// Answers a client from the network without reading its request. `frame`: how its protocol refuses.
+/// Redirects a network client to the full nodes without reading its request. `frame` wraps the refusal in the
+/// client's protocol.
 pub(crate) async fn send_on<T: Serialize>(services: &Services, stream: Stream, frame: fn(Refusal) -> T) {
     stream.send_on(&frame(refusal(services)), full_nodes(&services.cell)).await;
 }
 
-/// Checks whether this node answers the call. A full node answers all.
+/// Checks whether this node serves the call. A full node serves every call.
 ///
 /// # Errors
-/// `worker`, with where to go.
+/// Returns `worker`, with a hint about where to send the call.
 pub(in crate::server) fn admits(services: &Services, client: &Caller, call: &Call) -> Result<(), Refusal> {
     let is_about_itself = call.rules().on_worker();
     match !services.cell.peers.is_worker_here() || is_about_itself && client.login.is_none() {
@@ -71,7 +73,8 @@ pub(in crate::server) fn admits(services: &Services, client: &Caller, call: &Cal
     }
 }
 
-/// Answers `covey nodes` or `covey tasks` with this node alone. The answer is stale while no placer is alive.
+/// Serves `covey nodes` or `covey tasks` with only this node's data. The response is marked stale while no
+/// placer is alive.
 pub(in crate::server) async fn read(services: &Services, read: &Read) -> Result<Encoded, Refusal> {
     let cell = &services.cell;
     let part = services.cell.state();
@@ -82,7 +85,7 @@ pub(in crate::server) async fn read(services: &Services, read: &Read) -> Result<
     gather::of_reports(services, read, vec![gather::own(services).await?], seen).await
 }
 
-/// Has the placer make the two changes of `covey leave`.
+/// Forwards one of the two changes of `covey leave`, the drain or the removal, to the placer.
 pub(in crate::server) async fn ask_placer(
     services: &Services,
     request: WorkerRequest,

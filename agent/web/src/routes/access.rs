@@ -31,32 +31,32 @@ pub(super) fn routes() -> Vec<Route> {
             let take = take.unwrap_or_default();
             calls::Grant { principal: c.path("user")?, give, take }
         }),
-        route!(DELETE "/v1/users/{user}", "Ends the access of a user", (
-            /// Only the login whose id begins with this.
+        route!(DELETE "/v1/users/{user}", "Revokes a user's access", (
+            /// Revokes only the login whose id starts with this prefix.
             login: Option<String>,
         ) -> Removed, |c| calls::RemoveUser { principal: c.path("user")?, login }),
         route!(GET "/v1/tokens", "Lists tokens", () -> List<KnownToken>, |_| calls::ListTokens {}),
         route!(POST "/v1/tokens", "Creates a token with which nodes join, or a user logs in", (
             role: Role = Role::Node,
-            /// Of the user or admin.
+            /// The name of the user or admin.
             name: Option<String>,
             uses: u32 = 1,
             ttl_ms: u64 = 86_400_000,
-            /// 32 random hex digits. Needed with an Idempotency-Key, since the cell keeps only the hash.
+            /// 32 random hex digits. Required with an Idempotency-Key, since the cell stores only the hash.
             secret: Option<String>,
         ) -> NewToken, |c| new_token(c, secret, |hash| calls::CreateToken { hash, role, name, uses, ttl_ms }).await?),
         route!(POST "/v1/metrics/tokens", "Creates a token that may only read metrics", (
             ttl_ms: u64 = placement::ledger::MAX_TOKEN_TTL_MS,
-            /// As for other tokens.
+            /// 32 random hex digits. Required with an Idempotency-Key, since the cell stores only the hash.
             secret: Option<String>,
         ) -> NewToken, |c| new_token(c, secret, |hash| calls::CreateMetricsToken { hash, ttl_ms }).await?),
-        route!(DELETE "/v1/tokens/{id}", "Ends a token", () -> Removed,
+        route!(DELETE "/v1/tokens/{id}", "Revokes a token", () -> Removed,
             |c| calls::RemoveToken { id: c.path("id")? }),
         route!(GET "/v1/quotas", "Lists quotas and bounds", () -> Single<Quotas>, |_| calls::ListQuotas {}),
         route!(POST "/v1/quotas/{owner}/{band}", "Sets a quota", (
             limits: Resources,
             until_ms: Option<u64>,
-            /// Also if the cell does not have as much.
+            /// Sets the quota even if it exceeds the cell's capacity.
             force: bool = false,
         ) -> QuotaChange,
             |c| calls::SetQuota { owner: c.path("owner")?, band: c.path("band")?, limits, until_ms, force }),
@@ -67,7 +67,7 @@ pub(super) fn routes() -> Vec<Route> {
             |c| calls::SetBounds { owner: c.path("owner")?, bounds: NewBounds { jobs, tasks, ledger_bytes } }),
         route!(GET "/v1/audit", "Reads the audit log, oldest first", (
             user: Option<String>, since_ms: Option<u64>, until_ms: Option<u64>,
-            /// Only so many of the newest entries.
+            /// Returns at most this many of the newest entries.
             limit: u32 = 1000,
         ) -> List<AuditEntry>,
             |c| calls::ReadAudit { filter: AuditFilter { user, since_ms, until_ms, limit }, follow: c.follow })
@@ -75,7 +75,7 @@ pub(super) fn routes() -> Vec<Route> {
     ]
 }
 
-/// `call` stores the hash of the secret.
+/// Creates a token. `call` builds the change that stores the secret's hash.
 async fn new_token<C: calls::Declaration<Response = Token>>(
     context: &Context,
     secret: Option<String>,

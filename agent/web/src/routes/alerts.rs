@@ -1,4 +1,4 @@
-//! Alerts, and the metrics of tasks. No route answers with a receiver's URL.
+//! Alerts and task metrics. No route reveals a receiver's URL.
 
 use serde_json::{Map, Value};
 use wire::{
@@ -12,9 +12,9 @@ pub(super) fn routes() -> Vec<Route> {
     vec![
         route!(GET "/v1/alerts", "Lists alerts, their rules and their receivers", () -> Alerts, |_| calls::ListAlerts {}),
         route!(POST "/v1/alerts", "Creates or replaces rules and receivers", (
-            /// The file of `covey alert set` as JSON.
+            /// The file that `covey alert set` takes, as JSON.
             document: Map<String, Value>,
-            /// Of the rules. Default: who asks.
+            /// The owner of the rules. Defaults to the caller.
             owner: Option<String>,
         ) -> AlertsChanged, |_| calls::SetAlerts { owner, document: Value::Object(document).into() }),
         route!(DELETE "/v1/alerts/rules/{owner}/{name}", "Deletes a rule", () -> AlertsChanged,
@@ -22,7 +22,8 @@ pub(super) fn routes() -> Vec<Route> {
         route!(DELETE "/v1/alerts/receivers/{name}", "Deletes a receiver", () -> AlertsChanged,
             |c| calls::RemoveReceiver { name: c.path("name")? }),
         route!(GET "/v1/jobs/{owner}/{name}/tasks/{index}/metrics", "Shows the kept series of a task", (
-            /// A selector: answers with the present values of all series that match, kept or not.
+            /// A selector. Returns the current values of all matching series, whether or not they are
+            /// retained.
             select: Option<String>,
         ) -> TaskMetrics, |c| calls::ShowMetrics { job: c.job()?, index: c.path("index")?, select }),
     ]

@@ -30,11 +30,11 @@ pub(super) fn volumes() -> Vec<Route> {
             () -> VolumesCopied,
             |c| calls::BackUpVolumes { job: c.job()?, index: c.path("index")? }),
         route!(POST "/v1/jobs/{owner}/{name}/tasks/{index}/volumes/restore", "Restores the volumes of a stopped task", (
-            /// The beginning of its id. Default: the newest.
+            /// A prefix of the backup's id. Defaults to the newest backup.
             backup: Option<String>,
-            /// Default: the node that has the volumes, else this one.
+            /// The node to restore to. Defaults to the node that has the volumes, or else this node.
             on: Option<String>,
-            /// Also if the task has volumes.
+            /// Restores even if the task already has volumes.
             replace: bool = false,
         ) -> VolumesCopied,
             |c| calls::RestoreVolumes { job: c.job()?, index: c.path("index")?, backup, on, replace }),
@@ -43,13 +43,13 @@ pub(super) fn volumes() -> Vec<Route> {
             |c| calls::MoveVolumes { job: c.job()?, index: c.path("index")?, to }),
         route!(POST "/v1/jobs/{owner}/{name}/tasks/{index}/volumes/files", "Lists a directory in a volume, largest entries first", (
             volume: String,
-            /// Relative to the volume.
+            /// The directory, relative to the volume.
             path: String = String::new(),
         ) -> VolumeFiles,
             |c| calls::AccessFiles { job: c.job()?, index: c.path("index")?, request: FilesRequest::List { volume, path } }),
         route!(POST "/v1/jobs/{owner}/{name}/tasks/{index}/volumes/rm-files", "Deletes files and directories in a volume", (
             volume: String,
-            /// Relative to the volume.
+            /// The paths to delete, relative to the volume.
             paths: Vec<String>,
         ) -> VolumeFiles,
             |c| calls::AccessFiles { job: c.job()?, index: c.path("index")?, request: FilesRequest::Delete { volume, paths } }),
@@ -57,9 +57,9 @@ pub(super) fn volumes() -> Vec<Route> {
         route!(POST "/v1/store", "Sets the store of backups", (
             /// An absolute path, or `s3:https://HOST/BUCKET[/PREFIX]`.
             url: String,
-            /// It encrypts the backups.
+            /// The password that encrypts the backups.
             password: String,
-            /// This and the next two are for S3.
+            /// The S3 region. Like `key_id` and `secret_key`, it applies only to S3.
             region: String = "us-east-1".to_owned(),
             key_id: String = String::new(),
             secret_key: String = String::new(),
@@ -79,13 +79,13 @@ pub(super) fn snapshots() -> Vec<Route> {
         route!(POST "/v1/store/snapshots", "Saves a snapshot to the store", () -> Backup,
             |_| calls::StoreSnapshot {}),
         route!(GET "/v1/store/snapshot", "Sends the file of a snapshot in the store, in parts", (
-            /// The beginning of its id. Default: the newest.
+            /// A prefix of the snapshot's id. Defaults to the newest snapshot.
             id: Option<String>,
         ) -> SnapshotPart, |_| calls::FetchSnapshot { id })
         .streams()
         .not_for_page(),
         route!(POST "/v1/store/schedule", "Sets when snapshots are saved to the store", (
-            /// As that of a job, in UTC. Default: never.
+            /// A schedule in the same format as a job's, in UTC. If omitted, no snapshots are scheduled.
             schedule: Option<String>,
             keep: u32 = DEFAULT_KEPT_BACKUPS,
         ) -> Store, |_| {

@@ -72,14 +72,14 @@ pub(super) fn reads() -> Vec<Route> {
         ) -> Series, |_| calls::ShowSeries { query: SeriesCall { span, band, node, job: job.map(Into::into), index } }),
         route!(GET "/v1/events", "Lists events, oldest first", (
             job: Option<JobText>,
-            /// With `job`: of this task, and of the job as a whole.
+            /// With `job`, returns only the events of this task and of the job as a whole.
             index: Option<u32>,
-            /// Written by this node.
+            /// Returns only events recorded by this node.
             node: Option<String>,
-            /// Written by this node, or about it.
+            /// Returns only events recorded by or about this node.
             about: Option<String>,
             kind: Option<String>, since_ms: Option<u64>, until_ms: Option<u64>,
-            /// Only so many of the newest past events.
+            /// Returns at most this many of the newest past events.
             last: Option<u32>,
         ) -> List<EventRecord>, |c| {
             let job = job.map(Into::into);
@@ -94,16 +94,16 @@ pub(super) fn whatif() -> Vec<Route> {
     vec![
         route!(GET "/v1/fit", "Lists the largest tasks that would be placed", () -> List<Fit>, |_| calls::ListFits {}),
         route!(GET "/v1/whatif/crash", "Shows what would happen if nodes failed", (
-            /// Names, or `LABEL=VALUE`.
+            /// Node names, or `LABEL=VALUE` selectors.
             nodes: Vec<String>,
         ) -> Single<WhatIf>, |_| calls::Predict { change: WhatIfCall::Crash { nodes } }),
         route!(GET "/v1/whatif/drain", "Shows what would happen if nodes were drained", (
-            /// Names, or `LABEL=VALUE`.
+            /// Node names, or `LABEL=VALUE` selectors.
             nodes: Vec<String>,
         ) -> Single<WhatIf>, |_| calls::Predict { change: WhatIfCall::Drain { nodes } }),
         route!(POST "/v1/whatif/add", "Shows what would happen if nodes joined", (
             count: u32 = 1,
-            /// What is not given is as on this node, or as on most nodes.
+            /// The node from which unspecified values are copied. By default, they match most existing nodes.
             like: Option<String>,
             capacity: Resources = Resources::default(),
             labels: Option<BTreeMap<String, String>>,
@@ -128,22 +128,23 @@ pub(super) fn changes() -> Vec<Route> {
         route!(POST "/v1/cell", "Changes settings of the cell", (
             lost_after_ms: Option<u64>, host_network: Option<HostNetwork>,
             brake_nodes: Option<u32>, brake_rate: Option<u32>, rebalance_after_ms: Option<u64>,
-            /// 0: never.
+            /// The delay before automatic recovery. 0 disables it.
             recover_after_ms: Option<u64>,
-            /// For these three, an empty text restores the default. `acme_ca` is PEM.
+            /// For `acme`, `acme_ca` and `proxy_image`, an empty string restores the default. `acme_ca` is in
+            /// PEM format.
             acme: Option<String>, acme_ca: Option<String>, proxy_image: Option<String>,
         ) -> Cell, |_| {
             let node_loss = NodeLossSettings { brake_nodes, brake_rate, rebalance_after_ms, recover_after_ms };
             let domains = DomainSettings { acme, acme_ca, proxy_image };
             calls::SetCell { lost_after_ms, host_network, node_loss, domains }
         }),
-        route!(POST "/v1/cell/freeze", "Stops all that the placer does by itself", (
-            /// Without it: until the thaw.
+        route!(POST "/v1/cell/freeze", "Suspends the placer's automatic actions", (
+            /// How long the freeze lasts. If omitted, it lasts until the cell is thawed.
             for_ms: Option<u64>,
         ) -> FreezeChanged, |_| calls::Freeze { for_ms }),
         route!(POST "/v1/cell/thaw", "Ends the freeze", () -> FreezeChanged, |_| calls::Thaw {}),
         route!(POST "/v1/cell/rotation", "Starts to replace the cell's authority", (
-            /// For how long users can get their new certificates.
+            /// How long users have to obtain their new certificates.
             grace_ms: u64 = DEFAULT_GRACE_MS,
         ) -> Rotation, |_| calls::Rotate { step: RotateCall::Start { grace_ms } }),
         route!(POST "/v1/cell/rotation/finish", "Ends the grace period of the rotation", () -> Rotation,
@@ -164,18 +165,18 @@ pub(super) fn changes() -> Vec<Route> {
             |c| calls::ChangeWorker { node: c.path("node")?, change: WorkerChange::Promote }),
         route!(POST "/v1/nodes/{node}/demote", "Makes a full node a worker", () -> RoleChanged,
             |c| calls::ChangeWorker { node: c.path("node")?, change: WorkerChange::Demote }),
-        route!(POST "/v1/nodes/{node}/capacity", "Sets the most that a worker counts with", (capacity: Resources) -> RoleChanged,
+        route!(POST "/v1/nodes/{node}/capacity", "Sets the maximum capacity of a worker", (capacity: Resources) -> RoleChanged,
             |c| calls::ChangeWorker { node: c.path("node")?, change: WorkerChange::Capacity(capacity) }),
         route!(POST "/v1/nodes/{node}/prune", "Stops orphaned containers on a node's host", () -> Pruned,
             |c| calls::PruneNode { node: c.path("node")? }),
         route!(DELETE "/v1/nodes/{node}", "Removes a node that is gone, for good", (
-            /// Also a node that is alive.
+            /// Removes the node even if it is alive.
             force: bool = false,
         ) -> Removed, |c| calls::RemoveNode { node: c.path("node")?, leaves: false, force }),
-        route!(POST "/v1/cell/recover", "Replaces a lost majority of voters by the node that answers", (
+        route!(POST "/v1/cell/recover", "Replaces a lost majority of voters with this node", (
             /// Nodes that are known to be off.
             off: Option<Vec<String>>,
-            /// Makes a new certificate authority if no node that answers has the cell's.
+            /// Creates a new certificate authority if no responding node has the current one.
             new_authority: bool = false,
         ) -> Recovered,
             |c| calls::Recover { options: RecoverCall { dry_run: c.dry_run, off: off.unwrap_or_default(), new_authority } })
@@ -183,7 +184,7 @@ pub(super) fn changes() -> Vec<Route> {
         route!(POST "/v1/recovery", "After a recovery: declares nodes off, or adopts or drops held changes",
             (verb: wire::recovery::Resolution, names: Vec<String>, all: bool = false) -> wire::documents::recovery::Resolved,
             |_| calls::Resolve { verb, names, all }),
-        route!(POST "/v1/leave", "Drains and removes the node that answers", (deadline_ms: Option<u64>) -> Left,
+        route!(POST "/v1/leave", "Drains and removes the node that receives the request", (deadline_ms: Option<u64>) -> Left,
             |_| calls::Leave { deadline_ms }),
     ]
 }

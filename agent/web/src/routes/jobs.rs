@@ -48,13 +48,13 @@ async fn select_tasks(
 pub(super) fn reads() -> Vec<Route> {
     vec![
         route!(GET "/v1/jobs", "Lists jobs", (
-            /// Only those with these labels: `team=shop,tier!=db`.
+            /// Returns only jobs with matching labels, such as `team=shop,tier!=db`.
             selector: Option<String>,
         ) -> List<JobSummary>, |c| {
             let Some(selector) = selector else { return Ok(Plan::call(calls::ListJobs {})) };
             Document(select_jobs(c, &selector).await?)
         }),
-        route!(GET "/v1/jobs/{owner}/{name}", "Describes a job; the owner `-` is who asks", () -> JobDetails,
+        route!(GET "/v1/jobs/{owner}/{name}", "Describes a job; the owner `-` means the caller", () -> JobDetails,
             |c| calls::ShowJob { job: c.job()? }).hides_env(),
         route!(GET "/v1/jobs/{owner}/{name}/versions", "Lists the versions of a job", () -> List<HistoryItem>,
             |c| calls::ListVersions { job: c.job()? }).hides_env(),
@@ -64,7 +64,7 @@ pub(super) fn reads() -> Vec<Route> {
             |c| calls::ExplainJob { job: c.job()? }),
         route!(GET "/v1/tasks", "Lists tasks", (
             job: Option<JobText>,
-            /// Only of the jobs with these labels.
+            /// Returns only tasks of jobs with matching labels.
             selector: Option<String>,
         ) -> List<Task>, |c| {
             let call = calls::ListTasks { job: job.map(Into::into) };
@@ -76,9 +76,9 @@ pub(super) fn reads() -> Vec<Route> {
         route!(GET "/v1/jobs/{owner}/{name}/tasks/{index}/why", "Explains why a task does not run",
             () -> Single<Why>, |c| calls::ExplainTask { job: c.job()?, index: c.path("index")? }),
         route!(GET "/v1/jobs/{owner}/{name}/tasks/{index}/logs", "Reads the output of a task", (
-            /// Only so many lines from the end.
+            /// Returns only this many lines from the end.
             tail: Option<u64>,
-            /// Of the run before the newest.
+            /// Reads the output of the previous run.
             previous: bool = false,
             since_ms: Option<u64>,
         ) -> Log, |c| {
@@ -91,9 +91,9 @@ pub(super) fn reads() -> Vec<Route> {
             |c| calls::ListEndpoints { job: job.map(Into::into), follow: c.follow }).follows::<Service>(),
         route!(GET "/v1/advice", "Recommends limits", (
             job: Option<JobText>,
-            /// From 0 to 1: the accepted share of throttled time, and probability of a kill within a day.
+            /// The accepted fraction of throttled time, and probability of a kill within a day, from 0 to 1.
             risk: f64 = 0.01,
-            /// The usage history that a recommendation needs.
+            /// The minimum length of usage history for a recommendation.
             enough_ms: u64 = 3_600_000,
         ) -> Advice, |_| calls::Advise { job: job.map(Into::into), risk, enough_ms }),
         route!(GET "/v1/volumes", "Lists volumes", () -> List<Volumes>,
@@ -116,7 +116,7 @@ pub(super) fn changes() -> Vec<Route> {
             |c| calls::Restart { job: c.job()?, index: Some(c.path("index")?) })
         .with_whatif(),
         route!(POST "/v1/jobs/{owner}/{name}/stop-here", "Stops the copies on this node, without the placer", (
-            /// Only this task.
+            /// Stops only the task with this index.
             index: Option<u32>,
         ) -> wire::documents::change::StoppedHere, |c| calls::StopHere { job: c.job()?, index }),
         route!(POST "/v1/jobs/{owner}/{name}/trigger", "Starts a run of a job with a schedule", () -> Changed,
@@ -134,17 +134,17 @@ pub(super) fn changes() -> Vec<Route> {
         route!(POST "/v1/jobs/{owner}/{name}/abort", "Undoes an open update", () -> Changed,
             |c| calls::ControlUpdate { job: c.job()?, verb: UpdateVerb::Abort })
         .with_whatif(),
-        route!(POST "/v1/jobs/{owner}/{name}/rollback", "Goes back to an earlier version", (
-            /// The number of the version. By default the last one before.
+        route!(POST "/v1/jobs/{owner}/{name}/rollback", "Rolls back to an earlier version", (
+            /// The version number. Defaults to the previous version.
             to: Option<u64>,
         ) -> Changed, |c| calls::ControlUpdate { job: c.job()?, verb: UpdateVerb::Rollback { to } })
         .with_whatif(),
         route!(DELETE "/v1/jobs/{owner}/{name}", "Removes a job that has ended", () -> Changed,
             |c| calls::DeleteJob { job: c.job()? }),
         route!(DELETE "/v1/jobs/{owner}/{name}/tasks/{index}/volumes", "Deletes the volumes of a task", (
-            /// Only the volume with this name.
+            /// Deletes only the volume with this name.
             volume: Option<String>,
-            /// Only on this node.
+            /// Deletes only the volumes on the given node.
             on: Option<String>,
         ) -> VolumesRemoved, |c| calls::RemoveVolumes { job: c.job()?, index: c.path("index")?, name: volume, on, dry_run: false }),
         route!(POST "/v1/jobs/{owner}/{name}/tasks/{index}/volumes/start-empty", "Sets the volumes of a task aside",

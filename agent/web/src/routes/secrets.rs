@@ -1,4 +1,4 @@
-//! Secrets. No route answers with a value.
+//! Secrets. No route reveals a secret's value.
 
 use wire::{
     Secret, calls,
@@ -14,9 +14,9 @@ pub(super) fn routes() -> Vec<Route> {
     vec![
         route!(GET "/v1/secrets", "Lists secrets, without their values", () -> List<KnownSecret>, |_| calls::ListSecrets {}),
         route!(POST "/v1/secrets/{owner}/{name}", "Creates a secret, or gives it a new value", (
-            /// At most 1 MiB.
+            /// The secret's value, up to 1 MiB.
             value: String,
-            /// `value` is the base64 of the value.
+            /// Whether `value` is base64-encoded.
             base64: bool = false,
         ) -> SecretChanged, |c| {
             let value = if base64 { Secret(value) } else { Secret::encode(value.as_bytes()) };

@@ -1,4 +1,4 @@
-//! The routes that the server answers by itself.
+//! The routes that the server handles without a call to the agent.
 
 use placement::{ids::Principal, ledger::Refusal};
 use schemars::JsonSchema;
@@ -11,15 +11,15 @@ use crate::{
     route::{Assembled, Document, Plan, Route, route},
 };
 
-/// What a key stands for.
+/// The user and permissions behind a key.
 #[derive(Serialize, JsonSchema)]
 struct Session {
-    /// Only in the answer to the code.
+    /// The key itself. It is returned only in exchange for a one-time code.
     #[serde(skip_serializing_if = "Option::is_none")]
     key: Option<String>,
     user: Principal,
     read_only: bool,
-    /// RFC 3339. Null on the agent's socket.
+    /// The expiry time in RFC 3339 format, or null on the agent's socket.
     expires: Option<String>,
 }
 
@@ -28,7 +28,7 @@ struct Session {
 pub(crate) struct PathEvent<'a> {
     /// The path, as it was given.
     pub(crate) of: &'a str,
-    /// The value of `after` that continues behind this event.
+    /// The value to pass as `after` to resume after this event.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) id: Option<&'a str>,
     /// The route's document, or one of its items.
@@ -46,7 +46,7 @@ pub(super) fn routes() -> Vec<Route> {
             |c| session(&c.client, true))
         .with_code(),
         route!(GET "/v1/session", "Describes the key", () -> Session, |c| session(&c.client, false)),
-        route!(DELETE "/v1/session", "Ends the key", () -> KeysEnded, |c| {
+        route!(DELETE "/v1/session", "Revokes the key", () -> KeysEnded, |c| {
             let ended = c.client.key.as_ref().map_or(Ok(false), |(secret, _)| c.client.keys.end(secret))?;
             Document(KeysEnded { keys: ended.into() })
         })

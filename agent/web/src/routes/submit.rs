@@ -24,7 +24,7 @@ use crate::{
     route::{Context, IntoPlan, Plan, Route, route},
 };
 
-/// As in a job file: `0.5`, `"64MiB"`.
+/// An amount as written in a job file, such as `0.5` or `"64MiB"`.
 #[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(untagged)]
 enum Amount {
@@ -40,9 +40,9 @@ pub(super) fn routes() -> Vec<Route> {
             /// Fails if the job exists.
             create: bool = false,
             read: Option<ReadVersion>,
-            /// Also a version that was taken back before.
+            /// Allows a version that was previously rolled back.
             again: bool = false,
-            /// Also if another job needs what this one does not provide any more.
+            /// Proceeds even if another job depends on something that this job no longer provides.
             force: bool = false,
         ) -> Submitted, |c| {
             let document = document.into();
@@ -93,7 +93,8 @@ pub(super) fn routes() -> Vec<Route> {
     ]
 }
 
-/// The present version of the job that `document` describes. None: it does not exist, or is stopped.
+/// Returns the current version of the job that `document` describes, or `None` if the job does not exist or
+/// is stopped.
 async fn version(
     context: &Context,
     owner: &Option<String>,
@@ -127,7 +128,7 @@ async fn set(
         let hint = "submit a job with the new name, and stop this one";
         return Err(Refusal::new(ErrorCode::Invalid, "the name of a job cannot change", Some(hint)));
     }
-    // A tag may stand for another image by now.
+    // Keep the pinned digests where possible, because a tag may now point to a different image.
     let keep_images = !names_image && old.is_some_and(|old| new.images().is_subset(&old.images()));
     let owner = job.owner;
     let read = read.or(there.read);

@@ -28,7 +28,7 @@ async fn wrong_and_foreign_requests_never_reach_the_agent() {
         ("POST /v1/jobs/-/a/scale", &many, 413, "too many values"),
         ("POST /v1/jobs/-/a/stop\nContent-Type: text/plain", "{}", 400, "Content-Type"),
         ("POST /v1/tokens\nIdempotency-Key: 1", "", 400, "`secret`"),
-        ("GET /v1/events?follow&after=x", "", 400, "not one of this stream"),
+        ("GET /v1/events?follow&after=x", "", 400, "does not belong to this stream"),
     ] {
         let answer = site.send(head, body).await;
         assert_eq!(answer.status, status, "{head}");

@@ -9,7 +9,8 @@ use crate::{
     yaml::Node,
 };
 
-/// Every task has limits. Those of a job file are too low for most images.
+/// The default limits for a service. Every task needs limits, and the job file defaults are too low for most
+/// images.
 const DEFAULT_CPU: &str = "500m";
 const DEFAULT_MEMORY_BYTES: u64 = 512 << 20;
 /// The limits of a job's labels.
@@ -53,7 +54,7 @@ impl Service<'_> {
         reservations.items_of("devices")?.iter().try_for_each(|device| self.gpu(device))
     }
 
-    /// 0 and -1 mean no limit.
+    /// Converts a resource limit. Values of 0 and -1 mean no limit in Compose, and are ignored.
     pub(super) fn limit(&mut self, key: &str, node: &Node) -> Result {
         match key {
             _ if node.text()?.parse().is_ok_and(|number: f64| number <= 0.0) => {}
@@ -81,7 +82,7 @@ impl Service<'_> {
     pub(super) fn default_limits(&mut self) {
         let at = &self.node.at;
         let task = &self.job.document["task"];
-        // Java needs about as much again as its heap.
+        // Java needs about twice its heap size.
         let values =
             task["env"].as_object().into_iter().flat_map(|env| env.values()).filter_map(Value::as_str);
         let heap = values
@@ -102,7 +103,8 @@ impl Service<'_> {
         }
     }
 
-    /// `linux/arm64/v8` keeps the tasks on nodes of that architecture: covey emulates no other one.
+    /// Converts a platform such as `linux/arm64/v8` to an architecture constraint, because covey does not
+    /// emulate other architectures.
     pub(super) fn platform(&mut self, node: &Node) -> Result {
         let architecture = node.text()?.split('/').find(|part| !["", "linux"].contains(part));
         architecture.into_iter().for_each(|name| self.push(&["require"], format!("arch={name}"), &node.at));
@@ -144,7 +146,7 @@ impl Service<'_> {
                 ("order", order) => self.set(&["update", "start_first"], order == Some("start-first"), at),
                 ("monitor", _) => self.set(&["update", "watch"], units::time(node)?, at),
                 ("failure_action", Some("continue")) => {
-                    project.note(at, "`continue`: a failed update goes back here")
+                    project.note(at, "`continue`: covey rolls back a failed update")
                 }
                 ("failure_action", action) => self.set(&["update", "rollback"], action != Some("pause"), at),
                 _ => {}
@@ -153,7 +155,7 @@ impl Service<'_> {
         Ok(())
     }
 
-    /// Those that fit become the job's labels.
+    /// Copies the labels that are valid and within the limits to the job, and adds a note about the rest.
     pub(super) fn labels(&mut self, node: &Node, project: &mut Project<'_>) -> Result {
         let is_word = |text: &str| {
             !text.is_empty() && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"._-/:+".contains(&b))
@@ -209,7 +211,7 @@ impl Service<'_> {
     }
 }
 
-/// The label of a covey node for an attribute of a Swarm node.
+/// Maps a Swarm node attribute to the corresponding covey node label.
 fn node_label(field: &str) -> Option<&str> {
     match field {
         "node.hostname" => Some("node"),

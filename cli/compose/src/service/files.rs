@@ -1,4 +1,5 @@
-//! What is sent from the client's machine: files beside the Compose file, `secrets` and `configs`.
+//! Converts data that is sent from the client's machine: files next to the Compose file, `secrets` and
+//! `configs`.
 
 use std::path::Path;
 
@@ -10,15 +11,15 @@ use crate::{
     yaml::Node,
 };
 
-/// Of the files in a job, which may have 256 KiB in all.
+/// The size limit for the files embedded in one job. The whole job is limited to 256 KiB.
 const MAX_JOB_BYTES: usize = 192 << 10;
 const MAX_JOB_FILES: usize = 200;
-/// Of those in all jobs, which are submitted in one request.
+/// The size limit for the files embedded in all jobs, which are submitted in a single request.
 const MAX_STACK_BYTES: usize = 1 << 20;
 
 impl Service<'_> {
-    /// The entries of `task.files` that show a path of the client at `target`. None if the job has no room for them: then it
-    /// mounts an image that has them.
+    /// Returns the `task.files` entries that make a client path appear at `target`. If they do not fit in the
+    /// job, mounts an image with the files instead and returns no entries.
     pub(super) fn entries_or_image(
         &mut self,
         path: &Path,
@@ -36,7 +37,7 @@ impl Service<'_> {
             project.sent_bytes += size(&new);
             return Ok(new);
         }
-        // No registry has such a name (RFC 6761).
+        // `.invalid` is reserved (RFC 6761), so this cannot name a real registry.
         let name = format!("files.invalid/{}/{}", self.job.name, volume_name(target));
         let image = project.disk.image(path, target, &name).map_err(|why| {
             let hint = "copy it to a node and name that absolute path; or use a named volume and `covey cp`";
@@ -49,7 +50,8 @@ impl Service<'_> {
         Ok(Vec::new())
     }
 
-    /// Programs read such files at their start.
+    /// Adds the entries to `task.files`. A changed file restarts the task, because programs read such files
+    /// at startup.
     pub(super) fn send(&mut self, entries: Vec<Value>, at: &Place) {
         for mut entry in entries {
             if entry.get("directory").is_none() {
@@ -59,7 +61,7 @@ impl Service<'_> {
         }
     }
 
-    /// A file with a mode belongs to the service's user, unless its `item` names another owner.
+    /// Sets a file's mode. Such a file is owned by the service's user, unless `item` names another owner.
     fn mode(&self, entry: &mut Value, node: &Node, item: &Node, project: &mut Project<'_>) -> Result {
         let text = node.text()?;
         entry["mode"] = format!("{:0>4}", text.trim_start_matches("0o")).into();
@@ -80,7 +82,7 @@ impl Service<'_> {
         Ok(())
     }
 
-    /// An item of `secrets` or `configs`.
+    /// Converts an item of `secrets` or `configs`.
     pub(super) fn file(&mut self, kind: &str, item: &Node, project: &mut Project<'_>) -> Result {
         let at = &item.at;
         let name = item.as_text().map_or_else(|| item.need("source")?.text(), Ok)?;

@@ -1,4 +1,4 @@
-//! `volumes` and `tmpfs`.
+//! Converts `volumes` and `tmpfs`.
 
 use std::{
     collections::BTreeMap,
@@ -14,22 +14,22 @@ use crate::{
     yaml::Node,
 };
 
-/// A new volume begins with the files below its name in this directory.
+/// A new volume is seeded from the subdirectory of this directory that has the volume's name.
 const FILL: &str = "/.covey/fill";
 const DEFAULT_TMPFS_BYTES: u64 = 256 << 20;
-/// Every node has these, and no task should change them.
+/// Paths that exist on every node and that no task should modify.
 const ON_EVERY_NODE: [&str; 5] = ["/etc/localtime", "/etc/timezone", "/etc/machine-id", "/proc", "/sys"];
-/// An image's `VOLUME` below these holds nothing that must be kept.
+/// An image's `VOLUME` under one of these paths holds no persistent data.
 const TRANSIENT: [&str; 8] = ["/tmp", "/run", "/dev", "/proc", "/sys", "/var/run", "/var/tmp", "/var/cache"];
-/// The agent adds any further volumes of an image when it receives the job.
+/// The maximum number of image volumes to add here. The agent adds any others when it receives the job.
 const MAX_IMAGE_VOLUMES: usize = 8;
-/// A missing path with such an ending is meant to be a file.
+/// A missing path with one of these extensions is assumed to be a file.
 const FILE_ENDINGS: &str =
     "cfg cnf conf config crt env html ini json key log pem properties sh sql toml txt xml yaml yml";
 
 /// An item of `volumes`.
 struct Mount<'a> {
-    /// None: an anonymous volume.
+    /// The volume name or path, or `None` for an anonymous volume.
     source: Option<&'a str>,
     target: &'a str,
     is_path: bool,
@@ -65,7 +65,7 @@ impl<'a> Mount<'a> {
         Ok(Mount { source, target, is_path, read_only: options.split(',').any(|option| option == "ro"), at })
     }
 
-    /// The client's path, if it is relative.
+    /// Returns the source's path on the client, if the source is a relative path.
     fn beside(&self) -> Option<PathBuf> {
         self.source
             .filter(|source| self.is_path && !source.starts_with(['/', '~']))
@@ -73,14 +73,14 @@ impl<'a> Mount<'a> {
     }
 }
 
-/// The paths beside the file to which any service may write.
+/// Returns the relative paths that any service mounts as writable.
 fn written_paths(top: &Node) -> Vec<PathBuf> {
     let services = top.get("services").and_then(|all| all.entries().ok()).into_iter().flatten();
     let items = services.flat_map(|(_, service)| service.items_of("volumes").unwrap_or_default());
     items.filter_map(|item| Mount::read(item).ok().filter(|mount| !mount.read_only)?.beside()).collect()
 }
 
-/// The name of a volume in covey. Of a long one the end is kept.
+/// Converts `text` to a valid covey volume name. A long name is truncated at the front.
 pub(super) fn volume_name(text: &str) -> String {
     let name = label(text);
     match name.starts_with(|c: char| c.is_ascii_lowercase()) && name.len() <= 63 {
@@ -126,15 +126,16 @@ impl Service<'_> {
         }
     }
 
-    /// Each task has its own.
+    /// Mounts an anonymous volume, which is private to each task.
     fn anonymous(&mut self, mount: &Mount<'_>, shown: &str) -> Result {
         let name = self.volume(mount, &format!("{}{}", self.name, mount.target), shown, json!({}))?;
         self.volumes.remove(&name);
         Ok(())
     }
 
-    /// Compose keeps what is in the `VOLUME` of an image when it replaces a container. The agent would add these
-    /// volumes too, but they must be known here to decide which service holds the shared volumes of a group.
+    /// Adds volumes for the image's `VOLUME` entries, which Compose preserves when it replaces a container.
+    /// The agent would add them too, but they are needed here to decide which service holds a group's shared
+    /// volumes.
     pub(super) fn volumes_of_image(&mut self, project: &Project<'_>) {
         let document = &self.job.document;
         let at = self.job.place_of_image().clone();
@@ -152,12 +153,14 @@ impl Service<'_> {
             paths.filter(is_open).map(|path| (label(path), path)).collect();
         for target in paths.into_values().take(MAX_IMAGE_VOLUMES) {
             let mount = Mount { source: None, target, is_path: false, read_only: false, at: &at };
-            // If the file has a volume of that name, the agent chooses another name.
+            // This fails only if the file already has a volume of that name. The agent then adds the volume
+            // under another name.
             let _ = self.anonymous(&mount, &format!("{target} of the image"));
         }
     }
 
-    /// Mounts a volume that is named after `text`, and returns its name. `shown`: for people. `volume`: its further keys.
+    /// Mounts a volume named after `text`, and returns its name. `shown` describes the volume in remarks, and
+    /// `volume` holds its other keys.
     fn volume(&mut self, mount: &Mount<'_>, text: &str, shown: &str, mut volume: Value) -> Result<String> {
         let name = volume_name(text);
         if !self.volumes.insert(name.clone()) {
@@ -236,7 +239,7 @@ impl Service<'_> {
         self.volume(mount, name, name, keys).map(drop)
     }
 
-    /// An absolute path.
+    /// Mounts an absolute path from the node.
     fn of_node(&mut self, mount: &Mount<'_>, path: &str, project: &mut Project<'_>) -> Result {
         let home = project.variables.values.get("HOME").map_or("/root", String::as_str);
         let path = path.strip_prefix('~').map_or_else(|| path.to_owned(), |rest| format!("{home}{rest}"));
@@ -246,7 +249,7 @@ impl Service<'_> {
                 .at
                 .refuse(format!("covey runs containers without Docker, so there is no {path}"), hint);
         }
-        // Docker would create it.
+        // Skip the mount if the file is missing. Docker would create the path instead.
         if path == "/etc/timezone" && project.disk.is_directory(Path::new(&path)).is_none() {
             project
                 .note(mount.at, "/etc/timezone is not mounted: newer systems, such as this one, have none");
@@ -275,7 +278,7 @@ impl Service<'_> {
         Ok(())
     }
 
-    /// A relative path.
+    /// Mounts a path relative to the Compose file.
     fn beside(&mut self, mount: &Mount<'_>, path: &Path, project: &mut Project<'_>) -> Result {
         let source = mount.source.unwrap_or_default();
         let at = mount.at;
@@ -329,7 +332,7 @@ impl Service<'_> {
         Ok(())
     }
 
-    /// `PATH[:OPTIONS]`.
+    /// Converts a `tmpfs` item of the form `PATH[:OPTIONS]`.
     pub(super) fn tmpfs(&mut self, item: &Node, project: &mut Project<'_>) -> Result {
         let text = item.text()?;
         let (path, options) = text.split_once(':').unwrap_or((text, ""));

@@ -11,10 +11,10 @@ use crate::{
     yaml::Node,
 };
 
-/// Of a job.
+/// The maximum number of ports per job.
 const MAX_PORTS: usize = 32;
 
-/// A port of every node.
+/// A port that is published on every node.
 pub(crate) struct Published {
     address: Option<Ipv4Addr>,
     pub(crate) outside: u16,
@@ -23,7 +23,7 @@ pub(crate) struct Published {
     pub(crate) at: Place,
 }
 
-/// `80`, or `8000-8010`.
+/// Parses a port or range, such as `80` or `8000-8010`.
 fn range(text: &str, at: &Place) -> Result<RangeInclusive<u16>> {
     let (first, last) = text.split_once('-').unwrap_or((text, text));
     match (first.trim().parse::<u16>(), last.trim().parse::<u16>()) {
@@ -36,7 +36,7 @@ fn range(text: &str, at: &Place) -> Result<RangeInclusive<u16>> {
 }
 
 impl Service<'_> {
-    /// `[[ADDRESS:]OUTSIDE:]INSIDE[/PROTOCOL]`, or a map.
+    /// Converts a `ports` item, which is either `[[ADDRESS:]OUTSIDE:]INSIDE[/PROTOCOL]` or a map.
     pub(super) fn port(&mut self, item: &Node, project: &mut Project<'_>) -> Result {
         let at = &item.at;
         let (address, outside, inside, protocol) = match item.as_text() {
@@ -81,7 +81,8 @@ impl Service<'_> {
             return Ok(());
         };
         let outside = range(outside, at)?;
-        // Of a range for one port, the first is enough: it leads to all tasks.
+        // If a host range maps to a single container port, its first port is enough, because it routes to all
+        // tasks.
         if outside.len() != inside.len() && inside.len() != 1 {
             return Err(at.says("the two ranges of ports differ in their length"));
         }
@@ -203,7 +204,8 @@ impl Service<'_> {
         Ok(())
     }
 
-    /// `public` opens all ports of a job, so it is set only if the file publishes all of them in that way.
+    /// Makes the job `public` if all its ports are published without a host port number. `public` cannot open
+    /// only some of a job's ports.
     fn open_unnumbered(&mut self, at: &Place, project: &mut Project<'_>) {
         let Some(port) = self.unnumbered.first().filter(|_| self.job.document.get("public").is_none()) else {
             return;
@@ -218,7 +220,8 @@ impl Service<'_> {
         }
     }
 
-    /// The ports 80 and 443 of the nodes are the proxy's. It gets the port that was published at 80, or the only one of the file.
+    /// Routes the job's domains through the proxy, which owns ports 80 and 443 on the nodes. The default
+    /// target is the port that was published as 80, or else the only port that the service declares.
     fn lead_domains(&mut self, project: &mut Project<'_>) {
         let routes = match self.job.document.get("domain") {
             None => return,
@@ -246,7 +249,9 @@ impl Service<'_> {
         }
     }
 
-    /// Programs listen on their own name, and checks ask it; the service address would not do for either.
+    /// Adds the service's aliases. Inside a single-task service they resolve to the task itself, because
+    /// programs bind to their own name and health checks connect to it. The service address would not work
+    /// for either.
     pub(super) fn names(&mut self) {
         let document = &self.job.document;
         let is_alone =

@@ -13,13 +13,14 @@ use crate::{
     yaml::{Data, Node},
 };
 
-/// What every container of covey has.
+/// The capabilities that every covey container has.
 const USUAL_CAPABILITIES: &str = "CHOWN DAC_OVERRIDE FOWNER FSETID KILL SETGID SETUID SETPCAP SETFCAP NET_BIND_SERVICE NET_RAW SYS_CHROOT AUDIT_WRITE";
-/// Those that have their effect in a user namespace too.
+/// Additional capabilities that also work inside a user namespace.
 const NAMESPACED_CAPABILITIES: [&str; 4] = ["SYS_PTRACE", "DAC_READ_SEARCH", "IPC_OWNER", "SYS_ADMIN"];
 const FIRST_RENDER_DEVICE: &str = "/dev/dri/renderD128";
 
-/// The variables of `environment` or `build.args`. One without a value is the client's, if that has it.
+/// Returns the variables in `environment` or `build.args`. A variable without a value is taken from the
+/// client's environment, if it is set there.
 pub(super) fn pairs<'a>(node: &'a Node, client: &Variables) -> Result<Vec<(&'a str, String, &'a Place)>> {
     let mut all = Vec::new();
     for (name, value) in node.entries()? {
@@ -30,9 +31,10 @@ pub(super) fn pairs<'a>(node: &'a Node, client: &Variables) -> Result<Vec<(&'a s
     Ok(all)
 }
 
-/// A list, or a text that is split as a shell would. But `#` begins no comment: a password or a colour may begin with it.
+/// Reads a list, or splits a string as a shell would. Unlike in a shell, `#` does not start a comment,
+/// because a password or colour may begin with it.
 fn words(node: &Node) -> Result<Vec<String>> {
-    // Unicode reserves it for such use inside a program.
+    // U+FFFF is a noncharacter, which Unicode reserves for internal uses like this placeholder.
     const HASH: &str = "\u{ffff}";
     let words: Vec<String> = match &node.data {
         Data::Text(text) => {
@@ -87,7 +89,8 @@ impl Service<'_> {
         Ok(())
     }
 
-    /// As with Compose, a container whose check fails is not restarted.
+    /// Converts `healthcheck` to a readiness check. As with Compose, a container whose check fails is not
+    /// restarted.
     pub(super) fn healthcheck(&mut self, node: &Node, project: &mut Project<'_>) -> Result {
         if node.flag_of("disable")? == Some(true) {
             return Ok(());
@@ -118,7 +121,7 @@ impl Service<'_> {
         )?;
         for (key, node) in node.keys()? {
             match key {
-                // It means the default.
+                // Zero selects the default.
                 "interval" | "timeout" if units::time(node)? == "0s" => {}
                 "interval" | "timeout" => self.set(&["task", "ready", key], units::time(node)?, &node.at),
                 "start_period" => self.set(&["task", "ready", "start"], units::time(node)?, &node.at),
@@ -130,7 +133,8 @@ impl Service<'_> {
         Ok(())
     }
 
-    /// A service that is meant to end becomes a batch job. All others are restarted whenever they end.
+    /// Converts `restart`. A service that is meant to finish becomes a batch job. All others are restarted
+    /// whenever they exit.
     pub(super) fn restart(&mut self, project: &mut Project<'_>) -> Result {
         let service = self.node;
         let text = service.text_of("restart")?;
@@ -192,7 +196,7 @@ impl Service<'_> {
             return item.at.refuse("covey cannot give a device another path", format!("write {source}"));
         }
         let source = match source.trim_end_matches('/') {
-            // What media servers need of it.
+            // Media servers need only the render device from this directory.
             "/dev/dri" => {
                 let note = item.at.says(format!("of /dev/dri the task gets {FIRST_RENDER_DEVICE}"));
                 project.notes.push(note.hint("name each other device that it needs"));

@@ -1,11 +1,11 @@
-//! The keys of a service for which a job has nothing.
+//! Service keys that have no equivalent in a job.
 
 use crate::{
     message::{Message, Result},
     yaml::Node,
 };
 
-/// Keys without which a container still does its work, and what covey does instead.
+/// Keys that can be ignored without breaking the container, each with what covey does instead.
 const NO_EFFECT: [(&str, &str); 11] = [
     ("dns dns_search dns_opt", "names outside the cell are answered by the node's resolver"),
     ("cap_drop", "a task has Docker's usual capabilities, in a user namespace"),
@@ -30,7 +30,7 @@ const NO_EFFECT: [(&str, &str); 11] = [
     ),
 ];
 
-/// Keys on which a container relies, and covey's way.
+/// Keys that a container depends on but covey does not support, each with an alternative.
 const IMPOSSIBLE: [(&str, &str); 8] = [
     ("privileged", "name what it needs with `cap_add` and `devices`"),
     ("pid ipc uts", "every task has its own; `[[task.process]]` runs several programs in one task"),
@@ -45,10 +45,10 @@ const IMPOSSIBLE: [(&str, &str); 8] = [
     ("provider models", "run it as a service with an `image`"),
 ];
 
-/// A note for a key that has no effect; none if its value is what covey does anyway.
+/// Returns a note for a key that has no effect, or `None` if its value matches what covey does anyway.
 ///
 /// # Errors
-/// covey cannot do what the key says, or does not know it.
+/// Fails if the key is unknown or requires something that covey cannot do.
 pub(super) fn judge(key: &str, node: &Node) -> Result<Option<Message>> {
     let find = |table: &[(&str, &'static str)]| {
         table.iter().find(|(keys, _)| keys.split_whitespace().any(|known| known == key)).map(|(_, way)| *way)

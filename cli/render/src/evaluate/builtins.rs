@@ -1,4 +1,4 @@
-//! The built-in functions: `job`, `merge` and `arg`; for tests `render` and `expect`.
+//! The built-in functions `job`, `merge` and `arg`, plus `render` and `expect` for tests.
 
 use anyhow::{Context as _, anyhow, ensure};
 use placement::job::document::merge;
@@ -50,7 +50,7 @@ pub(crate) fn functions(builder: &mut GlobalsBuilder) {
         Ok(value)
     }
 
-    /// A new dict: later ones over earlier ones, at every depth. None removes a key.
+    /// Deep-merges dicts into a new one. Later values win, and `None` removes a key.
     fn merge<'v>(
         #[starlark(args)] parts: UnpackTuple<Value<'v>>,
         #[starlark(kwargs)] fields: Value<'v>,
@@ -72,7 +72,7 @@ pub(crate) fn functions(builder: &mut GlobalsBuilder) {
         Ok(eval.heap().alloc(value.map_err(anyhow::Error::msg)?))
     }
 
-    /// The jobs of a file by name, evaluated with these arguments. For tests.
+    /// Evaluates a file with the given arguments and returns its jobs by name. For tests.
     fn render<'v>(
         file: &str,
         cell: Option<Value<'v>>,
@@ -85,7 +85,7 @@ pub(crate) fn functions(builder: &mut GlobalsBuilder) {
         let cell = cell.map(|cell| {
             serde_json::from_value(json(cell)?).map_err(|error| anyhow!("`cell` is not valid: {error}"))
         });
-        let Json::Object(fields) = json(fields)? else { return Err(anyhow!("the arguments are no dict")) };
+        let Json::Object(fields) = json(fields)? else { return Err(anyhow!("the arguments are not a dict")) };
         let arguments = fields.iter().map(|(name, value)| (name.clone(), text_of(value))).collect();
         let rendered = evaluate(context, source, arguments, cell.transpose()?, false);
         if let Some(problem) = rendered.problems.first() {

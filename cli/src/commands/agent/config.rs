@@ -22,7 +22,7 @@ use crate::{
     token::{self, TOKEN_VARIABLE},
 };
 
-/// The configuration file, as it is written. The comments of the fields are the texts of docs/agent-file.md.
+/// The configuration file before validation. docs/agent-file.md is generated from the fields' doc comments.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct ConfigFile {
@@ -30,35 +30,38 @@ struct ConfigFile {
     data: Option<PathBuf>,
     /// The socket for commands on this machine. Default `/run/covey/agent.sock`.
     socket: Option<PathBuf>,
-    /// The node's name. Default: its previous name, at first the host name.
+    /// The node's name. Default: its previous name, or else the host name.
     name: Option<String>,
     /// The cell's name. It must match that of an existing data directory.
     cell: Option<String>,
     /// The UDP address for other nodes and for users. Default `0.0.0.0:7411`.
     listen: Option<String>,
-    /// The address at which other nodes reach this one, if it is not that of `listen`.
+    /// The address at which other nodes reach this one, if it differs from `listen`.
     advertise: Option<String>,
-    /// Nodes of the cell to join, `HOST:PORT`; one that answers is enough.
+    /// Nodes of the cell to join, as `HOST:PORT`. Only one has to be reachable.
     join: Option<JoinAddresses>,
     /// The token for joining, or `@FILE`.
     token: Option<String>,
-    /// `stdout` or `syslog`: also send the audit log of this node there.
+    /// An additional destination for this node's audit log: `stdout` or `syslog`.
     audit: Option<String>,
-    /// The addresses of private networks: `10.50.0.0/20`. Default: an unused part of 10.128.0.0/9.
+    /// The address range for private networks, such as `10.50.0.0/20`. Default: an unused part of
+    /// 10.128.0.0/9.
     subnet: Option<String>,
-    /// The addresses of services, the same on all nodes: `10.99.0.0/16`. Default: 240.N.0.0/16.
+    /// The address range for services, such as `10.99.0.0/16`. It must be the same on all nodes. Default:
+    /// 240.N.0.0/16.
     service_range: Option<String>,
     /// Addresses and networks outside the cell that may connect to all ports of tasks: `["10.0.0.0/8", "fd00::/8"]`.
     trusted: Vec<String>,
-    /// What tasks in private networks reach of this node.
+    /// What tasks in private networks can access on this node.
     private_network: PrivateNetwork,
-    /// The page and the HTTP API on the network.
+    /// Settings for serving the page and the HTTP API over the network.
     http: Http,
     /// Labels of the node: `rack = "r1"`.
     label: BTreeMap<String, String>,
-    /// What tasks may use: `cpu = 2`, `memory = "4GiB"`, or any countable resource. Default: all of the machine.
+    /// The resources available to tasks: `cpu = 2`, `memory = "4GiB"`, or any countable resource. Default:
+    /// the whole machine.
     capacity: BTreeMap<String, Amount>,
-    /// Devices that a task gets for itself: `fpga = ["/dev/fpga0"]`.
+    /// Devices that can be allocated exclusively to a task: `fpga = ["/dev/fpga0"]`.
     device: BTreeMap<String, Vec<String>>,
     /// Where images are pulled from.
     registry: Settings,
@@ -72,11 +75,12 @@ struct ConfigFile {
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct EstimateTable {
-    /// `conservative`, `normal` (default), `aggressive`, or `off`: every task counts with its limit.
+    /// `conservative`, `normal` (default), `aggressive` or `off`. With `off`, every task is assumed to use
+    /// its full limit.
     preset: Option<String>,
-    /// How long a task of an unknown job counts with its limit. Default `300s`.
+    /// How long a task of an unknown job is assumed to use its full limit. Default `300s`.
     hold: Option<String>,
-    /// The time for which peaks are predicted. Default `24h`.
+    /// How far ahead peaks are predicted. Default `24h`.
     horizon: Option<String>,
 }
 
@@ -86,20 +90,21 @@ struct EstimateTable {
 struct CollectTable {
     /// Images that no job has used for this time are removed. Default `7d`.
     unused: Option<String>,
-    /// The logs and files of an ended task are kept for this time, unless the disk is short. Default `24h`.
+    /// How long the logs and files of an ended task are kept, unless disk space is low. Default `24h`.
     ended: Option<String>,
     /// The log of a failed run is kept for this time, but at least as long as `ended`. Default `7d`.
     failed: Option<String>,
-    /// If the disk is fuller than this, in percent, the longest unused images are removed. Default 85.
+    /// The disk usage, in percent, above which unused images are removed, least recently used first. Default
+    /// 85.
     above: Option<u8>,
-    /// They are removed until the disk is below this, in percent. Default 75.
+    /// The disk usage, in percent, below which the removal of images stops. Default 75.
     below: Option<u8>,
 }
 
-/// In the format of docker's `config.json`. The file is optional.
+/// An optional file of registry credentials, in the format of Docker's `config.json`.
 const AUTH_FILE: &str = "/etc/covey/registries.json";
 
-/// `join`: a text with one or more addresses, or a list.
+/// The value of `join`: either a string of comma-separated addresses, or a list.
 #[derive(Debug, Deserialize)]
 #[serde(untagged)]
 enum JoinAddresses {
@@ -180,12 +185,14 @@ pub(super) fn config(
         },
         dev: false,
     };
-    // The cell of an existing data directory is kept. The token in a unit file may have expired by then.
+    // A data directory that already belongs to a cell needs no token. The one in a unit file may have expired
+    // by now.
     if config.has_cell() {
         return Ok(config);
     }
     if config.join.is_empty() {
-        // A token in the environment or the file is no error: it may be there for other uses.
+        // A token in the environment or the file is not an error, because it may be there for another
+        // purpose.
         return if args.token.is_some() { Err(ConfigError::NoJoin) } else { Ok(config) };
     }
     let (given, from) = match (args.token, token, file.token) {
@@ -250,9 +257,11 @@ impl CollectTable {
     }
 }
 
-/// Minimum and maximum. A shorter prediction is useless, and a longer one is beyond the stored history.
+/// The allowed range of `estimate.horizon`. A shorter prediction is useless, and a longer one exceeds the
+/// stored history.
 const HORIZON_RANGE: (Duration, Duration) = (Duration::from_secs(600), Duration::from_secs(7 * 86_400));
-/// Minimum and maximum. A task needs some time to reach its usual usage; until then it must count with its limit.
+/// The allowed range of `estimate.hold`. A task needs time to reach its normal usage, and must be assumed to
+/// use its limit until then.
 const HOLD_RANGE: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(86_400));
 
 impl EstimateTable {
@@ -289,7 +298,7 @@ fn read(path: &PathBuf) -> Result<ConfigFile, ConfigError> {
     let text = fs::read_to_string(path).map_err(|source| ConfigError::Read { path: path.clone(), source })?;
     let file: ConfigFile =
         toml::from_str(&text).map_err(|why| ConfigError::Syntax { path: path.clone(), why })?;
-    // These tables take any key.
+    // These tables accept any key, so a misplaced top-level key would go unnoticed.
     let mut keys = file.label.keys().chain(file.registry.mirror.keys()).chain(file.device.keys());
     match keys.find(|key| ["listen", "advertise", "trusted"].contains(&key.as_str())) {
         Some(key) => {

@@ -98,6 +98,7 @@ async fn download(
                 passed.map(|()| CopyStats::default()).map_err(copy::Error::Archive)
             }
         };
+        // Sending fails only if the download has already given up.
         let _ = done.send(copied);
     });
     let mut parts = Parts::new(from);
@@ -115,6 +116,7 @@ async fn download(
                 }
             }
             Ok(Part::End(_)) => {
+                // If unpacking has already ended, `unpacked` has its result.
                 let _ = pieces.send(Vec::new()).await;
                 break Ok(());
             }
@@ -122,7 +124,7 @@ async fn download(
             Err(why) => break Err(why),
         }
     };
-    // Without the empty piece that marks the end, this makes the unpacking fail.
+    // Closing the channel makes unpacking fail, unless the empty end marker was sent first.
     drop((pieces, to_node));
     let copied = unpacked.await.map_err(|_| Failure::stream_broke("the copy was interrupted"));
     bar.finish_and_clear();
@@ -230,7 +232,7 @@ fn pack(from: Option<&Path>, sender: &PartSender, bar: &ProgressBar) -> Result<(
         None => io::copy(&mut io::stdin().lock(), &mut outlet).map(drop).map_err(copy::Error::Archive),
     };
     let sent = packed.and_then(|()| outlet.flush().map_err(copy::Error::Archive));
-    // Dropping it would send the rest of an archive that has failed.
+    // Discard the buffer. Dropping the writer would flush the rest of a failed archive.
     let _ = outlet.into_parts();
     sent.and_then(|()| sender.blocking_send(Part::InEnd).map_err(copy::Error::Archive))
 }

@@ -26,7 +26,8 @@ pub(in crate::commands) async fn exec(args: Exec, session: &Session) -> Result<(
     let Exec { target, command, user, workdir, .. } = args;
     let TaskName { job, index } = super::running_task(target, session).await?;
     let mut env = std::collections::BTreeMap::from_iter(args.env);
-    // A terminal would change the bytes of a file, and take some of them for Ctrl-C. Through a pipe, a program may be typing.
+    // A terminal would alter the bytes of a file and interpret some as Ctrl-C. A pipe is allowed, because a
+    // program may be sending keystrokes.
     let stdin = fs::metadata("/proc/self/fd/0").ok().map(|input| input.file_type());
     let tty = args.tty && !stdin.is_some_and(|kind| kind.is_file());
     if args.tty && !tty {
@@ -60,7 +61,7 @@ pub(in crate::commands) async fn exec(args: Exec, session: &Session) -> Result<(
     }
 }
 
-/// Passes output and signals on until the command has ended. Returns the exit code for this process.
+/// Forwards output and signals until the command exits. Returns the exit code for this process.
 async fn run_until_exit(
     parts: &mut Parts<impl AsyncRead + Unpin>,
     sender: &PartSender,
@@ -88,6 +89,7 @@ async fn run_until_exit(
                 }
                 // The first Ctrl-C goes to the command, so that it can clean up. The second ends this process.
                 interrupted = true;
+                // If the stream has broken, the next read reports it.
                 let _ = sender.send(Part::Signal(2)).await;
             }
             Some(()) = terminate.recv() => return Err(Failure::CommandExited(128 + 15)),

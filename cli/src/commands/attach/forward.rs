@@ -31,7 +31,7 @@ use crate::{
     session::Session,
 };
 
-/// The pause after a connection could not be accepted. The cause may last, such as a lack of file descriptors.
+/// The delay after a failed `accept`. The cause, such as a lack of file descriptors, may persist.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 pub(in crate::commands) async fn port_forward(args: PortForward, session: &Session) -> Result<(), Failure> {
@@ -46,7 +46,7 @@ pub(in crate::commands) async fn port_forward(args: PortForward, session: &Sessi
             let message = format!("{name} has no port `{}`; its ports are: {ports}", mapping.port);
             return Err(Failure::Arguments(message));
         }
-        // Otherwise the first connection would find out that the user may not.
+        // Check the user's permission now, rather than at the first connection.
         session.open_stream(call(&name, &mapping, true)).await?;
         let (listener, address) = listen(mapping.local).await?;
         let document =
@@ -56,7 +56,8 @@ pub(in crate::commands) async fn port_forward(args: PortForward, session: &Sessi
         listeners.push((listener, mapping));
     }
     let mut connections = FuturesUnordered::new();
-    // Not in the loop: a new listener would miss a signal that came together with another event.
+    // Listen for the signal outside the loop. A new listener would miss a signal that arrived together with
+    // another event.
     let mut interrupted = pin!(ctrl_c());
     loop {
         let accepted = select_all(listeners.iter().map(|(listener, _)| Box::pin(accept(listener))));
@@ -121,6 +122,7 @@ async fn copy_both_directions((from, to): StreamHalves, stream: TcpStream) -> Re
                 break;
             }
         }
+        // If the stream has broken, `down` reports it.
         let _ = sender.send(Part::InEnd).await;
         std::future::pending().await
     };

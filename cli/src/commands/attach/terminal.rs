@@ -11,7 +11,7 @@ const DEFAULT_SIZE: TerminalSize = TerminalSize { rows: 24, columns: 80 };
 pub(in crate::commands) fn size() -> TerminalSize {
     let mut size = libc::winsize { ws_row: 0, ws_col: 0, ws_xpixel: 0, ws_ypixel: 0 };
     for stream in [0, 1, 2] {
-        // SAFETY: the request writes one winsize.
+        // SAFETY: `TIOCGWINSZ` writes exactly one `winsize`, and `size` is one.
         let asked = unsafe { libc::ioctl(stream, libc::TIOCGWINSZ, &raw mut size) };
         if asked == 0 && size.ws_row > 0 && size.ws_col > 0 {
             return TerminalSize { rows: size.ws_row, columns: size.ws_col };
@@ -37,6 +37,7 @@ impl RawMode {
 
 impl Drop for RawMode {
     fn drop(&mut self) {
+        // If the terminal is gone, there is nothing to restore, and `drop` cannot report an error.
         let _ = tcsetattr(io::stdin(), SetArg::TCSADRAIN, &self.0);
     }
 }

@@ -1,4 +1,5 @@
-//! `covey export cell`: the nodes and tasks that were measured at a moment, as the files of `covey simulate placement`.
+//! `covey export cell`: writes the nodes and tasks recorded at one point in time as input files for `covey
+//! simulate placement`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,16 +21,16 @@ use wire::sql::ExportPart;
 use super::download::{Destination, Download};
 use crate::{args::sql::Export, failure::Failure, output::printable};
 
-/// By then all nodes have recorded a moment.
+/// The default age of the exported moment. By then, every node has recorded it.
 const DEFAULT_AGE_S: u64 = 30;
 const FIRST_COLUMNS: [&str; 3] = ["name", "cpu_milli", "memory_mib"];
-/// What the simulation reads.
+/// The maximum number of columns that the simulation accepts.
 const MAX_COLUMNS: usize = 100;
 
-/// A row of a file, by the names of its columns.
+/// One row of a file, by column name.
 type Fields = BTreeMap<String, Value>;
 
-/// Returns the numbers of nodes and tasks.
+/// Writes `nodes.csv` and `tasks.csv` to `directory`, and returns the number of rows in each.
 pub(super) async fn export(
     args: &Export,
     directory: &Path,
@@ -50,7 +51,7 @@ pub(super) async fn export(
     Ok(json!({"nodes": nodes, "tasks": write(&directory.join("tasks.csv"), &["band", "priority"], &tasks)?}))
 }
 
-/// Each node as it last described itself before the moment, or else first after it.
+/// Returns each node's last description before `at_s`, or else its first one afterwards.
 async fn nodes(download: &mut Download<'_>, at_s: u64, then: &str) -> Result<Vec<Fields>, Failure> {
     let sql = format!(
         "select node, detail from (select distinct node from band_usage where {then}) left join (
@@ -67,7 +68,7 @@ async fn nodes(download: &mut Download<'_>, at_s: u64, then: &str) -> Result<Vec
             say!("note: {} is left out: it has not recorded its capacity", printable(name));
             continue;
         };
-        // Simulated tasks have no constraints, and so no `tolerate`.
+        // Drop the taint, because simulated tasks have no constraints and so cannot tolerate it.
         let labels = detail["labels"].as_object().into_iter().flatten();
         let labels = labels.filter(|(key, _)| *key != TAINT && !key.starts_with("res:"));
         let mut fields: Fields = labels.map(|(key, value)| (key.clone(), value.clone())).collect();
@@ -77,7 +78,8 @@ async fn nodes(download: &mut Download<'_>, at_s: u64, then: &str) -> Result<Vec
     Ok(nodes)
 }
 
-/// In the order in which nodes accepted them. An alloc stands for its tasks.
+/// Returns the tasks in the order in which nodes accepted them. Tasks inside an alloc are represented by the
+/// alloc.
 async fn tasks(
     download: &mut Download<'_>,
     at_s: u64,
@@ -101,7 +103,7 @@ async fn tasks(
         let lowest = u64::from(band.as_str()?.parse::<Band>().ok()?.min_priority());
         let mut fields =
             amounts(name.as_str()?, cpu.as_u64()?, memory.as_u64()?.div_ceil(1 << 20), &detail["limit"]);
-        // Without the event, the simulation takes the default of the band.
+        // If the `accepted` event is missing, the simulation uses the band's default priority.
         let priority =
             detail["priority"].as_u64().filter(|priority| (lowest..lowest + 100).contains(priority));
         fields.extend([("band".to_owned(), band.clone()), ("priority".to_owned(), json!(priority))]);
@@ -114,7 +116,7 @@ fn parse(detail: &Value) -> Value {
     detail.as_str().and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
 }
 
-/// The first columns, and the countable ones of some resources.
+/// Builds the fields for `FIRST_COLUMNS`, plus a `res:` field for each countable resource.
 fn amounts(name: &str, cpu_milli: u64, memory_mib: u64, resources: &Value) -> Fields {
     let countable = resources.as_object().into_iter().flatten();
     let countable = countable.filter(|(name, _)| ![CPU, MEMORY, DISK].contains(&name.as_str()));
@@ -123,7 +125,8 @@ fn amounts(name: &str, cpu_milli: u64, memory_mib: u64, resources: &Value) -> Fi
     first.chain(countable.map(|(name, amount)| (format!("res:{name}"), amount.clone()))).collect()
 }
 
-/// `required`: further columns that the file has even without rows. Returns the number of rows.
+/// Writes a CSV file and returns the number of rows. `required` lists extra columns that are written even if
+/// there are no rows.
 fn write(path: &Path, required: &[&str], rows: &[Fields]) -> Result<u64, Failure> {
     let first = [&FIRST_COLUMNS[..], required].concat();
     let others: BTreeSet<&str> = rows.iter().flat_map(Fields::keys).map(String::as_str).collect();

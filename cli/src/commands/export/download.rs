@@ -22,7 +22,7 @@ use crate::{document, failure::Failure, new_file::NewFile, session::Session};
 
 pub(super) struct Download<'a> {
     session: &'a Session,
-    /// The nodes that have not answered to one of the statements.
+    /// The nodes that failed to respond to at least one statement.
     pub(super) missing: BTreeSet<String>,
 }
 
@@ -41,7 +41,7 @@ impl<'a> Download<'a> {
         let mut rows = 0;
         let read = |part| {
             let part: ExportPart = serde_json::from_value(part).map_err(document::invalid)?;
-            // After a broken connection the statement begins again, and its rows may have another order.
+            // After a reconnect the statement starts over, and its rows may come in a different order.
             if part.offset != rows {
                 let message = format!("the connection broke after {rows} rows");
                 return Err(Failure::new(ErrorCode::Failed, message, Some("repeat the command")));
@@ -75,7 +75,7 @@ pub(super) struct Destination {
 }
 
 impl Destination {
-    /// `table`: the one that the columns are of, if any.
+    /// Opens the destination. `table` is the table that the columns belong to, if any.
     pub(super) fn new(
         path: Option<&Path>,
         format: Format,
@@ -106,7 +106,7 @@ impl Destination {
         Ok(())
     }
 
-    /// Returns the number of rows.
+    /// Completes the output and returns the number of rows written.
     pub(super) fn finish(self) -> Result<u64, Failure> {
         match self.file {
             Some(new) => {

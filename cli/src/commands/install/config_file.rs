@@ -24,7 +24,7 @@ pub(super) fn read() -> Result<Option<String>, Failure> {
     }
 }
 
-/// The text with the options in it. None: `old` has them already.
+/// Returns the file's text with the options applied, or `None` if `old` already contains them.
 pub(super) fn changed(old: Option<&str>, machine: &Machine) -> Result<Option<String>, Box<ConfigError>> {
     let invalid = |why: String| Box::new(ConfigError::Value { path: CONFIG.into(), why });
     let before: Table =
@@ -44,12 +44,12 @@ pub(super) fn changed(old: Option<&str>, machine: &Machine) -> Result<Option<Str
             .ok_or_else(|| invalid("`label` must be a table".into()))?
             .insert(key.clone(), value.as_str().into());
     }
-    // Inline tables: a line that somebody appends would otherwise belong to the last table.
+    // Use inline tables. Otherwise a line appended to the file would become part of the last table.
     let lines: String = table.iter().map(|(key, value)| format!("{key} = {value}\n")).collect();
     Ok((old.is_none() || table != before).then(|| format!("{HEADER}{lines}")))
 }
 
-/// Replaces the file. The old one stays beside it, since its comments are not in `text`.
+/// Replaces the file. The old version is kept next to it, because `text` lacks its comments.
 pub(super) fn write(text: &str) -> Result<(), Failure> {
     let path = Path::new(CONFIG);
     let new = path.with_extension("toml.new");

@@ -1,4 +1,4 @@
-//! Man pages and shell completions, made from the definitions of the arguments.
+//! Generates man pages and shell completions from the argument definitions.
 
 use std::{fs, io, path::Path};
 
@@ -36,7 +36,8 @@ fn write_pages(command: &Command, dir: &Path) -> io::Result<()> {
     command.get_subcommands().filter(|verb| !verb.is_hide_set()).try_for_each(|verb| write_pages(verb, dir))
 }
 
-/// A section whose lines stay as they are: clap_mangen would join them into one paragraph. Empty if `text` is.
+/// Renders a section with its line breaks preserved, since clap_mangen would join the lines into one
+/// paragraph. Returns an empty string for empty `text`.
 fn verbatim(title: &str, text: &str) -> String {
     if text.is_empty() {
         return String::new();

@@ -1,5 +1,5 @@
-//! `covey package STEP`: what the scripts in `packaging` need of the binary. It is not for users, so neither help nor
-//! completions have it.
+//! `covey package STEP`: helpers for the scripts in `packaging`. The verb is not meant for users, so it is
+//! absent from help and completions.
 
 use std::{ffi::OsString, path::Path};
 
@@ -24,14 +24,14 @@ pub(crate) fn run(step: &[OsString]) -> Result<(), Failure> {
     }
 }
 
-/// Ends the agent and its tasks, unless they were set up by hand. The data stays.
+/// Stops the agent and its tasks, unless they were set up by hand. The data is kept.
 fn remove() -> Result<(), Failure> {
     let data = Path::new(DATA);
     if !data.join(MARK).exists() {
         return Ok(());
     }
     let service = Service::of_machine();
-    // If the agent still runs after this, it has the lock of the directory.
+    // If the agent fails to stop, it still holds the directory's lock, so the next step reports an error.
     let _ = service.stop();
     let dir = DataDir::open(data).map_err(|why| Box::new(AgentError::from(why)))?;
     let ended = offline::end_tasks(&dir).map_err(|why| Refusal::new(ErrorCode::Io, why, None))?;

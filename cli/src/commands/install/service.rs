@@ -1,4 +1,5 @@
-//! Starts and stops the agent: as the units in `packaging`, or on a machine without systemd as a process in the background.
+//! Starts and stops the agent, using the systemd units in `packaging` or, without systemd, a background
+//! process.
 
 use std::{
     fs::{self, File},
@@ -19,21 +20,21 @@ use super::{CONFIG, DATA, conflict, io_error};
 use crate::{commands::agent, failure::Failure};
 
 const UNIT: &str = "covey.service";
-/// The unit of the containers. Only the packaged `covey.service` wants it.
+/// The unit that holds the containers. Only the packaged `covey.service` lists it in `Wants`.
 const TASKS_UNIT: &str = "covey-tasks.service";
 /// The log of an agent in the background.
 const LOG: &str = "/var/log/covey.log";
-/// Lines of the log in an error.
+/// The number of log lines to include in an error.
 const LOG_LINES: usize = 5;
 /// An agent ends within a second, unless its disk hangs.
 const STOP_TIMEOUT: Duration = Duration::from_secs(40);
-/// How an agent that was set up by hand becomes the service.
+/// The hint that explains how to replace a manually configured agent with the service.
 pub(super) const TAKE_OVER: &str = "keep it as it is; or drain this node, end that agent, remove its unit, and \
                                     repeat the command: the node in /var/lib/covey continues";
 
 pub(super) enum Service {
     Systemd,
-    /// With the process, if this command has started it.
+    /// A background process, with its handle if this command started it.
     Background(Option<Child>),
 }
 
@@ -43,12 +44,12 @@ pub(super) fn answers() -> bool {
 }
 
 impl Service {
-    /// What runs services on this machine, by the test of sd_booted(3).
+    /// Detects this machine's service manager, using the same test as sd_booted(3).
     pub(super) fn of_machine() -> Service {
         if Path::new("/run/systemd/system").is_dir() { Service::Systemd } else { Service::Background(None) }
     }
 
-    /// The same, if systemd has the package's unit.
+    /// Detects the service manager and, under systemd, checks that the packaged unit is installed.
     pub(super) fn find() -> Result<Service, Failure> {
         let Service::Systemd = Service::of_machine() else { return Ok(Service::Background(None)) };
         let (message, hint) = match property("LoadState")?.as_str() {
@@ -60,12 +61,12 @@ impl Service {
                 format!("systemd has no unit {UNIT}"),
                 "install the package, or copy the two units of its source (packaging/) to /etc/systemd/system",
             ),
-            state => (format!("the unit {UNIT} is {state}"), "`systemctl status covey` says more"),
+            state => (format!("the unit {UNIT} is {state}"), "`systemctl status covey` has the details"),
         };
         Err(conflict(message, hint))
     }
 
-    /// Starts the agent, or starts it again; with systemd also at each boot.
+    /// Starts or restarts the agent. Under systemd, also enables it at boot.
     pub(super) fn start(&mut self) -> Result<(), Failure> {
         if let Service::Systemd = self {
             return systemctl(&["enable", UNIT]).and_then(|_| systemctl(&["restart", UNIT])).map(drop);
@@ -91,7 +92,7 @@ impl Service {
         Ok(())
     }
 
-    /// Ends the agent, and waits for that. Its containers keep running.
+    /// Stops the agent and waits for it to exit. Its containers keep running.
     pub(super) fn stop(&self) -> Result<(), Failure> {
         if let Service::Systemd = self {
             return systemctl(&["stop", UNIT]).map(drop);
@@ -101,6 +102,7 @@ impl Service {
         let is_locked = || File::open(&path).is_ok_and(|file| file.try_lock().is_err());
         let pid = fs::read_to_string(&path).ok().and_then(|pid| pid.parse().ok());
         let Some(pid) = pid.filter(|pid: &i32| *pid > 1 && is_locked()) else { return Ok(()) };
+        // The agent may have exited already. If it keeps running, the loop below times out.
         let _ = kill(Pid::from_raw(pid), Signal::SIGTERM);
         let until = Instant::now() + STOP_TIMEOUT;
         while is_locked() {
@@ -113,10 +115,10 @@ impl Service {
         Ok(())
     }
 
-    /// Ends the unit of the containers, which must be empty. It refuses `stop`.
+    /// Kills the containers' unit, which must be empty. The unit refuses `systemctl stop`.
     pub(super) fn stop_tasks_unit(&self) {
         if let Service::Systemd = self {
-            // It fails if the unit does not run.
+            // This fails if the unit is not running, which is the desired state.
             let _ = systemctl(&["kill", TASKS_UNIT]);
         }
     }
@@ -135,7 +137,8 @@ impl Service {
     pub(super) fn last_lines(&self) -> Vec<String> {
         let text = match self {
             Service::Systemd => {
-                // With `-u` systemd's own lines about the failure would be the last ones.
+                // Filter by identifier. With `-u`, the last lines would be systemd's own messages about the
+                // failure.
                 let args = ["--identifier=covey", "--output=cat", &format!("--lines={LOG_LINES}")];
                 Command::new("journalctl").args(args).output().map(|output| output.stdout)
             }
@@ -150,7 +153,7 @@ fn property(name: &str) -> Result<String, Failure> {
     systemctl(&["show", "--value", "--property", name, UNIT])
 }
 
-/// Returns its output.
+/// Runs `systemctl` and returns its output.
 fn systemctl(args: &[&str]) -> Result<String, Failure> {
     let output = Command::new("systemctl").args(args).stdin(Stdio::null()).output();
     let output = output.map_err(Failure::system("run systemctl"))?;
@@ -159,5 +162,5 @@ fn systemctl(args: &[&str]) -> Result<String, Failure> {
     }
     let message =
         format!("`systemctl {}` failed: {}", args.join(" "), String::from_utf8_lossy(&output.stderr).trim());
-    Err(Refusal::new(ErrorCode::Io, message, Some("`journalctl -u covey` says more")).into())
+    Err(Refusal::new(ErrorCode::Io, message, Some("`journalctl -u covey` has the details")).into())
 }

@@ -13,8 +13,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The shortest time between two lines of progress, and before the first.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Waits until the cell has settled, and returns its last known tolerance. A timeout is only a warning, because the node has
-/// joined. `None`: this node is a worker, or its agent has not responded.
+/// Waits until the cell has settled, and returns its last known tolerance. A timeout is only a warning,
+/// because the node has joined. Returns `None` if this node is a worker or its agent did not respond.
 pub(super) async fn wait_until_settled(session: &Session) -> Option<Tolerance> {
     let mut last = None;
     if timeout(TIMEOUT, poll(session, &mut last)).await.is_err() {

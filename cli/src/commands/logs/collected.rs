@@ -4,9 +4,9 @@ use std::{cell::RefCell, collections::VecDeque};
 
 use serde_json::Value;
 
-/// The size of all pieces of a document. In bytes.
+/// The limit on the total size of a document's pieces.
 const MAX_BYTES: usize = 256 << 20;
-/// The memory of a piece without its text, so that many small pieces reach the limit too. In bytes.
+/// The memory overhead charged per piece, so that many small pieces also reach the limit.
 const PIECE_BYTES: usize = 1 << 10;
 
 /// The newest pieces of one or more logs.
@@ -16,9 +16,9 @@ pub(in crate::commands) struct Collected(RefCell<Pieces>);
 #[derive(Default)]
 struct Pieces {
     newest: VecDeque<Value>,
-    /// The memory of `newest`. In bytes.
+    /// The memory used by `newest`, in bytes.
     size: usize,
-    /// The text that was dropped. In bytes.
+    /// The number of bytes of text that were dropped.
     omitted: usize,
 }
 
@@ -27,7 +27,7 @@ impl Collected {
         self.0.borrow_mut().add(piece, MAX_BYTES);
     }
 
-    /// Puts the pieces into `document` under `key`, and as `omitted` the number of bytes that did not fit.
+    /// Stores the pieces in `document` under `key`, and the number of bytes that did not fit under `omitted`.
     pub(in crate::commands) fn add_to(self, document: &mut Value, key: &str) {
         let Pieces { newest, omitted, .. } = self.0.into_inner();
         if omitted > 0 {

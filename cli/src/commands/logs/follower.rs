@@ -16,7 +16,8 @@ use crate::{
     session::Session,
 };
 
-/// An unfinished line is printed at this size, so that a program that writes no newlines cannot fill the memory. In bytes.
+/// An unfinished line is flushed at this many bytes, so that a program that writes no newlines cannot exhaust
+/// memory.
 const MAX_LINE: usize = 64 << 10;
 
 /// Selects a part of a log, and where it goes.
@@ -26,7 +27,7 @@ pub(in crate::commands) struct LogOptions<'a> {
     pub(in crate::commands) previous: bool,
     pub(in crate::commands) tail: Option<u64>,
     pub(in crate::commands) since_ms: Option<u64>,
-    /// With `--json`: takes the pieces of the log. Without it each is printed as a document.
+    /// With `--json`, collects the pieces of the log. If `None`, each piece is printed as its own document.
     pub(in crate::commands) collected: Option<&'a Collected>,
 }
 
@@ -36,7 +37,7 @@ struct Follower<'a> {
     place: Option<LogPosition>,
     /// The unfinished lines of stdout and stderr, if each line begins with the task's name. Otherwise output is passed on as it is.
     lines: Option<[Vec<u8>; 2]>,
-    /// For stdout and stderr, if they are terminals.
+    /// The filters for stdout and stderr. Each is present only if that stream is a terminal.
     filters: [Option<TerminalFilter>; 2],
     collected: Option<&'a Collected>,
     out: &'a Output,
@@ -133,7 +134,7 @@ impl Drop for Follower<'_> {
         let Some(lines) = self.lines.take() else { return };
         for (stream, line) in [LogStream::Stdout, LogStream::Stderr].into_iter().zip(lines) {
             if !line.is_empty() {
-                // Nobody reads the output any more.
+                // A write error means that nobody is reading the output any more.
                 let _ = self.write(stream, &labelled(&self.task, &line));
             }
         }

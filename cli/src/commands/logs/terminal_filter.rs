@@ -1,21 +1,23 @@
-//! Keeps a task's log from controlling the reader's terminal, whose clipboard it could set and whose earlier lines it could rewrite.
+//! Prevents a task's log from controlling the reader's terminal, for example by setting the clipboard or
+//! rewriting earlier lines.
 
 const ESCAPE: u8 = 0x1b;
 /// The first byte in UTF-8 of the control characters U+0080 to U+009F.
 const C1_LEAD: u8 = 0xc2;
-/// In bytes. Enough for three colours in RGB.
+/// The maximum length of an escape sequence in bytes, which is enough for three RGB colours.
 const MAX_SEQUENCE: usize = 80;
 const REPLACEMENT: &[u8] = "\u{fffd}".as_bytes();
 
-/// Passes text, colours and what redraws the present line (SGR and EL of ECMA-48). Replaces other control characters.
+/// Lets through text, colours and codes that redraw the current line (SGR and EL in ECMA-48), and replaces
+/// all other control characters.
 #[derive(Default)]
 pub(super) struct TerminalFilter {
-    /// The beginning of a sequence or character that cannot be judged yet.
+    /// The start of a sequence or character that is still too incomplete to classify.
     held: Vec<u8>,
 }
 
 impl TerminalFilter {
-    /// What may be shown of the next bytes of a stream.
+    /// Filters the next bytes of a stream, and returns what is safe to show.
     pub(super) fn pass(&mut self, bytes: &[u8]) -> Vec<u8> {
         let mut shown = Vec::with_capacity(bytes.len());
         bytes.iter().for_each(|byte| self.push(*byte, &mut shown));

@@ -22,8 +22,8 @@ pub(in crate::commands) fn overcommit(args: &Overcommit, out: &Output) -> Result
     let create = |path| File::create(path).map_err(Failure::file("write", path));
     let predictions = args.predictions.as_deref().map(create).transpose()?;
     let trace =
-        read(&args.trace, &output::bar("{bar:30} {bytes}/{total_bytes} {msg}").with_message("reads"))?;
-    let bar = output::bar("{bar:30} {percent}% {msg}").with_message("replays");
+        read(&args.trace, &output::bar("{bar:30} {bytes}/{total_bytes} {msg}").with_message("reading"))?;
+    let bar = output::bar("{bar:30} {percent}% {msg}").with_message("replaying");
     bar.set_length(2 * trace.moments() as u64);
     let replay = replay(&trace, args.horizon.millis(), &policies, || bar.inc(1));
     bar.finish_and_clear();

@@ -26,7 +26,7 @@ pub(in crate::commands) fn placement(args: &Placement, out: &Output) -> Result<(
         let hint = "save it without secrets; or --nodes and --tasks take them from CSV files";
         return Err(Failure::new(ErrorCode::Invalid, message, Some(hint)));
     }
-    let progress = output::bar("{bar:30} {pos}/{len} {msg}").with_message("places");
+    let progress = output::bar("{bar:30} {pos}/{len} {msg}").with_message("placing");
     progress.set_length(tasks.len() as u64);
     let start = Instant::now();
     let outcome = place(&nodes, &tasks, args.policy, &mut || progress.inc(1));
@@ -38,7 +38,7 @@ pub(in crate::commands) fn placement(args: &Placement, out: &Output) -> Result<(
         std::fs::write(path, lines).map_err(Failure::file("write", path))?;
     }
     let compaction = args.compact.then(|| {
-        let progress = output::bar("{spinner} {msg}: {human_pos} tasks submitted").with_message("compacts");
+        let progress = output::bar("{spinner} {msg}: {human_pos} tasks submitted").with_message("compacting");
         let found = compact(&nodes, &tasks, args.policy, args.seed, &mut || progress.inc(1));
         progress.finish_and_clear();
         let why = "cannot compact: more than 0.2 % of the tasks fit on no node, even in a cloned cell";

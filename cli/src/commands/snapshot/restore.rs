@@ -1,4 +1,5 @@
-//! `covey snapshot restore`. It compares the snapshot with one of the present, and sends the difference in parts.
+//! `covey snapshot restore`. Compares the snapshot with the cell's current state, and sends the difference in
+//! parts.
 
 use agent::secrets::saved::{self, Opened, Opener};
 use placement::{
@@ -65,7 +66,7 @@ pub(super) async fn restore(args: Restore, session: &Session) -> Result<(), Fail
     let set = |SavedSecret { owner, name, value }| {
         Call::from(calls::SetSecret { secret: JobName { owner: Some(owner), name }, value, by_run: false })
     };
-    // Before the jobs, so that each task starts once, and with the right values.
+    // Set the secrets before restoring the jobs, so that each task starts only once, with the right values.
     let first = changes.len().min(1);
     changes.splice(first..first, secrets.into_iter().map(set));
     changes.extend(

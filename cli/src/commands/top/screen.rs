@@ -1,4 +1,4 @@
-//! The terminal's alternate screen, for a page that is redrawn. When it is dropped the terminal is as before.
+//! The terminal's alternate screen, for a page that is redrawn in place. Dropping it restores the terminal.
 
 use std::{
     io::{self, IsTerminal, Read},
@@ -51,6 +51,7 @@ impl Screen {
 
 impl Drop for Screen {
     fn drop(&mut self) {
+        // If the terminal is gone, there is nothing to restore.
         let _ = write_now(io::stdout(), LEAVE);
     }
 }

@@ -17,10 +17,10 @@ use tokio::{
 
 use crate::context::ContextStore;
 
-/// For a process to exit.
+/// How long to wait for a process to exit.
 const END_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The same for all processes with the same user and the same contexts.
+/// Returns the socket name prefix shared by all processes with the same user and context store.
 fn prefix() -> String {
     let mut hash = DefaultHasher::new();
     ContextStore::open().ok().hash(&mut hash);
@@ -31,13 +31,14 @@ fn is_mine(stream: &UnixStream) -> bool {
     stream.peer_cred().is_ok_and(|peer| peer.uid() == geteuid().as_raw())
 }
 
-/// Registers the process that serves `port`. The future returns when it is to end.
+/// Registers this process as serving `port`. The future completes when the process is asked to exit.
 pub(super) fn register(port: u16) -> io::Result<impl Future<Output = ()>> {
     let listener = UnixListener::bind(format!("\0{}{port}", prefix()))?;
     Ok(async move {
         loop {
             match listener.accept().await {
-                // The other side waits until the exit of this process closes the connection.
+                // Leak the stream. The peer waits for it to close, which then happens only when this process
+                // exits.
                 Ok((stream, _)) if is_mine(&stream) => return std::mem::forget(stream),
                 Ok(_) => {}
                 Err(_) => tokio::time::sleep(END_TIMEOUT / 10).await,
@@ -55,7 +56,7 @@ pub(super) async fn end_all() -> io::Result<usize> {
     let names: BTreeSet<&str> = sockets.lines().filter_map(|line| Some(line.split_once(" @")?.1)).collect();
     for name in names.into_iter().filter(|name| name.starts_with(&prefix)) {
         if let Some(mut stream) = UnixStream::connect(format!("\0{name}")).await.ok().filter(is_mine) {
-            // A suspended process ends when it continues.
+            // A timeout is fine, because a suspended process exits when it is resumed.
             let _ = timeout(END_TIMEOUT, stream.read(&mut [0])).await;
             ended += 1;
         }

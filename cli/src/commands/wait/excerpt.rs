@@ -1,4 +1,5 @@
-//! The end of a failing task's log. Nodes also keep the logs of other versions and of earlier jobs, which would mislead.
+//! Fetches the end of a failing task's log. Nodes also keep logs from other versions and earlier jobs, which
+//! are filtered out because they would mislead.
 
 use std::{
     ops::ControlFlow,
@@ -15,10 +16,10 @@ use wire::{
 use crate::{output::printable, session::Session};
 
 const MAX_LINES: usize = 5;
-/// The log is only additional information, so the command does not wait longer for it.
+/// The timeout is short because the log is only supplementary information.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The runs of a task that can be of the version for which the command waits.
+/// Identifies the runs of a task that may belong to the version being waited for.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Runs {
     version: u64,
@@ -51,7 +52,8 @@ impl Runs {
     }
 }
 
-/// The last lines of the newest run, or else of the one before; indented. None: neither is among `runs` and has written something.
+/// Returns the last lines of the newest run, or else of the previous one, indented. Returns `None` if neither
+/// run is among `runs` and has output.
 pub(super) async fn last_lines(job: &JobName, index: u32, runs: &Runs, session: &Session) -> Option<String> {
     for previous in [false, true] {
         let job = job.clone();
@@ -66,6 +68,7 @@ pub(super) async fn last_lines(job: &JobName, index: u32, runs: &Runs, session: 
             }
             Ok(ControlFlow::Continue(()))
         });
+        // The excerpt is optional, so use whatever arrived before an error or timeout.
         let _ = timeout(TIMEOUT, read).await;
         let lines: Vec<_> = log.lines().collect();
         let skip = lines.len().saturating_sub(MAX_LINES);

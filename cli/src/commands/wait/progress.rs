@@ -26,7 +26,7 @@ pub(in crate::commands) struct Target {
     kind: Kind,
     /// Whether tasks have a health check. Without one, a task only has to run for some time.
     checked: bool,
-    /// The same for the indexes that have an `[[override]]`.
+    /// Whether the task has a health check, for each index with an `[[override]]`.
     overrides: BTreeMap<u32, bool>,
 }
 
@@ -71,9 +71,9 @@ impl Target {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Verdict {
     InProgress,
-    /// With a description, such as `2 tasks running`.
+    /// The job has settled. Holds a description such as `2 tasks running`.
     Settled(String),
-    /// The job cannot settle by itself. With the reason, if there is one for the whole job.
+    /// The job cannot settle by itself. Holds the reason, if one applies to the whole job.
     Never(Option<String>),
 }
 
@@ -82,10 +82,10 @@ pub(super) enum Verdict {
 pub(super) struct UnreadyTask {
     pub(super) task: String,
     pub(super) index: u32,
-    /// Its state, and details such as the reason.
+    /// The task's state, with details such as the reason.
     pub(super) text: String,
     has_details: bool,
-    /// Whether it has run, and so may have a log.
+    /// Whether the task has run, and so may have a log.
     pub(super) ran: bool,
     pub(super) runs: Runs,
 }
@@ -98,7 +98,8 @@ pub(super) struct Progress {
 }
 
 impl Progress {
-    /// The verdict follows from the job's `settled`; the tasks only give the counts and reasons.
+    /// Computes the progress. The verdict comes from the job's `settled` field, and the tasks supply only the
+    /// counts and reasons.
     pub(super) fn of(details: &JobDetails, target: &Target) -> Self {
         let job = &details.job;
         let settled = &details.settled;
@@ -107,7 +108,8 @@ impl Progress {
             details.tasks.iter().partition(|task| target.is_reached_by(task));
         let mut there = reached_by.len();
         if let (Kind::Batch, Some(succeeded)) = (target.kind, details.succeeded) {
-            // The node knows first that a task has succeeded. Then it is committed, and later the node forgets the task.
+            // Either count can lag: a success is first known to the node, then committed, and later forgotten
+            // by the node.
             there = there.max(succeeded);
         }
         let reached = match (target.kind, target.any_checked()) {
@@ -116,7 +118,7 @@ impl Progress {
             (_, false) => "running",
         };
         let reason = || settled.reason.as_ref().map(|reason| printable(reason).into_owned());
-        // The version that is waited for was given up: the job has an earlier one again.
+        // The awaited version was rolled back.
         let gone = details.update.as_ref().filter(|update| {
             update.to == target.version && update.state.is(UpdateState::Back) && job.version < target.version
         });
@@ -173,7 +175,7 @@ impl Progress {
             return Progress { verdict, counts, unready: failed.into_iter().collect() };
         }
         if let Some(update) = open {
-            // It says what the update waits for, which may be a person.
+            // The update's text says what it is waiting for, which may be a person.
             counts = printable(&update.text).into_owned();
         }
         let unready = other.into_iter().map(|task| unready_task(details, target, task)).collect();
@@ -181,7 +183,8 @@ impl Progress {
     }
 }
 
-/// Without health checks a service settles although nobody can connect to it. Then this is a note, otherwise empty.
+/// Returns a note if a service's ports do not accept connections yet, or else an empty string. Without health
+/// checks, such a service still settles.
 fn closed_ports(details: &JobDetails, target: &Target) -> String {
     let is_closed = |task: &Task| task.state.is(State::Running) && !task.ports.is_empty() && !task.ready;
     match target.kind == Kind::Service && details.tasks.iter().any(is_closed) {

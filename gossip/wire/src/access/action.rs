@@ -1,4 +1,4 @@
-//! What a call asks for, and on whose job.
+//! Maps a call to its verb and to the owner of the jobs that it affects.
 
 use std::fmt::Display;
 
@@ -13,9 +13,9 @@ use crate::{JobDocument, JobName};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Action {
     pub verb: Verb,
-    /// The owner of the jobs. If the call names none: who asks.
+    /// The owner of the affected jobs. Defaults to the requesting user.
     pub owner: String,
-    /// For people. Never documents, variables or passwords.
+    /// Human-readable arguments. They never include documents, environment variables or passwords.
     pub arguments: String,
     /// The job that the call names, if any.
     pub job: Option<JobKey>,
@@ -96,7 +96,7 @@ impl Action {
         self.each("", is_set.then_some(name))
     }
 
-    /// `KEY=VALUE` for each field that has a value.
+    /// Appends `KEY=VALUE` for each field that has a value.
     pub(crate) fn fields(self, table: impl Serialize) -> Action {
         let table = json!(table);
         let set = table.as_object().into_iter().flatten().filter(|(_, value)| !value.is_null());

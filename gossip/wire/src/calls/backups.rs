@@ -19,7 +19,7 @@ use crate::{
     },
 };
 
-/// A post-quantum key of age has 2,000 characters.
+/// Large enough for a post-quantum age key, which has 2,000 characters.
 const MAX_KEY: usize = 4096;
 
 calls! {
@@ -178,7 +178,8 @@ impl Bounded for SnapshotSchedule {
 
 impl Bounded for Box<RestorePart> {
     fn check(&self, _: &str, (): ()) -> Checked {
-        // Only admins send it. The ledger checks names, and the size of the request bounds the rest.
+        // Only admins can send this. The ledger validates the names, and the request size limit bounds the
+        // rest.
         let RestorePart { cell: _, stop, jobs } = &**self;
         items("jobs", stop.len().max(jobs.len()), MAX_JOBS)?;
         jobs.iter().try_for_each(|job| job_document(&job.submission.document))

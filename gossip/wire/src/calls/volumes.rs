@@ -20,7 +20,7 @@ use crate::{
     },
 };
 
-/// The most volumes that an owner can have on one node.
+/// Maximum number of volumes that an owner can have on one node.
 const MAX_VOLUMES: usize = 1_000;
 /// Each path holds a file descriptor while it is deleted.
 const MAX_PATHS: usize = 100;

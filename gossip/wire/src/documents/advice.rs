@@ -1,4 +1,4 @@
-//! `covey advise`.
+//! The output of `covey advise`.
 
 use std::collections::BTreeMap;
 
@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{List, OpenEnum};
 
+/// Suggested limits for a set of jobs.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Advice {
@@ -15,7 +16,7 @@ pub struct Advice {
     pub list: List<JobAdvice>,
     /// The risk that was asked for, from 0 to 1: see `calls::Advise`.
     pub risk: f64,
-    /// With less history, in seconds, nothing is advised.
+    /// The minimum usage history needed for a suggestion, in seconds.
     pub enough_s: u64,
 }
 
@@ -26,32 +27,33 @@ pub struct JobAdvice {
     pub job: String,
     pub owner: String,
     pub band: OpenEnum<Band>,
-    /// The number of the version that it is about.
+    /// The job version that the advice applies to.
     pub version: u64,
-    /// How many tasks are wanted.
+    /// The desired number of tasks.
     pub count: u32,
     pub advice: OpenEnum<Verdict>,
-    /// For how long its tasks were measured, in seconds.
+    /// How long the job's tasks were measured, in seconds.
     pub measured_s: u64,
-    /// How much is known, from 0 to 1.
+    /// Confidence in the advice, from 0 to 1.
     pub confidence: f64,
-    /// How often tasks were killed at their memory limit, each counted half a day later.
+    /// How often tasks were killed at their memory limit. The count decays with a half-life of one day.
     pub kills: f64,
-    /// In thousandths of a core.
+    /// Advice for the CPU limit, in thousandths of a core.
     pub cpu: LimitAdvice,
-    /// In bytes.
+    /// Advice for the memory limit, in bytes.
     pub memory: LimitAdvice,
-    /// What all its tasks together would give back, by resource; below 0: what they would need more.
+    /// The total savings across the job's tasks, by resource. A negative value means that they need more.
     pub saved: BTreeMap<String, i64>,
 }
 
 impl JobAdvice {
-    /// Whether other limits are advised.
+    /// Whether the advice changes any limit.
     pub fn has_changes(&self) -> bool {
         self.cpu.set.is_some() || self.memory.set.is_some()
     }
 }
 
+/// The overall recommendation for a job's limits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Verdict {
@@ -59,22 +61,23 @@ pub enum Verdict {
     Keep,
     Lower,
     Raise,
-    /// One limit up, the other down.
+    /// Raise one limit and lower the other.
     Change,
 }
 
-/// Of one resource, for one task.
+/// The advice for one resource, per task.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct LimitAdvice {
     pub limit: u64,
     pub advised: u64,
-    /// Of CPU all but the share of time that the risk allows, of memory the most.
+    /// The measured usage. For CPU, this is the percentile that corresponds to the risk. For memory, it is
+    /// the peak.
     pub used: u64,
-    /// The risk at the present limit, from 0 to 1. None: no use is known yet.
+    /// The risk at the current limit, from 0 to 1. Null if no usage has been measured yet.
     pub risk_now: Option<f64>,
-    /// The risk at the advised limit, from 0 to 1. None: it is higher than anything that was measured.
+    /// The risk at the advised limit, from 0 to 1. Null if that limit is above all measurements.
     pub risk: Option<f64>,
-    /// The advised limit as a job file has it. None: the limit stays.
+    /// The advised limit in job file syntax. Null if the limit should stay as it is.
     pub set: Option<String>,
 }

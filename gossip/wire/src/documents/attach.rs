@@ -3,18 +3,18 @@
 use placement::ids::Generation;
 use serde::{Deserialize, Serialize};
 
-/// `covey exec`: the command runs.
+/// Sent when the command of `covey exec` has started.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ExecStarted {
     /// The name of the task's node.
     pub node: String,
-    /// As the host sees it.
+    /// The process id on the host.
     pub pid: i32,
     pub generation: Generation,
 }
 
-/// `covey exec`: the command has ended.
+/// Sent when the command of `covey exec` has exited.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ExecEnded {
@@ -22,35 +22,35 @@ pub struct ExecEnded {
     pub signal: Option<i32>,
 }
 
-/// `covey port-forward`: the connection is there.
+/// Sent when `covey port-forward` has established its connection.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PortForwarded {
     /// The name of the task's node.
     pub node: String,
-    /// In the task's network.
+    /// The port number in the task's network.
     pub port: u16,
 }
 
-/// `covey cp`: the archive follows.
+/// Sent before the archive of `covey cp`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct CopyStarted {
     /// The name of the task's node.
     pub node: String,
     pub generation: Generation,
-    /// The run has ended: these are the files that are kept of it.
+    /// Whether the files were retained from a run that has ended.
     pub over: bool,
 }
 
-/// `covey cp`: the files were copied.
+/// Sent when `covey cp` has finished.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Copied {
-    /// Files and links, without directories.
+    /// The number of files and links, not counting directories.
     pub files: u64,
-    /// Of their content.
+    /// The total size of the copied files.
     pub bytes: u64,
-    /// Sockets, pipes and devices, which are not copied.
+    /// The number of sockets, pipes and devices, which are not copied.
     pub skipped: u64,
 }

@@ -4,42 +4,44 @@ use placement::ledger::SnapshotSchedule;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// `covey volume store`.
+/// The output of `covey volume store`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Store {
-    /// Null: the cell has none.
+    /// The store's location. Null if the cell has no store.
     pub url: Option<String>,
-    /// Null: none are scheduled.
+    /// The snapshot schedule, if there is one.
     pub snapshots: Option<SnapshotSchedule>,
     pub changed: bool,
 }
 
-/// A copy in the store.
+/// A backup or snapshot in the store.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Backup {
-    /// That of restic's snapshot.
+    /// The id of the restic snapshot.
     pub id: String,
-    /// The time whose state it has, RFC 3339.
+    /// The point in time that the backup captures (RFC 3339).
     pub time: String,
-    /// The name of the node that has made it.
+    /// The name of the node that made the backup.
     pub node: String,
-    /// Another one means other volumes, such as empty ones after the loss of a node; of a snapshot, another cell.
+    /// Identifies the volumes that were backed up. It changes when they are replaced, for example by empty
+    /// ones after the loss of a node. For a snapshot, it identifies the cell.
     pub origin: String,
     /// The names of the volumes.
     pub names: Vec<String>,
-    /// Where the task keeps data that is not in the backup: paths in the container, each followed by its kind in words.
+    /// Container paths where the task keeps data that is not backed up, each followed by a description of its
+    /// kind.
     pub left_out: Vec<String>,
-    /// The size of its files.
+    /// The total size of the backed-up files.
     pub bytes: u64,
-    /// By how much the store has grown with it.
+    /// How much the backup added to the store.
     pub added_bytes: u64,
-    /// The longest time for which tasks were frozen. Null: none ran.
+    /// The longest time for which tasks were frozen. Null if none were running.
     pub pause_ms: Option<u64>,
 }
 
-/// `covey volume backup`, `restore` and `move`.
+/// The output of `covey volume backup`, `restore` and `move`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct VolumesCopied {
@@ -48,15 +50,17 @@ pub struct VolumesCopied {
     pub index: u32,
     /// The name of the node that has the volumes now.
     pub node: String,
-    /// A move makes no backup. Its `id` and `origin` are empty, its `node` is the source, and `added_bytes` is how much was sent, before compression.
+    /// The backup that was made or restored. A move makes no backup, so `id` and `origin` are empty, `node`
+    /// is the source, and `added_bytes` is the amount sent before compression.
     pub backup: Backup,
-    /// Of a move: from the stop of the task until its new node has accepted it. Null: it did not run.
+    /// For a move, the time from stopping the task until its new node accepted it. Null if the task was not
+    /// running.
     pub stopped_ms: Option<u64>,
-    /// What was left undone: a sentence.
+    /// A description of anything that was left undone.
     pub warning: Option<String>,
 }
 
-/// One step of `covey snapshot restore`: numbers of jobs.
+/// The number of jobs affected by one step of `covey snapshot restore`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct PartRestored {
@@ -67,7 +71,7 @@ pub struct PartRestored {
 /// A piece of the file, which may be larger than a frame.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct SnapshotPart {
-    /// Of its first byte.
+    /// The file offset of the part's first byte.
     pub offset: usize,
     pub text: String,
 }

@@ -14,11 +14,11 @@ use serde_json::Value;
 
 use super::{OpenEnum, tolerance::Tolerance};
 
-/// `covey cell`, and `covey cell set`.
+/// The output of `covey cell` and `covey cell set`.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Cell {
-    /// None: the node has no copy of the ledger yet.
+    /// The cell's id. Null if the node has no copy of the ledger yet.
     pub id: Option<CellId>,
     pub name: Option<String>,
     /// The cell generation. It is 1 at first, and each recovery increases it.
@@ -32,67 +32,69 @@ pub struct Cell {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tolerance: Option<Tolerance>,
     pub settings: CellSettings,
-    /// Of `cell set` only.
+    /// Whether any setting changed. Only present for `cell set`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub changed: Option<bool>,
 }
 
+/// The cell-wide settings, which `covey cell set` changes.
 #[serde_with::skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct CellSettings {
-    /// For how long a node may be silent before its tasks are placed elsewhere.
+    /// How long a node may be silent before its tasks are placed elsewhere.
     pub lost_after_ms: Option<u64>,
-    /// Who may use the network of nodes.
+    /// Who may run tasks on the host network.
     pub host_network: Option<placement::ledger::HostNetwork>,
     #[serde(flatten)]
     pub node_loss: placement::ledger::NodeLossSettings,
-    /// Those that are not the default. Of `acme_ca` only its size.
+    /// The domain settings that differ from their defaults. For `acme_ca`, only the size is shown.
     #[serde(flatten)]
     pub domains: placement::ledger::DomainSettings,
-    /// Settings that only newer versions know: shown as they are.
+    /// Settings from newer versions of covey, passed through unchanged.
     #[serde(flatten)]
     pub later: BTreeMap<String, Value>,
 }
 
-/// An item of `covey grant`: somebody who has logged in.
+/// A user who has logged in, as listed by `covey grant`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct User {
     pub name: String,
     #[serde(flatten)]
     pub rights: Option<Rights>,
-    /// Of `covey grant USER` only.
+    /// Whether the user's rights changed. Only present for `covey grant USER`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub changed: Option<bool>,
 }
 
+/// A user's role, grants and logins.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Rights {
     pub role: OpenEnum<Role>,
     /// Rights beyond those of the role.
     pub grants: BTreeSet<String>,
-    /// The first login, RFC 3339.
+    /// When the user first logged in (RFC 3339).
     pub created: String,
     /// The ids of the logins, one for each machine.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub logins: Vec<String>,
 }
 
-/// `covey token`. The client adds the token itself: only its hash was sent.
+/// The response to `covey token`. The client adds the token itself, because it only sent the hash.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Token {
     pub cell: Option<CellId>,
     pub cell_name: Option<String>,
     pub role: OpenEnum<Role>,
-    /// Of the user that it is for.
+    /// The name of the user that the token is for.
     pub name: Option<String>,
-    /// How often it can be used.
+    /// How many times the token can be used.
     pub uses: u32,
-    /// RFC 3339.
+    /// When the token expires (RFC 3339).
     pub expires: String,
-    /// The name is that of a team, and of no user yet.
+    /// Whether the name belongs to a team, and not yet to a user.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_team: bool,
 }
@@ -100,23 +102,23 @@ pub struct Token {
 /// The `role` in the documents of a token that may only read metrics.
 pub const METRICS_ROLE: &str = "metrics";
 
-/// `covey quota ls` and `covey quota capacity`.
+/// The output of `covey quota ls` and `covey quota capacity`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Quotas {
     /// When the list was made, RFC 3339.
     pub as_of: String,
     pub items: Vec<Quota>,
-    /// Of all nodes that are not gone.
+    /// The total capacity of all nodes that are not gone.
     pub capacity: Resources,
-    /// What the quotas of production and monitoring promise together.
+    /// The sum of all production and monitoring quotas.
     pub promised: Resources,
-    /// Of each owner who has jobs, or bounds of his own.
+    /// The bounds of every owner who has jobs or custom bounds.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub bounds: Vec<Bounds>,
 }
 
-/// An item of `covey quota bounds`: how much of the ledger an owner may have, and has.
+/// How much of the ledger an owner may use and currently uses, as listed by `covey quota bounds`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Bounds {
@@ -125,7 +127,7 @@ pub struct Bounds {
     pub used: Share,
 }
 
-/// What the tasks of an owner in a band may ask for together.
+/// The total resources that an owner's tasks may request in a band.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Quota {
@@ -134,14 +136,14 @@ pub struct Quota {
     pub limits: Resources,
     /// The limits of the tasks that should run.
     pub used: Resources,
-    /// RFC 3339. From then on nothing more is admitted.
+    /// When the quota expires (RFC 3339). Nothing more is admitted after that.
     pub until: Option<String>,
-    /// It was set although the cell has less than it promises.
+    /// Whether the quota was set even though it promises more than the cell has.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub forced: bool,
 }
 
-/// `covey quota set` and `covey quota rm`.
+/// The output of `covey quota set` and `covey quota rm`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct QuotaChange {
@@ -154,39 +156,40 @@ pub struct QuotaChange {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct KnownToken {
-    /// The beginning of its hash. The token itself is not stored.
+    /// A prefix of the token's hash. The token itself is not stored.
     pub id: String,
     pub role: OpenEnum<Role>,
     pub name: Option<String>,
     pub uses: u32,
     pub used: usize,
-    /// RFC 3339. Empty: it has ended, and is listed for its nodes.
+    /// When the token expires (RFC 3339). Empty if it is no longer valid and is only listed because nodes
+    /// joined with it.
     pub expires: String,
-    /// Who created it.
+    /// Who created the token.
     pub by: Option<String>,
-    /// The members that joined with it.
+    /// The members that joined with the token.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub nodes: Vec<String>,
 }
 
-/// `covey user rm` and `covey token rm`.
+/// The output of `covey user rm` and `covey token rm`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Removed {
     pub name: String,
     pub changed: bool,
-    /// The members that joined with the token. The node that was asked is the last.
+    /// The members that joined with the token. The node that received the request comes last.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub nodes: Vec<String>,
 }
 
-/// A new token with its secret, which only its maker knows.
+/// A new token including its secret, which only its creator knows.
 #[derive(Serialize, JsonSchema)]
 pub struct NewToken {
     token: String,
     role: OpenEnum<Role>,
     name: Option<String>,
-    /// RFC 3339.
+    /// When the token expires (RFC 3339).
     expires: String,
     uses: u32,
     /// The name of the cell.
@@ -194,7 +197,7 @@ pub struct NewToken {
 }
 
 impl NewToken {
-    /// `token`: its text.
+    /// Combines the token's text with the cell's response.
     pub fn new(token: String, Token { role, name, expires, uses, cell_name, .. }: Token) -> NewToken {
         NewToken { token, role, name, expires, uses, cell: cell_name }
     }

@@ -1,19 +1,19 @@
-//! Changes of jobs: `covey run`, `stop`, `restart` and `scale`.
+//! The results of changing jobs with `covey run`, `stop`, `restart` and `scale`.
 
 use placement::ids::Uid;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// `covey run`.
+/// The result of submitting a job with `covey run`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Submitted {
     pub name: String,
     pub owner: String,
     pub uid: Option<Uid>,
-    /// The number of the version that counts now.
+    /// The job's current version number.
     pub version: u64,
-    /// The version before. None: the job was created.
+    /// The previous version. Null if the job is new.
     pub was: Option<u64>,
     pub changed: bool,
     /// What the user should know about the submission, such as volumes that covey has added.
@@ -21,12 +21,12 @@ pub struct Submitted {
     pub notes: Vec<String>,
 }
 
-/// `covey run FILE FILE`.
+/// The result of submitting several jobs, as in `covey run FILE FILE`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct SubmittedAll {
     pub jobs: Vec<Submitted>,
-    /// Names of jobs of an earlier run of the same configuration, which does not describe them any more.
+    /// Names of jobs that this configuration defined in an earlier run but no longer defines.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub dropped: Vec<String>,
     /// What the user should know about the submission, such as volumes that covey has added.
@@ -34,13 +34,13 @@ pub struct SubmittedAll {
     pub notes: Vec<String>,
 }
 
-/// `covey stop`, `restart` and `scale`.
+/// The output of `covey stop`, `restart` and `scale`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Changed {
     pub name: String,
     pub owner: String,
-    /// The number of the version that counts now.
+    /// The job's current version number.
     pub version: Option<u64>,
     /// The job has a schedule.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -48,11 +48,11 @@ pub struct Changed {
     /// The job has volumes, and they are kept. Only for `stop` and `rm`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub keeps_volumes: bool,
-    /// False: it was so before.
+    /// False if the job was already in the requested state.
     pub changed: bool,
 }
 
-/// `covey stop --here`.
+/// The output of `covey stop --here`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct StoppedHere {

@@ -4,24 +4,26 @@ pub use placement::plan::{TaskChange, TaskDiff};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// `covey diff`.
+/// The output of `covey diff`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Diff {
     pub jobs: Vec<JobDiff>,
 }
 
+/// What a submission would change in one job.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct JobDiff {
     pub job: String,
     pub owner: String,
-    /// The version that counts now, and the one that the change would create. None: there is none.
+    /// The current version, while `to` is the version that the change would create. Each is null if there is
+    /// no such version.
     pub from: Option<u64>,
     pub to: Option<u64>,
     /// What changes in the job file: a list of keys with their values.
     pub changed: String,
-    /// The stages of the update, as in the job file. Empty: there is none.
+    /// The stages of the update, as in the job file. Empty if there is no update.
     pub stages: Vec<String>,
     pub tasks: Vec<TaskDiff>,
 }

@@ -1,4 +1,4 @@
-//! `covey doctor`.
+//! The output of `covey doctor`.
 
 use placement::ids::NodeId;
 use schemars::JsonSchema;
@@ -6,13 +6,14 @@ use serde::{Deserialize, Serialize};
 
 use super::{List, OpenEnum, tolerance::Tolerance};
 
+/// The diagnosis of a cell: the findings, the state of each node, and the connectivity between nodes.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Doctor {
-    /// The worst finding first.
+    /// The findings, most severe first.
     #[serde(flatten)]
     pub list: List<Finding>,
-    /// No finding is `wrong`.
+    /// True if no finding has the severity `wrong`.
     pub healthy: bool,
     /// The level of the ledger: entries and rules above it wait until every voter knows them.
     pub ledger_level: u32,
@@ -23,81 +24,84 @@ pub struct Doctor {
     pub pairs: Vec<Connection>,
 }
 
+/// A problem or observation reported by `covey doctor`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Finding {
     pub severity: OpenEnum<Severity>,
-    /// One word, for programs.
+    /// A one-word, machine-readable identifier.
     pub kind: String,
-    /// Names of the nodes that it concerns.
+    /// Names of the affected nodes.
     pub nodes: Vec<String>,
-    /// What was found: a sentence.
+    /// A description of what was found.
     pub text: String,
-    /// What follows from it.
+    /// The consequences of the finding.
     pub means: String,
-    /// What to do.
+    /// The suggested fix.
     pub hint: String,
 }
 
+/// How serious a finding is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Severity {
-    /// Somebody should do something.
+    /// A problem that requires action.
     Wrong,
-    /// Good to know.
+    /// Useful information.
     Note,
-    /// Could be better, and does no harm.
+    /// Something harmless that could be improved.
     Hint,
 }
 
-/// A member, and what it found out about itself. Where it does not answer, its findings are null.
+/// A member and its self-diagnosis. The diagnosed values are null if the node did not respond.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct ExaminedNode {
     pub id: NodeId,
     pub name: String,
     pub answers: bool,
-    /// Membership sees it.
+    /// Whether the membership protocol considers the node alive.
     pub alive: bool,
     pub voter: bool,
-    /// Absent: it is a full node.
+    /// Whether the node is a worker. Absent for a full node.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub worker: bool,
     pub placer: bool,
-    /// covey's version there.
+    /// The version of covey on the node.
     pub version: Option<String>,
-    /// The newest ledger level that it knows.
+    /// The newest ledger level that the node supports.
     pub ledger_level: Option<u32>,
-    /// The index of the last ledger entry that it has applied.
+    /// The index of the last ledger entry that the node has applied.
     pub applied: Option<u64>,
-    /// How many ledger entries it lacks.
+    /// How many ledger entries the node is behind.
     pub behind: Option<u64>,
-    /// By how much its wall clock is ahead of the asked node's.
+    /// How far the node's wall clock is ahead of the node that received the request.
     pub clock_ahead_ms: Option<i64>,
-    /// Of the file system with its data directory.
+    /// The file system that holds the node's data directory.
     pub disk: Option<Disk>,
     pub warnings: Option<Vec<Warning>>,
-    /// When its certificate expires, RFC 3339.
+    /// When the node's certificate expires (RFC 3339).
     pub certificate_ends: Option<String>,
 }
 
+/// The size and free space of a node's disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Disk {
     pub free_bytes: u64,
     pub size_bytes: u64,
-    /// Whether the kernel shares its time by weight. None: that is not known.
+    /// Whether the kernel schedules the disk's IO by weight. Absent if unknown.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub io_weights: Option<bool>,
 }
 
-/// Something that a node cannot do as it should.
+/// A warning that something on a node is not working properly.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Warning {
-    /// A sentence.
+    /// The warning message.
     pub text: String,
-    /// When it was last noticed, RFC 3339.
+    /// When the problem was last seen (RFC 3339).
     pub time: String,
 }
 
@@ -105,12 +109,12 @@ pub struct Warning {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Connection {
-    /// A node's name.
+    /// The name of the source node.
     pub from: String,
-    /// A node's name.
+    /// The name of the target node.
     pub to: String,
-    /// Round trip, in microseconds. None: it is not reached.
+    /// The round-trip time in microseconds. Null if the target is unreachable.
     pub rtt_us: Option<u64>,
-    /// Why it is not reached.
+    /// Why the target is unreachable.
     pub why: Option<String>,
 }

@@ -1,4 +1,4 @@
-//! `covey endpoints`.
+//! The output of `covey endpoints`.
 
 use std::collections::BTreeMap;
 
@@ -19,10 +19,10 @@ pub struct Endpoint {
     pub addr: String,
     /// The port on the node.
     pub port: u16,
-    /// The number of the job's version that runs.
+    /// The job version that the task is running.
     pub version: u64,
     pub ready: bool,
-    /// RFC 3339.
+    /// An RFC 3339 timestamp.
     pub since: String,
 }
 
@@ -32,10 +32,10 @@ pub struct Endpoint {
 pub struct Service {
     pub job: String,
     pub owner: String,
-    /// The job's service address. None: names do not work on this node.
+    /// The job's service address. Null if job names do not work on this node.
     pub address: Option<String>,
-    /// The numbers that clients use with the service address, by port name.
+    /// The port numbers that clients use with the service address, by port name.
     pub ports: BTreeMap<String, Option<u16>>,
-    /// By index and port name. Empty: no task is ready, or the job was stopped.
+    /// The endpoints, sorted by index and port name. Empty if no task is ready or the job was stopped.
     pub endpoints: Vec<Endpoint>,
 }

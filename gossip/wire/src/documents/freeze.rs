@@ -1,4 +1,4 @@
-//! `covey freeze` and `covey thaw`.
+//! The output of `covey freeze` and `covey thaw`.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -8,17 +8,17 @@ use serde::{Deserialize, Serialize};
 #[serde(default)]
 pub struct Frozen {
     pub since: String,
-    /// None: until `covey thaw`.
+    /// When the freeze ends. Null if it lasts until `covey thaw`.
     pub until: Option<String>,
-    /// The user who began it.
+    /// The user who froze the cell.
     pub by: Option<String>,
 }
 
-/// The answer to both commands.
+/// The response to `covey freeze` and `covey thaw`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct FreezeChanged {
-    /// None: the cell is not frozen now.
+    /// The current freeze. Null if the cell is not frozen.
     pub frozen: Option<Box<Frozen>>,
     pub changed: bool,
 }

@@ -14,55 +14,55 @@ pub struct Image {
     pub reference: String,
     pub digest: String,
     pub size_bytes: Option<u64>,
-    /// How many.
+    /// The number of layers.
     pub layers: Option<usize>,
-    /// Names of the nodes that have it.
+    /// Names of the nodes that have the image.
     pub nodes: Vec<String>,
-    /// Of `load` and `pull` only: why other nodes keep no copy.
+    /// Why other nodes did not keep a copy. Only present for `load` and `pull`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub trouble: Option<Vec<String>>,
-    /// Of `pull` only.
+    /// The number of bytes downloaded. Only present for `pull`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pulled_bytes: Option<u64>,
-    /// Of `pull` only: nodes and registries that sent something.
+    /// The nodes and registries that supplied data. Only present for `pull`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub from: Option<Vec<String>>,
 }
 
-/// What `EXPOSE` and `VOLUME` say in an image.
+/// An image's `EXPOSE` and `VOLUME` declarations.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct ImagePorts {
     pub digest: String,
-    /// For TCP or UDP.
+    /// The exposed TCP and UDP ports.
     pub ports: BTreeSet<u16>,
-    /// The directories in which it keeps data.
+    /// The directories in which the image stores data.
     pub volumes: BTreeSet<String>,
 }
 
-/// `covey image rm`.
+/// The output of `covey image rm`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct ImageRemoved {
     pub reference: String,
     pub digest: String,
     pub changed: bool,
-    /// Names of the nodes that removed it.
+    /// Names of the nodes that removed the image.
     pub nodes: Vec<String>,
-    /// Names of the nodes that did not answer.
+    /// Names of the nodes that did not respond.
     pub missing: Vec<String>,
 }
 
-/// `covey image prune`.
+/// The output of `covey image prune`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct ImagesPruned {
     #[serde(flatten)]
     pub list: List<NodePruned>,
     pub changed: bool,
-    /// On all nodes together.
+    /// The total space freed on all nodes.
     pub freed_bytes: u64,
-    /// References, or digests of images without one.
+    /// The removed images, by reference, or by digest if they have none.
     pub images: BTreeSet<String>,
 }
 
@@ -71,16 +71,16 @@ pub struct ImagesPruned {
 #[serde(default)]
 pub struct NodePruned {
     pub node: String,
-    /// References, or digests of images without one.
+    /// The removed images, by reference, or by digest if they have none.
     pub images: Vec<String>,
     /// Unused images that stay because they were loaded from files.
     pub kept: Vec<String>,
     pub freed_bytes: u64,
-    /// What went wrong: a sentence.
+    /// An error message, if something went wrong.
     pub trouble: Option<String>,
 }
 
-/// `covey image login` and `image logout`.
+/// The output of `covey image login` and `image logout`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct RegistryLogin {
@@ -89,6 +89,6 @@ pub struct RegistryLogin {
     pub changed: bool,
     /// Names of the nodes that have the credentials, or have deleted them.
     pub nodes: Vec<String>,
-    /// Names of the nodes that did not answer: they learn of it when they are back.
+    /// Names of the nodes that did not respond. They receive the change when they return.
     pub missing: Vec<String>,
 }

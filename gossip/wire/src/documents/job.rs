@@ -1,4 +1,4 @@
-//! `covey jobs` and `covey job`.
+//! The output of `covey jobs` and `covey job`.
 
 use std::collections::BTreeMap;
 
@@ -25,38 +25,40 @@ pub struct JobSummary {
     pub band: OpenEnum<Band>,
     pub priority: u32,
     pub kind: OpenEnum<Kind>,
-    /// How many tasks are wanted.
+    /// The desired number of tasks.
     pub count: u32,
     pub running: u32,
     pub pending: u32,
-    /// How many of its tasks a user has stopped by their index.
+    /// The number of tasks that a user has stopped individually.
     #[serde(skip_serializing_if = "placement::is_default")]
     pub stopped: u32,
-    /// The number of its newest version.
+    /// The job's newest version number.
     pub version: u64,
     pub state: OpenEnum<JobState>,
-    /// Why it is not simply running: a sentence.
+    /// An explanation, if the job is not running normally.
     pub reason: Option<String>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
-    /// The ports of its tasks answer clients outside the cell.
+    /// Whether the job's ports accept clients from outside the cell.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub public: bool,
-    /// Of a system job: why some nodes have no task. Sentences.
+    /// For a system job, sentences explaining why some nodes have no task.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub excluded: Vec<String>,
-    /// RFC 3339.
+    /// When the job was created (RFC 3339).
     pub created: String,
-    /// When its newest version was committed, RFC 3339.
+    /// When the job's newest version was committed (RFC 3339).
     pub changed: String,
 }
 
 impl JobSummary {
+    /// Whether the job has succeeded, failed or been stopped.
     pub fn has_ended(&self) -> bool {
         matches!(self.state.known(), Some(JobState::Succeeded | JobState::Failed | JobState::Stopped))
     }
 }
 
+/// The overall state of a job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum JobState {
@@ -64,24 +66,24 @@ pub enum JobState {
     Updating,
     Paused,
     Halted,
-    /// A task finds no node now.
+    /// A task cannot be placed at the moment.
     Waiting,
-    /// A task will find no node until somebody changes something.
+    /// A task cannot be placed until someone intervenes.
     Blocked,
     Succeeded,
     Failed,
     Stopped,
 }
 
-/// An item of `covey stack ls`: made by the command line from the list of jobs.
+/// An item of `covey stack ls`, which the CLI computes from the list of jobs.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct StackSummary {
     pub name: String,
     pub owner: String,
-    /// That of its job which most needs attention.
+    /// The state of the job in the stack that most needs attention.
     pub state: OpenEnum<JobState>,
-    /// How many tasks its jobs want, and how many run.
+    /// The desired number of tasks across the stack's jobs.
     pub count: u32,
     pub running: u32,
     pub jobs: Vec<String>,
@@ -99,27 +101,28 @@ pub struct JobDetails {
     pub read: Option<ReadVersion>,
     /// The job file of the newest version.
     pub document: Value,
-    /// Oldest first.
+    /// The job's versions, oldest first.
     pub versions: Vec<JobVersion>,
     pub tasks: Vec<Task>,
     pub settled: Settled,
-    /// The update that is open, or the last one.
+    /// The update in progress, or else the most recent one.
     pub update: Option<JobUpdate>,
-    /// How many of its tasks are down since they were preempted, by the preempting job (`OWNER/NAME`).
+    /// The number of tasks that are down because of preemption, by preempting job (`OWNER/NAME`).
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub preempted_by: BTreeMap<String, u32>,
-    /// How many indexes have succeeded. Of batch jobs only.
+    /// The number of tasks that have succeeded. Only present for batch jobs.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub succeeded: Option<usize>,
-    /// Of a job with a schedule.
+    /// The job's schedule, if it has one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub schedule: Option<super::schedule::JobSchedule>,
-    /// The job has ended, and this is kept instead of its document and versions.
+    /// The summary that replaces the document and versions of a job that has ended.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub summary: Option<placement::ledger::Summary>,
 }
 
-/// As much of `JobDetails` as a reader needs who waits for the job: its tasks may be thousands.
+/// The part of `JobDetails` needed to wait for a job. It leaves out the tasks, of which there may be
+/// thousands.
 #[derive(Debug, Clone, Deserialize)]
 pub struct JobSettled {
     pub settled: Settled,
@@ -133,15 +136,15 @@ pub struct JobSettled {
 #[serde(default)]
 pub struct JobVersion {
     pub version: u64,
-    /// When it was committed, RFC 3339.
+    /// When the version was committed (RFC 3339).
     pub time: String,
-    /// Who submitted it.
+    /// Who submitted the version.
     pub by: Option<Principal>,
     /// The digest of each image, by the name in the job file.
     pub images: BTreeMap<String, String>,
     /// The job file.
     pub document: Value,
-    /// The configuration that it was rendered from (`covey render`).
+    /// The configuration that the version was rendered from (`covey render`).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub origin: Option<Origin>,
 }
@@ -153,31 +156,33 @@ pub struct JobUpdate {
     pub from: u64,
     pub to: u64,
     pub state: OpenEnum<UpdateState>,
-    /// How it stands: a sentence.
+    /// A sentence describing the update's progress.
     pub text: String,
-    /// Why it was halted or went back.
+    /// Why the update was halted or rolled back.
     pub why: Option<String>,
-    /// The index that had failed when it went back. `covey logs --previous JOB/INDEX` shows its output.
+    /// The index of the task that had failed when the update was rolled back. `covey logs --previous
+    /// JOB/INDEX` shows its output.
     pub failed: Option<u32>,
-    /// The number of the present stage, from 1. Beyond `stages`: the remaining tasks follow.
+    /// The current stage, counting from 1. A number past the end of `stages` means that the remaining tasks
+    /// are being updated.
     pub stage: u32,
-    /// As in the job file.
+    /// The stages, as written in the job file.
     pub stages: Vec<String>,
-    /// How many tasks are to have the new version.
+    /// How many tasks have been released to run the new version.
     pub released: u32,
-    /// When the wait ends, or when the update is given up if it makes no progress, RFC 3339.
+    /// When the current wait ends, or when the update times out unless it makes progress (RFC 3339).
     pub until: Option<String>,
     pub unavailable: Unavailable,
 }
 
-/// The tasks of a job that are down, whatever for.
+/// The tasks of a job that are down for any reason.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Unavailable {
-    /// How many may be taken down at a time.
+    /// How many tasks may be taken down at once.
     pub max: u32,
     pub now: u32,
-    /// The first of them, with the reasons.
+    /// The first few unavailable tasks, each with its reason.
     pub by: Vec<String>,
 }
 
@@ -187,52 +192,54 @@ pub struct Unavailable {
 pub struct HistoryItem {
     pub version: u64,
     pub state: OpenEnum<VersionState>,
-    /// Who submitted it.
+    /// Who submitted the version.
     pub by: Option<Principal>,
-    /// When it was committed, RFC 3339.
+    /// When the version was committed (RFC 3339).
     pub time: String,
-    /// The node through which it was submitted. None: unknown, or not in the cell any more.
+    /// The node through which the version was submitted. Null if that node is unknown or has left the cell.
     pub node: Option<String>,
-    /// What it changes of the version before: a list of keys with their values.
+    /// The changes from the previous version, as a list of keys and values.
     pub changed: String,
-    /// Why it was taken back.
+    /// Why the version was rolled back.
     pub reason: Option<String>,
-    /// Whether it ran as it should, so that the job can go back to it.
+    /// Whether the version ran successfully, so that the job can be rolled back to it.
     pub passed: bool,
     /// The job file.
     pub document: Value,
 }
 
+/// The state of a version in a job's history.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum VersionState {
     Running,
-    /// An update to it is open.
+    /// An update to this version is in progress.
     Updating,
     Replaced,
     TakenBack,
 }
 
-/// Whether a job is as its newest version asks.
+/// Whether a job has reached the state that its newest version describes.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Settled {
     pub state: OpenEnum<SettledState>,
-    /// What is missing: a sentence.
+    /// Why the job has not settled.
     pub reason: Option<String>,
 }
 
+/// Whether a job has settled or still can.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum SettledState {
     Yes,
     NotYet,
-    /// It will not settle by itself.
+    /// The job will not settle without intervention.
     Never,
 }
 
 impl Settled {
-    /// Whether waiting has an end: it is settled, or never will be.
+    /// Whether a client can stop waiting, because the job has settled or never will.
     pub fn is_decided(&self) -> bool {
         self.state.is(SettledState::Yes) || self.state.is(SettledState::Never)
     }
@@ -257,10 +264,12 @@ impl JobDetails {
         }
     }
 
-    /// Checks that `user` can change single values of the document. `again`: also if the job has ended.
+    /// Checks that `user` can change individual values in the job's document. With `again`, a job that has
+    /// ended is accepted too.
     ///
     /// # Errors
-    /// `conflict`: it has ended, or is a scheduled run. `denied`: the answer lacks the document.
+    /// Fails with `conflict` if the job has ended or is a scheduled run, and with `denied` if the response
+    /// does not include the document.
     pub fn check_settable(&self, name: &str, user: &str, again: bool) -> Result<(), Refusal> {
         let base = placement::ids::base_name(name);
         if base != name {
@@ -286,7 +295,7 @@ impl JobDetails {
             return Err(Refusal::new(ErrorCode::Denied, message, Some(&hint)));
         }
         if self.job.has_ended() && !again {
-            let hint = "with --again it is created anew with these values, and all its tasks run again";
+            let hint = "with --again it is recreated with these values, and all its tasks run again";
             return Err(Refusal::new(ErrorCode::Conflict, format_args!("{name} has ended"), Some(hint)));
         }
         Ok(())

@@ -1,4 +1,4 @@
-//! `covey nodes`, and changes of nodes.
+//! The output of `covey nodes` and of the commands that change nodes.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,41 +17,42 @@ use super::OpenEnum;
 pub struct Node {
     pub id: NodeId,
     pub name: String,
-    /// `IP:PORT`, where membership sees it or saw it last.
+    /// The node's current or last known address, as `IP:PORT`.
     pub addr: Option<String>,
     pub state: OpenEnum<NodeState>,
     pub admin: OpenEnum<AdminState>,
-    /// It acts as the placer.
+    /// Whether the node is the placer.
     pub placer: bool,
-    /// It votes in the ledger's quorum.
+    /// Whether the node votes in the ledger's quorum.
     pub voter: bool,
-    /// It is trusted less: it has only what its own tasks need, and never votes. Absent: it is a full node.
+    /// Whether the node is a worker: a less trusted node that only gets what its own tasks need and never
+    /// votes. Absent for a full node.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub worker: bool,
-    /// Those that the node detects, and over them those that operators set.
+    /// The labels that the node detects, overridden by the labels that operators set.
     pub labels: BTreeMap<String, String>,
-    /// covey's version there. None until the node's first report.
+    /// The version of covey on the node. Null until its first report.
     pub version: Option<String>,
-    /// None until the node's first report.
+    /// The node's capacity. Null until its first report.
     pub capacity: Option<Resources>,
-    /// Sum of the limits of its tasks.
+    /// The sum of the limits of the node's tasks.
     pub limits: Resources,
-    /// Sum of the reservations of its tasks.
+    /// The sum of the reservations of the node's tasks.
     pub reserved: Resources,
     pub usage: Resources,
-    /// The most that its tasks are predicted to use. None without a prediction.
+    /// The predicted peak usage of the node's tasks, if there is a prediction.
     pub predicted: Option<Resources>,
-    /// How many of a thousand earlier predictions came true, by resource.
+    /// The share of past predictions that held, in thousandths, by resource.
     pub confidence_permille: Option<Resources>,
     pub available: Allocatable,
-    /// Kept free for prod, beyond `predicted`.
+    /// Headroom kept for prod tasks, on top of `predicted`.
     pub prod_reserve: Resources,
     /// Resources of which the node has less than it keeps for prod, with the amount that it keeps.
     pub short: Resources,
-    /// How many tasks hold resources there.
+    /// The number of tasks that hold resources on the node.
     pub tasks: u32,
     pub volumes: Vec<NodeVolumes>,
-    /// None: it is not being drained.
+    /// The state of the drain. Absent unless the node is being drained.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub drain: Option<Drain>,
 }
@@ -62,42 +63,45 @@ pub struct Node {
 pub struct Drain {
     /// When the tasks that have not moved are stopped, RFC 3339.
     pub deadline: Option<String>,
-    /// One task for each of the first jobs that cannot leave now.
+    /// A sample of the tasks that cannot move at the moment: one each from the first few jobs.
     pub blocked: Vec<BlockedTask>,
 }
 
+/// A task that is holding up a drain.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct BlockedTask {
     pub job: String,
     pub owner: String,
     pub index: u32,
-    /// Its obstacles.
+    /// Why the task cannot move.
     pub text: String,
 }
 
+/// Whether a node is reachable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum NodeState {
     Alive,
-    /// It does not answer, and the placer has not given it up yet.
+    /// The node is not responding, but the placer has not declared it gone yet.
     Suspect,
     Gone,
 }
 
+/// The administrative state of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum AdminState {
     Active,
-    /// Its tasks move to other nodes.
+    /// The node's tasks are moving to other nodes.
     Draining,
-    /// No task is left there.
+    /// No tasks are left on the node.
     Drained,
-    /// Its machine is shutting down, or was shut down. The node is active again when its agent starts.
+    /// The machine is shutting down or has shut down. The node becomes active again when its agent starts.
     Shutdown,
 }
 
-/// What a task may still ask for, by its band.
+/// The resources still available to a new task, depending on its band.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Allocatable {
@@ -115,35 +119,35 @@ pub struct NodeVolumes {
     pub job: String,
     pub index: u32,
     pub names: BTreeSet<String>,
-    /// Disk that they take, as last measured.
+    /// The disk space used by the volumes, as last measured.
     pub bytes: u64,
 }
 
-/// `covey label`.
+/// The output of `covey label`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Labelled {
     pub id: NodeId,
     pub name: String,
-    /// All that operators have set. None: the node has been removed meanwhile.
+    /// All labels set by operators. Null if the node has since been removed.
     pub labels: Option<BTreeMap<String, String>>,
     pub changed: bool,
 }
 
-/// `covey node promote`, `demote` and `capacity`.
+/// The output of `covey node promote`, `demote` and `capacity`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct RoleChanged {
     pub id: NodeId,
     pub name: String,
-    /// It is a worker now.
+    /// Whether the node is now a worker.
     pub worker: bool,
-    /// The most that a worker counts with.
+    /// The upper limit on the capacity that a worker is credited with.
     pub capacity: Option<Resources>,
     pub changed: bool,
 }
 
-/// `covey drain` and `covey undrain`.
+/// The output of `covey drain` and `covey undrain`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Drained {
@@ -151,41 +155,43 @@ pub struct Drained {
     pub name: String,
     pub draining: bool,
     pub changed: bool,
-    /// What the loss of one more node would mean while this one is off: a sentence.
+    /// What would happen if another node failed while this one is offline.
     pub next_loss: Option<String>,
-    /// None: it is not being drained.
+    /// The state of the drain. Absent unless the node is being drained.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub drain: Option<Drain>,
 }
 
-/// `covey node rm`.
+/// The output of `covey node rm`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 #[schemars(rename = "NodeRemoved")]
 pub struct Removed {
-    /// None: the same request had removed it before.
+    /// The node's id. Null if an earlier attempt of the same request already removed it.
     pub id: Option<NodeId>,
     pub name: String,
     pub changed: bool,
-    /// It was removed by force, and had the key of the cell's authority: `covey cell rotate` replaces that.
+    /// Whether the node was forcibly removed while it held the key of the cell's authority. `covey cell
+    /// rotate` replaces the key.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub had_key: bool,
-    /// The tasks whose volumes are on the removed machine, as `OWNER/JOB/INDEX`. They do not start without them.
+    /// The tasks whose volumes are on the removed machine, as `OWNER/JOB/INDEX`. These tasks do not start
+    /// without their volumes.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub volumes: Vec<String>,
 }
 
-/// `covey leave`.
+/// The output of `covey leave`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Left {
     pub id: NodeId,
     pub name: String,
-    /// How many tasks ended with the agent, as they had not moved within the deadline.
+    /// The number of tasks that were stopped with the agent because they had not moved by the deadline.
     pub ended: usize,
 }
 
-/// `covey node shutdown`.
+/// The output of `covey node shutdown`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct ShutDown {
@@ -194,14 +200,14 @@ pub struct ShutDown {
     pub stopped: usize,
 }
 
-/// `covey node prune`.
+/// The output of `covey node prune`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Pruned {
     pub id: NodeId,
     pub name: String,
     pub changed: bool,
-    /// What was ended.
+    /// The orphans that were cleaned up.
     pub items: Vec<Orphan>,
 }
 
@@ -212,7 +218,7 @@ pub struct Orphan {
     pub node: NodeId,
     /// The data directory, as that node's agent named it.
     pub dir: String,
-    /// How many.
+    /// The number of containers.
     pub containers: u64,
 }
 

@@ -1,4 +1,4 @@
-//! `covey recover`.
+//! The output of `covey recover`.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -9,15 +9,15 @@ use serde::{Deserialize, Serialize};
 pub struct Recovered {
     /// The cell's name.
     pub cell: String,
-    /// The new cell generation. None: nothing was done yet.
+    /// The new cell generation. Null if the recovery has not been carried out yet.
     pub generation: Option<u64>,
     /// The name of the node with the newest copy of the ledger.
     pub copy_of: String,
-    /// The index of that copy's last entry.
+    /// The index of the last entry in the newest copy of the ledger.
     pub applied: u64,
-    /// The time of that entry, RFC 3339. Later changes are missing.
+    /// The time of the last recovered entry (RFC 3339). Any later changes are missing.
     pub last_change: String,
-    /// Names of the nodes that have answered, the recovering one included.
+    /// Names of the nodes that responded, including the one that performs the recovery.
     pub heard: Vec<String>,
     /// Names of the nodes that strict singletons wait for.
     pub unheard: Vec<String>,
@@ -25,30 +25,30 @@ pub struct Recovered {
     pub off: Vec<String>,
     /// The cell gets a new certificate authority.
     pub new_authority: bool,
-    /// With a new authority: the command that each other node needs.
+    /// The command to run on every other node, if the cell gets a new authority.
     pub command: Option<String>,
-    /// With a new authority: the secrets that must be set again, as `OWNER/NAME`.
+    /// The secrets (`OWNER/NAME`) that must be set again, if the cell gets a new authority.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub lost_secrets: Vec<String>,
 }
 
-/// `covey recover adopt`, `covey recover drop`, and `covey recover --off` after a recovery.
+/// The output of `covey recover adopt`, `covey recover drop`, and `covey recover --off` after a recovery.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Resolved {
-    /// The nodes or changes that were decided on.
+    /// The nodes or changes that were resolved.
     pub names: Vec<String>,
     /// Names of the nodes that strict singletons still wait for.
     pub unheard: Vec<String>,
     pub changed: bool,
 }
 
-/// `covey recover trust`.
+/// The output of `covey recover trust`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Trusted {
     /// The node's name.
     pub name: String,
-    /// The fingerprint of the authority that it trusts now.
+    /// The fingerprint of the authority that the node now trusts.
     pub authority: String,
 }

@@ -1,4 +1,4 @@
-//! `covey cell rotate`.
+//! The output of `covey cell rotate`.
 
 use placement::ledger::RotationStage;
 use schemars::JsonSchema;
@@ -10,13 +10,13 @@ use super::OpenEnum;
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Rotation {
-    /// Each rotation has a higher one. 0: there was none.
+    /// An id that increases with each rotation, or 0 if there has been none.
     pub id: u64,
     pub stage: Option<OpenEnum<RotationStage>>,
-    /// The admin who has started it.
+    /// The admin who started the rotation.
     pub by: Option<String>,
     pub started: Option<String>,
-    /// In the stage `switch`: until then at least the old authority is accepted.
+    /// During the `switch` stage, the old authority is accepted at least until this time.
     pub grace_ends: Option<String>,
     pub ended: Option<String>,
     /// The fingerprint of the new authority.

@@ -9,15 +9,16 @@ use super::{OpenEnum, job::JobState};
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct JobSchedule {
-    /// As in the job file.
+    /// The cron expression, as written in the job file.
     pub cron: String,
     pub timezone: String,
     pub paused: bool,
-    /// The first time without a run. It is in the past while it waits for an earlier run.
+    /// The next scheduled time that has no run yet. It is in the past while the schedule waits for an earlier
+    /// run.
     pub next: Option<String>,
-    /// Oldest first.
+    /// The runs, oldest first.
     pub runs: Vec<ScheduledRun>,
-    /// The last times that got no run, oldest first.
+    /// The most recently skipped times, oldest first.
     pub skipped: Vec<SkippedTimes>,
 }
 
@@ -25,23 +26,23 @@ pub struct JobSchedule {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct ScheduledRun {
-    /// Its name: `NAME.NUMBER`.
+    /// The run's job name, `NAME.NUMBER`.
     pub job: String,
     pub number: u64,
-    /// The time that it is for.
+    /// The time for which the run was scheduled.
     pub time: String,
-    /// It was started by `covey trigger`.
+    /// Whether the run was started by `covey trigger`.
     pub manual: bool,
     pub version: u64,
     pub state: OpenEnum<JobState>,
     pub reason: Option<String>,
-    /// How long after its time it was created.
+    /// How long after its scheduled time the run was created.
     pub delay_ms: u64,
-    /// None: it has not ended.
+    /// How long the run took. Null if it has not ended.
     pub duration_ms: Option<u64>,
 }
 
-/// Consecutive times without a run.
+/// A range of consecutive scheduled times that were skipped.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct SkippedTimes {

@@ -1,4 +1,4 @@
-//! `covey tasks` and `covey task`.
+//! The output of `covey tasks` and `covey task`.
 
 use std::collections::BTreeMap;
 
@@ -19,49 +19,49 @@ pub struct Task {
     pub job: String,
     pub owner: String,
     pub index: u32,
-    /// Of the job.
+    /// The job's uid.
     pub uid: Option<Uid>,
-    /// Never goes back. None: it has not been placed yet.
+    /// The task's generation, which never decreases. Null if the task has not been placed yet.
     pub generation: Option<Generation>,
     pub state: OpenEnum<State>,
-    /// It is `pending` because a user has stopped it.
+    /// Whether the task is `pending` because a user stopped it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub stopped: bool,
-    /// The name of the node where it is, or was last.
+    /// The name of the task's current or most recent node.
     pub node: Option<String>,
-    /// The container's init, as the host sees it.
+    /// The host process id of the container's init process.
     pub pid: Option<u32>,
     /// Port numbers by name.
     pub ports: BTreeMap<String, u16>,
-    /// Its own address in the node's private network.
+    /// The task's address in the node's private network.
     pub address: Option<String>,
-    /// The name of the alloc set in which it runs.
+    /// The name of the alloc set that the task runs in.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub alloc: Option<String>,
     /// Restarts in place, within this generation.
     pub restarts: u32,
-    /// The number of the job's version that runs, or would.
+    /// The job version that the task runs or would run.
     pub version: u64,
-    /// `NAME@sha256:…`.
+    /// The image, as `NAME@sha256:…`.
     pub image: String,
-    /// By its health checks. None: there is none, or no result yet.
+    /// The result of the health checks. Null if the task has no checks or no result yet.
     pub healthy: Option<bool>,
-    /// It runs and every check of it passes.
+    /// Whether the task is running and passes all its checks.
     pub ready: bool,
-    /// For how many more milliseconds it must run before it counts as settled: a service's task without health checks.
+    /// For a service task without health checks, how many more milliseconds it must run to count as settled.
     pub settling_ms: Option<u64>,
-    /// When its state last changed, RFC 3339.
+    /// When the task's state last changed (RFC 3339).
     pub since: Option<String>,
-    /// Why it is in this state: a sentence.
+    /// Why the task is in this state.
     pub reason: Option<String>,
     /// How the last run ended.
     pub exit: Option<Exit>,
     pub limit: Resources,
     pub reservation: Resources,
     pub usage: Resources,
-    /// Waiting and throttling. None: not measured yet.
+    /// How much the task waits for resources and is throttled. Null until measured.
     pub pressure: Option<ResourcePressure>,
-    /// How many of its processes the kernel killed for want of memory in the present run.
+    /// The number of processes that were OOM-killed during the current run.
     pub oom_kills: u64,
 }
 

@@ -23,9 +23,9 @@ pub struct Tolerance {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Gap {
     pub kind: OpenEnum<GapKind>,
-    /// The names of the nodes that it concerns.
+    /// The names of the affected nodes.
     pub nodes: Vec<String>,
-    /// A description for people.
+    /// A human-readable description.
     pub text: String,
 }
 

@@ -10,32 +10,32 @@ use super::OpenEnum;
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Upgrade {
-    /// Later upgrades have higher ones. 0: none.
+    /// An id that increases with each upgrade, or 0 if there has been none.
     pub id: u64,
     pub state: OpenEnum<UpgradeState>,
-    /// The version that the nodes get.
+    /// The target version.
     pub version: Option<String>,
-    /// The digests of its binaries.
+    /// The digests of the target version's binaries.
     pub digests: Vec<String>,
-    /// Who has started it.
+    /// Who started the upgrade.
     pub by: Option<String>,
-    /// When, RFC 3339.
+    /// When the upgrade started (RFC 3339).
     pub started: Option<String>,
-    /// Why it has failed.
+    /// Why the upgrade failed.
     pub reason: Option<String>,
-    /// In a plan by turns, else by name.
+    /// The nodes, sorted by turn in a plan and by name otherwise.
     pub nodes: Vec<UpgradedNode>,
     /// The level of the ledger.
     pub ledger_level: u32,
     /// The newest level that `version` knows.
     pub version_level: Option<u32>,
-    /// Only in a plan: tasks that may not outlast the restart of their agent.
+    /// Warnings about tasks that may not survive their agent's restart. Only set in a plan.
     pub warnings: Vec<String>,
     /// Whether the request has changed anything.
     pub changed: bool,
 }
 
-/// Whether an upgrade goes on, or how it has ended.
+/// Whether an upgrade is in progress, or how it ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum UpgradeState {
@@ -54,27 +54,27 @@ pub enum UpgradeState {
 pub struct UpgradedNode {
     pub name: String,
     pub state: OpenEnum<UpgradedNodeState>,
-    /// Only in a plan: its turn, from 1. Nodes of one turn change together.
+    /// The node's turn, counting from 1. Nodes in the same turn are upgraded together. Only set in a plan.
     pub turn: Option<u32>,
-    /// Only in a plan: `placer` or `voter`.
+    /// The node's role, `placer` or `voter`. Only set in a plan.
     pub role: Option<String>,
-    /// Only in a plan.
+    /// The node's rack. Only set in a plan.
     pub rack: Option<String>,
-    /// Only in a plan: the version that it runs.
+    /// The version that the node is running. Only set in a plan.
     pub version: Option<String>,
 }
 
-/// How far a node is.
+/// A node's progress in an upgrade.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum UpgradedNodeState {
     Waiting,
-    /// It fetches the binary, restarts, or is being watched.
+    /// The node is fetching the binary, restarting, or under observation.
     Switching,
     Done,
-    /// The upgrade has ended in its turn.
+    /// The upgrade ended during this node's turn.
     Stopped,
-    /// It has had no turn.
+    /// The node did not get a turn.
     Skipped,
 }
 

@@ -1,4 +1,4 @@
-//! `covey usage` and `covey top`: limits, reservations and use.
+//! The output of `covey usage` and `covey top`: limits, reservations and usage.
 
 use std::collections::BTreeMap;
 
@@ -12,10 +12,10 @@ use serde::{Deserialize, Serialize};
 
 use super::{Coverage, OpenEnum, node::Allocatable};
 
-/// `covey usage`.
+/// The output of `covey usage`.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Usage {
-    /// RFC 3339.
+    /// When the report was assembled (RFC 3339).
     #[serde(default)]
     pub as_of: String,
     #[serde(flatten)]
@@ -24,12 +24,12 @@ pub struct Usage {
     pub items: UsageItems,
     #[serde(flatten)]
     pub cell: CellUsage,
-    /// How many nodes answered.
+    /// The number of nodes that responded.
     #[serde(default)]
     pub nodes: usize,
 }
 
-/// The items, with the field `by` that says what they are.
+/// The usage items. The `by` field says how they are grouped.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "by", content = "items", rename_all = "snake_case")]
 pub enum UsageItems {
@@ -46,11 +46,11 @@ impl Default for UsageItems {
     }
 }
 
-/// `covey top`.
+/// The output of `covey top`.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Top {
-    /// RFC 3339.
+    /// When the report was assembled (RFC 3339).
     pub as_of: String,
     #[serde(flatten)]
     pub coverage: Coverage,
@@ -61,7 +61,7 @@ pub struct Top {
     pub tasks: Vec<TaskUsage>,
 }
 
-/// Sums over the nodes that answered.
+/// Totals across the nodes that responded.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct CellUsage {
@@ -72,7 +72,7 @@ pub struct CellUsage {
     pub total: BandsUsage,
     pub capacity: Resources,
     pub available: Allocatable,
-    /// Kept free for prod, beyond what tasks are predicted to use.
+    /// Headroom kept for prod tasks, on top of the predicted usage.
     pub prod_reserve: Resources,
 }
 
@@ -80,24 +80,24 @@ pub struct CellUsage {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Share {
-    /// How many.
+    /// The number of tasks.
     pub tasks: u32,
     pub limit: Resources,
     pub reservation: Resources,
-    /// Null where nobody has measured yet.
+    /// Usage by resource. A value is null until it has been measured.
     pub usage: BTreeMap<String, Option<u64>>,
-    /// Limit less reservation: what others may use meanwhile.
+    /// The limit minus the reservation, which other tasks may use in the meantime.
     pub reclaimed: Resources,
 }
 
 impl Share {
-    /// How much is used. None: nobody has measured yet.
+    /// Returns the usage of `resource`, or `None` if it has not been measured yet.
     pub fn used(&self, resource: &str) -> Option<u64> {
         self.usage.get(resource).copied().flatten()
     }
 }
 
-/// Of several bands.
+/// The combined usage of several bands.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct BandsUsage {
@@ -107,6 +107,7 @@ pub struct BandsUsage {
     pub notice: Notice,
 }
 
+/// The usage of all tasks in one band.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct BandUsage {
@@ -116,10 +117,11 @@ pub struct BandUsage {
     pub share: Share,
     pub evicted: Evictions,
     pub notice: Notice,
-    /// None where no node tells.
+    /// The band's resource pressure. Null if no node reports it.
     pub pressure: Option<ResourcePressure>,
 }
 
+/// The usage of all tasks of one owner.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct OwnerUsage {
@@ -128,6 +130,7 @@ pub struct OwnerUsage {
     pub share: Share,
 }
 
+/// The usage of all tasks of one job.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct JobUsage {
@@ -138,6 +141,7 @@ pub struct JobUsage {
     pub share: Share,
 }
 
+/// The usage of one task.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct TaskUsage {
@@ -152,6 +156,7 @@ pub struct TaskUsage {
     pub share: Share,
 }
 
+/// The capacity and usage of one node.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct NodeUsage {
@@ -161,14 +166,14 @@ pub struct NodeUsage {
     pub share: Share,
     pub capacity: Resources,
     pub available: Allocatable,
-    /// Kept free for prod, beyond `predicted`.
+    /// Headroom kept for prod tasks, on top of `predicted`.
     pub prod_reserve: Resources,
-    /// By band.
+    /// Resource pressure by band.
     pub pressure: BTreeMap<String, ResourcePressure>,
-    /// The most that its tasks are predicted to use. None without a prediction.
+    /// The predicted peak usage of the node's tasks, if there is a prediction.
     pub predicted: Option<Resources>,
-    /// Why: the highest measured usage, the part of `predicted` that is there because tasks are young, and for how many
-    /// seconds their jobs were measured. The rest is a margin.
+    /// The highest measured usage. `predicted` consists of this value, an allowance for recently started
+    /// tasks (`untested`), and a margin. `observed_s` is how many seconds the tasks' jobs were measured.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub measured: Option<Resources>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -180,28 +185,30 @@ pub struct NodeUsage {
     pub idle_cpu_milli: Option<u64>,
 }
 
-/// Runs that the cell ended for its own reasons.
+/// Counts of runs that the cell evicted.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Evictions {
-    /// In the last hour.
+    /// Evictions in the last hour.
     pub hour: u32,
-    /// In the last day.
+    /// Evictions in the last day.
     pub day: u32,
-    /// By cause: every ending that nobody asked for, a task's own faults too. The sums above are without those.
+    /// All unrequested terminations, by cause. Unlike `hour` and `day`, this includes failures of the tasks
+    /// themselves.
     pub causes: BTreeMap<String, EvictionCount>,
 }
 
+/// The number of runs that ended for one cause.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct EvictionCount {
-    /// In the last hour.
+    /// The count for the last hour.
     pub hour: u32,
-    /// In the last day.
+    /// The count for the last day.
     pub day: u32,
 }
 
-/// Whether runs had time to end when they were told to, within the last day.
+/// How often runs had time to shut down gracefully during the last day.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Notice {
@@ -210,11 +217,12 @@ pub struct Notice {
     pub causes: BTreeMap<String, NoticeCount>,
 }
 
+/// How many runs were told to stop, and how many of them had enough time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct NoticeCount {
     /// Runs that got SIGTERM.
     pub terminated: u32,
-    /// Of these, those that ended by themselves then, or had their whole grace before SIGKILL.
+    /// The terminated runs that exited on their own or got their full grace period before SIGKILL.
     pub with_full_grace: u32,
 }

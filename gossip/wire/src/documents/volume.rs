@@ -1,4 +1,4 @@
-//! Volumes.
+//! The output of the `covey volume` commands.
 
 use std::collections::BTreeSet;
 
@@ -18,21 +18,23 @@ pub struct Volumes {
     pub volumes: NodeVolumes,
     /// The node's name.
     pub node: String,
-    /// Of the node.
+    /// The node's state.
     pub state: OpenEnum<NodeState>,
     /// The names of the volumes that no active job mounts. `covey volume prune` deletes these.
     pub unused: BTreeSet<String>,
-    /// The stack to which they belong.
+    /// The stack that the volumes belong to.
     pub stack: Option<String>,
-    /// The task that had them before it got other volumes, as `JOB/INDEX`.
+    /// For volumes that were set aside, the task that they belonged to, as `JOB/INDEX`.
     pub set_aside_from: Option<String>,
-    /// Only the ledger knows of them, so their size is unknown. If the node is alive, they are missing there.
+    /// Whether the volumes are only known from the ledger, so that their size is unknown. If the node is
+    /// alive, this means that they are missing from it.
     pub unreported: bool,
-    /// Their node is not a member of the cell. Deleting them only deletes the record.
+    /// Whether the volumes are on a node outside the cell. In that case, deleting them only deletes the
+    /// record.
     pub outside_cell: bool,
 }
 
-/// `covey volume rm`.
+/// The output of `covey volume rm`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct VolumesRemoved {
@@ -42,7 +44,7 @@ pub struct VolumesRemoved {
     pub owner: String,
     pub index: u32,
     pub changed: bool,
-    /// On all nodes together.
+    /// The total space freed on all nodes.
     pub freed_bytes: u64,
 }
 
@@ -58,21 +60,21 @@ pub struct NodeVolumesRemoved {
     pub outside_cell: bool,
 }
 
-/// `covey volume start-empty` and `covey volume rename`.
+/// The output of `covey volume start-empty` and `covey volume rename`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct VolumesRenamed {
-    /// The task that had the volumes.
+    /// The owner of the task that had the volumes.
     pub owner: String,
     pub job: String,
     pub index: u32,
-    /// The node that has them.
+    /// The node that has the volumes.
     pub node: String,
-    /// Their new name, as `JOB/INDEX`. Null if their node was removed from the cell.
+    /// The new name of the volumes, as `JOB/INDEX`. Null if their node was removed from the cell.
     pub new_name: Option<String>,
 }
 
-/// `covey volume files`, and what `covey volume rm-files` has deleted.
+/// The files that `covey volume files` lists or `covey volume rm-files` has deleted.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct VolumeFiles {
@@ -87,12 +89,12 @@ pub struct VolumeFiles {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct VolumeFile {
-    /// Relative to the volume.
+    /// The path relative to the volume.
     pub path: String,
     pub directory: bool,
-    /// The disk space that it takes, with its content.
+    /// The disk space used, including a directory's contents.
     pub bytes: u64,
-    /// RFC 3339.
+    /// The modification time (RFC 3339).
     pub modified: String,
 }
 

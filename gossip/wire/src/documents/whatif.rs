@@ -1,3 +1,3 @@
-//! `covey whatif`.
+//! The output of `covey whatif`.
 
 pub use placement::whatif::{More, Outcome, TaskOutcome, WhatIf};

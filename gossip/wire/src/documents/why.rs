@@ -1,4 +1,4 @@
-//! `covey why`.
+//! The output of `covey why`.
 
 use placement::task::State;
 pub use placement::why::{Fit, Fix};
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{List, OpenEnum};
 
-/// `covey why JOB`: the tasks, and the job's name.
+/// The output of `covey why JOB`: problems with the job's tasks and with reaching the job by name.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct WhyJob {
@@ -17,20 +17,21 @@ pub struct WhyJob {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Vec<NameProblem>")]
     pub names: Option<Vec<NameProblem>>,
-    /// Of a system job: why some nodes have no task. Sentences.
+    /// For a system job, sentences explaining why some nodes have no task.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Vec<String>")]
     pub excluded: Option<Vec<String>>,
 }
 
+/// A reason why a job cannot be reached by its name.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct NameProblem {
-    /// A sentence.
+    /// A description of the problem.
     pub text: String,
-    /// Names of the nodes that it concerns. None: it concerns all.
+    /// Names of the affected nodes. Empty if all nodes are affected.
     pub nodes: Vec<String>,
-    /// What mends it.
+    /// How to fix the problem.
     pub hint: String,
 }
 
@@ -42,21 +43,22 @@ pub struct Why {
     pub owner: String,
     pub index: u32,
     pub state: OpenEnum<State>,
-    /// A sentence.
+    /// Why the task is in this state.
     pub reason: Option<String>,
     pub obstacles: Vec<Obstacle>,
-    /// Cheapest first.
+    /// Possible fixes, cheapest first.
     pub fixes: Vec<Fix>,
     /// The search for fixes ended early: there may be more.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub timed_out: bool,
 }
 
+/// A reason why a task cannot run.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Obstacle {
-    /// A sentence.
+    /// A description of the obstacle.
     pub text: String,
-    /// Names of the nodes that it concerns. None: it concerns all.
+    /// Names of the affected nodes. Empty if all nodes are affected.
     pub nodes: Vec<String>,
 }

@@ -29,8 +29,9 @@ use crate::exec::WindowSize;
 use crate::exec::message::{self, ExecRequest, HelperMessage, Operation};
 use crate::seccomp::Filter;
 
-/// The namespaces that a container may have, in the order in which they are entered: mounts late, since the host's
-/// files are hidden then; users last, since the host's privileges are lost.
+/// The namespaces that a container may have, in the order in which they are entered. The mount namespace
+/// comes late because it hides the host's files, and the user namespace comes last because it drops the
+/// host's privileges.
 const NAMESPACES: [(&str, CloneFlags); 6] = [
     ("cgroup", CloneFlags::CLONE_NEWCGROUP),
     ("ipc", CloneFlags::CLONE_NEWIPC),
@@ -103,7 +104,7 @@ impl<'a> ContainerEntry<'a> {
         procs.join().step("enter the container's cgroups")?;
         self.set_limits();
         for fd in &fds {
-            // So that the container's user can open /dev/stdout.
+            // The container's user must own the pipe to be able to open /dev/stdout.
             set_owner(fd.as_fd(), self.host_uid).step("change the owner of the command's pipe")?;
         }
         for (name, kind, file) in std::mem::take(&mut self.namespaces) {
@@ -130,16 +131,19 @@ impl<'a> ContainerEntry<'a> {
                 let owner = (self.user.uid, self.user.gid);
                 self.drop_privileges()?;
                 report.done();
+                // Linux releases the descriptor even if `close` reports an error.
                 let _ = nix::unistd::close(control.as_raw_fd());
                 copy::in_container::run(work, owner)
             }
         }
     }
 
-    /// Limits that only the host's root may set.
+    /// Applies the limits that only the host's root may set.
     fn set_limits(&self) {
         let Some(process) = self.spec.process() else { return };
         if let Some(score) = process.oom_score_adj() {
+            // This only fails when lowering the score without `CAP_SYS_RESOURCE`, which `spec::build` does
+            // not request.
             let _ = fs::write("/proc/self/oom_score_adj", score.to_string());
         }
         for limit in process.rlimits().iter().flatten() {
@@ -147,6 +151,7 @@ impl<'a> ContainerEntry<'a> {
                 && setrlimit(Resource::RLIMIT_NOFILE, limit.soft(), limit.hard()).is_err()
                 && let Ok((_, hard)) = getrlimit(Resource::RLIMIT_NOFILE)
             {
+                // If even this fails, the command keeps the inherited limit.
                 let _ = setrlimit(Resource::RLIMIT_NOFILE, limit.soft().min(hard), hard);
             }
         }
@@ -188,7 +193,7 @@ impl<'a> ContainerEntry<'a> {
         std::env::current_dir().map(drop).map_err(fail)
     }
 
-    /// Restrict this process like the container's own.
+    /// Applies the same restrictions as for the container's own processes.
     fn drop_privileges(&self) -> Result<(), Failure> {
         let what = "give up privileges";
         let process = self.spec.process().as_ref();
@@ -200,13 +205,13 @@ impl<'a> ContainerEntry<'a> {
             capabilities::reset_effective(syscall.as_ref()).step(what)?;
             capabilities::drop_privileges(caps, syscall.as_ref()).step(what)?;
         }
-        // After the last change of user ids, which would clear it.
+        // Set the parent death signal last, because changing user ids clears it.
         prctl::set_pdeathsig(Signal::SIGKILL).step(what)?;
         // SAFETY: there is one thread, so nothing else reads the environment.
         unsafe {
             std::env::vars_os().for_each(|(name, _)| std::env::remove_var(name));
             for (name, value) in self.env.iter().filter_map(|entry| entry.split_once('=')) {
-                // `set_var` would panic for the others.
+                // Skip invalid entries, which would make `set_var` panic.
                 if !name.is_empty() && !name.contains('\0') && !value.contains('\0') {
                     std::env::set_var(name, value);
                 }

@@ -19,7 +19,7 @@ use crate::{copy, rootfs};
 /// The step that all errors name.
 const READ: &str = "read the files of the exited container";
 
-/// Start the requested operation on them.
+/// Starts the requested operation on the files of an exited container.
 pub(super) fn start(request: &ExecRequest, fds: Vec<OwnedFd>, control: &OwnedFd) -> Result<Command, Failure> {
     let bundle = Bundle::at(&request.bundle);
     let config = bundle.config().step(READ)?;
@@ -59,6 +59,7 @@ fn enter(
     nix::unistd::setsid()?;
     set_stdio([&pipes[0], &pipes[1], &pipes[2]])?;
     report.done();
+    // Linux releases the descriptor even if `close` reports an error.
     let _ = nix::unistd::close(control.as_raw_fd());
     copy::in_container::run(&request.operation, (0, 0))
 }

@@ -10,19 +10,19 @@ use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use crate::exec::{WindowSize, resize};
 use crate::os::{done, owned};
 
-/// Master and slave of a new terminal. Must be called inside the container.
+/// Opens a new terminal and returns its master and slave. Must be called inside the container.
 pub(super) fn open(size: WindowSize) -> io::Result<(OwnedFd, OwnedFd)> {
     let master = master()?;
     unlock(&master)?;
     resize(&master, size)?;
     let flags = libc::O_RDWR | libc::O_NOCTTY | libc::O_CLOEXEC;
-    // Opened by the master: the container could have replaced a path.
-    // SAFETY: the request takes flags, and returns a new descriptor.
+    // Open the slave through the master, because the container could have replaced its path.
+    // SAFETY: the request takes flags and returns a new descriptor.
     let slave = unsafe { owned(libc::ioctl(master.as_raw_fd(), libc::TIOCGPTPEER as _, flags)) }?;
     Ok((master, slave))
 }
 
-/// Open the container's terminal multiplexer, and make sure that it is one.
+/// Opens the container's ptmx, and verifies that it really is the terminal multiplexer device.
 fn master() -> io::Result<OwnedFd> {
     const PTMX: (u32, u32) = (5, 2);
     let mut refused = io::Error::from_raw_os_error(libc::ENODEV);
@@ -32,7 +32,7 @@ fn master() -> io::Result<OwnedFd> {
             Ok(file) => {
                 let number = file.metadata()?.rdev();
                 if (libc::major(number), libc::minor(number)) == PTMX {
-                    // Non-blocking mode was only needed in case it was another file.
+                    // Non-blocking mode was only needed in case the path was some other kind of file.
                     fcntl(file.as_raw_fd(), FcntlArg::F_SETFL(OFlag::empty()))?;
                     return Ok(file.into());
                 }
@@ -49,7 +49,7 @@ fn unlock(master: &OwnedFd) -> io::Result<()> {
     done(unsafe { libc::ioctl(master.as_raw_fd(), libc::TIOCSPTLCK, &raw const unlocked) })
 }
 
-/// Make it the controlling terminal of the calling process, which must be a session leader without one.
+/// Makes `slave` the controlling terminal of the calling process, which must be a session leader without one.
 pub(super) fn control(slave: &OwnedFd) -> io::Result<()> {
     // SAFETY: the request takes a number.
     done(unsafe { libc::ioctl(slave.as_raw_fd(), libc::TIOCSCTTY, 0) })

@@ -3,10 +3,10 @@
 use core::arch::asm;
 use core::ffi::{c_char, c_long};
 
-/// Returns the result, or the negated `errno`.
+/// Makes a raw system call. Returns the result, or the negated `errno`.
 ///
 /// # Safety
-/// The arguments must be what the call needs.
+/// The arguments must be valid for the system call.
 pub(crate) unsafe fn system_call(number: c_long, [a, b, c, d, e, f]: [usize; 6]) -> isize {
     let result: isize;
     // SAFETY: guaranteed by the caller.
@@ -22,10 +22,11 @@ pub(crate) unsafe fn system_call(number: c_long, [a, b, c, d, e, f]: [usize; 6])
     result
 }
 
-/// The program's entry point.
+/// The program's entry point. It never returns.
 ///
 /// # Safety
-/// Only for the linker (`-e`): it needs the stack as the kernel leaves it, and never returns.
+/// It may only be used as the linker's entry symbol (`-e`), because it needs the stack exactly as the kernel
+/// set it up.
 #[unsafe(naked)]
 #[unsafe(no_mangle)]
 unsafe extern "C" fn covey_entry() -> ! {
@@ -46,18 +47,18 @@ unsafe extern "C" fn covey_entry() -> ! {
 }
 
 unsafe extern "C" {
-    /// Of the C library.
+    /// The C library's entry point.
     fn _start();
 }
 
 /// `stack` points at argc; argv follows.
 unsafe extern "C" fn run_if_waiter(stack: *const usize) {
-    // SAFETY: the stack of a new program: argc, then argv with NUL-terminated strings.
+    // SAFETY: a new program's stack holds argc, followed by argv with NUL-terminated strings.
     unsafe { crate::run_if_waiter(core::slice::from_raw_parts(stack.add(1).cast::<*const c_char>(), *stack)) }
 }
 
-/// Has the kernel copy the 300 pages that the C library is about to relocate, in half the time of as many page faults. A kernel
-/// before 5.14 refuses, which does no harm.
+/// Prefaults the 300 pages that the C library is about to relocate, which takes half as long as faulting them
+/// in one by one. Kernels before 5.14 reject the call, which is harmless.
 extern "C" fn prepare_relocations() {
     let (start, end): (usize, usize);
     // SAFETY: linkers define these symbols before and after `.data.rel.ro`. The call changes no content.

@@ -1,4 +1,4 @@
-//! What the document of an alloc set, and that of a job in one, may say.
+//! Validates the documents of alloc sets and of the jobs that run in them.
 
 use alloc::string::String;
 
@@ -16,7 +16,8 @@ const ALLOC_KEYS: [&str; 5] = ["cpu", "memory", "disk", "resources", "estimate"]
 /// The keys that choose a node.
 const PLACEMENT_KEYS: [&str; 5] = ["require", "prefer", "spread", "tolerate", "max_per"];
 
-/// What `[task]` changes. None: it must name an image.
+/// Returns the base template that an alloc set's `[task]` modifies. Other kinds get `None`, and must name an
+/// image.
 pub(super) fn base(kind: Kind) -> Option<Template> {
     (kind == Kind::Alloc).then(|| {
         let mut task = Template::new(String::new());

@@ -14,7 +14,8 @@ use super::{
 /// final NUL.
 pub const MAX_ARGUMENT_BYTES: usize = (128 << 10) - 1;
 
-/// Checks every text in a valid document: those that do not become an argument or a variable are never that long.
+/// Checks the length of every string in a valid document. Strings that do not become arguments or variables
+/// are never that long anyway.
 pub(super) fn check(field: &Field<'_>) -> Result<(), DocumentError> {
     match field.value {
         Value::String(text) => check_text(field, 0, text),
@@ -30,7 +31,8 @@ pub(super) fn check(field: &Field<'_>) -> Result<(), DocumentError> {
     }
 }
 
-/// `name`: the length of the variable's name with `=`.
+/// Checks the length of one string. `name` is the length of the variable's name including `=`, or 0 for an
+/// argument.
 fn check_text(field: &Field<'_>, name: usize, text: &str) -> Result<(), DocumentError> {
     hidden::check(field, text)?;
     let length = name + expand::min_length(text);

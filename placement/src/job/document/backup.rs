@@ -29,7 +29,7 @@ pub(super) fn read(job: &Table<'_>) -> Result<BackupPolicy, DocumentError> {
     Ok(policy)
 }
 
-/// A job without volumes of its own would get no backup, and nobody would notice.
+/// Rejects backup settings on a job without its own named volumes, which would silently get no backups.
 pub(super) fn check(table: &Table<'_>, job: &Job) -> Result<(), DocumentError> {
     let Some(f) = BACKUP_KEYS.iter().find_map(|key| table.get(key)) else { return Ok(()) };
     let containers = job.templates().map(|task| &task.container);

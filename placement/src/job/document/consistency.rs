@@ -28,8 +28,8 @@ const COVEY_VARIABLES: &[&str] = &[
     super::singleton::TOKEN_VARIABLE,
 ];
 
-/// Checks that the keys of a complete template agree with each other. The error points at a key of `table`: the base
-/// agrees with itself, so one of the keys in `table` causes the conflict.
+/// Checks that the keys of a complete template are consistent. The base template is already consistent, so
+/// any conflict comes from a key in `table`, and the error points there.
 pub(super) fn check(table: &Table<'_>, task: &Template) -> Result<(), DocumentError> {
     let checks = [("health", &task.health), ("ready", &task.ready), ("startup", &task.startup)];
     for (key, check) in checks {
@@ -73,7 +73,8 @@ pub(super) fn check(table: &Table<'_>, task: &Template) -> Result<(), DocumentEr
     Ok(())
 }
 
-/// Checks that the task has the port that `key` names. `verb`: what the key does with it.
+/// Checks that the task has the port that `key` refers to. `verb` describes what the key does with the port,
+/// for the error message.
 pub(super) fn check_port(
     table: &Table<'_>,
     task: &Template,
@@ -92,7 +93,7 @@ pub(super) fn meant_port(port: &str, task: &Template) -> Option<String> {
     meant(port, &task.ports.iter().map(String::as_str).collect::<Vec<_>>())
 }
 
-/// Whether covey sets this variable for the task, or may.
+/// Whether covey sets or may set this variable for the task.
 pub(super) fn is_set(variable: &str, task: &Template) -> bool {
     match variable.strip_prefix("PORT_") {
         Some(port) => task.ports.iter().any(|name| name == port),

@@ -77,7 +77,7 @@ fn signal(f: &Field<'_>) -> Result<Signal, DocumentError> {
         (None, Some(f)) => SignalSource::Metric {
             http: path(&f)?,
             port: port(&table)?,
-            metric: metric(&table.required("metric", "name what it answers: metric = \"p99_ms\"")?)?,
+            metric: metric(&table.required("metric", "name the metric to read: metric = \"p99_ms\"")?)?,
         },
         _ => {
             let hint = "pressure = \"cpu\", or http = \"/metrics\" with port and metric";
@@ -113,7 +113,7 @@ fn user(f: &Field<'_>) -> Result<String, DocumentError> {
     Err(f.error(format_args!("must be USER or USER:GROUP, not `{text}`"), None))
 }
 
-/// An absolute path without `..`.
+/// Parses an absolute path that does not contain `..`.
 pub(super) fn absolute(f: &Field<'_>) -> Result<String, DocumentError> {
     let text = f.text("a string")?;
     let clean = text.starts_with('/') && text.len() <= 4096 && !text.contains('\0');
@@ -123,8 +123,8 @@ pub(super) fn absolute(f: &Field<'_>) -> Result<String, DocumentError> {
     Err(f.error(format_args!("must be an absolute path without `..`, not `{text}`"), None))
 }
 
-/// Paths that every container mounts itself. Others below `/dev` are allowed: `/dev/shm` may be replaced by a larger
-/// one.
+/// Whether every container mounts this path itself. Other paths below `/dev` are allowed, so that `/dev/shm`
+/// can be replaced by a larger one.
 pub(super) fn reserved(path: &str) -> bool {
     let mut parts = path.split('/').filter(|part| !part.is_empty() && *part != ".");
     match (parts.next(), parts.next()) {

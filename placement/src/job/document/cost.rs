@@ -5,18 +5,19 @@ use serde_json::Value;
 
 use super::{DocumentError, Field, Job, text_bytes};
 
-/// The memory of a value without its text.
+/// The memory used by a JSON value, not counting its text.
 const VALUE_BYTES: usize = 32;
-/// Of the copies of `task` in all overrides.
+/// Maximum total size of the copies of `task` that overrides inherit.
 const MAX_INHERITED_BYTES: usize = 1 << 20;
-/// Of `require`, and of `prefer`. `covey why` repeats them for each task.
+/// Maximum size of each of `require` and `prefer`, which `covey why` repeats for every task.
 const MAX_CONSTRAINT_BYTES: usize = 4096;
-/// Of a task, with CPU, memory and disk. Each report and row of a task has them.
+/// Maximum number of resources per task, including CPU, memory and disk. They appear in every report and row
+/// about the task.
 const MAX_RESOURCES: usize = 16;
-/// Of the names of a job's ports together. The endpoints of all its tasks must fit in one message.
+/// Maximum total length of a job's port names. The endpoints of all its tasks must fit into one message.
 const MAX_PORT_NAME_BYTES: usize = 320;
 
-/// About how much memory a document and its parsed job take. The same on all voters.
+/// Estimates the memory used by a document and its parsed job. All voters compute the same result.
 pub fn memory_bytes(document: &Value) -> usize {
     value_bytes(document) + inherited_bytes(document)
 }
@@ -25,7 +26,7 @@ fn inherited_bytes(document: &Value) -> usize {
     document["override"].as_array().map_or(0, |all| all.len().saturating_mul(value_bytes(&document["task"])))
 }
 
-/// The JSON parser has limited the depth.
+/// Recursively estimates the memory used by a value. The JSON parser has already bounded the depth.
 fn value_bytes(value: &Value) -> usize {
     let content = match value {
         Value::String(text) => text.len(),
@@ -36,7 +37,7 @@ fn value_bytes(value: &Value) -> usize {
     VALUE_BYTES + content
 }
 
-/// Refuses what is expensive to parse.
+/// Rejects documents that are expensive to parse.
 pub(super) fn check_document(root: &Field<'_>) -> Result<(), DocumentError> {
     if inherited_bytes(root.value) > MAX_INHERITED_BYTES {
         let most = MAX_INHERITED_BYTES >> 20;
@@ -45,13 +46,14 @@ pub(super) fn check_document(root: &Field<'_>) -> Result<(), DocumentError> {
     }
     let gate = &root.value["update"]["gate"];
     if ["metric", "of"].into_iter().filter_map(|key| gate[key].as_str()).any(folds_classes) {
-        let message = "has `(?i)` together with a class of characters in `update.gate`";
+        let message = "has `(?i)` together with a character class in `update.gate`";
         return Err(root.hinted(message, "leave out `(?i)`, and write both cases: [a-zA-Z]"));
     }
     Ok(())
 }
 
-/// To ignore case in a class, the parser of regular expressions visits each of its characters: up to a million.
+/// Whether a selector combines case-insensitive matching with a character class. To fold a class, the regex
+/// parser visits each of its characters, of which there can be a million.
 fn folds_classes(selector: &str) -> bool {
     let ignores_case = selector
         .split('?')
@@ -61,7 +63,7 @@ fn folds_classes(selector: &str) -> bool {
     ignores_case && ["[", "\\p", "\\P"].into_iter().any(|class| selector.contains(class))
 }
 
-/// Refuses what is expensive for each task.
+/// Rejects jobs whose cost per task is too high.
 pub(super) fn check_job(root: &Field<'_>, job: &Job) -> Result<(), DocumentError> {
     let mut tasks: Vec<_> = job.templates().collect();
     tasks.dedup_by(|one, other| core::ptr::eq(*one, *other));

@@ -1,4 +1,4 @@
-//! What differs between two versions of a document, for people.
+//! Describes the differences between two versions of a document for users.
 
 use alloc::{
     collections::BTreeSet,
@@ -13,8 +13,8 @@ use crate::text::truncate;
 const MAX_VALUE_BYTES: usize = 60;
 const MAX_TEXT_BYTES: usize = 400;
 
-/// The keys whose values differ: `task.image hello:1 → hello:2, task.env.LEVEL`. Variables and files have no values here, since they may be
-/// secret.
+/// Lists the keys whose values differ, such as `task.image hello:1 → hello:2, task.env.LEVEL`. The values of
+/// variables and files are omitted because they may be secret.
 pub fn difference(old: &Value, new: &Value) -> String {
     let mut found = Vec::new();
     compare("", old, new, &mut found);
@@ -42,7 +42,7 @@ fn compare(path: &str, old: &Value, new: &Value, found: &mut Vec<String>) {
     });
 }
 
-/// `old → new`. Long texts begin shortly before their first difference.
+/// Formats `old → new`. Long values are cut to start shortly before their first difference.
 fn changed(old: &str, new: &str) -> String {
     let same = old.chars().zip(new.chars()).take_while(|(one, other)| one == other).count();
     let is_late = old.len().max(new.len()) > MAX_VALUE_BYTES && same > MAX_VALUE_BYTES / 2;
@@ -55,7 +55,7 @@ fn shown(value: &Value) -> String {
     match value {
         Value::String(text) => text.clone(),
         other => {
-            // Overrides have variables, too.
+            // Overrides contain variables too, which must be hidden.
             let mut other = other.clone();
             super::hide_env(&mut other);
             other.to_string()

@@ -23,15 +23,15 @@ use super::{
     task::command,
 };
 
-/// The most items in `files`, and in `secrets`.
+/// Maximum number of items in each of `files` and `secrets`.
 pub const MAX_FILES: usize = 256;
-/// The longest name in a directory of Linux.
+/// Maximum length of a file name on Linux.
 const MAX_NAME_BYTES: usize = 255;
-/// The most names in a path. Each may be a directory in the node's memory.
+/// Maximum number of components in a path. Each may become a directory in the node's memory.
 const MAX_DEPTH: usize = 16;
-/// Leaves room for the directory of the run in the 4,096 bytes of a path on the node.
+/// Maximum length of a path. This leaves room for the run's directory within the node's limit of 4,096 bytes.
 const MAX_PATH_BYTES: usize = 1024;
-/// The last id of a container's user namespace.
+/// The highest id in a container's user namespace.
 const MAX_ID: u32 = 0xffff;
 const FILE_MODE: u32 = 0o444;
 const DIRECTORY_MODE: u32 = 0o755;
@@ -52,7 +52,7 @@ pub(super) fn read(table: &Table<'_>, task: &mut Template) -> Result<(), Documen
             all.secrets.push(plain(SECRETS_DIRECTORY.into(), Content::Directory));
         }
     }
-    // The base agrees with itself, so a key of this table causes a conflict.
+    // The base template is already consistent, so any conflict comes from a key in this table.
     let keys = ["secrets", "files", "volumes", "env", "command", "ports"];
     match (keys.iter().find_map(|key| table.get(key)), conflict(task)) {
         (Some(f), Some(problem)) => Err(f.invalid(problem)),
@@ -151,7 +151,7 @@ fn path(f: &Field<'_>) -> Result<String, DocumentError> {
     Ok(path)
 }
 
-/// Without `.` and empty parts.
+/// Removes `.` and empty components from a path.
 fn normal(path: &str) -> String {
     path.split('/').filter(|part| !matches!(*part, "" | ".")).flat_map(|part| ["/", part]).collect()
 }
@@ -200,7 +200,7 @@ fn pieces(f: &Field<'_>) -> Result<Vec<Piece>, DocumentError> {
     Ok(pieces)
 }
 
-/// The first thing in the task that its files or secrets do not agree with.
+/// Returns the first conflict between the task's files or secrets and the rest of the task.
 fn conflict(task: &Template) -> Option<String> {
     let all = &task.container.files;
     let volumes: BTreeSet<String> =

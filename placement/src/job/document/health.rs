@@ -36,7 +36,7 @@ fn probe(f: &Field<'_>, table: &Table<'_>) -> Result<Probe, DocumentError> {
         (None, None, None) => {
             table.required(
                 "http",
-                "say what to ask for: http = \"/healthz\", tcp = \"PORT\" or command = [\"…\"]",
+                "say what to check: http = \"/healthz\", tcp = \"PORT\" or command = [\"…\"]",
             )?;
             Err(f.error("checks nothing", None))
         }
@@ -44,7 +44,7 @@ fn probe(f: &Field<'_>, table: &Table<'_>) -> Result<Probe, DocumentError> {
     }
 }
 
-/// The header `Host` of an HTTP request.
+/// Parses the `Host` header for an HTTP request.
 fn host(f: &Field<'_>) -> Result<String, DocumentError> {
     let host = f.text("a string")?;
     let is_allowed = |b: u8| b.is_ascii_alphanumeric() || b"-._:[]".contains(&b);
@@ -54,12 +54,12 @@ fn host(f: &Field<'_>) -> Result<String, DocumentError> {
     Err(f.error("must be a host name such as \"shop.example.com\", with or without a port", None))
 }
 
-/// The port of an HTTP request.
+/// Parses the name of the port for an HTTP request.
 pub(super) fn port(table: &Table<'_>) -> Result<String, DocumentError> {
     Ok(table.required("port", "name one of the task's ports")?.text("a string")?.to_string())
 }
 
-/// The path of an HTTP request.
+/// Parses the path for an HTTP request.
 pub(super) fn path(f: &Field<'_>) -> Result<String, DocumentError> {
     let path = f.text("a string")?;
     if path.starts_with('/') && path.len() <= 1024 && path.bytes().all(|b| b.is_ascii_graphic()) {

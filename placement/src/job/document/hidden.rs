@@ -1,4 +1,4 @@
-//! Variables and files in what people see of a job: their values may be secret.
+//! Redacts variables and files when a job is displayed, because their values may be secret.
 
 use serde_json::Value;
 
@@ -7,7 +7,7 @@ use super::super::field::{DocumentError, Field};
 /// What is shown instead of a variable's value.
 const HIDDEN: &str = "(hidden: --show-env shows it)";
 
-/// The keys of a file with its content.
+/// The keys that hold a file's content.
 pub const CONTENT_KEYS: [&str; 2] = ["content", "base64"];
 
 /// Hides the values of all variables, and the content of all files, in a job's document, or in a description that contains documents.
@@ -33,7 +33,8 @@ pub fn hide_env(description: &mut Value) {
     }
 }
 
-/// Refuses the text if it stands for a hidden value: who submits what he has seen would lose the value.
+/// Rejects the placeholder for a hidden value. A user who resubmits a redacted document would otherwise lose
+/// the real value.
 pub(super) fn check(field: &Field<'_>, text: &str) -> Result<(), DocumentError> {
     if text != HIDDEN {
         return Ok(());
@@ -42,7 +43,7 @@ pub(super) fn check(field: &Field<'_>, text: &str) -> Result<(), DocumentError> 
     Err(field.hinted("is a hidden value, not the value itself", hint))
 }
 
-/// The same for the list `files`.
+/// Rejects the placeholder for a hidden value as the content of any item in `files`.
 pub(super) fn check_files(files: &Field<'_>) -> Result<(), DocumentError> {
     let files = files.list("a list", usize::MAX)?;
     files.iter().try_for_each(|file| check(file, file.value["content"].as_str().unwrap_or_default()))

@@ -12,12 +12,12 @@ use crate::job::field::{DocumentError, Table};
 pub const SOCKET_VARIABLE: &str = "COVEY_SOCKET";
 /// The variable with the path of the file that has a task's credential.
 pub const CREDENTIAL_VARIABLE: &str = "COVEY_CREDENTIAL";
-/// Each check of a task's right reads them all.
+/// Maximum number of rights. Every permission check for a task reads all of them.
 const MAX_RIGHTS: usize = 32;
 const MAX_RIGHT_BYTES: usize = 256;
 
-/// The listed rights. None: the tasks have no identity. Whether they are rights is checked at the submission, since later versions
-/// know more.
+/// Returns the listed rights, or `None` if the tasks have no identity. The names are only validated on
+/// submission, because later versions may know more rights.
 pub(super) fn read(table: &Table<'_>) -> Result<Option<BTreeSet<String>>, DocumentError> {
     let Some(f) = table.get("identity").filter(|f| *f.value != false) else { return Ok(None) };
     let mut rights = BTreeSet::new();
@@ -33,7 +33,8 @@ pub(super) fn read(table: &Table<'_>) -> Result<Option<BTreeSet<String>>, Docume
     Ok(Some(rights))
 }
 
-/// The same without a look at the other keys of the document.
+/// Returns the rights in a document's `identity` without parsing the other keys, or `None` if it has no
+/// identity.
 pub fn identity_in(document: &Value) -> Option<BTreeSet<String>> {
     match document.get("identity")? {
         Value::Bool(true) => Some(BTreeSet::new()),

@@ -12,7 +12,8 @@ use crate::job::{
 /// The greatest sum of the weights in `prefer`.
 const MAX_WEIGHT: u32 = 1000;
 const MAX_TOLERATED: usize = 32;
-/// Limits of a job's labels together: one answer lists all jobs with them.
+/// Maximum number of labels on a job. Labels are kept few and small because one response lists all jobs with
+/// their labels.
 const MAX_JOB_LABELS: usize = 16;
 const MAX_JOB_LABEL_BYTES: usize = 256;
 const LABEL_SYNTAX: &str = "use letters, digits and . _ - / : +";
@@ -22,7 +23,7 @@ pub(super) fn require(f: &Field<'_>) -> Result<Vec<Constraint>, DocumentError> {
     texts.into_iter().map(|(text, item)| text.parse().map_err(|bad| item.invalid(bad))).collect()
 }
 
-/// `disk=ssd`, or `disk=ssd weight 3`.
+/// Parses preferences such as `disk=ssd` or `disk=ssd weight 3`.
 pub(super) fn prefer(f: &Field<'_>) -> Result<Vec<(Constraint, u32)>, DocumentError> {
     let mut all = Vec::new();
     for (text, item) in f.texts("a list of strings such as [\"arch=x86_64\"]", MAX_ITEMS)? {
@@ -84,7 +85,9 @@ pub(super) fn of_job(f: &Field<'_>) -> Result<BTreeMap<String, String>, Document
             return Err(item.hinted("is not a valid label", LABEL_SYNTAX));
         }
         if ["owner", "kind", "band", "state"].contains(&label) {
-            return Err(item.hinted("is reserved: selectors know it of every job", "use another name"));
+            return Err(
+                item.hinted("is reserved: every job has this label for selectors", "use another name")
+            );
         }
         all.insert(label.into(), value.into());
     }

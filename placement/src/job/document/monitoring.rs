@@ -51,7 +51,8 @@ pub(super) fn rules_of_job(f: &Field<'_>, job: &str) -> Result<Vec<Rule>, Docume
     rules(f, MAX_JOB_RULES, Some(job))
 }
 
-/// The rules in a job's document, without a look at its other keys. None if they cannot be read.
+/// Returns the alert rules in a job's document without parsing the other keys. The result is empty if the
+/// rules are invalid.
 pub fn rules_in(document: &Value) -> Vec<Rule> {
     let rules = |list| rules_of_job(&Field::root(list), document["name"].as_str()?).ok();
     document.get("alert").and_then(rules).unwrap_or_default()
@@ -62,7 +63,8 @@ pub fn has_metrics(document: &Value) -> bool {
     task_tables(document).any(|table| table.get("metrics").is_some())
 }
 
-/// Checks that there are metrics for the rules. Only for what is submitted: the present rules are also combined with earlier versions.
+/// Checks that the job has metrics if a rule needs them. This only applies on submission, because the current
+/// rules are also combined with earlier versions.
 pub(super) fn check(table: &Table<'_>, job: &Job, document: &Value) -> Result<(), DocumentError> {
     match (job.alerts.iter().find(|rule| rule.is_about_metric()), table.get("alert")) {
         (Some(rule), Some(f)) if !has_metrics(document) => {
@@ -75,10 +77,10 @@ pub(super) fn check(table: &Table<'_>, job: &Job, document: &Value) -> Result<()
 }
 
 impl AlertFile {
-    /// Parses the file of `covey alert set`.
+    /// Parses the file for `covey alert set`.
     ///
     /// # Errors
-    /// The first mistake. No message quotes a URL.
+    /// Returns the first mistake in the file. Error messages never quote a URL.
     pub fn from_document(document: &Value) -> Result<AlertFile, DocumentError> {
         let root = Field::root(document);
         let table = root.table(&ALERT_FILE)?;
@@ -109,7 +111,7 @@ fn rules(f: &Field<'_>, most: usize, job: Option<&str>) -> Result<Vec<Rule>, Doc
     Ok(all)
 }
 
-/// `own`: the job in whose document it stands.
+/// Parses one rule. `own` is the job whose document contains the rule, if any.
 fn rule(f: &Field<'_>, own: Option<&str>) -> Result<Rule, DocumentError> {
     let table = f.table(&RULE)?;
     let name = label(&table.required("name", "give the rule a name: name = \"errors\"")?)?;
@@ -123,7 +125,7 @@ fn rule(f: &Field<'_>, own: Option<&str>) -> Result<Rule, DocumentError> {
         Some(f) if of_metric => return Err(f.error("excludes `metric`, `of` and `above`", None)),
         Some(f) => (Condition::Problem(problems(&f)?), DAY_MS),
         None => {
-            let hint = "name what counts: metric = 'queue_length', or problem = \"failing\"";
+            let hint = "say what to watch: metric = 'queue_length', or problem = \"failing\"";
             let metric = selector(&table.required("metric", hint)?)?;
             let of = table.get("of").map(|f| selector(&f)).transpose()?;
             let (above, percent) = limit(&table, of.is_some())?;
@@ -152,7 +154,7 @@ fn problems(f: &Field<'_>) -> Result<Vec<String>, DocumentError> {
     let known = |(text, item): (&str, Field<'_>)| match PROBLEM_KINDS.contains(&text) {
         true => Ok(text.to_string()),
         false => {
-            Err(item.error(format_args!("is no kind of problem: `{text}`"), meant(text, &PROBLEM_KINDS)))
+            Err(item.error(format_args!("is not a kind of problem: `{text}`"), meant(text, &PROBLEM_KINDS)))
         }
     };
     texts.into_iter().map(known).collect()

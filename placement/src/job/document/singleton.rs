@@ -1,4 +1,5 @@
-//! Reads what becomes of the tasks on a node that is cut off: `singleton` and `lease` (docs/singletons.md).
+//! Parses `singleton` and `lease`, which decide what happens to tasks on a partitioned node
+//! (docs/singletons.md).
 
 use super::{duration, timing::has_variable};
 use crate::job::{
@@ -10,7 +11,7 @@ pub(super) const TOKEN_VARIABLE: &str = "COVEY_FENCING_TOKEN";
 const DEFAULT_LEASE_MS: u64 = 10_000;
 const MAX_LEASE_MS: u64 = 3_600_000;
 
-/// The length of the lease. None: the job is no strict singleton.
+/// Returns the lease duration in milliseconds, or `None` if the job is not a strict singleton.
 pub(super) fn lease(table: &Table<'_>) -> Result<Option<u64>, DocumentError> {
     match (table.get("singleton"), table.get("lease")) {
         (None, None) => Ok(None),
@@ -21,7 +22,7 @@ pub(super) fn lease(table: &Table<'_>) -> Result<Option<u64>, DocumentError> {
     }
 }
 
-/// Refuses keys that contradict a strict singleton, and its variable in other jobs.
+/// Rejects keys that conflict with a strict singleton, and uses of the fencing token variable in other jobs.
 pub(super) fn check(table: &Table<'_>, job: &Job) -> Result<(), DocumentError> {
     if job.lease_ms.is_none() {
         let uses_token =
@@ -41,7 +42,8 @@ pub(super) fn check(table: &Table<'_>, job: &Job) -> Result<(), DocumentError> {
     )
 }
 
-/// Only for a submission: when an update goes back, a strict version gets the `[update]` of another one (PROTOCOL 64).
+/// Rejects `start_first` for a strict singleton. This only applies on submission, because a rollback keeps
+/// the job's settings and can combine a strict version with another version's `[update]` (PROTOCOL 64).
 pub(super) fn check_update(table: &Table<'_>, job: &Job) -> Result<(), DocumentError> {
     let conflict =
         table.get("update").filter(|_| job.lease_ms.is_some() && job.update.start_first == Some(true));

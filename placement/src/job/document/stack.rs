@@ -1,4 +1,5 @@
-//! Reads the keys that came with Compose files: `stack`, `aliases`, `publish`, `depends_on`, and some of `[task]`.
+//! Parses the keys that support Compose files: `stack`, `aliases`, `publish`, `depends_on`, and some keys of
+//! `[task]`.
 
 use alloc::{
     collections::BTreeMap,
@@ -18,12 +19,12 @@ use crate::job::{
 
 const MAX_ALIASES: usize = 32;
 const MAX_PUBLISHED: usize = 64;
-/// Of `hosts`, and of `sysctls`.
+/// Maximum number of entries in each of `hosts` and `sysctls`.
 const MAX_ENTRIES: usize = 100;
 const CONDITIONS: [(&str, Condition); 3] =
     [("started", Condition::Started), ("ready", Condition::Ready), ("succeeded", Condition::Succeeded)];
 
-/// Applies the keys of the job that its nodes need.
+/// Copies the job-level keys that nodes need, `stack` and `depends_on`, into `container`.
 pub(super) fn of_job(table: &Table<'_>, name: &str, container: &mut Container) -> Result<(), DocumentError> {
     container.stack = table.get("stack").map(|f| label(&f)).transpose()?;
     let Some(f) = table.get("depends_on") else { return Ok(()) };
@@ -36,7 +37,7 @@ pub(super) fn of_job(table: &Table<'_>, name: &str, container: &mut Container) -
     Ok(())
 }
 
-/// In lower case.
+/// Parses `aliases` and converts them to lower case.
 pub(super) fn aliases(table: &Table<'_>) -> Result<Vec<String>, DocumentError> {
     let (Some(f), mut all) = (table.get("aliases"), Vec::new()) else { return Ok(Vec::new()) };
     if table.get("stack").is_none() {
@@ -61,12 +62,13 @@ pub(super) fn publish(table: &Table<'_>) -> Result<Vec<Published>, DocumentError
     Ok(all)
 }
 
-/// Only for a submission: when an update goes back, the old version gets the `publish` of the new one.
+/// Checks that each published port targets a port of the job. This runs only at submission, because a
+/// rollback combines the old version with the new version's `publish`.
 pub(super) fn check_published(table: &Table<'_>, job: &Job) -> Result<(), DocumentError> {
     match (table.get("publish"), job.publish.iter().find(|published| !job.has_port(published.target))) {
         (Some(f), Some(Published { target, .. })) => {
             let hint = format!("add it: ports = [\"NAME={target}\"]");
-            Err(f.hinted(format_args!("leads to {target}, which no entry of `task.ports` has"), hint))
+            Err(f.hinted(format_args!("targets port {target}, which is not in `task.ports`"), hint))
         }
         _ => Ok(()),
     }
@@ -99,7 +101,7 @@ pub(super) fn of_task(table: &Table<'_>, container: &mut Container) -> Result<()
     table.read("read_only", &mut container.read_only, Field::flag)
 }
 
-/// The image of a volume. Its nodes get no other digest than the one in its name.
+/// Parses the image of a volume. The name must include a digest, because nodes have no other source for it.
 pub(super) fn image_with_digest(f: &Field<'_>) -> Result<String, DocumentError> {
     let text = f.text("a string")?;
     let is_digest = |hex: &str| hex.len() == 64 && hex.bytes().all(|b| b"0123456789abcdef".contains(&b));
@@ -109,7 +111,7 @@ pub(super) fn image_with_digest(f: &Field<'_>) -> Result<String, DocumentError> 
     }
 }
 
-/// The signals of Linux that a program can take as a request to stop.
+/// The Linux signals that a program can treat as a request to stop.
 const SIGNALS: &str = "HUP INT QUIT ABRT KILL USR1 USR2 PIPE ALRM TERM CONT TSTP WINCH PWR";
 
 fn signal(f: &Field<'_>) -> Result<String, DocumentError> {

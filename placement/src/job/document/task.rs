@@ -21,7 +21,8 @@ use crate::resources::{CPU, DISK, MEMORY, Resources};
 const MAX_PORTS: usize = 32;
 const MAX_CONTRACTS: usize = 100;
 const MAX_CPU_MILLI: u64 = 10_000_000;
-/// Less is probably a missing unit, as in `memory = 64`. No container starts with so little.
+/// A smaller value probably lacks its unit, as in `memory = 64`. No container can start with so little
+/// memory.
 const MIN_MEMORY: u64 = 512 << 10;
 const MIN_DISK: u64 = 1 << 20;
 const MAX_DISK: u64 = 1 << 50;
@@ -113,7 +114,7 @@ fn env(f: &Field<'_>) -> Result<Vec<(String, String)>, DocumentError> {
     let mut out = Vec::new();
     for (key, item) in f.entries("a table of strings", MAX_ITEMS)? {
         if super::files::is_ours(key) {
-            let hint = "names that begin with COVEY_ or PORT_ are covey's";
+            let hint = "names that begin with COVEY_ or PORT_ are reserved";
             return Err(item.hinted("is set by covey", hint));
         }
         if !name::is_variable(key) {
@@ -125,7 +126,8 @@ fn env(f: &Field<'_>) -> Result<Vec<(String, String)>, DocumentError> {
     Ok(out)
 }
 
-/// Checks that the text can be an argument or a variable, and that its `${VAR}` are well-formed.
+/// Checks that the text is valid as an argument or a variable value, and that its `${VAR}` references are
+/// well-formed.
 fn value(text: &str, f: &Field<'_>) -> Result<String, DocumentError> {
     if text.contains('\0') {
         return Err(f.error("holds a zero byte", None));
@@ -158,7 +160,9 @@ fn ports(f: &Field<'_>, task: &mut Template) -> Result<(), DocumentError> {
         if let Some(number) = outside {
             if let Some((other, _)) = task.service_ports.iter().find(|(_, taken)| **taken == number) {
                 let hint = format!("give one of them another number: {name}=NUMBER");
-                return Err(item.hinted(format_args!("has the number {number}, as `{other}` has"), hint));
+                return Err(
+                    item.hinted(format_args!("has the number {number}, which `{other}` already uses"), hint)
+                );
             }
             task.service_ports.insert(name.to_string(), number);
         }
@@ -167,7 +171,7 @@ fn ports(f: &Field<'_>, task: &mut Template) -> Result<(), DocumentError> {
     Ok(())
 }
 
-/// The number of a port whose name says it.
+/// Returns the port number that a name such as `http` implies.
 fn well_known_port(name: &str) -> Option<u16> {
     match name {
         "http" => Some(80),

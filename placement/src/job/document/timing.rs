@@ -12,7 +12,7 @@ use crate::text::nearest;
 
 const DEFAULT_KEPT_RUNS: u32 = 20;
 const MAX_KEPT_RUNS: u32 = 1_000;
-/// Leaves room for the numbers of the run and of the task in a host name.
+/// Leaves room in a host name for the run number and the task index.
 const MAX_NAME_BYTES: usize = 48;
 const MAX_TEXT_BYTES: usize = 400;
 const FORM: &str = "MINUTE HOUR DAY MONTH WEEKDAY, such as \"30 2 * * mon-fri\"; or \"@daily\"";
@@ -30,7 +30,7 @@ pub(super) fn timing(table: &Table<'_>, kind: Kind) -> Result<Timing, DocumentEr
     }
     let choices =
         [("wait", AfterFailure::Wait), ("fail", AfterFailure::Fail), ("start", AfterFailure::Start)];
-    // A run that waits for ever would hold up all later ones.
+    // A scheduled run that waited forever would block all later runs.
     let usual = if schedule.is_some() { AfterFailure::Fail } else { AfterFailure::Wait };
     Ok(Timing {
         schedule,
@@ -82,7 +82,8 @@ fn choice<T: Copy>(table: &Table<'_>, key: &str, choices: &[(&str, T)]) -> Resul
     Ok(Some(found?.1))
 }
 
-/// The checks of a submission. The ledger does not repeat them, since they need the rules of time zones.
+/// Validates the schedule at submission. The ledger does not repeat these checks, because they depend on the
+/// time zone database.
 pub(super) fn check(table: &Table<'_>, job: &Job) -> Result<(), DocumentError> {
     let Some(schedule) = &job.timing.schedule else {
         return ["task", "override"].iter().filter_map(|key| table.get(key)).try_for_each(|f| {

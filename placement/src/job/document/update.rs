@@ -24,14 +24,14 @@ use super::{
 const MAX_STAGES: usize = 100;
 const MAX_RETRIES: u32 = 100;
 const MAX_SELECTOR_BYTES: usize = 500;
-/// A node keeps the readings of this time.
+/// The longest `for` of a gate. A node must keep its samples for this long.
 pub(super) const MAX_GATE_FOR_MS: u64 = 3_600_000;
 const MAX_ABOVE: u64 = 1 << 53;
 
 /// Reads a number of tasks, or a percentage such as `"20%"`.
 pub(super) fn max_unavailable(f: &Field<'_>) -> Result<Share, DocumentError> {
     if f.value.as_u64() == Some(0) || f.value.as_str() == Some("0%") {
-        let hint = "with 0, covey could never update the job or drain a node; the least is 1";
+        let hint = "with 0, covey could never update the job or drain a node; the minimum is 1";
         return Err(f.hinted("must not be 0", hint));
     }
     share(f)
@@ -74,7 +74,7 @@ fn gate(f: &Field<'_>) -> Result<Gate, DocumentError> {
         http: path(&table.required("http", "say where the task has its metrics: http = \"/metrics\"")?)?,
         port: port(&table)?,
         metric: selector(
-            &table.required("metric", "name what counts: metric = 'errors_total{code=~\"5..\"}'")?,
+            &table.required("metric", "name the metric to watch: metric = 'errors_total{code=~\"5..\"}'")?,
         )?,
         of,
         above,
@@ -110,8 +110,8 @@ pub(super) fn selector(f: &Field<'_>) -> Result<String, DocumentError> {
     }
 }
 
-/// Checks that the job's tasks have the port of its gate. Only for what is submitted: the present `update` is also combined with
-/// earlier versions, and they must stay readable if they do not have the port yet.
+/// Checks that the job's tasks have the port that its gate names. This runs only at submission: the current
+/// `update` table is also combined with earlier versions, which must still parse even if they lack the port.
 pub(super) fn check_gate(table: &Table<'_>, job: &Job) -> Result<(), DocumentError> {
     let Some(Gate { port, .. }) = &job.update.gate else { return Ok(()) };
     match (job.templates().find(|task| !task.ports.contains(port)), table.get("update")) {

@@ -2,20 +2,21 @@
 
 use super::{Form, Key, Keys, TEXTS, key, of_task, required};
 
-/// The signals that a change may send.
+/// The signals that can be sent to a task when a file changes.
 pub(crate) const SIGNALS: &[&str] =
     &["SIGHUP", "SIGINT", "SIGQUIT", "SIGTERM", "SIGUSR1", "SIGUSR2", "SIGWINCH"];
 
 const MODE: Key = key("mode", Form::Text, "Permissions in octal: `\"0400\"`. Default `\"0444\"`.");
-const UID: Key = key("uid", Form::Whole, "Its owner in the container. Default 0.");
-const GID: Key = key("gid", Form::Whole, "Its group in the container. Default 0.");
-const SIGNAL: Key = key("signal", Form::Choice(SIGNALS), "The main process gets it after a change.");
+const UID: Key = key("uid", Form::Whole, "The file's owner in the container. Default 0.");
+const GID: Key = key("gid", Form::Whole, "The file's group in the container. Default 0.");
+const SIGNAL: Key =
+    key("signal", Form::Choice(SIGNALS), "A signal to send to the main process after a change.");
 const COMMAND: Key = key("command", TEXTS, "A program that runs in the container after a change.");
 
 pub(crate) static SECRET: Keys = of_task(&[
     required("name", Form::Text, "The name of the secret."),
-    key("path", Form::Text, "Where the task sees it. Default `/run/secrets/NAME`."),
-    key("env", Form::Text, "The name of a variable that has the value, instead of a file."),
+    key("path", Form::Text, "The path in the container. Default `/run/secrets/NAME`."),
+    key("env", Form::Text, "Passes the secret in this environment variable instead of a file."),
     MODE,
     UID,
     GID,
@@ -29,10 +30,10 @@ pub(crate) static SECRET: Keys = of_task(&[
 ]);
 
 pub(crate) static FILE: Keys = of_task(&[
-    required("path", Form::Text, "Where the task sees it."),
+    required("path", Form::Text, "The path in the container."),
     key("content", Form::Text, "The text of the file."),
     key("from", Form::Text, "A file or directory beside the job file. Each `covey run` reads it."),
-    key("base64", Form::Text, "The bytes of a file that is not text."),
+    key("base64", Form::Text, "The content of a binary file, in Base64."),
     key(
         "directory",
         Form::Flag,

@@ -1,4 +1,4 @@
-//! The keys above the first table of a job file, and those of `[backup]`.
+//! The top-level keys of a job file, and the keys of `[backup]`.
 
 use super::{Form, Keys, OVERRIDE, RULE, TASK, TEXTS, UPDATE, job_setting, key, required};
 
@@ -28,19 +28,19 @@ pub static JOB: Keys = Keys {
         key(
             "retries",
             Form::Whole,
-            "Of batch jobs: how often a task is restarted until it has failed. Default 3.",
+            "For batch jobs. How many times a task is retried before it counts as failed. Default 3.",
         ),
         key(
             "deadline",
             Form::Time,
-            "Of batch jobs: the job fails if it has not ended so long after it could start. Default: none.",
+            "For batch jobs. The job fails unless it ends within this time of becoming eligible to start. Default: none.",
         ),
         key(
             "schedule",
             Form::Text,
-            "Of batch jobs: when runs start. `\"30 2 * * mon-fri\"` as in cron, `\"@daily\"`, or `\"@every 10m\"`.",
+            "For batch jobs. When to start runs: `\"30 2 * * mon-fri\"` as in cron, `\"@daily\"`, or `\"@every 10m\"`.",
         ),
-        key("timezone", Form::Text, "Of the schedule: `\"Europe/Berlin\"`. Default `UTC`."),
+        key("timezone", Form::Text, "The schedule's time zone: `\"Europe/Berlin\"`. Default `UTC`."),
         key(
             "overlap",
             Form::Choice(&["wait", "skip", "replace", "allow"]),
@@ -49,7 +49,7 @@ pub static JOB: Keys = Keys {
         key(
             "missed",
             Form::Choice(&["last", "all", "skip"]),
-            "Which times of the schedule get a run although they are more than a minute ago. Default `last`.",
+            "Which scheduled runs still start when they are more than a minute late. Default `last`.",
         ),
         key(
             "keep_runs",
@@ -59,7 +59,7 @@ pub static JOB: Keys = Keys {
         key(
             "after_failure",
             Form::Choice(&["wait", "fail", "start"]),
-            "Of batch jobs: what this one does if a job in `after` fails. Default `wait`; with a schedule `fail`.",
+            "For batch jobs. What this job does if a job in `after` fails. Default `wait`; with a schedule `fail`.",
         ),
         key(
             "require",
@@ -69,22 +69,22 @@ pub static JOB: Keys = Keys {
         key(
             "prefer",
             TEXTS,
-            "The same, for nodes that are better than others. `\"disk=ssd weight 3\"` counts three times.",
+            "Preferred node labels, written as in `require`. `\"disk=ssd weight 3\"` counts three times.",
         ),
         key(
             "tolerate",
             TEXTS,
-            "The taints that it accepts: `[\"db\"]` for nodes with the label `taint=db`, `[\"*\"]` for all.",
+            "The taints that the job tolerates: `[\"db\"]` for nodes with the label `taint=db`, `[\"*\"]` for all.",
         ),
         key(
             "max_per",
             Form::Map(&Form::Whole),
-            "The most tasks for each value of a label: `{ rack = 2 }`. `{ node = 1 }` puts them on distinct nodes.",
+            "Maximum number of tasks per value of a node label: `{ rack = 2 }`. `{ node = 1 }` puts them on distinct nodes.",
         ),
         job_setting(
             "labels",
             Form::Map(&Form::Text),
-            "For selectors, as in `covey jobs -l team=shop`. All users see them.",
+            "Labels for selecting jobs, as in `covey jobs -l team=shop`. All users see them.",
         ),
         key(
             "spread",
@@ -96,7 +96,7 @@ pub static JOB: Keys = Keys {
             Form::Amount,
             "How many tasks covey may take down at a time, for updates, restarts and drains together: `2` or `\"20%\"`. Default `\"10%\"`, at least 1.",
         ),
-        job_setting("update", Form::Table(&UPDATE), "How a new version is released."),
+        job_setting("update", Form::Table(&UPDATE), "How a new version is rolled out."),
         job_setting("alert", Form::List(&Form::Table(&RULE)), "Rules that fire alerts about this job."),
         job_setting(
             "after",
@@ -116,32 +116,32 @@ pub static JOB: Keys = Keys {
         key(
             "singleton",
             Form::Choice(&["strict"]),
-            "Of services: an index starts only when its earlier copy has certainly ended, and gets `COVEY_FENCING_TOKEN`.",
+            "For services. An index starts only when its earlier copy has certainly ended, and gets `COVEY_FENCING_TOKEN`.",
         ),
         key(
             "lease",
             Form::Time,
-            "Of strict singletons: a task is killed within this time when no placer answers its node. Default `10s`.",
+            "For strict singletons. A task is killed within this time if its node cannot reach the placer. Default `10s`.",
         ),
         key(
             "stop_after",
             Form::Time,
-            "A node stops its tasks of the job when no placer has answered for so long. Default: they keep running.",
+            "A node stops the job's tasks after it has been unable to reach the placer for this long. Default: they keep running.",
         ),
         key(
             "identity",
             Form::FlagOrTexts,
-            "`true`: its tasks may submit and watch jobs in the name of its owner, as a plain user. A list gives them these of the owner's rights too: `[\"band.production\"]`. Default `false`.",
+            "`true`: its tasks may submit and watch jobs in the name of its owner, as a plain user. A list also passes on some of the owner's rights: `[\"band.production\"]`. Default `false`.",
         ),
         job_setting(
             "domain",
             Form::Texts,
-            "Names at which the job answers HTTPS: `\"app.example.org\"`. With a path: `\"example.org/api\"`. With another port than `http`: `\"example.org=web\"`.",
+            "Domains at which the job is served over HTTPS: `\"app.example.org\"`. With a path: `\"example.org/api\"`. With a port other than `http`: `\"example.org=web\"`.",
         ),
         job_setting(
             "public",
             Form::Flag,
-            "The ports of its tasks answer everybody. Default `false`: only the cell's nodes and the networks in their `trusted`.",
+            "Opens the tasks' ports to everyone. Default `false`: only the cell's nodes and the networks in their `trusted`.",
         ),
         job_setting(
             "backup",
@@ -151,30 +151,34 @@ pub static JOB: Keys = Keys {
         job_setting(
             "before_backup",
             TEXTS,
-            "A command that runs in the task before each backup, and may write a dump into a volume. If it fails, the backup does.",
+            "A command that runs in the task before each backup, and may write a dump into a volume. If the command fails, so does the backup.",
         ),
         key(
             "stack",
             Form::Text,
-            "A DNS label. `covey stack` handles an owner's jobs with the same one together.",
+            "A DNS label. `covey stack` manages an owner's jobs with the same `stack` together.",
         ),
         job_setting(
             "aliases",
             TEXTS,
-            "Further names by which the tasks of its stack find it: `[\"my_db\"]`.",
+            "Extra names by which tasks in the same stack can reach the job: `[\"my_db\"]`.",
         ),
         job_setting(
             "publish",
             TEXTS,
-            "Ports of every node that lead to a number of `task.ports`: `\"8080:80\"`, `\"127.0.0.1:5432:5432\"`, `\"53:53/udp\"`. Below 1024 they need the right `host.low_ports`.",
+            "Ports on every node that forward to a port number in `task.ports`: `\"8080:80\"`, `\"127.0.0.1:5432:5432\"`, `\"53:53/udp\"`. Below 1024 they need the right `host.low_ports`.",
         ),
         key(
             "depends_on",
             Form::Map(&Form::Choice(&["started", "ready", "succeeded"])),
-            "Jobs of the same owner for which each start of a task waits: `{ db = \"ready\" }`. A node that no placer answers waits 30 s at most.",
+            "Jobs of the same owner for which each start of a task waits: `{ db = \"ready\" }`. A node that cannot reach the placer waits 30 s at most.",
         ),
         required("task", Form::Table(&TASK), "What each task runs."),
-        key("override", Form::List(&Form::Table(&OVERRIDE)), "Other values for some of the tasks."),
+        key(
+            "override",
+            Form::List(&Form::Table(&OVERRIDE)),
+            "Overrides keys of `task` for specific indexes.",
+        ),
     ],
     elsewhere: (&TASK, "it belongs below [task]"),
 };
@@ -184,9 +188,9 @@ pub(in crate::job) static BACKUP: Keys = Keys {
         key(
             "schedule",
             Form::Text,
-            "In UTC: `\"@hourly\"`, `\"30 2 * * *\"` or `\"@every 10m\"`. Default: only by command.",
+            "When to back up, in UTC: `\"@hourly\"`, `\"30 2 * * *\"` or `\"@every 10m\"`. Default: only by command.",
         ),
-        key("keep", Form::Whole, "How many backups of each task stay. Default 24."),
+        key("keep", Form::Whole, "How many backups to keep for each task. Default 24."),
         key("max_pause", Form::Time, "A backup fails if it would freeze the task for longer. Default `30s`."),
     ],
     elsewhere: (&JOB, "it belongs above the first [table]"),

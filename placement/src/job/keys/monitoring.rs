@@ -1,29 +1,29 @@
-//! The keys of `metrics`, of the rules of alerts, and of the file of `covey alert set`.
+//! The keys of `metrics`, of alert rules, and of the file that `covey alert set` reads.
 
 use super::{Form, Keys, TEXTS, key, of_task, required};
 
 pub(crate) static METRICS: Keys = of_task(&[
-    required("http", Form::Text, "The path that answers in Prometheus' text format."),
+    required("http", Form::Text, "The path that serves metrics in the Prometheus text format."),
     required("port", Form::Text, "Name of one of the task's ports."),
-    key("interval", Form::Time, "Time between two readings. Default `10s`."),
+    key("interval", Form::Time, "The scrape interval. Default `10s`."),
     key(
         "keep",
         TEXTS,
-        "The series that the node keeps and the page shows: `['queue_length', 'requests_total{code=\"500\"}']`. Default: the first 32 without buckets.",
+        "The series that the node keeps and the web UI shows: `['queue_length', 'requests_total{code=\"500\"}']`. Default: the first 32 without buckets.",
     ),
 ]);
 
 pub(crate) static RULE: Keys = Keys {
     known: &[
-        required("name", Form::Text, "A DNS label. Receivers get it."),
+        required("name", Form::Text, "The rule's name, a DNS label. It is sent to receivers."),
         key("job", Form::Text, "Only in the file of `covey alert set`: the job that the rule is about."),
         key(
             "metric",
             Form::Text,
-            "What counts in each task, as in a `gate`. Matching series are added up, counters count by their increase. Needs `task.metrics`.",
+            "The metric to watch in each task, as in a `gate`. Matching series are summed. For counters, the increase is used. Needs `task.metrics`.",
         ),
-        key("of", Form::Text, "What it is divided by."),
-        key("above", Form::Amount, "The limit: a number, or `\"5%\"` with `of`."),
+        key("of", Form::Text, "The metric by which `metric` is divided."),
+        key("above", Form::Amount, "The threshold: a number, or `\"5%\"` with `of`."),
         key(
             "problem",
             Form::Texts,
@@ -33,7 +33,7 @@ pub(crate) static RULE: Keys = Keys {
         key(
             "severity",
             Form::Choice(&["critical", "warning"]),
-            "For the receiver. Default: `critical` for a problem that is broken, else `warning`.",
+            "The severity that is sent to receivers. Default: `critical` for a problem that is broken, else `warning`.",
         ),
     ],
     elsewhere: (&RECEIVER, "it belongs below [[receiver]], in the file of `covey alert set`"),
@@ -44,7 +44,7 @@ pub(crate) static RECEIVER: Keys = Keys {
         required("name", Form::Text, "A DNS label."),
         key("webhook", Form::Text, "A URL that gets one POST for each change of an alert."),
         key("alertmanager", Form::Text, "The URL of an Alertmanager."),
-        key("owners", TEXTS, "It gets only the alerts of these owners. Default: all."),
+        key("owners", TEXTS, "Restricts the receiver to these owners' alerts. Default: all."),
     ],
     elsewhere: (&RULE, "it belongs below [[alert]]"),
 };

@@ -1,4 +1,4 @@
-//! The rules of alerts: those that are there from the start, those of `covey alert set`, and those in jobs.
+//! Alert rules, which are built in, set with `covey alert set`, or defined in job files.
 
 use alloc::{
     collections::BTreeMap,
@@ -23,10 +23,10 @@ use crate::{
 };
 
 const MAX_OWNER_RULES: usize = 100;
-/// Of all owners. Root is not held up by it.
+/// Maximum number of rules across all owners. Root is exempt.
 const MAX_RULES: usize = 2_000;
 
-/// The rules of root that are there from the start: name, kinds of problems, and `for` in seconds.
+/// Root's built-in rules: name, problem kinds, and `for` in seconds.
 const DEFAULTS: [(&str, &[&str], u64); 8] = [
     ("no-placer", &["no_majority", "no_placer"], 10),
     ("node-gone", &["nodes_gone"], 10),
@@ -38,7 +38,7 @@ const DEFAULTS: [(&str, &[&str], u64); 8] = [
     ("update-failed", &["update_failed"], 0),
 ];
 
-/// A rule that counts now.
+/// A rule that is currently in effect.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ActiveRule {
     pub owner: String,
@@ -50,16 +50,16 @@ pub struct ActiveRule {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum RuleSource {
-    /// It is there from the start.
+    /// Built into covey.
     Default,
-    /// `covey alert set`.
+    /// Set with `covey alert set`.
     Set,
-    /// The file of its job.
+    /// Defined in a job file.
     Job,
 }
 
 impl ActiveRule {
-    /// The job that it is about, if it names one.
+    /// Returns the job that the rule names, if any.
     pub fn job(&self) -> Option<JobKey> {
         Some(JobKey { owner: self.owner.clone(), name: self.rule.job.clone()? })
     }
@@ -70,7 +70,7 @@ fn is_default(owner: &str, name: &str) -> bool {
 }
 
 impl Ledger {
-    /// Whether anybody has set a rule or a receiver, or an alert is left. Else nothing has to be evaluated.
+    /// Whether alerts need evaluating: someone has set a rule or a receiver, or an alert is still stored.
     pub fn uses_alerts(&self) -> bool {
         let AlertSettings { rules, receivers } = &*self.settings.alerts;
         !receivers.is_empty()
@@ -79,7 +79,7 @@ impl Ledger {
             || !crate::is_default(&*self.alerts)
     }
 
-    /// All rules, without those in jobs that are stopped.
+    /// Returns all rules except those defined in stopped jobs.
     pub fn alert_rules(&self) -> Vec<ActiveRule> {
         let set = &self.settings.alerts.rules;
         let active = |owner: &str, rule, source| ActiveRule { owner: owner.into(), rule, source };
@@ -107,7 +107,8 @@ impl Ledger {
         all
     }
 
-    /// The rules about the metrics of a job. One of `covey alert set` replaces that of its name in the job.
+    /// Returns a job's metric rules. A rule from `covey alert set` overrides the job file's rule of the same
+    /// name.
     pub fn metric_rules(&self, job: &JobKey) -> Vec<Rule> {
         let own = self.jobs.get(job).map(|record| rules_in(&record.document)).unwrap_or_default();
         let set = self.settings.alerts.rules.get(&job.owner).into_iter().flat_map(BTreeMap::values).flatten();
@@ -119,7 +120,7 @@ impl Ledger {
     /// Checks that a rule of this owner can fire.
     ///
     /// # Errors
-    /// Its job does not exist, or has no metrics.
+    /// Fails if the rule's job does not exist, or has no metrics although the rule needs them.
     pub fn check_rule(&self, owner: &str, rule: &Rule) -> Result<(), Rejection> {
         let Some(name) = &rule.job else { return Ok(()) };
         let job = JobKey { owner: owner.into(), name: name.clone() };
@@ -231,7 +232,7 @@ impl RuleReason {
                 REMOVE_HINT,
             ),
             Self::NotFound { owner, name } => {
-                let hint = "`covey alert ls` lists the rules; one in a job is removed from the job's file";
+                let hint = "`covey alert ls` lists the rules; to remove a job's own rule, edit the job file";
                 Refusal::not_found(format_args!("`{owner}` has set no rule `{name}`"), hint)
             }
         }

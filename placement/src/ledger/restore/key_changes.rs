@@ -39,7 +39,7 @@ pub struct AppliedKeyChange {
 }
 
 impl KeyChange {
-    /// The rows of `table` that apply to a snapshot which this version of covey has written.
+    /// Returns the rows of `table` that apply to a snapshot written by covey `version`.
     pub fn since(version: &str, table: &[KeyChange]) -> Vec<KeyChange> {
         let applies = |change: &&KeyChange| major(version).is_some_and(|major| major < change.since_major);
         table.iter().filter(applies).copied().collect()

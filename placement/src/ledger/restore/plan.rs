@@ -10,7 +10,7 @@ use crate::{
     ledger::{BackupStep, Command, Expect, JobRecord, Ledger, Refusal, Submission, several::after},
 };
 
-/// A part must fit into a request: its jobs, their JSON and their memory.
+/// A part must fit in one request, which limits its number of jobs, their JSON size and their size in memory.
 const MAX_PART_JOBS: usize = 500;
 const MAX_PART_BYTES: usize = 1 << 20;
 const MAX_PART_MEMORY_BYTES: usize = 6 << 20;
@@ -18,27 +18,29 @@ const MAX_PART_MEMORY_BYTES: usize = 6 << 20;
 /// What a restore does.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct RestorePlan {
-    /// A job whose kind changes is among these and among those that are stopped.
+    /// The jobs to start. A job whose kind changes is listed both here and in `stop`.
     pub start: Vec<JobKey>,
     pub change: Vec<JobKey>,
     pub stop: Vec<JobKey>,
-    /// Numbers of jobs: those that the cell has as they were saved, and those that had ended and are left out.
+    /// The number of jobs that already match the snapshot. `ended` counts the jobs that had ended and are
+    /// skipped.
     pub unchanged: usize,
     pub ended: usize,
-    /// Of `start`, the jobs with named volumes.
+    /// The jobs in `start` that have named volumes.
     pub with_volumes: Vec<JobKey>,
     /// The removed keys and new defaults that affect at least one job of the snapshot.
     pub key_changes: Vec<AppliedKeyChange>,
-    /// The first has no jobs.
+    /// The entries to apply, in order. The first contains no jobs.
     pub parts: Vec<RestorePart>,
 }
 
 impl RestorePlan {
-    /// `keep`: jobs that `saved` lacks are not stopped. `own`: a job that covey itself keeps. `key_changes`: what has changed
-    /// since the version that wrote the snapshot.
+    /// Plans the restore of `saved` over `present`. Jobs that `saved` lacks are stopped unless `keep` is set.
+    /// `own` is a job that covey manages itself, and is skipped. `key_changes` lists the changes since the
+    /// version that wrote the snapshot.
     ///
     /// # Errors
-    /// The present ledger would refuse one of the parts.
+    /// Fails if the current ledger would reject one of the parts.
     pub fn new(
         saved: &Ledger,
         present: &Ledger,
@@ -51,7 +53,7 @@ impl RestorePlan {
         let mut started = Vec::new();
         plan.key_changes =
             key_changes.iter().map(|&change| AppliedKeyChange { change, jobs: Vec::new() }).collect();
-        // Scheduled runs follow from their schedules.
+        // Scheduled runs are not restored, because their schedules create them.
         let is_intent = |key: &JobKey, record: &JobRecord| record.run.is_none() && key != own;
         for (key, record) in saved.jobs.iter().filter(|(key, record)| is_intent(key, record)) {
             if record.is_ended() {
@@ -88,7 +90,7 @@ impl RestorePlan {
         let live =
             present.jobs.iter().filter(|(key, record)| !keep && is_intent(key, record) && !record.is_ended());
         plan.stop.extend(live.map(|(key, _)| key).filter(|key| !is_live(saved, key)).cloned());
-        // Stops and changes come first: they give up ports and domains.
+        // Stops and changes come first, because they release ports and domains.
         plan.parts.push(RestorePart { cell: Some(cell(saved, present)), ..RestorePart::default() });
         let stops = plan
             .stop
@@ -113,7 +115,8 @@ fn kind(document: &Value) -> (&str, bool) {
     (document["kind"].as_str().unwrap_or("service"), document.get("schedule").is_some())
 }
 
-/// Of a job with an open update, the version that had passed: the new one may be broken.
+/// Builds the submission that restores a job. If an update was open, this uses the version that had passed,
+/// because the new one may be broken.
 fn restored(saved: &Ledger, key: &JobKey, record: &JobRecord) -> RestoredJob {
     let (document, images) = match record.settled_record() {
         Some(old) => (with_job_settings(&old.document.value(), &record.document), old.images.clone()),

@@ -14,7 +14,7 @@ use crate::{job::quantity::format_duration, text::truncate};
 
 /// The longest text of a cause, and the longest quote that a stored cause contains.
 const MAX_REASON_BYTES: usize = 400;
-/// The reason of a rollback gets no further notes about secrets once it is this long.
+/// Notes about secrets are no longer appended to a rollback's reason once it is this long.
 const MAX_NOTED_REASON_BYTES: usize = 600;
 
 /// Why an update was halted or rolled back. `name` is the name of the job, and `by` is the user who gave the command.

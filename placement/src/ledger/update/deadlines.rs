@@ -8,7 +8,8 @@ use crate::ledger::Ledger;
 const MAX_EXTENSIONS: u32 = 8;
 
 impl Ledger {
-    /// A new placer: deadlines begin anew, since nobody has acted meanwhile.
+    /// Restarts the deadlines when a new placer takes over, because updates could not progress without a
+    /// placer.
     pub(in crate::ledger) fn extend_deadlines(&mut self, now_ms: u64) {
         for (key, record) in &self.jobs.clone() {
             let moving =

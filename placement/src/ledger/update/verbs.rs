@@ -1,4 +1,5 @@
-//! What users do with updates: pause, resume, promote, abort, roll back. It always holds, whatever the placer does meanwhile.
+//! User commands for updates: pause, resume, promote, abort and roll back. They always take precedence over
+//! concurrent steps of the placer.
 
 use alloc::{collections::BTreeSet, format, sync::Arc};
 use serde::{Deserialize, Serialize};
@@ -9,25 +10,25 @@ use crate::{
     ledger::{Answer, JobRecord, Ledger, Refusal, Rejection, apply::Context, several::first_state},
 };
 
-/// What a user does with an update.
+/// A user's command for an update.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, strum::Display)]
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
 pub enum UpdateVerb {
     Pause,
     Resume,
-    /// The present stage counts as complete, or as approved.
+    /// Treats the current stage as complete or approved.
     Promote,
-    /// Back to the old version.
+    /// Rolls back to the old version.
     Abort,
-    /// While an update is open: as `Abort`. Otherwise back to the version with this number, or to the last one before.
+    /// Rolls back to version number `to`, or to the previous version. An open update is aborted.
     Rollback {
         to: Option<u64>,
     },
 }
 
 impl Ledger {
-    /// Applies what a user decides about the update of a job.
+    /// Applies a user's command to a job's update.
     pub(in crate::ledger) fn control_update(
         &mut self,
         at: &Context<'_>,
@@ -35,7 +36,7 @@ impl Ledger {
         verb: UpdateVerb,
     ) -> Result<Answer, Rejection> {
         let group = self.open_group(key);
-        // A copy, so that a refusal changes nothing.
+        // Work on a copy, so that a refusal changes nothing.
         let mut record = JobRecord::clone(self.jobs.get(key).ok_or_else(|| Rejection::no_job(key))?);
         if record.is_ended() {
             return Err(UpdateReason::JobEnded { key: key.clone() }.into());
@@ -75,7 +76,8 @@ impl Ledger {
 }
 
 impl JobRecord {
-    /// The version with this number, or the last one before the present one. Only one of which a task was ready.
+    /// Finds the rollback target: version number `to`, or the previous version. Fails if the target never had
+    /// a ready task.
     pub(in crate::ledger) fn version_that_ran(
         &self,
         key: &JobKey,
@@ -85,7 +87,7 @@ impl JobRecord {
             return Err(UpdateReason::AllocSet { key: key.clone() }.into());
         }
         let mut newest_first = self.versions.iter().rev();
-        // The version with the next lower number may have been taken back before this update.
+        // The version with the next lower number may have been rolled back before this update.
         let last = self.update.as_ref().filter(|update| update.state == UpdateState::Done);
         let before = last.and_then(|update| self.version_record(update.from)).filter(|record| record.passed);
         let found = match to {
@@ -103,7 +105,7 @@ impl JobRecord {
         Err(reason.into())
     }
 
-    /// Back to an earlier version, without stages. Returns false if the job has it already.
+    /// Rolls back to an earlier version, without stages. Returns false if the job already has that version.
     fn roll_back(
         &mut self,
         at: &Context<'_>,
@@ -158,14 +160,14 @@ impl JobRecord {
         if let Some(index) = update.failed.take() {
             update.retried.insert(index, at.index);
         }
-        // Steps of the placer that were computed before do not count any more.
+        // Invalidate the steps that the placer computed before this command.
         update.seq = update.seq.saturating_add(1);
         Ok(true)
     }
 }
 
 fn no_rollback(key: &JobKey, message: &str) -> Refusal {
-    let hint = format!("`covey history {key}` lists the versions that it can go back to");
+    let hint = format!("`covey history {key}` lists the versions that it can roll back to");
     Refusal::conflict(message, &hint)
 }
 
@@ -208,7 +210,7 @@ impl UpdateReason {
             }
             Self::NoStageLeft { key } => {
                 let message = format_args!("the update of job {key} has no stage left to pass");
-                Refusal::conflict(message, "the remaining tasks follow by themselves")
+                Refusal::conflict(message, "the remaining tasks are updated automatically")
             }
         }
     }

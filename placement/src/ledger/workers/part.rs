@@ -1,4 +1,5 @@
-//! The part of the ledger that a worker gets (PROTOCOL 272). It names what is included, so a new field of the ledger stays out.
+//! The part of the ledger that a worker gets (PROTOCOL 272). It is built from an allowlist, so new ledger
+//! fields are excluded by default.
 
 use alloc::{collections::BTreeSet, string::String, sync::Arc, vec::Vec};
 
@@ -14,7 +15,7 @@ use crate::{
     },
 };
 
-/// The keys of a job's document that its node reads, for the rules about its metrics.
+/// The keys of a job's document that a node needs to evaluate the job's metric rules.
 const DOCUMENT_KEYS: [&str; 2] = ["name", "alert"];
 
 impl Ledger {
@@ -65,7 +66,7 @@ impl Ledger {
         })
     }
 
-    /// Enough to see that a secret has changed. The value comes from the placer.
+    /// Returns just enough of each secret to detect a change. The worker fetches the value from the placer.
     fn secret_versions(&self, entrusted: &Entrusted) -> Vec<(SecretKey, SecretRecord)> {
         let keys = entrusted.tasks.values().flat_map(|task| {
             task.secrets.iter().map(|name| SecretKey { owner: task.job.owner.clone(), name: name.clone() })
@@ -97,7 +98,7 @@ impl Ledger {
         let is_needed =
             |right: &&String| [HOST_PATH, HOST_WRITE, HOST_NETWORK].iter().any(|it| right.starts_with(it));
         let rights = PrincipalRecord {
-            // So no key is accepted.
+            // A restored record without logins accepts no key.
             restored: true,
             grants: record.grants.iter().filter(is_needed).cloned().collect(),
             ..PrincipalRecord::new(record.role, 0, None)
@@ -131,7 +132,7 @@ impl Ledger {
     }
 }
 
-/// What a worker knows of a member. It gets only its own labels and capacity.
+/// Returns what a worker may know about a member. A worker sees only its own labels and capacity.
 fn public(member: &Member, is_own: bool) -> Member {
     Member {
         name: member.name.clone(),

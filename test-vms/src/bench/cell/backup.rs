@@ -1,5 +1,6 @@
-//! Backups of a Postgres volume that pgbench writes to all the time, and a restore on another node. restic copies the same files
-//! under the same load, though without a consistent result. The time of `restic init` is not counted; covey's first backup includes it.
+//! Benchmarks backups of a Postgres volume under constant pgbench writes, and a restore on another node.
+//! restic copies the same files under the same load, although its result is not consistent. The time for
+//! `restic init` is not counted, whereas covey's first backup includes that work.
 
 use std::fs;
 use std::path::Path;
@@ -19,7 +20,8 @@ use crate::samples::{Paired, Samples};
 const MAX_RATIO: f64 = 1.2;
 const MAX_PAUSE_MS: f64 = 1000.0;
 const ROUNDS: usize = 3;
-/// What one unit of pgbench's scale takes, and what the volume has without any: mostly the write-ahead log.
+/// The size of one unit of pgbench's scale factor. `EMPTY_MIB` is the size of an empty database, which is
+/// mostly write-ahead log.
 const SCALE_MIB: usize = 15;
 const EMPTY_MIB: usize = 100;
 /// With few buffers, the file of the large table changes many times a second.
@@ -37,7 +39,7 @@ env = { PGUSER = "postgres" }
 ready = { command = ["pg_isready", "-q"] }
 volumes = [{ name = "data", path = "/var/lib/postgresql/data" }]
 "#;
-/// One client: a transaction begins only after the one before is committed.
+/// pgbench uses a single client, so each transaction begins only after the previous one has committed.
 const WRITER: [&str; 12] =
     ["exec", "db/0", "--", "pgbench", "-n", "-U", "postgres", "-R", "100", "-T", "3600", "-c1"];
 
@@ -82,7 +84,8 @@ impl Site {
             .into())
     }
 
-    /// Exit code 3: a file was deleted while restic read the others.
+    /// Times a restic command. Exit code 3 is accepted, because it means that a file was deleted while restic
+    /// was reading the others.
     fn restic(&self, host: &str, store: &Path, words: &str) -> Result<Duration> {
         let script = format!(
             "restic -q --cache-dir {0}/cache -r {0}/restic -p {1} {words} || test $? = 3",
@@ -96,7 +99,7 @@ impl Site {
         timed(self.cell.exec("h1", "covey")?.args(words))
     }
 
-    /// `restic` is the name and version of the peer.
+    /// Runs the measurements. `restic` is the peer's name and version.
     fn measure(&self, scale: usize, restic: &str) -> Result<Vec<Row>> {
         let store = self.cell.files.path().join("store");
         let restic_backup = format!("backup {}/data/volumes/root/db/0/data", self.cell.dir("h1").display());
@@ -152,7 +155,8 @@ impl Site {
         self.restic("h1", store, "init").map(drop)
     }
 
-    /// Restores the last backup on the second host. covey returns when the data is on the disk, restic before that.
+    /// Restores the last backup on the second host. covey waits until the data is on disk, whereas restic
+    /// does not.
     fn restore(&self, store: &Path) -> Result<Paired> {
         let target = self.cell.dir("h2").join("data/restic");
         let restic_restore = format!("restore latest --target {}", target.display());

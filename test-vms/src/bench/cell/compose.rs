@@ -7,7 +7,8 @@ use crate::peers::{Swarm, output, upstream_version};
 use crate::report::{Row, Unit};
 use crate::samples::Paired;
 
-/// Three levels of dependencies. The short interval is for Docker, whose first check comes after it.
+/// A stack with three levels of dependencies. The health check interval is short because Docker waits one
+/// interval before its first check.
 const FILE: &str = r#"
 name: shop
 x-hello: &hello

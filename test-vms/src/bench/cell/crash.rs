@@ -31,7 +31,7 @@ pub(crate) fn run(count: usize) -> Result<Vec<Row>> {
     }
     drop(cell);
 
-    // Swarm's timers determine its time, and it is long, so it is measured once.
+    // Swarm is measured only once, because it is slow and its timers determine the result.
     let swarm = Swarm::up(HOSTS)?;
     swarm.run("h1", "web", TASKS)?;
     let leader = swarm.leader()?;
@@ -52,7 +52,7 @@ pub(crate) fn run(count: usize) -> Result<Vec<Row>> {
     ])
 }
 
-/// One round, which returns the measured seconds. `choose_victim` gets the name of the placer.
+/// Runs one round and returns the measured seconds. `choose_victim` receives the placer's name.
 fn crash_and_restore(cell: &Cell, choose_victim: impl Fn(&str) -> String) -> Result<f64> {
     cell.run("h1", "web", TASKS)?;
     let placer = cell.placer("h1")?;

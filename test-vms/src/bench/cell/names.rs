@@ -1,4 +1,5 @@
-//! What the names of jobs cost a node: the CPU time of each connection, and the memory of the DNS responder.
+//! Measures what service discovery costs a node: the CPU time per connection, and the memory of the DNS
+//! responder.
 
 use std::io::{self, Read as _};
 use std::net::{Shutdown, SocketAddr, TcpStream};

@@ -33,7 +33,7 @@ pub(crate) fn run(count: usize) -> Result<Vec<Row>> {
     }
     drop(cell);
 
-    // Swarm's timers determine its time, and it is long, so it is measured once.
+    // Swarm is measured only once, because it is slow and its timers determine the result.
     let swarm = Swarm::up(HOSTS)?;
     let leader = swarm.leader()?;
     let swarm_time = swarm.crash_leader(&leader, swarm.others(&leader)[0], "next")?;

@@ -1,4 +1,5 @@
-//! Five nodes pull one image at the same time, from a registry behind a slow line. The baseline is one node alone.
+//! Five nodes pull one image at the same time from a registry behind a slow link. The baseline is a single
+//! node.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -15,21 +16,21 @@ use test_vms::{Error, Result, scratch};
 use super::{Cell, HOSTS, lab_config, timed, wait};
 use crate::report::{Row, Unit};
 
-/// Bytes that leave the registry, in images.
+/// Maximum traffic from the registry, as a multiple of the image size.
 const MAX_IMAGES: f64 = 1.1;
-/// The time until all nodes have unpacked the image, against that of one node alone.
+/// Maximum time until all nodes have unpacked the image, relative to a single node.
 const MAX_TIME_RATIO: f64 = 1.5;
 const REGISTRY_MBIT: u32 = 100;
-/// A host without an agent, and the address of its registry.
+/// The host that runs the registry. It has no agent.
 const REGISTRY_HOST: &str = "h200";
 const REGISTRY: &str = "10.77.0.200:5000";
 /// The sizes of the layers, in 32nds of the image. There are more layers than a node transfers at a time.
 const LAYER_SHARES: [u64; 6] = [4, 1, 8, 2, 1, 16];
 
-/// What a pull has cost.
+/// The cost of a pull.
 struct Pull {
     seconds: f64,
-    /// What the registry's host has sent, including packet headers.
+    /// The traffic that the registry's host sent, including packet headers.
     sent_mib: f64,
 }
 
@@ -54,10 +55,12 @@ pub(crate) fn run(mib: usize) -> Result<Vec<Row>> {
     ])
 }
 
-/// Pulls and unpacks the image on all nodes of a new cell: `image pull` would also wait for copies on idle ones.
+/// Pulls and unpacks the image on every node of a new cell. The cell has no idle nodes, because `image pull`
+/// would also wait for copies on them.
 fn pull(storage: &Path, size: u64, nodes: u32) -> Result<Pull> {
     let mut config = lab_config(nodes)?;
-    // The blobs and the unpacked layers, and room below the limit at which images are removed.
+    // Leave room for the blobs and the unpacked layers, and stay below the threshold at which images are
+    // garbage-collected.
     config.limits.disk_bytes += 3 * size;
     let cell = Cell::configured(config, &format!("[registry]\ninsecure = [\"{REGISTRY}\"]\n"))?;
     let registry = Registry::start(&cell, storage)?;
@@ -73,7 +76,7 @@ fn pull(storage: &Path, size: u64, nodes: u32) -> Result<Pull> {
     Ok(Pull { seconds, sent_mib: registry.sent_bytes()? as f64 / f64::from(1 << 20) })
 }
 
-/// Debian's docker-registry on a host of its own; ended when dropped.
+/// Debian's docker-registry on its own host. It is killed when dropped.
 struct Registry(KillOnDrop);
 
 impl Registry {
@@ -96,7 +99,7 @@ impl Registry {
         Ok(registry)
     }
 
-    /// The counter of the host's network card.
+    /// Reads the transmit counter of the host's network interface.
     fn sent_bytes(&self) -> Result<u64> {
         let path = format!("/proc/{}/net/dev", self.0.0.id());
         let text = fs::read_to_string(&path).map_err(Error::file("read", &path))?;

@@ -30,9 +30,9 @@ const CPU_MILLI: u64 = 200;
 const MEMORY_BYTES: u64 = 1 << 30;
 const CONFIG: &str =
     "capacity = { cpu = 0.2 }\nestimate = { preset = \"normal\", hold = \"10s\", horizon = \"600s\" }\n";
-/// The MiB that each service allocates, of its limit of 800.
+/// How much each service allocates, out of its limit of 800 MiB.
 const SERVICE_MIB: u64 = 160;
-/// The MiB that each batch task allocates, of its limit of 96.
+/// How much each batch task allocates, out of its limit of 96 MiB.
 const BATCH_MIB: u64 = 80;
 /// More batch tasks than can ever run.
 const BATCH_TASKS: usize = 60;
@@ -207,7 +207,7 @@ fn run_clients(cell: &Cell, services: &[Value], length: Duration) -> Result<Vec<
     started.into_iter().map(finish).collect()
 }
 
-/// The program of the clients, which prints a [`ClientResult`] as JSON.
+/// Runs as the client process, and prints a `ClientResult` as JSON.
 pub(crate) fn client(address: &str, seconds: &str) -> Result<()> {
     let at = address.parse().map_err(Error::context("parse the address"))?;
     let length = Duration::from_secs(seconds.parse().map_err(Error::context("parse the duration"))?);

@@ -1,8 +1,10 @@
-//! Submissions a second in a cell of three voters. Clients use the sockets of all three agents, one connection and one new job for each
-//! request, as `covey run` does. The agents and the clients share the CPUs of this machine.
+//! Measures submissions per second in a cell with three voters. The clients use all three agents' sockets,
+//! with a new connection and a new job for each request, as `covey run` does. The agents and the clients
+//! share this machine's CPUs.
 //!
-//! No container starts: a node starts about a hundred a second. First the jobs have no tasks. Then each has one that fits no node, so
-//! the placer has a growing queue.
+//! No containers are started, because a node can start only about a hundred per second. In the first phase
+//! the jobs have no tasks. In the second, each has a task that fits on no node, so the placer's queue keeps
+//! growing.
 
 use std::io::{self, Read, Write};
 use std::os::unix::net::UnixStream;
@@ -69,7 +71,7 @@ fn submission(kind: &Kind, number: usize) -> Value {
     json!({"protocol": "covey/2", "id": format!("{}-{number}", kind.owner), "call": {"jobs": {"run": run}}})
 }
 
-/// Sends a request, and checks that it has changed something. A frame is its length and JSON.
+/// Sends a request as length-prefixed JSON, and checks that it changed something.
 fn request(socket: &str, request: &Value) -> io::Result<()> {
     let mut stream = UnixStream::connect(socket)?;
     let text = request.to_string();

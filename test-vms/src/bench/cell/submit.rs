@@ -1,4 +1,5 @@
-//! Time from `covey run --wait` until all tasks are healthy, through one node after another. Swarm's tasks only have to run.
+//! Measures the time from `covey run --wait` until all tasks are healthy, submitting through each node in
+//! turn. Swarm's tasks only have to be running.
 
 use test_vms::Result;
 

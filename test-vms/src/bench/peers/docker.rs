@@ -152,8 +152,10 @@ impl Drop for Docker {
     fn drop(&mut self) {
         // dockerd stops its own daemons and containers after SIGTERM.
         let _ = kill(Pid::from_raw(self.daemon.id().cast_signed()), Signal::SIGTERM);
+        // This only reaps dockerd. Its exit status does not matter during cleanup.
         let _ = self.daemon.wait();
-        // It leaves one mount and the directories of its cgroups.
+        // dockerd leaves a mount and its cgroup directories behind. Unmounting fails harmlessly if the mount
+        // does not exist.
         let _ = umount2(&self.scratch.path().join("run/netns/default"), MntFlags::MNT_DETACH);
         remove_cgroups();
     }
@@ -165,7 +167,7 @@ pub(crate) fn remove_cgroups() {
     let mut left: Vec<PathBuf> = hierarchies.map(|entry| entry.path().join("docker")).collect();
     left.push("/sys/fs/cgroup/docker".into());
     for directory in left {
-        // This fails if the cgroup belongs to a running engine of somebody else.
+        // This fails harmlessly if the cgroup does not exist or belongs to someone else's running engine.
         let _ = fs::remove_dir(directory);
     }
 }

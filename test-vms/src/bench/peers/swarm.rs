@@ -13,7 +13,7 @@ use test_vms::{Error, Result, binary, scratch};
 
 use super::{docker, output, unavailable, upstream_version};
 
-/// Far longer than needed, for a busy machine; `docker` has even longer timeouts.
+/// A generous timeout, to allow for a busy machine. `docker` has even longer ones.
 const TIMEOUT: Duration = Duration::from_secs(180);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -38,7 +38,7 @@ impl Swarm {
         Ok(swarm)
     }
 
-    /// Engines with the image `hello:1` that are in no swarm.
+    /// Starts engines that have the image `hello:1` but have not joined a swarm.
     pub(crate) fn engines(hosts: u32) -> Result<Self> {
         let unpacked = docker::packages()?;
         let files = scratch()?;
@@ -116,7 +116,7 @@ impl Swarm {
         self.program("h1", &set.root.join(PROGRAM).to_string_lossy())
     }
 
-    /// Creates a service whose tasks have the limits of covey's; returns when it is accepted.
+    /// Creates a service with the same task limits as covey's, and returns once it is accepted.
     fn create(&self, through: &str, name: &str, tasks: usize) -> Result<()> {
         let mut create = self.program(through, "docker")?;
         create.args(["service", "create", "--detach", "--no-resolve-image", "--network", "host"]);
@@ -133,7 +133,7 @@ impl Swarm {
         Ok(begun.elapsed())
     }
 
-    /// Checks that so many tasks run, and not on the host `not_on`, as another host lists them.
+    /// Checks that `seen_by` lists `tasks` running tasks on hosts other than `not_on`.
     fn all_run(&self, seen_by: &str, name: &str, tasks: usize, not_on: &str) -> Polled {
         let args = ["service", "ps", name, "--filter", "desired-state=running"];
         let output =
@@ -185,8 +185,8 @@ impl Swarm {
         Ok(begun.elapsed())
     }
 
-    /// Powers the leader off and retries to create a service through another host; returns the time from the power loss
-    /// until it is accepted.
+    /// Powers the leader off and keeps trying to create a service through another host. Returns the time from
+    /// the power loss until the service is accepted.
     pub(crate) fn crash_leader(&self, leader: &str, through: &str, name: &str) -> Result<Duration> {
         self.lab.crash(leader)?;
         let begun = Instant::now();
@@ -227,6 +227,7 @@ impl Drop for Swarm {
         // An error cannot be returned from `drop`; `covey-lab down` removes leftovers.
         let _ = Lab::down(self.lab.name());
         for engine in &mut self.engines {
+            // This only reaps an engine that was killed with the lab, so its exit status does not matter.
             let _ = engine.wait();
         }
     }

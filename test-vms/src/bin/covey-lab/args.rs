@@ -101,10 +101,10 @@ pub(crate) enum Verb {
         #[arg(long, value_name = "IP")]
         addr: Option<Ipv4Addr>,
     },
-    /// Shut a host down in the order of systemd, and boot it again
+    /// Shut a host down as systemd would, and boot it again
     ///
-    /// As with covey's packaged unit, the agent first stops its tasks (`covey node shutdown`). Then the agent gets SIGTERM, then
-    /// all remaining processes do, and the host powers off.
+    /// As with covey's packaged unit, the agent first stops its tasks (`covey node shutdown`). Then the agent
+    /// gets SIGTERM, followed by all remaining processes, and the host powers off.
     #[command(after_help = "Example: covey-lab reboot h3 --down 10")]
     Reboot {
         /// Name of the host: h1, h2 …
@@ -152,7 +152,7 @@ pub(crate) enum Verb {
         /// Directory of the host's files
         dir: PathBuf,
     },
-    /// Start a host's agent again whenever it has ended
+    /// Restart a host's agent whenever it exits
     #[command(hide = true)]
     Supervise {
         /// Name of the host

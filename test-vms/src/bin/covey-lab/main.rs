@@ -5,6 +5,7 @@
 macro_rules! say {
     ($($text:tt)*) => {{
         use std::io::Write;
+        // A closed pipe must not interrupt the command.
         let _ = writeln!(std::io::stdout(), $($text)*);
     }};
 }

@@ -101,7 +101,7 @@ fn update(cell: &Cell, name: &str, job: usize, number: usize) {
     let text = String::from_utf8_lossy(&output.stderr);
     let expected = match version {
         Version::Good => output.status.success(),
-        _ => !output.status.success() && text.contains("was taken back"),
+        _ => !output.status.success() && text.contains("was rolled back"),
     };
     assert!(expected, "{name}, version {number} ({version:?}): {text}");
 }

@@ -1,4 +1,5 @@
-//! Keeps what the ledger says about workers up to date: their capacity, and the tasks that are over (PROTOCOL 276).
+//! Keeps the ledger's records of workers up to date: pins their capacity, and withdraws tasks that have ended
+//! (PROTOCOL 276).
 
 use placement::{
     ids::{Generation, NodeId, TaskKey},
@@ -13,18 +14,20 @@ use placement::{
 use super::RETRY_INTERVAL_MS;
 use crate::place::{Active, Effect, PlacerAction, PlacerCore};
 
-/// A worker has so long beyond a task's grace to end it.
+/// The extra time, beyond the grace period, that a worker has to stop a task.
 const END_MARGIN_MS: u64 = 30_000;
 
-/// What the node has reported, as the ledger pins it. None: nothing that is possible.
+/// Returns the reported capacity and architecture to pin in the ledger, or `None` if there is no plausible
+/// report.
 fn reported(node: &NodeView) -> Option<Worker> {
     let info = node.info.as_ref().filter(|info| info.capacity.get(CPU) > 0)?;
     Some(Worker { capacity: Some(info.capacity.clone()), arch: info.labels.get(ARCH).cloned() })
 }
 
 impl Active {
-    /// Follows the roles in the roster, and from time to time looks at all that is entrusted. `has_changed`: the ledger or a report
-    /// has news. Returns whether a session was closed, and a new plan is needed.
+    /// Tracks role changes in the roster, and periodically reviews all entrusted tasks. `has_changed` means
+    /// that the ledger or a report has changed. Returns true if a session was closed, which requires a new
+    /// plan.
     pub(in crate::place) fn review_workers(&mut self, now: Now, has_changed: bool) -> bool {
         let mut outdated = if has_changed { self.read_roles() } else { Vec::new() };
         if has_changed && !self.workers.ids.is_empty() {
@@ -53,7 +56,7 @@ impl Active {
             let is_open = self.out.len() > before || !self.workers.overdue.is_empty();
             self.workers.review_ms = is_open.then_some(now.mono_ms + RETRY_INTERVAL_MS);
         }
-        // The full report of the next session is read by the new rules.
+        // Force a new session, so that its full report is validated against the current ledger.
         let mut has_closed = false;
         for node in outdated {
             has_closed |= self.close_session(node, now) == Effect::Replan;
@@ -81,7 +84,8 @@ impl Active {
     /// Whether a task has left the worker, or should have left it long ago.
     fn is_over(&mut self, id: NodeId, key: TaskKey, task: &EntrustedTask, now: Now) -> bool {
         let Some(node) = self.view.nodes.get(&id) else { return false };
-        // Its copy would vanish from the view, and that ends a lease at once.
+        // Withdrawing a lease holder would remove its copy from the view, which would end the lease
+        // immediately.
         let has_lease = task.lease_ms.is_some()
             && self.view.leases.values().any(|holder| (holder.node, holder.key) == (id, key));
         if has_lease || node.offers.contains_key(&key) {
@@ -94,7 +98,7 @@ impl Active {
                 let is_stopped = node.stops.get(&key).is_some_and(|stop| *stop >= copy.generation);
                 (copy.generation, is_stopped || node.sent_forgets.contains(&key))
             }
-            // A task that nothing has replaced goes on when its node is back.
+            // A task that has not been replaced continues when its node returns.
             (NodeStatus::Gone, None) => (task.generation, self.is_needless(id, key, task.generation)),
             (NodeStatus::NotReported | NodeStatus::Disconnected, None) => return false,
         };
@@ -119,11 +123,12 @@ impl Active {
 }
 
 impl PlacerCore {
-    /// The entry that makes a full node a worker with the tasks and volumes that it has. None: this node is not the placer, or has no
-    /// report of that one in an open session.
+    /// Builds the entry that demotes a full node to a worker, entrusting it with its current tasks and
+    /// volumes. Returns `None` if this node is not the placer, or has no report from `id` in an open session.
     ///
     /// # Errors
-    /// `conflict`: it runs a task that is not for workers. Those of system jobs are stopped instead.
+    /// Returns `conflict` if the node runs a task that requires a full node. Tasks of system jobs are stopped
+    /// instead.
     pub fn demotion(&self, id: NodeId) -> Option<Result<WorkerStep, Refusal>> {
         let active = self.active.as_ref()?;
         let node = active.view.nodes.get(&id).filter(|node| node.status == NodeStatus::Live)?;

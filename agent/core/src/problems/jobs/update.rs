@@ -9,7 +9,7 @@ use wire::problems::{
 use super::{Found, Job, USUAL_START_MS};
 use crate::place::{census::Counted, needs_approval};
 
-/// For how long an update that was taken back is a problem.
+/// How long a rolled-back update is listed as a problem.
 const MAX_TAKEN_BACK_AGE_MS: u64 = 3_600_000;
 
 impl Job<'_> {
@@ -50,7 +50,7 @@ impl Job<'_> {
         Some(found)
     }
 
-    /// The job went back to a version without a port that it publishes.
+    /// Reports a job that was rolled back to a version that lacks one of its published ports.
     pub(super) fn lacks_published_port(&self) -> Option<Found> {
         let wanted = self.census.wanted;
         let job = wanted.job.as_ref().ok()?;
@@ -75,7 +75,7 @@ impl Job<'_> {
         let (state, command, text) = match (update.state, update.failed) {
             (UpdateState::Halted, _) => (format!("is halted: {why}"), format!("resume {key}"), "tries again"),
             (UpdateState::Back, Some(index)) if is_recent => {
-                let state = format!("was taken back: {why}; this is listed for an hour");
+                let state = format!("was rolled back: {why}; this is listed for an hour");
                 (state, format!("logs --previous {key}/{index}"), "shows the output of the failed run")
             }
             (UpdateState::Paused, _) => ("is paused".into(), format!("resume {key}"), "continues the update"),

@@ -1,4 +1,4 @@
-//! No acknowledged request is lost, and each is done once: its stored answer never changes.
+//! No acknowledged request is lost, and each is applied exactly once: its stored response never changes.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +22,7 @@ impl Acked {
         self.answers.len()
     }
 
-    /// Checks a ledger that is newer than all before.
+    /// Checks a ledger that is newer than any checked so far.
     pub(super) fn ledger(&mut self, ledger: &Ledger) -> CheckResult {
         for (stamp, answer) in &self.answers {
             match ledger.previous_answer(stamp) {

@@ -8,7 +8,8 @@ use placement::ids::{Activation, Generation, JobKey, NodeId};
 
 use super::{super::machine::Machine, CheckResult};
 
-/// An index by its job's name (PROTOCOL 2): later jobs of the same name count as the same.
+/// Identifies an index by its job's name (PROTOCOL 2), so a later job with the same name counts as the same
+/// job.
 pub(in super::super) type IndexName = (JobKey, u32);
 
 #[derive(Default)]
@@ -26,7 +27,7 @@ impl Copies {
         let mut here: BTreeMap<IndexName, RunId> = BTreeMap::new();
         for (run, container) in machine.living() {
             let name = (container.job.clone(), run.key.index);
-            // In the order of their generations: the newest one stays.
+            // Runs are visited in generation order, so the newest one remains in the map.
             if let Some(other) = here.insert(name, run)
                 && !is_successor(machine, run, other)
             {
@@ -59,7 +60,7 @@ impl Copies {
         self.lost_since.get(&id).is_some_and(|until| generation <= *until)
     }
 
-    /// Returns whether there are new ones.
+    /// Records the nodes that the placer `by` considers lost. Returns whether any of them is newly lost.
     pub(super) fn nodes_lost(
         &mut self,
         by: Option<Activation>,

@@ -1,5 +1,5 @@
-//! The placer ends no ready task of a service while as many others of the job as allowed are down because of its
-//! orders (PROTOCOL 65).
+//! The placer never stops a ready task of a service while its earlier commands have already used up the job's
+//! disruption limit (PROTOCOL 65).
 
 use std::collections::BTreeMap;
 
@@ -10,12 +10,12 @@ use placement::{
 
 use super::CheckResult;
 
-/// A new placer may not know yet what the last one has ordered in this time.
+/// For this long, a new placer may be unaware of a command that its predecessor sent.
 const OVERLAP_MS: u64 = 1_000;
 
 #[derive(Default)]
 pub(in super::super) struct DisruptionLimit {
-    /// Ready tasks that were ordered to end, until they are ready again.
+    /// Ready tasks that were told to stop and have not become ready again yet.
     down: BTreeMap<TaskKey, Ended>,
 }
 
@@ -23,12 +23,13 @@ pub(in super::super) struct DisruptionLimit {
 struct Ended {
     generation: Generation,
     at_ms: u64,
-    /// The placer that ordered it.
+    /// The placer that sent the command.
     by: Option<Activation>,
 }
 
 impl DisruptionLimit {
-    /// A node reports tasks. One that fails by itself is not down because of an order any more.
+    /// Processes a node's task reports. A task no longer counts as down once its new copy has settled or has
+    /// failed on its own.
     pub(in super::super) fn reported(&mut self, reports: &[Report]) {
         for report in reports {
             let settled = report.ready && report.settling_ms.is_none();
@@ -42,8 +43,10 @@ impl DisruptionLimit {
         }
     }
 
-    /// The placer ends a ready copy of a task that should run. `counts`: whether another task of the job that is down
-    /// still should run, and has a place. One that is not ready after half of the update's deadline does not count, whatever keeps it.
+    /// Checks the limit when the placer stops a ready copy of a task that should be running.
+    ///
+    /// `counts` returns whether another task that is down is still desired and placed. A task that is not
+    /// ready after half of the update's deadline does not count, whatever the reason.
     pub(super) fn ends(
         &mut self,
         key: TaskKey,

@@ -20,7 +20,7 @@ pub(in super::super) struct Evictions(BTreeMap<(NodeId, TaskKey), Eviction>);
 struct Eviction {
     generation: Generation,
     restart_at: u64,
-    /// The start of the agent.
+    /// The agent's epoch at the time of the eviction.
     epoch: u64,
     at_ms: u64,
 }

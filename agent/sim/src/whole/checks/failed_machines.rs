@@ -1,4 +1,5 @@
-//! A machine that a program has taken down does not start it again before the placer has agreed (PROTOCOL 73).
+//! After a program has crashed its machine, the machine does not restart that program until the placer agrees
+//! (PROTOCOL 73).
 
 use std::collections::BTreeSet;
 
@@ -7,7 +8,7 @@ use placement::ids::{Generation, NodeId, TaskKey};
 
 use super::CheckResult;
 
-/// The copies that have taken their machines down, and have had no `Keep` since then.
+/// The copies that have crashed their machines and have not received a `Keep` command since.
 #[derive(Default)]
 pub(in super::super) struct FailedMachines(BTreeSet<(NodeId, TaskKey, Generation)>);
 

@@ -1,5 +1,5 @@
-//! Until one task of a new version has passed its watch, at most one index of the job runs in it, wherever it starts
-//! (PROTOCOL 60, 61, 66, 67). A user who promotes the first stage allows more.
+//! Until one task of a new version has passed its watch period, at most one index of the job runs that
+//! version anywhere in the cell (PROTOCOL 60, 61, 66, 67). Promoting the first stage lifts this limit.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +16,7 @@ use super::{super::machine::Machine, CheckResult};
 
 #[derive(Default)]
 pub(in super::super) struct FirstTask {
-    /// Versions of which a task has passed its watch, as its node measured it.
+    /// The versions for which a node has reported that a task passed its watch period.
     watched: BTreeSet<(Uid, Version)>,
     promoted: BTreeSet<JobKey>,
     on: BTreeMap<NodeId, Vec<(RunId, Version)>>,
@@ -28,12 +28,14 @@ impl FirstTask {
         self.watched.extend(watched.map(|report| (report.key.uid, report.version)));
     }
 
-    /// A user has promoted the job's update. It is not known to which one the request applies.
+    /// Records that a user has promoted an update of the job. The check cannot tell which update the request
+    /// applies to.
     pub(in super::super) fn promoted(&mut self, job: &JobKey) {
         self.promoted.insert(job.clone());
     }
 
-    /// `given_up`: the run is on a node that was considered lost.
+    /// Checks the jobs that run on a machine. `given_up` returns whether a run is on a node that was
+    /// considered lost.
     pub(super) fn check_machine(
         &mut self,
         id: NodeId,

@@ -1,5 +1,5 @@
-//! A job that went back has its old version everywhere, and a program that crashes takes no ready copy down where its
-//! successor starts first (PROTOCOL 51, 62).
+//! A job that was rolled back runs its old version everywhere, and a crashing successor never replaces a
+//! ready copy (PROTOCOL 51, 62).
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ use super::{
     CheckResult,
 };
 
-/// After the last fault: each run of the job has the version that its index should have.
+/// Checks, after the last fault, that each run of the job has the version that its index should have.
 pub(in super::super) fn has_its_versions(
     job: &DesiredJob,
     runs: &[(NodeId, RunId)],
@@ -42,7 +42,7 @@ pub(in super::super) fn has_its_versions(
     Ok(())
 }
 
-/// An update goes back to a version that once ran as it should.
+/// Checks that every update would roll back to a version that has worked before.
 pub(super) fn leads_to_what_worked(ledger: &Ledger) -> CheckResult {
     for (job, record) in &ledger.jobs {
         let Some(update) = &record.update else { continue };
@@ -50,13 +50,15 @@ pub(super) fn leads_to_what_worked(ledger: &Ledger) -> CheckResult {
         if from
             .is_some_and(|from| Defect::of_document(&from.document.value()).is_some_and(Defect::is_lasting))
         {
-            return Err(format!("the update of {job} leads back to a version that never worked: {update:?}"));
+            return Err(format!(
+                "the update of {job} would roll back to a version that never worked: {update:?}"
+            ));
         }
     }
     Ok(())
 }
 
-/// A successor has taken over on a machine.
+/// Checks that a successor that has just taken over is not a crashing program that replaces a serving copy.
 pub(super) fn took_over(id: NodeId, machine: &Machine, next: RunId) -> CheckResult {
     let crashes = machine.runs.get(&next).is_some_and(|run| run.defect == Some(Defect::Crashes));
     let mut older =

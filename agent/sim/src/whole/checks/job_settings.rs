@@ -1,4 +1,5 @@
-//! The settings of a job, such as its count, are what users said last. No update changes them (PROTOCOL 64).
+//! A job's settings, such as its count, keep the values that users last submitted. No update changes them
+//! (PROTOCOL 64).
 
 use placement::ledger::{Command, Entry, Ledger};
 

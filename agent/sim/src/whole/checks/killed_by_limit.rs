@@ -1,4 +1,5 @@
-//! A lower limit does not kill more tasks of a job at once than may be down (PROTOCOL 74).
+//! Lowering a resource limit never kills more tasks at once than the job's disruption limit allows (PROTOCOL
+//! 74).
 
 use std::collections::BTreeMap;
 
@@ -6,7 +7,7 @@ use placement::{ids::TaskKey, intent::Intent};
 
 use super::CheckResult;
 
-/// Tasks that are killed within this time are down together.
+/// Tasks that are killed within this interval count as being down at the same time.
 const TOGETHER_MS: u64 = 1_000;
 
 /// When tasks were killed because of a lower limit.

@@ -1,4 +1,5 @@
-//! While an update is at its stages for nodes with a label, its new version runs only there (PROTOCOL 67).
+//! While an update is in its label stages, the new version runs only on nodes with those labels (PROTOCOL
+//! 67).
 
 use std::collections::BTreeSet;
 
@@ -48,7 +49,7 @@ impl LabelStage {
     }
 }
 
-/// Whether all these stages are for nodes with other labels.
+/// Whether these stages restrict the new version to labels that the machine does not have.
 fn excludes(stages: &[Stage], machine: &Machine) -> bool {
     let mut labels = 0;
     for stage in stages {

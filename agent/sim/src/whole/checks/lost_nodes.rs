@@ -1,4 +1,5 @@
-//! After two nodes were lost soon after a new version had started there, it starts on no other (PROTOCOL 73).
+//! Once two nodes have been lost soon after starting a new version, that version starts on no further node
+//! (PROTOCOL 73).
 
 use std::collections::BTreeMap;
 
@@ -11,7 +12,8 @@ use super::{super::history::earlier, CheckResult};
 
 const TOO_MANY: usize = 2;
 
-/// How many lost nodes a user has forgiven the job's update of this id.
+/// The number of lost nodes that a user has accepted by resuming or promoting an update, by job and update
+/// ID.
 #[derive(Default)]
 pub(in super::super) struct LostNodes(BTreeMap<(Uid, u64), usize>);
 

@@ -1,4 +1,4 @@
-//! No node opens a session with an older placer than one that it has answered (PROTOCOL 7).
+//! A node never opens a session with a placer that is older than one it has already accepted (PROTOCOL 7).
 
 use std::collections::BTreeMap;
 

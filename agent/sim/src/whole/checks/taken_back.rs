@@ -1,4 +1,4 @@
-//! A document that was taken back is not tried again until a user says so (PROTOCOL 63).
+//! A document that was rolled back is not tried again until a user explicitly requests it (PROTOCOL 63).
 
 use std::collections::BTreeMap;
 
@@ -29,7 +29,7 @@ impl TakenBack {
             };
             let known = self.0.entry(record.uid).or_default();
             if !asked && update.id == after.applied && known.contains(&tried.document.value()) {
-                return Err(format!("{job} is updated again to what was taken back: {update:?}"));
+                return Err(format!("{job} is updated again to a version that was rolled back: {update:?}"));
             }
             if went_back(was, record) {
                 known.push(tried.document.value());

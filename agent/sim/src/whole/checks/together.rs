@@ -1,4 +1,5 @@
-//! Jobs that were updated together go back together, if one of them starts after the other (PROTOCOL 70).
+//! Jobs that were updated together are rolled back together if one of them starts `after` the other (PROTOCOL
+//! 70).
 
 use placement::{
     ids::JobKey,

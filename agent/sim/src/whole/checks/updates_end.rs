@@ -1,5 +1,5 @@
-//! No update lasts for ever: some time after the last fault it is complete, taken back, or waits for a user
-//! (PROTOCOL 68).
+//! No update lasts forever: some time after the last fault, it is complete, rolled back, or waiting for a
+//! user (PROTOCOL 68).
 
 use placement::{intent::DesiredJob, job::update::Stage, ledger::UpdateState};
 
@@ -9,7 +9,7 @@ use super::CheckResult;
 pub(in super::super) fn waits_for_user(job: &DesiredJob) -> bool {
     job.record.open_update().is_some_and(|update| match update.state {
         UpdateState::Paused | UpdateState::Halted => true,
-        // It goes on when the job is scaled up.
+        // The update continues when the job is scaled up.
         UpdateState::Moving if job.indexes().next().is_none() => true,
         UpdateState::Moving => {
             let stage = job.job.as_ref().ok().and_then(|job| job.update.stages.get(update.stage as usize));

@@ -7,7 +7,8 @@ use placement::ids::{JobKey, NodeId};
 
 use super::super::machine::Machine;
 
-/// Returns whether the data is on the node already.
+/// Checks that no other machine has the data of a starting run. Returns whether the data is already on its
+/// node.
 pub(super) fn starts(
     id: NodeId,
     job: &JobKey,

@@ -26,9 +26,10 @@ use crate::server::{
     gather, invalid,
 };
 
-/// Each task costs two entries in the ledger while all of them are down.
+/// The maximum number of tasks in one move. Each needs two ledger entries, which are committed while all the
+/// tasks are down.
 const MAX_TASKS: usize = 100;
-/// If no node fits, the error gives the reasons of so many.
+/// If no node fits, the error gives the reasons for at most this many nodes.
 const MAX_REASONS: usize = 5;
 
 /// A task that should run, and that mounts the volumes.
@@ -39,7 +40,7 @@ pub(super) struct Task {
     pub(super) job: Arc<Job>,
 }
 
-/// The tasks that mount the volumes of an index, its own task first.
+/// Returns the tasks that mount the volumes of an index, starting with the index's own task.
 pub(super) fn tasks(ledger: &Ledger, of: &Index) -> Vec<Task> {
     let mut tasks = Vec::new();
     for (key, record) in ledger.jobs_of(&of.0.owner).filter(|(_, record)| !record.is_ended()) {
@@ -55,7 +56,8 @@ pub(super) fn tasks(ledger: &Ledger, of: &Index) -> Vec<Task> {
     tasks
 }
 
-/// As [`tasks`], but refuses tasks that cannot leave their node, or that `by` could not start again after stopping them.
+/// Like `tasks`, but fails if a task cannot leave its node, or if `by` could not restart it after stopping
+/// it.
 pub(super) fn movable_tasks(ledger: &Ledger, of: &Index, by: &Principal) -> Result<Vec<Task>, Refusal> {
     let tasks = tasks(ledger, of);
     if tasks.len() > MAX_TASKS {
@@ -137,7 +139,7 @@ fn does_not_answer(services: &Services, node: NodeId) -> Refusal {
     Refusal::new(ErrorCode::Unreachable, message, Some("`covey nodes` shows whether it is alive"))
 }
 
-/// What a move needs of its target.
+/// The requirements that the target of a move must meet.
 struct Needs<'a> {
     services: &'a Services,
     of: &'a Index,
@@ -188,7 +190,7 @@ impl Needs<'_> {
 
     /// Refuses a node without room for the limits of all tasks together.
     async fn check_capacity(&self, node: &Node) -> Result<(), Refusal> {
-        // A task in an alloc takes its room from the alloc.
+        // A task in an alloc uses the alloc's resources.
         let tasks = || self.tasks.iter().filter(|task| task.job.alloc.is_none());
         let Some(priority) = tasks().map(|task| task.job.priority).min() else { return Ok(()) };
         let Ok(PeerResponse::Snapshot(report)) =
@@ -205,7 +207,7 @@ impl Needs<'_> {
             free.release(victim.band, &victim.limit, &victim.reservation);
         }
         for band in tasks().map(|task| task.job.band).collect::<BTreeSet<_>>() {
-            // The tasks of higher bands take their room first.
+            // Tasks in higher bands claim their resources first.
             let counted = tasks().filter(|task| task.job.band >= band);
             let limits: Resources = counted.map(|task| &task.job.template(task.index).limit).sum();
             if let Some((resource, wanted, has)) = free.first_shortage(band, &limits) {

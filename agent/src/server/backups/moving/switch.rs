@@ -44,12 +44,13 @@ pub(super) struct Switch {
     index: u32,
     to: NodeId,
     by: Principal,
-    /// The generation of the target's copy. It is above that of every other copy.
+    /// The generation of the target's copy, which is higher than that of every other copy.
     generation: Generation,
     tasks: Vec<StoppedTask>,
     /// The longest grace period of the tasks.
     grace_ms: u64,
-    /// When a task had last started with the volumes before the last pass. A later start makes the target's copy outdated.
+    /// When a task last started with the volumes, as read before the last pass. A later start makes the
+    /// target's copy stale.
     last_start: Option<SystemTime>,
     phase: Phase,
 }
@@ -59,7 +60,7 @@ struct StoppedTask {
     job: JobKey,
     uid: Uid,
     index: u32,
-    /// The last restart before the move.
+    /// The task's last requested restart before the move.
     restart_at: u64,
 }
 
@@ -72,16 +73,16 @@ enum Phase {
     Installing,
     /// The placer knows the target's copy, and the tasks may have started there.
     Starting,
-    /// The target's copy counts. The source's copy may be half deleted.
+    /// The target's copy is authoritative. The source's copy may be half deleted.
     Deleting,
-    /// The source's copy counts, whatever the target has.
+    /// The source's copy is authoritative, regardless of what the target has.
     Returning,
 }
 
 /// How a move has ended.
 pub(super) enum Ending {
     Moved {
-        /// When the target accepted a task. `None`: no task was running.
+        /// When the target accepted a task, or `None` if no task was running.
         accepted_at: Option<Instant>,
         warning: Option<String>,
     },
@@ -99,7 +100,8 @@ pub(super) enum Ending {
 }
 
 impl Ending {
-    /// The error for the client of a move that has not succeeded. `copy_error`: why the last pass has failed.
+    /// Builds the client's error for an unsuccessful move. `copy_error` is the reason why the last pass
+    /// failed, if it did.
     pub(super) fn refusal(
         self,
         services: &Services,
@@ -172,7 +174,7 @@ pub(in crate::server::backups) async fn resume_interrupted(services: &Arc<Servic
 }
 
 impl Switch {
-    /// Needs a placer, so that a move without one fails before it stops anything.
+    /// Prepares the switch. This needs a placer, so a move without one fails before it stops anything.
     pub(super) async fn new(
         services: &Services,
         of: &Index,
@@ -215,7 +217,7 @@ impl Switch {
         Ok(())
     }
 
-    /// Returns when no task uses the volumes any more.
+    /// Stops the tasks, and waits until none of them uses the volumes.
     pub(super) async fn stop_tasks(&mut self, services: &Services) -> Result<(), Refusal> {
         if let Err(why) = self.enter(services, Phase::Copying).await {
             // Nothing was stopped, so nothing must be restarted.
@@ -262,10 +264,11 @@ impl Switch {
         Ok(())
     }
 
-    /// Starts the tasks again: on the target if the placer knows its copy, and on the source otherwise.
+    /// Restarts the tasks: on the target if the placer knows its copy, and on the source otherwise.
     ///
     /// # Errors
-    /// No placer answers, or the disk fails. The tasks may still be stopped, and the call must be repeated.
+    /// Fails if no placer responds or the disk fails. The tasks may still be stopped, so the call must be
+    /// retried.
     pub(super) async fn conclude(&mut self, services: &Services) -> Result<Ending, Refusal> {
         let is_set_aside = self.is_set_aside(services).await?;
         if self.phase == Phase::Installing && !is_set_aside {
@@ -290,7 +293,7 @@ impl Switch {
         Ok(ending)
     }
 
-    /// Whether this node's copy no longer has the task's name (PROTOCOL 332).
+    /// Whether this node's copy was set aside, so that it no longer has the task's name (PROTOCOL 332).
     async fn is_set_aside(&self, services: &Services) -> Result<bool, Refusal> {
         holders(services, &self.of()).await?;
         services.cell.catch_up().await;
@@ -339,7 +342,8 @@ impl Switch {
         Ok(self.clean_up_source(services, accepted_at, not_restarted).await)
     }
 
-    /// Ends a move that has succeeded. Its record must still exist: without that, the placer would set the source's copy aside.
+    /// Finishes a successful move by deleting the source's copy. The move's record must still exist, or the
+    /// placer would set that copy aside.
     async fn clean_up_source(
         &self,
         services: &Services,
@@ -354,7 +358,8 @@ impl Switch {
         Ending::Moved { accepted_at, warning: warnings.into_iter().flatten().reduce(|a, b| a + "; " + &b) }
     }
 
-    /// Returns false if the target has not accepted a task in time. In that case, it has deleted its copy, which no task had used.
+    /// Waits until the target accepts a task. Returns false on timeout, in which case the target has deleted
+    /// its unused copy.
     async fn wait_accepted(&self, services: &Services) -> Result<bool, Refusal> {
         let of = self.of();
         let is_done = |task: &StoppedTask| {
@@ -366,8 +371,8 @@ impl Switch {
         Ok(until(PLACEMENT_TIMEOUT, is_accepted).await? || self.discard_target_copy(services).await?)
     }
 
-    /// Has the target delete its copy. Returns true instead if that copy must stay: a task has used it, or somebody has deleted the
-    /// source's copy.
+    /// Tells the target to delete its copy. Returns true instead if the copy must stay, because a task has
+    /// used it or the source's copy has been deleted.
     async fn discard_target_copy(&self, services: &Services) -> Result<bool, Refusal> {
         let volumes = services.storage.volumes.clone();
         let (job, index) = self.of();
@@ -378,7 +383,7 @@ impl Switch {
         look(services, &self.of(), self.to, Step::Discard { generation: self.generation }).await
     }
 
-    /// After this, a restart of the agent no longer resumes the move.
+    /// Deletes the move's record, so that a restarted agent no longer resumes the move.
     async fn forget(&self, services: &Services) -> Result<(), Refusal> {
         let volumes = services.storage.volumes.clone();
         let (job, index) = self.of();
@@ -390,7 +395,7 @@ impl Switch {
         let volumes = services.storage.volumes.clone();
         let key = VolumeKey { job: self.job.clone(), index: self.index };
         if blocking(move || Ok(!volumes.has_any(&key))).await? {
-            // An earlier agent has deleted it.
+            // An earlier agent has already deleted the copy.
             return Ok(());
         }
         self.check_unused(services).await?;
@@ -401,7 +406,7 @@ impl Switch {
         volume::here(services, &all, true).await.map(drop).map_err(volume::for_client)
     }
 
-    /// Makes the source's copy the current one again, also if the target reports its copy later.
+    /// Makes the source's copy the current one again, even if the target reports its copy later.
     async fn go_back_to_source(&self, services: &Services) -> Result<(), Refusal> {
         let of = self.of();
         if services.cell.peers.is_alive(self.to) {
@@ -426,9 +431,10 @@ impl Switch {
         }
     }
 
-    /// Restarts the tasks that nobody has restarted or replaced meanwhile. Returns the last refusal that a retry would not change.
+    /// Restarts the tasks that nobody has restarted or replaced in the meantime. Returns the last permanent
+    /// refusal, if any.
     async fn restart_tasks(&self, services: &Services) -> Result<Option<Refusal>, Refusal> {
-        // After a restart of the agent, its copy of the ledger is empty until a placer answers.
+        // After an agent restart, the ledger copy is empty until a placer responds.
         holders(services, &self.of()).await?;
         services.cell.catch_up().await;
         if services.cell.state().cell.is_none() {
@@ -495,7 +501,8 @@ impl StoppedTask {
         JobName { owner: Some(self.job.owner.clone()), name: self.job.name.clone() }
     }
 
-    /// `None`: the job was deleted, or a new one has its name.
+    /// Returns the task's job record, or `None` if the job was deleted or replaced by another with the same
+    /// name.
     fn record(&self, services: &Services) -> Option<Arc<JobRecord>> {
         services.cell.state().jobs.get(&self.job).filter(|record| record.uid == self.uid).cloned()
     }

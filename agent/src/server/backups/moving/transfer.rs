@@ -58,33 +58,37 @@ impl Copier {
         let mut child =
             process::spawn(process::command(services, subcommand).arg(dir).stderr(Stdio::piped()))?;
         let (Some(input), Some(output)) = (child.stdin.take(), child.stdout.take()) else {
-            return Err(failed("the process that copies has no pipes"));
+            return Err(failed("the copy process has no pipes"));
         };
         let cgroup = process::join_cgroup(services, &child).await;
         Ok((Copier { child, cgroup }, Pipes { input, output }))
     }
 
-    /// Why the process has closed its output.
+    /// Determines why the process has closed its output.
     async fn failure(&mut self, services: &Services) -> Refusal {
         let mut text = String::new();
         if let Some(errors) = self.child.stderr.take() {
+            // Without an error text, the exit status is reported instead.
             let _ = errors.take(MAX_ERROR_BYTES).read_to_string(&mut text).await;
         }
         if text.trim().is_empty() {
             let status =
                 self.child.wait().await.map_or_else(|why| why.to_string(), |status| status.to_string());
-            text = format!("the process that copies has ended: {status}");
+            text = format!("the copy process has ended: {status}");
         }
         failed(format_args!("on {}: {}", services.name(), text.trim()))
     }
 
     async fn end(mut self) {
+        // The process may already have exited.
         let _ = self.child.kill().await;
+        // A leftover cgroup is removed at the agent's next start.
         let _ = blocking(move || self.cgroup.remove().map_err(std::io::Error::other)).await;
     }
 }
 
-/// Returns when the membership says that a node is gone. That is much sooner than its connection would time out.
+/// Completes when the membership reports that a node is gone, which is much sooner than its connection would
+/// time out.
 pub(super) async fn gone(services: &Services, node: NodeId) -> Refusal {
     while services.cell.peers.is_alive(node) {
         sleep(LIVENESS_INTERVAL).await;
@@ -112,7 +116,7 @@ pub(super) struct Transfer<'a> {
 }
 
 impl<'a> Transfer<'a> {
-    /// Returns when the target has the images of the tasks, and is ready for the files.
+    /// Starts a transfer, and waits until the target has the tasks' images and is ready for the files.
     pub(super) async fn begin(
         services: &'a Services,
         of: &Index,
@@ -131,15 +135,16 @@ impl<'a> Transfer<'a> {
         Ok(Transfer { services, to, stream, sender, pipes, _turn: turn })
     }
 
-    /// Returns when the target has flushed the pass to its disk.
+    /// Copies one pass, and waits until the target has flushed it to disk.
     pub(super) async fn pass(&mut self, pass: Pass) -> Result<CopySummary, Refusal> {
         let Transfer { services, to, stream, sender, pipes, .. } = self;
         if pass == Pass::Last {
             process::set_weight(&sender.cgroup, true);
+            // A broken stream is reported when the response is read.
             let _ = stream.write(&Upload::Hurry).await;
         }
         let line = serde_json::to_string(&pass).map_err(failed)? + "\n";
-        // If the process has ended, its output shows that.
+        // If the process has exited, reading its output detects that.
         let _ = pipes.input.write_all(line.as_bytes()).await;
         let forward = async {
             let mut chunk = vec![0; CHUNK_BYTES];
@@ -164,8 +169,10 @@ impl<'a> Transfer<'a> {
         }
     }
 
-    /// Has the target make its copy the volumes of the index. After an error, it is unknown whether it has done so.
+    /// Tells the target to install its copy as the volumes of the index. After an error, it is unknown
+    /// whether it has done so.
     pub(super) async fn install(&mut self, generation: Generation) -> Result<(), Refusal> {
+        // A broken stream is reported when the response is read.
         let _ = self.stream.write(&Upload::Install { generation }).await;
         match response(self.services, self.to, &mut self.stream.incoming).await? {
             BackupResponse::Installed => Ok(()),
@@ -180,7 +187,7 @@ impl<'a> Transfer<'a> {
     }
 }
 
-/// The target's next response, apart from signs of life.
+/// Reads the target's next response, skipping heartbeats.
 async fn response(
     services: &Services,
     target: NodeId,
@@ -231,6 +238,7 @@ pub(in crate::server::backups) async fn receive(
     let last =
         last.map_or_else(PeerResponse::Refused, |()| PeerResponse::Backup(BackupResponse::Installed.into()));
     if frame::write(&mut outgoing, &last).await.is_ok() && outgoing.finish().is_ok() {
+        // This only waits for the response to be delivered. There is nothing left to do if it is not.
         let _ = outgoing.stopped().await;
     }
 }
@@ -264,6 +272,7 @@ impl Arrival {
         // The source's tasks may be waiting for the response, and deleting a large copy takes long.
         tokio::spawn(async move {
             receiver.end().await;
+            // The error is logged, and leftovers are deleted at the agent's next start.
             let _ = blocking(move || delete_tree(&work)).await.inspect_err(|why| tracing::warn!("{why}"));
             drop(claim);
         });
@@ -292,7 +301,8 @@ impl Arrival {
         Ok(())
     }
 
-    /// Returns when the source has asked to install a complete copy.
+    /// Receives files until the source asks to install the complete copy. Returns the generation to install
+    /// it with.
     async fn copy(
         &self,
         incoming: &mut (impl AsyncRead + Unpin),
@@ -301,6 +311,7 @@ impl Arrival {
     ) -> Result<Generation, Refusal> {
         let services = &*self.services;
         let cgroup = receiver.cgroup.clone();
+        // If the receiver is gone, this transfer is being cancelled.
         let _ = self.responses.send(BackupResponse::Ready).await;
         let feed = async {
             let mut chunk = vec![0; CHUNK_BYTES];
@@ -325,11 +336,13 @@ impl Arrival {
             let mut output = BufReader::new(output);
             loop {
                 let mut line = String::new();
+                // After a read error, the line fails to parse below.
                 let _ = (&mut output).take(MAX_LINE_BYTES).read_line(&mut line).await;
                 let Ok(Flushed { pass, names, bytes, sent_bytes }) = serde_json::from_str(&line) else {
                     return receiver.failure(services).await;
                 };
                 is_complete = pass == Pass::Last;
+                // If the receiver is gone, this transfer is being cancelled.
                 let _ = self
                     .responses
                     .send(BackupResponse::Flushed(CopySummary { names, bytes, sent_bytes }))
