@@ -40,7 +40,7 @@ impl AcceptQueue {
             let file = File::open(format!("/proc/{}/net/{name}", self.pid?)).ok()?;
             // The first line has the names of the columns, and listening sockets come first.
             let lines = BufReader::new(file).lines().skip(1).map_while(Result::ok);
-            Some(lines.map_while(|line| waiting(&line)).filter(|(port, _)| self.ports.contains(port)))
+            Some(lines.map_while(|line| parse_listener(&line)).filter(|(port, _)| self.ports.contains(port)))
         });
         files.flatten().map(|(_, waiting)| waiting).sum()
     }
@@ -48,7 +48,7 @@ impl AcceptQueue {
 
 /// Parses a socket's port and accept queue length from a line of `/proc/PID/net/tcp`. Returns `None` if the
 /// socket is not listening.
-fn waiting(line: &str) -> Option<(u16, u64)> {
+fn parse_listener(line: &str) -> Option<(u16, u64)> {
     let mut words = line.split_whitespace().skip(1);
     let (_, port) = words.next()?.rsplit_once(':')?;
     let state = words.nth(1)?;

@@ -8,7 +8,7 @@
 
 mod file;
 mod recorder;
-mod replicate;
+pub(crate) mod replicate;
 mod sink;
 #[cfg(test)]
 mod tests;

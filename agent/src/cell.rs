@@ -257,7 +257,7 @@ impl Cell {
     }
 
     /// Records the active placer: another node that has opened a session, or this node.
-    pub fn heard(&self, acting: Acting) {
+    pub fn record_placer(&self, acting: Acting) {
         if acting.node != self.me() && acting.activation.cell == self.ledger.generation().number {
             // The other placer is now responsible for waiting for a newer cell generation.
             self.new_until.store(0, Ordering::Relaxed);

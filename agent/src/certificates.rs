@@ -90,7 +90,7 @@ pub fn due(from: SystemTime, renew: SystemTime, until: SystemTime, now: SystemTi
 
 /// Renews this node's certificate as long as the agent runs. It logs each new reason for a failure
 /// once. `removed` receives the proof if the cell has removed the node.
-pub async fn keep(cell: Cell, held: IdentityHandle, removed: impl Fn(&str)) {
+pub async fn renew_certificates(cell: Cell, held: IdentityHandle, removed: impl Fn(&str)) {
     let mut told = String::new();
     loop {
         let wait = match renew_if_due(&cell, &held).await {
@@ -130,11 +130,13 @@ pub async fn renew_if_due(
     let again = if due == Due::Return { EXPIRED_RETRY_INTERVAL } else { RETRY_INTERVAL };
     let new = match due {
         Due::In(left) => return Ok(left.min(MAX_CHECK_INTERVAL)),
-        Due::Return if held.authority_of(&identity.cell).is_none() => returned(cell, &identity).await,
+        Due::Return if held.authority_of(&identity.cell).is_none() => {
+            renew_by_rejoining(cell, &identity).await
+        }
         Due::Renewal | Due::Return => issued_by(cell, held, &identity.cell).await,
     };
     let take = |certificate| -> Result<(), CertificateError> {
-        Ok(cell.peers.transport().renew(&held.renewed(certificate)?)?)
+        Ok(cell.peers.transport().renew(&held.store_certificate(certificate)?)?)
     };
     // Always wait before the next check. If the clock is far off, the new certificate is invalid too, and we
     // would renew it in a tight loop.
@@ -195,7 +197,7 @@ pub(crate) async fn from_others(
     Err(failed)
 }
 
-async fn returned(cell: &Cell, identity: &Identity) -> Result<String, CertificateError> {
+async fn renew_by_rejoining(cell: &Cell, identity: &Identity) -> Result<String, CertificateError> {
     let state = cell.state();
     let known = state.full_nodes().filter(|(node, _)| **node != cell.me());
     let known = known.filter_map(|(node, member)| {

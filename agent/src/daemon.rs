@@ -21,7 +21,7 @@ mod session_stream;
 mod start;
 mod streams;
 mod voters;
-mod wait;
+pub mod wait;
 
 use std::{env, fs, path::PathBuf, pin::Pin, sync::atomic::Ordering};
 

@@ -25,7 +25,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(300);
 const SETTLE_TIME: Duration = Duration::from_secs(5);
 
 /// Computes, expires and replicates the daily sums. Never returns.
-pub(crate) async fn keep(history: History, cell: Cell) {
+pub(crate) async fn maintain_sums(history: History, cell: Cell) {
     let mut members = cell.peers.watch();
     let mut summed_at = None::<Instant>;
     let mut sent = BTreeSet::new();

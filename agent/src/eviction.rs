@@ -25,7 +25,7 @@ pub(crate) type Snapshots = watch::Receiver<Arc<Snapshot>>;
 
 /// Returns the candidates for memory eviction with their current usage. If a task cannot be measured, its
 /// reservation is used instead.
-fn by_memory<'a>(tree: &Tree, tasks: impl Iterator<Item = &'a Preemptible>) -> Vec<Candidate> {
+fn memory_candidates<'a>(tree: &Tree, tasks: impl Iterator<Item = &'a Preemptible>) -> Vec<Candidate> {
     let measured = |task: &Preemptible| {
         let cgroup = tree.placement(cgroup_band(task.band), &task.run.to_string());
         task.memory_candidate(cgroup.memory_working_set().unwrap_or(task.reserved))

@@ -1,7 +1,7 @@
 //! The node's side of joining a cell, and of returning after its certificate has expired. `admit` is the
 //! cell's side, and `requests` handles the related requests between nodes.
 
-mod admit;
+pub mod admit;
 pub(crate) mod logins;
 mod requests;
 
@@ -42,7 +42,7 @@ pub(crate) const MISSED_HINT: &str = "if this node has missed `covey cell rotate
 pub enum JoinError {
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    #[error("the cell refuses this node: {}", whole(.0))]
+    #[error("the cell refuses this node: {}", with_hint(.0))]
     Refused(Refusal),
     #[error("{0}. Take the token and the address from the same cell (`covey token` on one of its nodes)")]
     OtherCell(String),
@@ -133,10 +133,10 @@ async fn enter(
         let mut hopeless = !addresses.is_empty();
         let mut other_clock = None;
         for address in addresses {
-            match at(address, cell, key, whom).await {
+            match try_address(address, cell, key, whom).await {
                 Ok((_, JoinResponse::Refused(refusal))) if refusal.code == ErrorCode::NoQuorum => {
                     hopeless = false;
-                    why.push(format!("{address}: {}", whole(&refusal)));
+                    why.push(format!("{address}: {}", with_hint(&refusal)));
                 }
                 Ok((_, JoinResponse::Refused(refusal))) => return Err(JoinError::Refused(refusal)),
                 Ok(joined) => return Ok(joined),
@@ -170,7 +170,7 @@ async fn enter(
 }
 
 /// Formats a refusal together with its hint.
-fn whole(refusal: &Refusal) -> String {
+fn with_hint(refusal: &Refusal) -> String {
     match &refusal.hint {
         Some(hint) => format!("{refusal} ({hint})"),
         None => refusal.to_string(),
@@ -185,7 +185,7 @@ enum Failed {
     Now(String),
 }
 
-async fn at(
+async fn try_address(
     address: &str,
     cell: &CellId,
     key: &Key,

@@ -10,7 +10,7 @@ pub(crate) fn detect(capacity: &Resources) -> BTreeMap<String, String> {
     let mut labels = BTreeMap::new();
     if let Ok(uname) = nix::sys::utsname::uname() {
         labels.insert("arch".into(), uname.machine().to_string_lossy().into_owned());
-        labels.insert("kernel".into(), number(&uname.release().to_string_lossy()));
+        labels.insert("kernel".into(), kernel_version(&uname.release().to_string_lossy()));
     }
     labels.extend(os().map(|os| ("os".into(), os)));
     labels.insert("cgroup".into(), cgroup().into());
@@ -72,7 +72,7 @@ fn is_public(ip: IpAddr) -> bool {
 }
 
 /// The part of a kernel's release that can be compared as a version.
-fn number(release: &str) -> String {
+fn kernel_version(release: &str) -> String {
     let end = release.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(release.len());
     release[..end].trim_end_matches('.').to_string()
 }
@@ -125,9 +125,9 @@ mod tests {
 
     #[test]
     fn a_release_is_cut_to_its_version() {
-        assert_eq!(number("6.1.0-18-cloud-amd64"), "6.1.0");
-        assert_eq!(number("6.18.44"), "6.18.44");
-        assert_eq!(number("5.15.-rc1"), "5.15");
+        assert_eq!(kernel_version("6.1.0-18-cloud-amd64"), "6.1.0");
+        assert_eq!(kernel_version("6.18.44"), "6.18.44");
+        assert_eq!(kernel_version("5.15.-rc1"), "5.15");
     }
 
     #[test]

@@ -14,8 +14,8 @@ const MIN_INOTIFY_INSTANCES: u64 = 128;
 
 /// Raises the limits that can be raised. Returns a warning for each one that is still too low.
 pub fn prepare() -> Vec<String> {
-    let processes = short("kernel.pid_max", MIN_PID_MAX, "processes");
-    let inotify = short("fs.inotify.max_user_instances", MIN_INOTIFY_INSTANCES, "inotify instances");
+    let processes = check_sysctl("kernel.pid_max", MIN_PID_MAX, "processes");
+    let inotify = check_sysctl("fs.inotify.max_user_instances", MIN_INOTIFY_INSTANCES, "inotify instances");
     [raise_open_files().err(), processes, inotify].into_iter().flatten().collect()
 }
 
@@ -43,7 +43,7 @@ fn raise_open_files() -> Result<(), String> {
     }
 }
 
-fn short(sysctl: &str, wanted: u64, what: &str) -> Option<String> {
+fn check_sysctl(sysctl: &str, wanted: u64, what: &str) -> Option<String> {
     let path = format!("/proc/sys/{}", sysctl.replace('.', "/"));
     let has: u64 = fs::read_to_string(path).ok()?.trim().parse().ok()?;
     (has < wanted)
@@ -56,9 +56,9 @@ mod tests {
 
     #[test]
     fn a_short_limit_says_which_and_how_to_raise_it() {
-        let warning = short("kernel.pid_max", u64::MAX, "processes");
+        let warning = check_sysctl("kernel.pid_max", u64::MAX, "processes");
         assert!(warning.is_some_and(|w| w.contains("sysctl -w kernel.pid_max=")));
-        assert_eq!(short("kernel.pid_max", 1, "processes"), None);
-        assert_eq!(short("a.b", 1, "things"), None);
+        assert_eq!(check_sysctl("kernel.pid_max", 1, "processes"), None);
+        assert_eq!(check_sysctl("a.b", 1, "things"), None);
     }
 }

@@ -25,7 +25,7 @@ pub(crate) fn prepare() {
 }
 
 /// Returns free memory to the kernel whenever the agent has grown. Runs for the lifetime of the agent.
-pub(crate) async fn keep() {
+pub(crate) async fn trim_periodically() {
     let Some(mut least) = private_bytes() else { return pending().await };
     loop {
         sleep(CHECK_INTERVAL).await;

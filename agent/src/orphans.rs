@@ -211,7 +211,7 @@ pub(crate) fn remove_network(node: NodeId) -> Result<(), String> {
 
 /// Periodically cleans up after orphaned nodes: immediately if their data directory is now `own`, and
 /// otherwise after `MIN_ORPHANED_TIME`.
-pub(crate) async fn keep(tree: Tree, own: PathBuf, journal: Journal) {
+pub(crate) async fn clean_up_periodically(tree: Tree, own: PathBuf, journal: Journal) {
     let mut pause = SEARCH_INTERVALS[0];
     let mut since: BTreeMap<NodeId, Instant> = BTreeMap::new();
     loop {

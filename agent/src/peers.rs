@@ -59,7 +59,7 @@ pub enum AskError {
 
 impl AskError {
     /// Formats the error with "it" as the subject, for a message that has already named the node.
-    pub fn of_it(self) -> String {
+    pub fn without_node_name(self) -> String {
         match self {
             AskError::Unknown(_) => "it is down, and its address is unknown".into(),
             AskError::Connect(error) => error.without_name().to_string(),
@@ -361,14 +361,14 @@ mod tests {
     #[test]
     fn of_it_says_no_id() {
         let node = NodeId(0x26cf);
-        let connect = |error: ConnectError| AskError::Connect(error).of_it();
+        let connect = |error: ConnectError| AskError::Connect(error).without_node_name();
         let to = || format!("{node} at 10.0.0.2:7411");
         assert_eq!(connect(ConnectError::Silent { to: to() }), "it does not answer");
         assert_eq!(connect(ConnectError::Removed { to: to() }), "it was removed from this cell");
         let silent = AskError::Silent { node, after: Duration::from_millis(700) };
         assert_eq!(silent.to_string(), format!("node {node} has not answered within 0.7 s"));
         for error in [silent, AskError::Unknown(node), AskError::Closed(node)] {
-            let said = error.of_it();
+            let said = error.without_node_name();
             assert!(said.starts_with("it ") && !said.contains("26cf"), "{said}");
         }
     }

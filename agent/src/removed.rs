@@ -27,7 +27,7 @@ pub(crate) const HINT: &str =
 
 /// Handles a proof of removal that another node has sent. An invalid one is ignored.
 pub(crate) fn learn(held: &IdentityHandle, node: &NodeHandle, journal: &Journal, proof: &str) {
-    match held.keep_removal(proof) {
+    match held.store_removal_proof(proof) {
         Ok(true) => begin(held, node, journal),
         Ok(false) => {}
         Err(error) => {

@@ -103,7 +103,7 @@ async fn poll_until<T>(check: impl Fn() -> Option<T>) -> T {
 
 /// Delays a signal until the program accepts it: a program that has just started may not have installed its
 /// handler yet, and the signal would be lost. After [`MAX_SIGNAL_DELAY`] the signal is sent in any case.
-async fn tell_when_heard(run: RunId, init: Process, signal: i32) {
+async fn signal_when_ready(run: RunId, init: Process, signal: i32) {
     let heard = poll_until(|| container::accepts_signal(&init, signal).then_some(()));
     // After the timeout, the signal is deliberately sent anyway.
     let _ = timeout(MAX_SIGNAL_DELAY, heard).await;
@@ -245,7 +245,7 @@ impl Runner {
         let init = locked(&self.inits).get(&run).copied();
         match init {
             Some(init) if container::accepts_signal(&init, number) => tell(run, &init, number),
-            Some(init) => _ = tokio::spawn(tell_when_heard(run, init, number)),
+            Some(init) => _ = tokio::spawn(signal_when_ready(run, init, number)),
             None => {}
         }
         if signal == Signal::Kill {

@@ -27,7 +27,7 @@ mod handlers;
 mod http;
 mod image;
 mod leave;
-mod listen;
+pub(crate) mod listen;
 mod locate;
 mod log;
 mod member;
@@ -366,16 +366,16 @@ async fn execute(
         _ if out.is_writing => Ok(()),
         Err(Stopped::Refused(refusal)) if is_stream && out.has_replied => {
             let sent = out.part(&Part::Failed(refusal)).await;
-            end_of_way(&mut out, sent).await
+            finish_stream(&mut out, sent).await
         }
-        result if is_stream => end_of_way(&mut out, result).await,
+        result if is_stream => finish_stream(&mut out, result).await,
         result => finish(&mut out, result).await,
     }
 }
 
 /// Returns when the client disconnects. A client sends one frame, so any later data, usually the end of the
 /// stream, means that it has disconnected.
-async fn gone(read: Incoming<'_>) {
+async fn wait_for_disconnect(read: Incoming<'_>) {
     // Data, end of stream and an error all mean that the client is gone.
     let _ = read.read(&mut [0]).await;
 }
@@ -394,7 +394,7 @@ fn not_root(uid: u32) -> Refusal {
 }
 
 /// Ends a stream. A stream that has started has its own last part, so only an error is sent here.
-async fn end_of_way(out: &mut Out, result: Answered) -> Result<(), FrameError> {
+async fn finish_stream(out: &mut Out, result: Answered) -> Result<(), FrameError> {
     match result {
         Ok(()) => out.write.shutdown().await.map_err(FrameError::Broken),
         refused => finish(out, refused).await,

@@ -74,7 +74,7 @@ pub async fn agent_end<S: AsyncRead + AsyncWrite>(
     }
     own.greeted_by(hello.placer);
     let (out, mut outbox) = unbounded_channel();
-    tell(AgentEnd::Hello { hello, fresh: fresh(), out });
+    tell(AgentEnd::Hello { hello, fresh: random_nonce(), out });
     let Some(ToPlacer::Welcome(welcome)) = outbox.recv().await else {
         return Err(SessionError::Closed);
     };
@@ -177,7 +177,7 @@ pub async fn placer_end<S: AsyncRead + AsyncWrite>(
 }
 
 /// Returns a new random number, which forms one side's half of a session id.
-pub fn fresh() -> u64 {
+pub fn random_nonce() -> u64 {
     let mut bytes = [0; 8];
     // The system's random generator cannot fail after the machine has booted. If it did, the part of the
     // other side would still make the ids of sessions unique.

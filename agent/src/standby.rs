@@ -93,13 +93,13 @@ impl OwnReport {
         for voter in voters {
             own.streams
                 .entry(voter)
-                .or_insert_with(|| tokio::spawn(hold(peers.clone(), voter, base.clone())));
+                .or_insert_with(|| tokio::spawn(send_and_hold_report(peers.clone(), voter, base.clone())));
         }
     }
 }
 
 /// Sends the report, and returns when the voter has lost it.
-async fn hold(peers: Peers, voter: NodeId, base: Arc<Base>) {
+async fn send_and_hold_report(peers: Peers, voter: NodeId, base: Arc<Base>) {
     let request = PeerRequest::KeepReport(Box::new(base.report().clone()));
     let begun = peers.begin(voter, &request).await;
     drop((request, base));

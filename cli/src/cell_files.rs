@@ -48,13 +48,13 @@ pub(crate) fn tasks(path: &Path) -> Result<Vec<Task>, Failure> {
     read(path, &["band", "priority"], |name, limit, mut fields| {
         let band = fields.remove("band").unwrap_or_default();
         let band: Band =
-            band.parse().map_err(|_| wrong("band", band, "free, batch, production or monitoring"))?;
+            band.parse().map_err(|_| invalid_field("band", band, "free, batch, production or monitoring"))?;
         let lowest = band.min_priority();
         let highest = band.min_priority() + 99;
         let priority = match fields.remove("priority").unwrap_or_default() {
             "" => band.default_priority(),
             text => (text.parse().ok().filter(|priority| (lowest..=highest).contains(priority))).ok_or_else(
-                || wrong("priority", text, &format!("from {lowest} to {highest} in the band {band}")),
+                || invalid_field("priority", text, &format!("from {lowest} to {highest} in the band {band}")),
             )?,
         };
         match fields.keys().next() {
@@ -64,7 +64,7 @@ pub(crate) fn tasks(path: &Path) -> Result<Vec<Task>, Failure> {
     })
 }
 
-fn wrong(column: &str, text: &str, wanted: &str) -> String {
+fn invalid_field(column: &str, text: &str, wanted: &str) -> String {
     format!("{column:.40} is `{text:.40}`: must be {wanted}")
 }
 
@@ -89,7 +89,7 @@ fn read<T>(
     for (line, number) in lines.zip(2..).filter(|(line, _)| !line.trim().is_empty()) {
         let made = row(line, &columns).and_then(|(name, amounts, others)| match names.insert(name) {
             true if !name.is_empty() => make(name.to_owned(), amounts, others),
-            _ => Err(wrong("name", name, "given, and not used before")),
+            _ => Err(invalid_field("name", name, "given, and not used before")),
         });
         match made {
             Ok(one) => all.push(one),
@@ -135,7 +135,8 @@ fn row<'a>(line: &'a str, columns: &[&'a str]) -> Result<(&'a str, Resources, Fi
     for (column, text) in columns.iter().copied().zip(line.split(',').map(str::trim)) {
         let number = || {
             let number = text.parse::<u64>().ok().filter(|number| *number <= MAX_AMOUNT);
-            number.ok_or_else(|| wrong(column, text, &format!("a whole number from 0 to {MAX_AMOUNT}")))
+            number
+                .ok_or_else(|| invalid_field(column, text, &format!("a whole number from 0 to {MAX_AMOUNT}")))
         };
         match (column, column.strip_prefix("res:")) {
             ("name", _) => name = text,

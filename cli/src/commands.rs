@@ -20,7 +20,7 @@ mod node;
 mod once;
 mod recover;
 mod render;
-mod run;
+pub(crate) mod run;
 mod schema;
 pub(crate) mod secret;
 mod set;

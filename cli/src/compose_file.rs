@@ -141,7 +141,7 @@ pub(crate) async fn read(
                 compose::convert(&input, &disk, &facts).map_err(failure)?;
             }
             if purpose == Purpose::Run {
-                build::all(&draft, session).await?;
+                build::build_images(&draft, session).await?;
             }
             pull_images(&draft, purpose, session).await?;
             facts.images = describe_images(&draft, purpose, session).await?;
@@ -253,7 +253,9 @@ fn check_names(stack: &Stack, jobs: &[JobSummary]) -> Result<(), Failure> {
             None => "belongs to no stack".to_owned(),
         };
         let hint = "rename the service, or the stack with --stack NAME".to_owned();
-        return Err(at(&job.place, format!("the job {} exists, and {whose}", job.name), Some(hint)).into());
+        return Err(
+            error_at(&job.place, format!("the job {} exists, and {whose}", job.name), Some(hint)).into()
+        );
     }
     Ok(())
 }
@@ -271,7 +273,7 @@ async fn pull_images(stack: &Stack, purpose: Purpose, session: &Session) -> Resu
         let pulled = session.ask_with_bar(calls::PullImage { reference: image.clone() }).await;
         if let Err(Failure::Refused(why)) = pulled {
             let message = format!("`pull_policy` is `always`: {}", why.message);
-            return Err(at(job.place_of_image(), message, why.hint).into());
+            return Err(error_at(job.place_of_image(), message, why.hint).into());
         }
         pulled?;
     }
@@ -308,7 +310,9 @@ async fn describe_images(
                 let ImagePorts { ports, volumes, .. } = document::read(&answer)?;
                 all.insert(image, ImageFacts { ports, volumes });
             }
-            (Err(Failure::Refused(why)), Purpose::Run) => errors.push(at(&place, why.message, why.hint)),
+            (Err(Failure::Refused(why)), Purpose::Run) => {
+                errors.push(error_at(&place, why.message, why.hint))
+            }
             (Err(why), Purpose::Run) => return Err(why),
             (Err(why), Purpose::Show) => {
                 say!(
@@ -332,18 +336,19 @@ fn check(stack: &Stack, counts: impl Fn(&str) -> bool) -> Result<(), Failure> {
         };
         let path: Vec<String> = error.path.iter().map(step).collect();
         let message = format!("as the job {}: {}", job.name, error.message);
-        path.first().is_none_or(|key| counts(key)).then(|| at(job.place_of(&path), message, error.hint))
+        path.first().is_none_or(|key| counts(key)).then(|| error_at(job.place_of(&path), message, error.hint))
     };
     let errors: Vec<JobFileError> = stack.jobs.iter().filter_map(invalid).take(MAX_ERRORS).collect();
     if errors.is_empty() { Ok(()) } else { Err(Failure::Configuration(errors)) }
 }
 
 fn failure(errors: Vec<Message>) -> Failure {
-    let errors = errors.into_iter().take(MAX_ERRORS).map(|error| at(&error.place, error.text, error.hint));
+    let errors =
+        errors.into_iter().take(MAX_ERRORS).map(|error| error_at(&error.place, error.text, error.hint));
     Failure::Configuration(errors.collect())
 }
 
-fn at(Place { source, span }: &Place, message: String, hint: Option<String>) -> JobFileError {
+fn error_at(Place { source, span }: &Place, message: String, hint: Option<String>) -> JobFileError {
     let file = source.path.display().to_string();
     match source.text.is_empty() {
         true => JobFileError::Argument { argument: file, message, hint },

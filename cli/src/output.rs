@@ -1,43 +1,43 @@
 //! The output of commands: JSON documents for programs, tables and sentences for people.
 
-mod advice;
+pub(crate) mod advice;
 mod alert;
-mod audit;
+pub(crate) mod audit;
 mod backup;
-mod cell;
+pub(crate) mod cell;
 mod context;
 mod copy;
-mod doctor;
+pub(crate) mod doctor;
 mod endpoint;
 mod event;
 mod freeze;
 mod grid;
 mod image;
-mod job;
+pub(crate) mod job;
 mod node;
-mod overcommit;
-mod packing;
-mod past_usage;
-mod problems;
+pub(crate) mod overcommit;
+pub(crate) mod packing;
+pub(crate) mod past_usage;
+pub(crate) mod problems;
 mod progress;
 mod recovery;
-mod rotation;
+pub(crate) mod rotation;
 mod schedule;
 mod secret;
 mod sql;
 mod table;
-mod task;
-mod tolerance;
-mod top;
+pub(crate) mod task;
+pub(crate) mod tolerance;
+pub(crate) mod top;
 mod units;
 mod update;
-mod upgrade;
-mod usage;
+pub(crate) mod upgrade;
+pub(crate) mod usage;
 mod user;
 mod volume;
-mod volume_files;
-mod whatif;
-mod why;
+pub(crate) mod volume_files;
+pub(crate) mod whatif;
+pub(crate) mod why;
 
 use std::{
     cell::{Cell, RefCell},

@@ -110,7 +110,7 @@ pub async fn send_to(
     Ok(ReplyStream { outgoing: Box::new(stream.outgoing), incoming })
 }
 
-/// The read and write halves of a stream that goes on to carry parts (`gossip::parts`).
+/// The read and write halves of a stream that goes on to carry parts (`crate::parts`).
 pub type StreamHalves = (Box<dyn AsyncRead + Send + Unpin>, Box<dyn AsyncWrite + Send + Unpin>);
 
 impl ReplyStream {

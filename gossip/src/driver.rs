@@ -223,7 +223,7 @@ impl MembershipLoop {
                     true => self.handle(Input::WorkerState(seen)),
                     false => self.handle(Input::State(seen)),
                 },
-                Some(Ok((later, there))) = self.sought.join_next() => self.found(later, there),
+                Some(Ok((later, there))) = self.sought.join_next() => self.handle_duplicate_check(later, there),
                 () = sleep_until(wake.unwrap_or(later)) => self.handle(Input::Wake),
             }
         }
@@ -246,7 +246,7 @@ impl MembershipLoop {
 
     /// Handles the result of a check for a duplicate. If there is none, or it started later, this node takes
     /// a higher epoch. Any duplicate then learns that this node exists and started first.
-    fn found(&mut self, later: Peer, there: Option<bool>) {
+    fn handle_duplicate_check(&mut self, later: Peer, there: Option<bool>) {
         if let Some(first) = there {
             let _ = self.changes.try_send(MembershipEvent::DuplicateNode { addr: later.addr, first });
         }

@@ -151,7 +151,7 @@ impl Credentials {
     }
 
     /// Derives a secret for one purpose from the node's key. The secret is stable across restarts.
-    pub(crate) fn derived(&self, purpose: &str) -> hmac::Tag {
+    pub(crate) fn derive_secret(&self, purpose: &str) -> hmac::Tag {
         hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, self.key.secret_der()), purpose.as_bytes())
     }
 

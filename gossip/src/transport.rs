@@ -44,11 +44,6 @@ use tokio::{
 };
 use wire::{PublicKey, rotation::RenewedLogin};
 
-pub use authorities::{OnRenewal, Renewals};
-pub use error::{BindError, ConnectError, JoinError, Refused};
-pub use sole_member::{duplicate_at, join, request};
-pub use stream::{Stream, StreamKind};
-
 use crate::{
     peer::Peer,
     tls::{self, Binding, Credentials, Subject},
@@ -57,6 +52,11 @@ use authorities::Trusted;
 use conflicts::Conflicts;
 use connection_limit::ConnectionLimit;
 use links::Links;
+
+pub use authorities::{OnRenewal, Renewals};
+pub use error::{BindError, ConnectError, JoinError, Refused};
+pub use sole_member::{duplicate_at, join, request};
+pub use stream::{Stream, StreamKind};
 
 /// How long to wait for peers to acknowledge that their connections are closed.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -195,7 +195,7 @@ impl Transport {
         let runtime = quinn::default_runtime().ok_or_else(|| port(io::Error::other("no tokio runtime")))?;
         // The reset key is stable across restarts. Packets for connections from before a restart therefore
         // get a stateless reset, and peers need not wait for a timeout.
-        let reset = hmac::Key::new(hmac::HMAC_SHA256, me.derived("covey quic reset").as_ref());
+        let reset = hmac::Key::new(hmac::HMAC_SHA256, me.derive_secret("covey quic reset").as_ref());
         let mut config = EndpointConfig::new(Arc::new(reset));
         config.cid_generator(|| Box::new(RandomIds));
         let endpoint = Endpoint::new(config, Some(server(me)?), socket, runtime).map_err(port)?;
@@ -214,7 +214,7 @@ impl Transport {
             began_as_worker: me.is_of_worker(),
         };
         let transport = Transport { shared: Arc::new(shared) };
-        tokio::spawn(accept::all(transport.clone(), teller));
+        tokio::spawn(accept::accept_connections(transport.clone(), teller));
         Ok((transport, receiver))
     }
 
@@ -319,7 +319,7 @@ impl Transport {
         self.shared.links.attempted(&to);
         let (node, issuer, connection) = dialled?;
         self.shared.links.add(node, connection.clone(), true);
-        tokio::spawn(accept::member(self.clone(), node, issuer, connection.clone()));
+        tokio::spawn(accept::serve_member(self.clone(), node, issuer, connection.clone()));
         Ok(connection)
     }
 

@@ -58,7 +58,7 @@ pub fn image_from_binary(
         binary.name,
         binary.cmd
     );
-    if let Some(image) = made_before(store, reference, &stamp) {
+    if let Some(image) = cached_image(store, reference, &stamp) {
         return Ok(image);
     }
     let mut lease = store.lease();
@@ -108,7 +108,7 @@ fn build(store: &Store, lease: &mut Lease, exe: &Executable<'_>) -> Result<Built
 }
 
 /// The existing image, if it was built from this version of the file and is complete.
-fn made_before(store: &Store, reference: &Reference, stamp: &str) -> Option<LoadedImage> {
+fn cached_image(store: &Store, reference: &Reference, stamp: &str) -> Option<LoadedImage> {
     let record = store.record(reference)?;
     let made = record.made.filter(|made| made.stamp == stamp)?;
     if !made.content.iter().all(|path| store.root().join(path).exists()) {

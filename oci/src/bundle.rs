@@ -302,11 +302,11 @@ impl Bundle {
     }
     /// Read `state.json`; `None` when there is none.
     pub fn state(&self) -> Result<Option<State>, Error> {
-        self.read_if_there("state.json")
+        self.read_if_exists("state.json")
     }
     /// Read `exit.json`; `None` when there is none.
     pub fn exit_record(&self) -> Result<Option<ExitRecord>, Error> {
-        self.read_if_there("exit.json")
+        self.read_if_exists("exit.json")
     }
     /// Remove `exit.json`, if it exists: the run then counts as lost, as after a power failure.
     pub fn remove_exit_record(&self) -> io::Result<()> {
@@ -352,7 +352,7 @@ impl Bundle {
         self.write("exit.json", record, replace)
     }
 
-    fn read_if_there<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, Error> {
+    fn read_if_exists<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, Error> {
         match self.read(name) {
             Err(Error::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => Ok(None),
             other => other.map(Some),

@@ -4,7 +4,7 @@
 //! All calls are synchronous and fast, except reading a shim's announcement ([`ForkServer::spawn`]), which arrives
 //! when the container has started or failed, and [`remove`], which may wait for processes to end.
 
-mod accepts_signal;
+pub mod accepts_signal;
 mod fork_server;
 mod shim_process;
 

@@ -6,8 +6,8 @@
 
 pub(crate) mod chunks;
 pub(crate) mod in_container;
-mod pack;
-mod unpack;
+pub mod pack;
+pub mod unpack;
 
 use std::io;
 use std::path::{Path, PathBuf};

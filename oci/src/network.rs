@@ -37,25 +37,30 @@ mod sockets;
 mod subnet;
 mod table;
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::{Ipv4Addr, SocketAddrV4},
+};
 
 use netlink_sys::protocols::NETLINK_ROUTE;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
+use self::{
+    elements::{Change, Data, Key, Set, data, endpoint_key, key, target},
+    netlink::Socket,
+    rules::{Layout, Schema as _},
+    table::Table,
+};
+
 pub use self::access::NodeAccess;
 pub use self::closed::{ClosedPorts, TrustedNetwork};
-use self::elements::{Change, Data, Key, Set, data, endpoint_key, key, target};
 pub use self::error::{Error, Feature};
 pub use self::monitor::Monitor;
 pub use self::namespace::{Namespace, NamespacePool};
-use self::netlink::Socket;
 pub use self::public::PublicPort;
-use self::rules::{Layout, Schema as _};
 pub use self::services::{Resolver, Service, ServiceNetwork, ServicePort};
 pub use self::subnet::{InvalidSubnet, Subnet};
-use self::table::Table;
 
 /// A port of the node that is forwarded to a container.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -287,7 +292,7 @@ impl Networks {
         state.services = ServiceNetwork::read(left);
         state.redirects = left.ports(Set::Redirects).collect();
         state.siblings = left.of(Set::Siblings, &[]).filter_map(|(key, _)| target(key)).collect();
-        state.targets = public::left_targets(left);
+        state.targets = public::adopted_targets(left);
         state.table = Some(table);
         self.write(state, Change::default())
     }

@@ -81,7 +81,7 @@ const AF_MAX: u64 = 46;
 
 /// Returns the system calls that a granted capability needs. They are then only subject to the kernel's
 /// capability check.
-fn opened(by: Capability) -> &'static str {
+fn syscalls_for(by: Capability) -> &'static str {
     match by {
         Capability::Bpf => "bpf",
         Capability::DacReadSearch => "open_by_handle_at",
@@ -110,7 +110,7 @@ pub fn profile(granted: &[Capability]) -> Result<LinuxSeccomp, OciSpecError> {
 }
 
 fn profile_on(processor: &Processor, granted: &[Capability]) -> Result<LinuxSeccomp, OciSpecError> {
-    let opened: BTreeSet<&str> = granted.iter().flat_map(|by| opened(*by).split_whitespace()).collect();
+    let opened: BTreeSet<&str> = granted.iter().flat_map(|by| syscalls_for(*by).split_whitespace()).collect();
     let refused: Vec<&str> = REFUSED.split_whitespace().filter(|name| !opened.contains(name)).collect();
     let mut rules = vec![allow(ALLOWED)?, allow(processor.own_calls)?, refuse(&refused.join(" "))?];
     if !opened.is_empty() {

@@ -32,7 +32,7 @@ impl Counters {
         let memory_peak = peak.or_else(|| v2_file("memory.peak")).and_then(|file| read_number(&file));
         let io_bytes = match dir("blkio") {
             Some(dir) => totals(&dir.join("blkio.throttle.io_service_bytes"), "Total"),
-            None => v2_file("io.stat").and_then(|file| transferred(&file)),
+            None => v2_file("io.stat").and_then(|file| sum_io_bytes(&file)),
         };
         let stalled_us = ["cpu", "memory", "io"].map(|what| stalled(v2.as_deref()?, what));
         Counters { throttled_us, memory_peak, io_bytes, stalled_us }
@@ -104,7 +104,7 @@ fn totals(path: &Path, what: &str) -> Option<u64> {
 }
 
 /// Sum of the bytes read and written on all devices.
-fn transferred(path: &Path) -> Option<u64> {
+fn sum_io_bytes(path: &Path) -> Option<u64> {
     let text = fs::read_to_string(path).ok()?;
     let of =
         |field: &str| field.strip_prefix("rbytes=").or(field.strip_prefix("wbytes="))?.parse::<u64>().ok();

@@ -36,7 +36,7 @@ impl NodeView {
         match self.status {
             NodeStatus::Live if self.draining => Some(Infeasible::Draining),
             NodeStatus::Live if self.is_shutting_down() => Some(Infeasible::ShuttingDown),
-            NodeStatus::Live if self.has_most_tasks(band) => {
+            NodeStatus::Live if self.is_at_task_limit(band) => {
                 let resource = TASKS.into();
                 let capacity = max_tasks_per_node(band) as u64;
                 Some(Infeasible::InsufficientResource { resource, wanted: 1, free: 0, capacity })
@@ -53,7 +53,7 @@ impl NodeView {
 
     /// Whether the node has reached its task limit. A single plan may overshoot the limit, in which case the
     /// node refuses the extra offers.
-    fn has_most_tasks(&self, band: Band) -> bool {
+    fn is_at_task_limit(&self, band: Band) -> bool {
         let tasks = &self.tasks;
         let most = max_tasks_per_node(band).saturating_sub(self.offers.len());
         tasks.len() >= most && tasks.values().filter(|copy| copy.state.holds_resources()).count() >= most

@@ -141,7 +141,9 @@ impl Intent {
     fn read_job(&self, key: &JobKey, record: &Arc<JobRecord>) -> Arc<DesiredJob> {
         match self.jobs.get(key) {
             Some(wanted) if Arc::ptr_eq(&wanted.record, record) => wanted.clone(),
-            Some(wanted) if wanted.reads(record) => Arc::new(DesiredJob::clone(wanted).with(record)),
+            Some(wanted) if wanted.has_same_documents(record) => {
+                Arc::new(DesiredJob::clone(wanted).with(record))
+            }
             _ => Arc::new(DesiredJob::read(key, record)),
         }
     }
@@ -207,7 +209,7 @@ impl DesiredJob {
         // A scheduled job has no tasks itself. Only its runs do.
         let job = parse(&record.document)
             .map(|job| if record.schedule.is_some() { Job { count: 0, ..job } } else { job });
-        let settled = record.settled_record().map(|old| {
+        let settled = record.rollback_target().map(|old| {
             let job = parse(&with_job_settings(&old.document.value(), &record.document));
             let changes = changes(key, record, old.version, &job, &old.images);
             SettledVersion { version: old.version, images: old.images.clone(), job, changes }
@@ -232,7 +234,7 @@ impl DesiredJob {
     }
 
     /// Whether `record` has the same documents and earlier versions, so that the parsed ones can be reused.
-    fn reads(&self, record: &JobRecord) -> bool {
+    fn has_same_documents(&self, record: &JobRecord) -> bool {
         let settled = self.settled.as_ref().map(|settled| settled.version);
         (self.record.uid, self.record.version, self.record.revision, settled)
             == (record.uid, record.version, record.revision, record.open_update().map(|update| update.from))
@@ -339,7 +341,7 @@ impl DesiredJob {
     }
 
     /// Whether the last update targeted this version and was rolled back.
-    pub(crate) fn was_taken_back(&self, version: Version) -> bool {
+    pub(crate) fn was_rolled_back(&self, version: Version) -> bool {
         let update = self.record.update.as_ref();
         update.is_some_and(|update| update.to == version && update.state == UpdateState::Back)
     }

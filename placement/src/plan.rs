@@ -20,7 +20,7 @@ mod node_avoidance;
 mod pending;
 mod planner;
 mod preempt;
-mod preview;
+pub mod preview;
 mod rebalance;
 mod replace;
 mod request;

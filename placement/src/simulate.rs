@@ -3,7 +3,7 @@
 
 mod baseline;
 mod cell;
-mod compact;
+pub mod compact;
 
 use alloc::{collections::BTreeMap, format, string::String, vec, vec::Vec};
 use core::str::FromStr;

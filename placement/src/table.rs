@@ -414,7 +414,7 @@ impl Table {
     }
 
     /// Undoes `release`.
-    pub(crate) fn take_back(&mut self, row: usize, released: &[[i64; 2]]) {
+    pub(crate) fn undo_release(&mut self, row: usize, released: &[[i64; 2]]) {
         self.change_free(row, |at, _| released[at].map(|amount| -amount));
     }
 

@@ -43,8 +43,8 @@ pub fn due(intent: &Intent, view: &View) -> Due {
     for wanted in intent.timed.iter().filter_map(|job| intent.jobs.get(job)) {
         let record = &wanted.record;
         let next = match record.schedule {
-            Some(_) => of_schedule(intent, view, wanted),
-            None => of_batch(intent, view, wanted),
+            Some(_) => next_for_schedule(intent, view, wanted),
+            None => next_for_batch(intent, view, wanted),
         };
         let wake_ms = match next {
             None => continue,
@@ -70,7 +70,7 @@ pub fn due(intent: &Intent, view: &View) -> Due {
     due
 }
 
-fn of_batch(intent: &Intent, view: &View, wanted: &DesiredJob) -> Option<Next> {
+fn next_for_batch(intent: &Intent, view: &View, wanted: &DesiredJob) -> Option<Next> {
     let job = wanted.job.as_ref().ok()?;
     let record = &wanted.record;
     if record.queued {
@@ -89,7 +89,7 @@ fn of_batch(intent: &Intent, view: &View, wanted: &DesiredJob) -> Option<Next> {
     })
 }
 
-fn of_schedule(intent: &Intent, view: &View, wanted: &DesiredJob) -> Option<Next> {
+fn next_for_schedule(intent: &Intent, view: &View, wanted: &DesiredJob) -> Option<Next> {
     let schedule = wanted.schedule()?;
     let next_ms = wanted.next_run_ms?;
     let now_ms = view.wall_ms;

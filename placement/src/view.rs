@@ -299,10 +299,10 @@ impl NodeView {
     }
 
     /// Whether an open offer names the copy as a victim. The node may still spare it.
-    pub fn is_named(&self, copy: &Report) -> bool {
+    pub fn is_named_as_victim(&self, copy: &Report) -> bool {
         let victim = Victim { key: copy.key, generation: copy.generation, deferred: false };
         self.offers.values().any(|offer| offer.victims.contains(&victim))
-            || self.alloc_of(copy).is_some_and(|alloc| self.is_named(alloc))
+            || self.alloc_of(copy).is_some_and(|alloc| self.is_named_as_victim(alloc))
     }
 
     /// The alloc in which a copy runs.

@@ -1,7 +1,7 @@
 //! `covey whatif` predicts what a change would do to a cell's tasks, by comparing forecasts with and without
 //! the change.
 
-mod more;
+pub mod more;
 
 use alloc::{
     collections::{BTreeMap, BTreeSet},
@@ -113,7 +113,7 @@ pub fn whatif(mut before: Forecast, scenario: &Scenario, has_time: HasTime<'_>) 
         _ => before.settle(has_time, |_| ()).ok_or_else(out_of_time)?,
     };
     let mut after = before.clone();
-    make(&mut after, scenario)?;
+    apply_scenario(&mut after, scenario)?;
     let mut evicted = BTreeMap::new();
     let mut remarks = BTreeMap::new();
     let observe = |plan: &Plan| {
@@ -209,7 +209,7 @@ fn copies(view: &View) -> BTreeMap<TaskKey, (NodeId, &str, &Report)> {
     all.filter(|(_, (.., copy))| copy.state.holds_resources()).collect()
 }
 
-fn make(cell: &mut Forecast, scenario: &Scenario) -> Result<(), Refusal> {
+fn apply_scenario(cell: &mut Forecast, scenario: &Scenario) -> Result<(), Refusal> {
     match scenario {
         Scenario::AsItIs => Ok(()),
         Scenario::Crash(nodes) => {

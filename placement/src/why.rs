@@ -168,13 +168,13 @@ impl<'a> Case<'a> {
     /// The obstacles of these indexes, and the first index that has one of its own.
     fn obstacles(&self, indexes: Range<u32>) -> (Vec<Obstacle>, Option<u32>) {
         let mut all = Obstacles::default();
-        of_job(self.wanted).into_iter().for_each(|reason| all.add(reason, None));
+        job_obstacle(self.wanted).into_iter().for_each(|reason| all.add(reason, None));
         if self.cell.intent.freeze.is_some() && self.wanted.record.update_waits_for_thaw() {
             all.add(Infeasible::Frozen(FrozenStep::Update), None);
         }
         let mut stuck = None;
         for index in indexes {
-            let reasons = of_index(self, index);
+            let reasons = index_obstacles(self, index);
             if !reasons.is_empty() {
                 stuck.get_or_insert(index);
             }
@@ -217,7 +217,7 @@ pub(crate) fn largest(range: RangeInclusive<u64>, mut holds: impl FnMut(u64) -> 
 }
 
 /// The obstacle that applies to every index of the job.
-fn of_job(wanted: &DesiredJob) -> Option<Infeasible> {
+fn job_obstacle(wanted: &DesiredJob) -> Option<Infeasible> {
     Some(Infeasible::Job(match &wanted.job {
         _ if wanted.record.stopped => "the job was stopped".into(),
         Err(text) => format!("its document cannot be read: {text}"),
@@ -228,7 +228,7 @@ fn of_job(wanted: &DesiredJob) -> Option<Infeasible> {
 }
 
 /// The obstacles of one index.
-fn of_index(case: &Case<'_>, index: u32) -> Vec<Obstacle> {
+fn index_obstacles(case: &Case<'_>, index: u32) -> Vec<Obstacle> {
     let Case { wanted, now, name, .. } = case;
     let everywhere = |text: String| Vec::from([Obstacle::everywhere(Infeasible::Job(text))]);
     let key = wanted.task(index);
@@ -256,7 +256,7 @@ fn of_index(case: &Case<'_>, index: u32) -> Vec<Obstacle> {
     }
     let mut obstacles = match now.pending.get(&key) {
         Some(pending) => pending.obstacles.to_vec(),
-        None => copy.and_then(|(node, copy)| not_well(wanted, node, copy, name)).into_iter().collect(),
+        None => copy.and_then(|(node, copy)| health_obstacle(wanted, node, copy, name)).into_iter().collect(),
     };
     if let Some(stuck) = now.blocked.get(&key) {
         obstacles.extend(stuck.iter().cloned());
@@ -304,7 +304,7 @@ fn unready_successor(wanted: &DesiredJob, node: &str, copy: &Report, name: &str)
 }
 
 /// The obstacle of a copy that is on a node and is not healthy.
-fn not_well(wanted: &DesiredJob, node: &str, copy: &Report, name: &str) -> Option<Obstacle> {
+fn health_obstacle(wanted: &DesiredJob, node: &str, copy: &Report, name: &str) -> Option<Obstacle> {
     let checked = wanted.template(copy.key.index).is_some_and(Template::is_checked);
     let mut text = match (copy.state, copy.healthy) {
         (State::Running, Some(false)) => "it is running, but not healthy".to_string(),

@@ -112,7 +112,7 @@ impl Pebble {
         pebble.env("PEBBLE_VA_NOSLEEP", "1").env("PEBBLE_WFE_NONCEREJECT", "0");
         let process = pebble.stdin(Stdio::null()).stdout(Stdio::null()).spawn().map_err(failed)?;
         let running = Self { _process: KillOnDrop(process) };
-        let client = root(lab, management, &own.cert.pem())?;
+        let client = wait_for_root_certificate(lab, management, &own.cert.pem())?;
         Ok((
             running,
             client,
@@ -139,7 +139,7 @@ fn write_names(lab: &Lab, names: &[(&str, &str)]) -> Result<PathBuf> {
 }
 
 /// Waits until the server responds, and returns a client that trusts its root certificate.
-fn root(lab: &Lab, at: SocketAddr, own: &str) -> Result<Client> {
+fn wait_for_root_certificate(lab: &Lab, at: SocketAddr, own: &str) -> Result<Client> {
     let inside = lab.holder_pid(ACME_HOST)?;
     let client = Client::trusting(own).map_err(failed)?;
     in_network(inside, || {

@@ -6,7 +6,7 @@
 //! link, the *control link*, which no other process of the guest can see.
 
 mod client;
-mod init;
+pub mod init;
 mod serve;
 mod terminal;
 mod wire;

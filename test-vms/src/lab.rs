@@ -19,23 +19,23 @@ mod power;
 mod state;
 mod supervisor;
 
-use std::fs;
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    process::Command,
+};
 
 use serde_json::Value;
+
+use crate::{Error, Result, cgroups::Cgroups, error::output_of};
+use host::RunningHost;
+use network::Network;
+use state::{Files, Lock};
 
 pub use config::{LabConfig, find_covey};
 pub use emulator::MODULES;
 pub use formation::{FormationTimes, voters_of};
 pub use state::{Cut, Host, Limits, State};
-
-use crate::cgroups::Cgroups;
-use crate::error::output_of;
-use crate::{Error, Result};
-use host::RunningHost;
-use network::Network;
-use state::{Files, Lock};
 
 /// The combined CPU weight of all labs, as a multiple of one busy process. A lab stands in for several
 /// machines, and if other processes slowed it down, its nodes would consider each other dead.
@@ -165,7 +165,7 @@ impl Lab {
     /// Fails for the same reasons as [`Lab::state`].
     pub fn hosts(&self) -> Result<Vec<String>> {
         let mut hosts: Vec<String> = self.state()?.hosts.into_keys().collect();
-        hosts.sort_by_key(|host| state::number(host).unwrap_or(u32::MAX));
+        hosts.sort_by_key(|host| state::host_number(host).unwrap_or(u32::MAX));
         Ok(hosts)
     }
 

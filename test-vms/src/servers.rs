@@ -22,7 +22,7 @@ pub fn write(root: &Path, path: &str, text: &str) {
 }
 
 /// Writes an executable file below `root`, creating its parent directories.
-pub fn script(root: &Path, path: &str, text: &str) {
+pub fn write_script(root: &Path, path: &str, text: &str) {
     write(root, path, text);
     fs::set_permissions(root.join(path), fs::Permissions::from_mode(0o755)).unwrap();
 }
@@ -52,7 +52,7 @@ pub fn postgres_image() -> ImageLayout {
     });
     // The script gets its own layer, because the package layer is cached.
     let entry = tempfile::tempdir().unwrap();
-    script(
+    write_script(
         entry.path(),
         "usr/local/bin/entrypoint.sh",
         "#!/bin/bash\nset -e\nmkdir -p \"$PGDATA\" && chown postgres:postgres \"$PGDATA\" && chmod 700 \"$PGDATA\"\n\
@@ -89,7 +89,7 @@ pub fn mariadb_image() -> ImageLayout {
     let entry = tempfile::tempdir().unwrap();
     let text = "#!/bin/bash\nset -e\nown='--no-defaults --user=mysql --datadir=/var/lib/mysql'\n\
                 [ -d /var/lib/mysql/mysql ] || mariadb-install-db $own --force\nexec mariadbd $own \"$@\"\n";
-    script(entry.path(), "usr/local/bin/entrypoint.sh", text);
+    write_script(entry.path(), "usr/local/bin/entrypoint.sh", text);
     let config = json!({"Entrypoint": ["entrypoint.sh"], "ExposedPorts": {"3306/tcp": {}}, "Volumes": {"/var/lib/mysql": {}}});
     ImageBuilder::new("mariadb:10", config).dir(&base()).dir(&app).dir(entry.path()).finish()
 }

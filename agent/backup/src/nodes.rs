@@ -34,7 +34,7 @@ pub(crate) fn mode(node: &Node) -> u32 {
 }
 
 /// Builds the restic node for an entry, without its content.
-pub(crate) fn of(entry: &Entry) -> Node {
+pub(crate) fn from_entry(entry: &Entry) -> Node {
     let (kind, type_bit) = match &entry.kind {
         Kind::Directory => (NodeType::Dir, 1 << 31),
         Kind::File => (NodeType::File, 0),

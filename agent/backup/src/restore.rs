@@ -83,7 +83,7 @@ pub(crate) fn restore(repo: &Repo, restore: &Restore) -> Result<Backup> {
     // Handle directories after their content, so that they keep their timestamps and their default ACLs are
     // not inherited.
     for (path, node) in created.into_iter().rev() {
-        settle(&into.join(path), node).map_err(Error::file("restore", path))?;
+        restore_metadata(&into.join(path), node).map_err(Error::file("restore", path))?;
     }
     File::open(into).and_then(|dir| Ok(syncfs(dir.as_raw_fd())?)).map_err(Error::file("flush", into))?;
     Ok(describe(&snapshot))
@@ -181,7 +181,7 @@ fn write_directly(path: &Path, offset: u64, data: &[u8]) -> bool {
 }
 
 /// Restores the metadata of an entry. The owner is set first, because changing it clears the setuid bit.
-fn settle(path: &Path, node: &Node) -> io::Result<()> {
+fn restore_metadata(path: &Path, node: &Node) -> io::Result<()> {
     lchown(path, node.meta.uid, node.meta.gid)?;
     if !node.is_symlink() {
         for attribute in

@@ -93,7 +93,7 @@ impl Parent {
     /// Builds rustic's input for an entry. `is_trusted` means that any write after `content` was read changes
     /// the file's timestamps.
     fn item(&self, entry: &Entry, content: Content, is_trusted: bool) -> ReadSourceEntry<Content> {
-        let mut node = nodes::of(entry);
+        let mut node = nodes::from_entry(entry);
         let is_read = entry.kind == Kind::File && !self.has(entry);
         if is_read && (!is_trusted || self.similar(entry).is_some()) {
             // Use a ctime that matches no real file, so that the content is not reused from the parent now,

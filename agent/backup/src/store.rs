@@ -78,7 +78,7 @@ impl Backend {
         self.failure.get().map(|text| Error::new(Fault::Store, text))
     }
 
-    fn noted<T>(&self, what: &str, result: io::Result<T>) -> RusticResult<T> {
+    fn record_failure<T>(&self, what: &str, result: io::Result<T>) -> RusticResult<T> {
         result.map_err(|why| {
             let text = format!("cannot {what} the store {}: {why}", self.url);
             self.failure.get_or_init(|| text.clone());
@@ -114,11 +114,15 @@ impl ReadBackend for Backend {
             };
             Some((id?, u32::try_from(size).ok()?))
         };
-        Ok(self.noted("list", self.files.list(kind.dirname()))?.into_iter().filter_map(known).collect())
+        Ok(self
+            .record_failure("list", self.files.list(kind.dirname()))?
+            .into_iter()
+            .filter_map(known)
+            .collect())
     }
 
     fn read_full(&self, kind: FileType, id: &Id) -> RusticResult<Bytes> {
-        self.noted("read from", self.files.read(&path(kind, id), None)).map(Bytes::from)
+        self.record_failure("read from", self.files.read(&path(kind, id), None)).map(Bytes::from)
     }
 
     fn read_partial(
@@ -134,7 +138,7 @@ impl ReadBackend for Backend {
             true => Ok(bytes.into()),
             false => Err(io::Error::other(format!("{} is truncated", path(kind, id)))),
         });
-        self.noted("read from", whole)
+        self.record_failure("read from", whole)
     }
 
     fn warmup_path(&self, kind: FileType, id: &Id) -> String {
@@ -144,10 +148,10 @@ impl ReadBackend for Backend {
 
 impl WriteBackend for Backend {
     fn write_bytes(&self, kind: FileType, id: &Id, _: bool, content: BytesList) -> RusticResult<()> {
-        self.noted("write to", self.files.write(&path(kind, id), content.slice()))
+        self.record_failure("write to", self.files.write(&path(kind, id), content.slice()))
     }
 
     fn remove(&self, kind: FileType, id: &Id, _: bool) -> RusticResult<()> {
-        self.noted("delete from", self.files.remove(&path(kind, id)))
+        self.record_failure("delete from", self.files.remove(&path(kind, id)))
     }
 }

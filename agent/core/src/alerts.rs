@@ -99,7 +99,7 @@ impl Tracker {
         let mut present = BTreeSet::new();
         let mut subjects: BTreeMap<AlertKey, usize> = BTreeMap::new();
         for alert in self.state.alerts.values().filter(|alert| is_open(alert)) {
-            *subjects.entry(others(&alert.key)).or_default() += 1;
+            *subjects.entry(overflow_key(&alert.key)).or_default() += 1;
         }
         // A job's rule and its owner's rule share an alert if they have the same name. The rule whose
         // condition holds takes precedence.
@@ -117,13 +117,13 @@ impl Tracker {
                 (Sign::NoFigure { .. }, None) if !is_complete => continue,
                 (_, Some(_)) => {}
                 (sign, None) => {
-                    let count = subjects.entry(others(&one.key)).or_default();
+                    let count = subjects.entry(overflow_key(&one.key)).or_default();
                     *count += 1;
                     if *count > MAX_SUBJECTS && sign == Sign::Problem {
                         let example = messages::subject(&one.key.subject);
                         one.text =
                             format!("the rule holds for more subjects, such as {example}: {}", one.text);
-                        one.key = others(&one.key);
+                        one.key = overflow_key(&one.key);
                         id = one.key.id(cell);
                     }
                 }
@@ -159,7 +159,8 @@ impl Tracker {
     pub fn due(&self, name: &str, receiver: &Receiver, repeat: bool) -> Vec<(String, Alert)> {
         let key = receiver.key(name);
         let is_due = |alert: &Alert| {
-            is_untold(alert, &key, receiver) || repeat && alert.is_firing() && receiver.wants(&alert.key)
+            needs_notification(alert, &key, receiver)
+                || repeat && alert.is_firing() && receiver.wants(&alert.key)
         };
         let due = self.state.alerts.iter().filter(|(_, alert)| is_due(alert));
         let mut due: Vec<_> = due.map(|(id, alert)| (id.clone(), alert.clone())).collect();
@@ -198,7 +199,7 @@ impl Tracker {
         let mut resolved = Vec::new();
         for alert in self.state.alerts.values_mut() {
             alert.episode.iter_mut().for_each(|episode| episode.told.retain(|key| keys.contains_key(key)));
-            let is_awaited = keys.iter().any(|(key, receiver)| is_untold(alert, key, receiver));
+            let is_awaited = keys.iter().any(|(key, receiver)| needs_notification(alert, key, receiver));
             match alert.episode.as_ref().and_then(|episode| episode.ended_ms) {
                 Some(ended_ms) if is_awaited => resolved.push((ended_ms, alert)),
                 Some(_) => alert.episode = None,
@@ -234,12 +235,12 @@ fn is_open(alert: &Alert) -> bool {
 }
 
 /// Returns whether the receiver still needs to be notified of the alert's state.
-fn is_untold(alert: &Alert, key: &str, receiver: &Receiver) -> bool {
+fn needs_notification(alert: &Alert, key: &str, receiver: &Receiver) -> bool {
     alert.episode.as_ref().is_some_and(|episode| !episode.told.contains(key)) && receiver.wants(&alert.key)
 }
 
 /// Returns the key of the overflow alert that replaces `key` when its rule has too many subjects.
-fn others(key: &AlertKey) -> AlertKey {
+fn overflow_key(key: &AlertKey) -> AlertKey {
     AlertKey { subject: Subject::Others(key.audience().into()), ..key.clone() }
 }
 

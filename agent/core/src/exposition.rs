@@ -115,7 +115,7 @@ pub fn page(
     bands(&mut page, &node, own);
     tasks(&mut page, &node, own);
     if let Some((summary, problems)) = survey {
-        of_placer(&mut page, ledger, summary, problems);
+        add_cell_metrics(&mut page, ledger, summary, problems);
     }
     page.0
 }
@@ -185,7 +185,7 @@ fn tasks(page: &mut Page, node: &Labels, own: &NodeSnapshot) {
 }
 
 /// Adds the cell-wide metrics. They have no `node` label, so that the series survive a placer failover.
-fn of_placer(page: &mut Page, ledger: &Ledger, summary: &CellSummary, problems: &[Problem]) {
+fn add_cell_metrics(page: &mut Page, ledger: &Ledger, summary: &CellSummary, problems: &[Problem]) {
     let one = |name, value: &str| with(&Labels::new(), name, value);
     let tasks =
         summary.tasks.iter().map(|(condition, count)| (one("condition", condition), f64::from(*count)));

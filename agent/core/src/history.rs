@@ -322,9 +322,9 @@ mod tests {
     fn a_profile_has_the_peaks_of_windows_that_are_not_complete() {
         let mut history = History::default();
         history.record_usage(run(0), &job("web"), &Resources::new(100, 155 * MIB), START);
-        assert_eq!(history.jobs()[&job("web")].memory.most(), 0.0);
+        assert_eq!(history.jobs()[&job("web")].memory.max_amount(), 0.0);
         let now = history.profile_now(&job("web"), [run(0)].into_iter(), START).unwrap();
-        assert!(now.memory.most() >= 155.0 * MIB as f64);
+        assert!(now.memory.max_amount() >= 155.0 * MIB as f64);
     }
 
     #[test]

@@ -198,7 +198,7 @@ impl NodeCore {
             Event::Stored { ticket, result } => self.on_stored(ticket, result),
             Event::Run { run, event: what } => self.on_run(run, what),
             Event::UsageMeasured(usage) => self.on_measured(usage),
-            Event::PressureMeasured(strain) => self.on_strained(strain),
+            Event::PressureMeasured(strain) => self.on_pressure_measured(strain),
             Event::GateRead { run, figure } => self.on_gate_read(run, figure),
             Event::BandPressureMeasured(strain) => self.band_pressure = strain,
             Event::ImagesChanged(images) => self.set_info(|node| &mut node.images, images),

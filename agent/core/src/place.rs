@@ -286,7 +286,7 @@ impl PlacerCore {
         if effect != Effect::Nothing {
             active.out.push(PlacerAction::ViewChanged);
         }
-        active.ask_to_wake(now);
+        active.schedule_timer(now);
         std::mem::take(&mut active.out)
     }
 }

@@ -24,13 +24,14 @@ use wire::{
     summary::Condition,
 };
 
-pub(crate) use self::jobs::of_job;
 use crate::{
     api::Seen,
     event::RunId,
     place::{PlacerCore, census::Census},
     text::{counted, rfc3339},
 };
+
+pub(crate) use self::jobs::of_job;
 
 /// Problems with the same cause are merged if there are more than this many.
 const MAX_SEPARATE: usize = 3;
@@ -105,13 +106,13 @@ impl Found {
 
 /// Returns all problems, most severe first, followed by the notes. `of_jobs` has the problems already found
 /// for each of `jobs`.
-pub(crate) fn of_cell(
+pub(crate) fn cell_problems(
     core: &PlacerCore,
     seen: &Seen,
     jobs: &[Census<'_>],
     of_jobs: Vec<Found>,
 ) -> Vec<Found> {
-    let mut found = nodes::of_nodes(core, seen, jobs);
+    let mut found = nodes::node_problems(core, seen, jobs);
     let mut by_shortage: BTreeMap<_, Vec<Found>> = BTreeMap::new();
     for one in of_jobs {
         by_shortage.entry((one.shortage.clone(), one.severity)).or_default().push(one);

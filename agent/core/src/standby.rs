@@ -29,7 +29,7 @@ pub struct Base {
 
 /// The standby report of a node with these tasks.
 pub fn standby_report(node: NodeInfo, mut tasks: Vec<Report>) -> StandbyReport {
-    tasks.iter_mut().for_each(|task| drop(take_figures(task)));
+    tasks.iter_mut().for_each(|task| drop(take_measurements(task)));
     StandbyReport { node, tasks }
 }
 
@@ -63,7 +63,7 @@ impl Base {
         let mut kept = kept.into_iter();
         tasks.retain_mut(|task| {
             let Some(figures) = kept.next().flatten() else { return false };
-            fits &= put_figures(task, figures);
+            fits &= put_measurements(task, figures);
             true
         });
         if !changed.is_empty() {
@@ -94,10 +94,10 @@ pub fn shorten(own: Option<&Base>, digest: u64, message: Box<FromAgent>) -> Firs
     let mut kept = vec![None; base.tasks.len()];
     tasks.retain_mut(|task| {
         let Ok(at) = base.tasks.binary_search_by_key(&task.key, |old| old.key) else { return true };
-        let figures = take_figures(task);
+        let figures = take_measurements(task);
         let has_changed = base.tasks[at] != *task;
         match has_changed {
-            true => _ = put_figures(task, figures),
+            true => _ = put_measurements(task, figures),
             false => kept[at] = Some(figures),
         }
         has_changed
@@ -112,12 +112,12 @@ fn amounts(task: &mut Report) -> impl Iterator<Item = &mut u64> {
 }
 
 /// Takes the measurements out of a report, leaving the resource names with zero amounts.
-fn take_figures(task: &mut Report) -> Figures {
+fn take_measurements(task: &mut Report) -> Figures {
     Figures(amounts(task).map(std::mem::take).collect(), task.pressure.take())
 }
 
 /// Puts measurements back into a report. Returns false unless there is exactly one amount per resource.
-fn put_figures(task: &mut Report, Figures(new, pressure): Figures) -> bool {
+fn put_measurements(task: &mut Report, Figures(new, pressure): Figures) -> bool {
     let fits = new.len() == task.usage.0.len() + task.reservation.0.len();
     amounts(task).zip(new).for_each(|(amount, new)| *amount = new);
     task.pressure = pressure;

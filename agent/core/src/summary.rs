@@ -95,7 +95,7 @@ impl Survey {
         let updates = updates.iter().filter_map(|(job, update)| updates::progress(job, update, &seen.ledger));
         summary.updates = updates.take(MAX_SUMMARY_ITEMS).collect();
 
-        let mut found = problems::of_cell(core, &seen, &census, found);
+        let mut found = problems::cell_problems(core, &seen, &census, found);
         let notes = found.split_off(found.partition_point(|found| found.severity < ProblemSeverity::Note));
         summary.notes = notes.iter().take(MAX_SUMMARY_ITEMS).map(|note| note.document(view)).collect();
         let not_running =
@@ -113,7 +113,7 @@ impl Survey {
     }
 
     /// Sets how long the survey is reused, based on how long [`Survey::new`] took.
-    pub fn took(&mut self, time: Duration) {
+    pub fn set_scan_duration(&mut self, time: Duration) {
         self.reuse_ms = self.reuse_ms.min((time * REUSE_FACTOR).as_millis() as u64);
         self.summary.refresh_ms = self.reuse_ms.max(MIN_REFRESH_MS);
     }

@@ -81,7 +81,7 @@ pub fn advise(profile: &JobProfile, limit: &Resources, wish: AdviceOptions, now_
     let watched_ms = profile.observed_ms();
     let days = watched_ms as f64 / HALF_LIFE_MS as f64;
     let margin = 1.0 + MARGIN + (SHORT_HISTORY_MARGIN / days.max(1e-6)).min(MAX_SHORT_HISTORY_MARGIN);
-    let seen = profile.cpu.most() > 0.0 || profile.memory.most() > 0.0;
+    let seen = profile.cpu.max_amount() > 0.0 || profile.memory.max_amount() > 0.0;
     let enough = seen && watched_ms >= wish.min_history_ms;
     let cpu = cpu(profile, limit.get(CPU), wish.max_risk, margin, enough, now_ms);
     let memory = memory(profile, limit.get(MEMORY), wish.max_risk, margin, enough, now_ms);
@@ -105,13 +105,13 @@ fn cpu(profile: &JobProfile, limit: u64, risk: f64, margin: f64, enough: bool, n
         let step = if risk_now > 0.5 { 2.0 } else { 1.5 };
         advised = advised.max(round_cpu(limit as f64 * step));
     }
-    let advised = choose_limit(limit, advised, risk_now > risk, enough && profile.cpu.most() > 0.0);
+    let advised = choose_limit(limit, advised, risk_now > risk, enough && profile.cpu.max_amount() > 0.0);
     let risk = match advised > limit {
         true => None,
         false if advised == limit => Some(risk_now),
         false => Some(held_back(advised)),
     };
-    let known = profile.cpu.most() > 0.0;
+    let known = profile.cpu.max_amount() > 0.0;
     let risk_now = known.then_some(risk_now);
     let risk = risk.filter(|_| known);
     LimitAdvice { limit, advised, used: used as u64, current_risk: risk_now, advised_risk: risk }
@@ -125,7 +125,7 @@ fn memory(
     enough: bool,
     now_ms: u64,
 ) -> LimitAdvice {
-    let most = profile.memory.most();
+    let most = profile.memory.max_amount();
     let killed_in_a_day = kill_probability(profile, now_ms);
     let risk_now = killed_in_a_day(limit as f64);
     let mut safe = most;
@@ -143,7 +143,7 @@ fn memory(
 /// above all of them; its height is distributed exponentially, according to the spread of the others.
 fn kill_probability(profile: &JobProfile, now_ms: u64) -> impl Fn(f64) -> f64 {
     // Older windows count less.
-    let most = profile.memory.most();
+    let most = profile.memory.max_amount();
     let windows = profile.memory.total(now_ms);
     let spread = profile.memory.spread().max(MIN_SPREAD);
     move |limit| {

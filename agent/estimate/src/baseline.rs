@@ -45,7 +45,7 @@ impl Ring {
 
 /// The last samples of a node's tasks.
 #[derive(Debug, Clone, Default)]
-pub(super) struct UsageWindows {
+pub(crate) struct UsageWindows {
     rings: BTreeMap<u32, Ring>,
 }
 

@@ -149,7 +149,7 @@ impl<const IS_MEMORY: bool> Histogram<IS_MEMORY> {
     /// Returns the smallest amount that was exceeded for at most `share` of the time, accurate to 0.1% of the
     /// maximum.
     pub fn exceeded_for(&self, share: f64) -> f64 {
-        let most = self.most();
+        let most = self.max_amount();
         let mut low = 0.0;
         let mut high = most;
         while high - low > (most / 1000.0).max(0.5) {
@@ -160,7 +160,7 @@ impl<const IS_MEMORY: bool> Histogram<IS_MEMORY> {
     }
 
     /// The largest amount, rounded up to the end of its bucket; 0 if there is none.
-    pub fn most(&self) -> f64 {
+    pub fn max_amount(&self) -> f64 {
         self.buckets().filter(|(.., weight)| *weight > 0.0).map(|(_, to, _)| to).last().unwrap_or(0.0)
     }
 
@@ -236,8 +236,8 @@ mod tests {
         let held = of(&[(10.0, 90.0), (1000.0, 10.0)]);
         assert!((held.share_above(500.0) - 0.1).abs() < 1e-6);
         assert_eq!((held.share_above(5.0), held.share_above(1200.0)), (1.0, 0.0));
-        assert!(held.most() >= 1000.0 && held.most() < 1100.0);
-        assert!(of(&[(0.0, 1.0)]).most() == 1.0 && of(&[]).most() == 0.0);
+        assert!(held.max_amount() >= 1000.0 && held.max_amount() < 1100.0);
+        assert!(of(&[(0.0, 1.0)]).max_amount() == 1.0 && of(&[]).max_amount() == 0.0);
     }
 
     #[test]

@@ -17,7 +17,7 @@ mod need;
 mod oracle;
 mod policy;
 mod profile;
-mod replay;
+pub mod replay;
 mod saved_state;
 mod series;
 #[cfg(test)]

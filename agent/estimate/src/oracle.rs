@@ -10,7 +10,7 @@ struct Series {
 }
 
 /// The true peaks of a node, for each of its times.
-pub(super) fn peaks(node: &NodeTrace, horizon_ms: u64, mut step: impl FnMut()) -> Vec<Amounts> {
+pub(crate) fn peaks(node: &NodeTrace, horizon_ms: u64, mut step: impl FnMut()) -> Vec<Amounts> {
     let series = series(node);
     let times = &node.times_ms;
     let mut peaks = Vec::with_capacity(times.len());

@@ -45,7 +45,7 @@ impl JobProfile {
     pub fn usual(&self) -> Option<UsualUsage> {
         let peak = [self.cpu.exceeded_for(PEAK_SHARE), self.memory.exceeded_for(PEAK_SHARE)];
         let mean = [self.cpu.mean(), self.memory.mean()];
-        (self.memory.most() > 0.0).then_some(UsualUsage { peak, mean, observed_ms: self.observed_ms })
+        (self.memory.max_amount() > 0.0).then_some(UsualUsage { peak, mean, observed_ms: self.observed_ms })
     }
 
     /// Adds the time since the last observation to the observed time, but at most `gap_ms`.
@@ -77,7 +77,7 @@ impl JobProfile {
     /// Records the time for which a task was throttled at its CPU limit.
     pub fn record_throttled(&mut self, seconds: f64, now_ms: u64) {
         // A job that was never measured has nothing to decay.
-        let left = if self.last_seen_ms == 0 { 1.0 } else { self.left(now_ms) };
+        let left = if self.last_seen_ms == 0 { 1.0 } else { self.decay_factor(now_ms) };
         // The sum is as of `last_seen_ms`.
         self.throttled_s += seconds / left.max(1e-6);
     }
@@ -85,23 +85,23 @@ impl JobProfile {
     /// The share of the measured time in which its tasks were throttled; recent time counts more.
     pub fn throttled_share(&self, now_ms: u64) -> f64 {
         let watched = self.cpu.total(now_ms);
-        if watched > 0.0 { (self.throttled_s * self.left(now_ms) / watched).min(1.0) } else { 0.0 }
+        if watched > 0.0 { (self.throttled_s * self.decay_factor(now_ms) / watched).min(1.0) } else { 0.0 }
     }
 
     fn age(&mut self, now_ms: u64) {
-        let left = self.left(now_ms);
+        let left = self.decay_factor(now_ms);
         self.kills *= left;
         self.throttled_s *= left;
     }
 
     /// The factor by which counts have decayed since `last_seen_ms`.
-    fn left(&self, now_ms: u64) -> f64 {
+    fn decay_factor(&self, now_ms: u64) -> f64 {
         (-(now_ms.saturating_sub(self.last_seen_ms) as f64) / HALF_LIFE_MS as f64).exp2()
     }
 
     /// Decayed number of OOM kills.
     pub fn kills(&self, now_ms: u64) -> f64 {
-        self.kills * self.left(now_ms)
+        self.kills * self.decay_factor(now_ms)
     }
 
     /// Returns how long at least one of the job's tasks has been measured.
@@ -119,7 +119,7 @@ impl JobProfile {
         let newest = self.last_seen_ms.max(other.last_seen_ms);
         self.age(newest);
         self.kills += other.kills(newest);
-        self.throttled_s += other.throttled_s * other.left(newest);
+        self.throttled_s += other.throttled_s * other.decay_factor(newest);
         self.cpu.merge(&other.cpu);
         self.memory.merge(&other.memory);
         // Take the maximum instead of the sum, because the nodes' observations mostly overlap.

@@ -3,11 +3,11 @@
 use serde::{Deserialize, Serialize};
 
 /// Peaks are kept for each part of the horizon, and for the current part.
-pub(super) const PARTS_PER_HORIZON: u64 = 4;
+pub(crate) const PARTS_PER_HORIZON: u64 = 4;
 const PARTS: usize = PARTS_PER_HORIZON as usize + 1;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
-pub(super) struct Series {
+pub(crate) struct Series {
     /// The highest value of each part, as a ring.
     peaks: [f32; PARTS],
     mean: f32,
@@ -56,7 +56,7 @@ impl Series {
 
 /// Compares forecasts with the usage that followed: one for each part of the horizon.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
-pub(super) struct Audit {
+pub(crate) struct Audit {
     /// The forecasts that have not been exceeded so far. 0 marks an empty slot.
     forecasts: [f32; PARTS],
     held: u32,

@@ -35,7 +35,7 @@ pub(super) struct Sample {
 
 /// A node's samples: one group for each time at which it has any.
 #[derive(Debug, Default)]
-pub(super) struct NodeTrace {
+pub(crate) struct NodeTrace {
     pub(super) name: String,
     /// The unique task names.
     pub(super) tasks: Vec<String>,

@@ -88,7 +88,7 @@ impl Directory {
             }
             match File::open(&entry.path(), id.node == self.me) {
                 Ok(file) => drop(self.files.insert(id, file)),
-                Err(error) => self.failed(id, &error),
+                Err(error) => self.handle_file_error(id, &error),
             }
         }
     }
@@ -112,7 +112,7 @@ impl Directory {
         file::remove(&self.path(id));
     }
 
-    fn failed(&mut self, id: FileId, error: &Error) {
+    fn handle_file_error(&mut self, id: FileId, error: &Error) {
         let path = self.path.display();
         if error.is_damage() {
             self.warnings.insert(format!(
@@ -129,7 +129,7 @@ impl Directory {
     /// Runs `work` on a file, and deletes the file if it turns out to be corrupt.
     pub(crate) fn with<T>(&mut self, id: FileId, work: impl FnOnce(&mut File) -> Result<T>) -> Result<T> {
         let file = self.files.get_mut(&id).ok_or(Error::Refused("the file was deleted"))?;
-        work(file).inspect_err(|error| self.failed(id, error))
+        work(file).inspect_err(|error| self.handle_file_error(id, error))
     }
 
     /// Writes what this node has observed.

@@ -19,7 +19,7 @@ mod file;
 mod handle;
 mod number;
 pub mod sampler;
-mod scan;
+pub mod scan;
 #[cfg(test)]
 mod tests;
 mod usage;

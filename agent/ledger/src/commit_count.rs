@@ -20,7 +20,7 @@ use host::private_files;
 const DIGITS: usize = 20;
 
 #[derive(Debug)]
-pub(super) struct CommitCount(File);
+pub(crate) struct CommitCount(File);
 
 impl CommitCount {
     pub(super) fn path(ledger: &Path) -> PathBuf {

@@ -10,14 +10,14 @@ use tokio::select;
 use super::TokioTypeConfig;
 
 /// Waits until the core has stopped, and returns why.
-pub(super) async fn core_stopped(raft: &Raft<TokioTypeConfig>) -> Fatal<NodeId> {
+pub(crate) async fn core_stopped(raft: &Raft<TokioTypeConfig>) -> Fatal<NodeId> {
     // The core drops this sender when it ends. Unlike the other metrics, these do not change with each entry.
     let _ = raft.server_metrics().wait_for(|_| false).await;
     raft.metrics().borrow().running_state.clone().err().unwrap_or(Fatal::Panicked)
 }
 
 /// Returns the result of `call`, or the fatal error if the core stops first.
-pub(super) async fn call_core<T>(
+pub(crate) async fn call_core<T>(
     raft: &Raft<TokioTypeConfig>,
     call: impl Future<Output = T>,
 ) -> Result<T, Fatal<NodeId>> {

@@ -49,7 +49,7 @@ const CACHE_BYTES: usize = 512 << 10;
 
 /// The disk counts as stalled if a write takes this long. This is half the time that a change waits for a
 /// placer.
-pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// `ledger.redb`. Clones share the file. It is closed when the last one is dropped, or by
 /// [`LedgerFile::close`].
@@ -209,7 +209,8 @@ impl Inner {
         builder.set_cache_size(CACHE_BYTES).set_check_integrity_on_open(true);
         let opened = self.guard("the file", || private_files::open_database(&builder, &self.path))?;
         let mut database = opened.map_err(|e| self.cannot_open(e))?;
-        let meta = |what, key| self.guard(what, || get(&database, META, key))?.map_err(|e| self.foreign(e));
+        let meta =
+            |what, key| self.guard(what, || get(&database, META, key))?.map_err(|e| self.not_a_ledger(e));
         if let Some(head) = meta("the file header", HEAD)? {
             self.check_head(&head)?;
         }
@@ -247,7 +248,7 @@ impl Inner {
 
     fn check_head(&self, head: &[u8]) -> Result<(), DiskError> {
         let FileHeader { format, written_by, node } =
-            serde_json::from_slice(head).map_err(|e| self.foreign(format!("the file header: {e}")))?;
+            serde_json::from_slice(head).map_err(|e| self.not_a_ledger(format!("the file header: {e}")))?;
         if format > FORMAT {
             return Err(DiskError::Newer { path: self.path.clone(), format, known: FORMAT, written_by });
         }
@@ -293,10 +294,10 @@ impl Inner {
         match error {
             DatabaseError::DatabaseAlreadyOpen => DiskError::InUse { path: self.path.clone() },
             DatabaseError::UpgradeRequired(version) => {
-                self.foreign(format!("a redb file of the old version {version}"))
+                self.not_a_ledger(format!("a redb file of the old version {version}"))
             }
             DatabaseError::Storage(redb::StorageError::Io(e)) if e.kind() == io::ErrorKind::InvalidData => {
-                self.foreign(e)
+                self.not_a_ledger(e)
             }
             DatabaseError::Storage(redb::StorageError::Io(e)) if e.kind() == io::ErrorKind::UnexpectedEof => {
                 self.damaged("the file", "it is truncated".into())
@@ -309,7 +310,7 @@ impl Inner {
         }
     }
 
-    fn foreign(&self, why: impl ToString) -> DiskError {
+    fn not_a_ledger(&self, why: impl ToString) -> DiskError {
         DiskError::NotALedger { path: self.path.clone(), why: why.to_string() }
     }
 
@@ -381,7 +382,7 @@ fn get(
 
 /// Catches a panic in `job` and returns its message. redb can panic on corrupt pages, which must not end the
 /// agent.
-pub(super) fn guarded<T>(job: impl FnOnce() -> T) -> Result<T, String> {
+pub(crate) fn guarded<T>(job: impl FnOnce() -> T) -> Result<T, String> {
     catch_unwind(AssertUnwindSafe(|| unsupervised(job))).map_err(|panic| {
         let text = panic.downcast_ref::<String>().map(String::as_str);
         text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("redb panicked").to_owned()

@@ -31,7 +31,7 @@ pub struct Halted {
 }
 
 #[derive(Debug)]
-pub(super) struct Replacement {
+pub(crate) struct Replacement {
     pub(super) ledger: Arc<Ledger>,
     pub(super) leads: bool,
     pub(super) done: oneshot::Sender<Result<(), ProposeError>>,
@@ -62,13 +62,13 @@ struct Entered {
 }
 
 /// Returns the state with which this node entered its log's generation, or `None` in the first generation.
-pub(super) fn entered(disk: &impl Disk) -> Result<Option<Arc<Ledger>>, DiskError> {
+pub(crate) fn entered(disk: &impl Disk) -> Result<Option<Arc<Ledger>>, DiskError> {
     let record = disk.meta(MetaKey::Generation)?;
     record.map(|text| Ok(decode::<Entered>(disk, &text, "the cell generation")?.ledger)).transpose()
 }
 
 /// Returns the changes that replace everything on disk. Set `leader` to this node to make it the sole voter.
-pub(super) fn replacement(
+pub(crate) fn replacement(
     disk: &impl Disk,
     ledger: Arc<Ledger>,
     leader: Option<NodeId>,
@@ -90,7 +90,7 @@ pub(super) fn replacement(
 }
 
 /// Applies all log entries, committed or not, to the stored snapshot.
-pub(super) fn replay(disk: &impl Disk) -> Result<Ledger, DiskError> {
+pub(crate) fn replay(disk: &impl Disk) -> Result<Ledger, DiskError> {
     let snapshot =
         disk.snapshot()?.map(|text| decode::<Snapshot>(disk, &text, "the snapshot")).transpose()?;
     let next = snapshot.as_ref().and_then(|snapshot| snapshot.last).map_or(0, |last| last.index + 1);
@@ -114,7 +114,7 @@ fn mark(generation: CellGeneration) -> Vec<u8> {
 }
 
 /// Wraps a transport so that each call names its generation.
-pub(super) fn marked(send: SendRpc, generation: CellGeneration) -> SendRpc {
+pub(crate) fn marked(send: SendRpc, generation: CellGeneration) -> SendRpc {
     if generation.is_first() {
         return send;
     }
@@ -123,7 +123,7 @@ pub(super) fn marked(send: SendRpc, generation: CellGeneration) -> SendRpc {
 }
 
 /// Strips the generation prefix from an RPC. Fails if it does not match `generation`.
-pub(super) fn unmarked(call: &[u8], generation: CellGeneration) -> Result<&[u8], RaftCallError> {
+pub(crate) fn strip_generation(call: &[u8], generation: CellGeneration) -> Result<&[u8], RaftCallError> {
     let rest = call.strip_prefix(mark(generation).as_slice());
     rest.filter(|rest| rest.first() != Some(&MARK)).ok_or(RaftCallError::OtherGeneration)
 }

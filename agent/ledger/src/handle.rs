@@ -335,7 +335,7 @@ impl LedgerHandle {
         let core = self.core.borrow().clone();
         let core = core.ok_or(RaftCallError::Closed)?;
         // Read the generation after the core. If it changed in between, that core has already stopped.
-        let call = generation::unmarked(call, self.generation())?;
+        let call = generation::strip_generation(call, self.generation())?;
         let campaigning = self.campaigning.lock().await;
         self.quorum_clock.record_call();
         drop(campaigning);

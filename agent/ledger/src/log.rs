@@ -36,7 +36,7 @@ impl<D: Disk> RaftLog<D> {
         RaftLog { disk, committed: None, snapshot }
     }
 
-    fn note<T: DeserializeOwned>(&self, note: MetaKey) -> Result<Option<T>, DiskError> {
+    fn read_meta<T: DeserializeOwned>(&self, note: MetaKey) -> Result<Option<T>, DiskError> {
         self.disk.meta(note)?.map(|text| decode(&self.disk, &text, note.into())).transpose()
     }
 }
@@ -169,7 +169,7 @@ impl<C: LedgerTypeConfig, D: Disk> RaftLogStorage<C> for RaftLog<D> {
 }
 
 /// The error for openraft when the disk failed. openraft then stops permanently, and `supervisor` restarts it.
-pub(super) fn failed(
+pub(crate) fn failed(
     subject: ErrorSubject<NodeId>,
     verb: ErrorVerb,
     error: &DiskError,
@@ -177,10 +177,10 @@ pub(super) fn failed(
     StorageIOError::new(subject, verb, AnyError::new(error)).into()
 }
 
-pub(super) fn encode<T: Serialize>(disk: &impl Disk, value: &T) -> Result<Vec<u8>, DiskError> {
+pub(crate) fn encode<T: Serialize>(disk: &impl Disk, value: &T) -> Result<Vec<u8>, DiskError> {
     serde_json::to_vec(value).map_err(|e| disk.damaged_record("a record to be written".into(), e.to_string()))
 }
 
-pub(super) fn decode<T: DeserializeOwned>(disk: &impl Disk, text: &[u8], what: &str) -> Result<T, DiskError> {
+pub(crate) fn decode<T: DeserializeOwned>(disk: &impl Disk, text: &[u8], what: &str) -> Result<T, DiskError> {
     serde_json::from_slice(text).map_err(|e| disk.damaged_record(what.to_owned(), e.to_string()))
 }

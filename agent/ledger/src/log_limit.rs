@@ -12,11 +12,11 @@ use super::TokioTypeConfig;
 
 /// The log may always grow by this much between two snapshots. In a larger ledger it grows by the size of a snapshot, so that writing
 /// snapshots never costs more than writing entries.
-pub(super) const MIN_SNAPSHOT_INTERVAL_BYTES: usize = 16 << 20;
+pub(crate) const MIN_SNAPSHOT_INTERVAL_BYTES: usize = 16 << 20;
 
 /// The sizes of the snapshot and the log as JSON, tracked by the state machine.
 #[derive(Debug, Default)]
-pub(super) struct LogBytes {
+pub(crate) struct LogBytes {
     pub(super) snapshot: AtomicUsize,
     /// The size of the entries applied since the snapshot.
     pub(super) entries: AtomicUsize,
@@ -24,7 +24,7 @@ pub(super) struct LogBytes {
 
 /// Triggers a snapshot when the log has grown enough, and then purges the log up to the previous snapshot, so
 /// that a slightly lagging voter can still catch up from the log. Returns when the Raft core stops.
-pub(super) async fn limit_log(raft: Raft<TokioTypeConfig>, bytes: Arc<LogBytes>) -> Option<()> {
+pub(crate) async fn limit_log(raft: Raft<TokioTypeConfig>, bytes: Arc<LogBytes>) -> Option<()> {
     let mut metrics = raft.metrics();
     let is_large =
         || bytes.entries.load(Relaxed) > bytes.snapshot.load(Relaxed).max(MIN_SNAPSHOT_INTERVAL_BYTES);

@@ -25,7 +25,7 @@ use super::{
 /// The maximum size of the entries in one message, although at least one entry is always sent. openraft
 /// retries a message after one heartbeat interval, so with larger messages a new leader might never get a
 /// response.
-pub(super) const MAX_APPEND_BYTES: usize = 128 << 10;
+pub(crate) const MAX_APPEND_BYTES: usize = 128 << 10;
 /// How long one call of openraft waits for the reply to a larger entry: half of the time that openraft gives it.
 const LARGE_ENTRY_WAIT: Duration = Duration::from_millis(50);
 /// After this many waits (about 5 s), a large entry is considered lost and is sent again.
@@ -172,7 +172,7 @@ fn hold_removal<C: LedgerTypeConfig>(request: &mut AppendEntriesRequest<C>, to: 
 }
 
 /// Returns the size of an entry's payload in bytes.
-pub(super) fn size<C: LedgerTypeConfig>(entry: &openraft::Entry<C>) -> usize {
+pub(crate) fn size<C: LedgerTypeConfig>(entry: &openraft::Entry<C>) -> usize {
     match &entry.payload {
         EntryPayload::Normal(batch) => batch.size(),
         _ => 0,

@@ -6,7 +6,7 @@ use host::clock;
 
 /// Records when a quorum last acknowledged this leader.
 #[derive(Debug, Default)]
-pub(super) struct QuorumClock {
+pub(crate) struct QuorumClock {
     acked_ms: AtomicU64,
     alone: AtomicBool,
     leads: AtomicBool,

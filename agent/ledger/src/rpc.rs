@@ -171,7 +171,7 @@ fn decode(bytes: &[u8]) -> Result<(RaftCall, &[u8]), RaftCallError> {
     Ok((serde_json::from_slice(call)?, chunk))
 }
 
-pub(super) fn decode_reply(bytes: &[u8]) -> Result<RaftReply, RaftCallError> {
+pub(crate) fn decode_reply(bytes: &[u8]) -> Result<RaftReply, RaftCallError> {
     check_size(bytes)?;
     Ok(serde_json::from_slice(bytes)?)
 }
@@ -182,12 +182,12 @@ fn check_size(bytes: &[u8]) -> Result<(), RaftCallError> {
 }
 
 /// Whether the reply is [`RaftReply::NotAdmitted`].
-pub(super) fn is_not_admitted(reply: &[u8]) -> bool {
+pub(crate) fn is_not_admitted(reply: &[u8]) -> bool {
     reply == br#""not_admitted""#
 }
 
 /// Whether the ledger has no entry: it is new, or was lost.
-pub(super) fn is_empty<C: LedgerTypeConfig>(raft: &Raft<C>) -> bool {
+pub(crate) fn is_empty<C: LedgerTypeConfig>(raft: &Raft<C>) -> bool {
     raft.metrics().borrow().last_log_index.is_none()
 }
 

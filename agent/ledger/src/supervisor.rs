@@ -20,7 +20,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-pub(super) use self::halt::Halt;
+pub(crate) use self::halt::Halt;
 use super::{
     Batch, LedgerFile, LedgerView, ProposeError, Role, SendRpc, StateMachine, TokioTypeConfig,
     core_call::{call_core, core_stopped},
@@ -38,7 +38,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Entries to commit together.
 #[derive(Debug)]
-pub(super) struct Request {
+pub(crate) struct Request {
     /// Make this node the sole voter first, if there is no voter yet.
     pub initialize: bool,
     pub batch: Batch,
@@ -48,7 +48,7 @@ pub(super) struct Request {
 type Metrics = RaftMetrics<NodeId, EmptyNode>;
 
 /// What is needed to start a Raft core, and where it is published.
-pub(super) struct Setup {
+pub(crate) struct Setup {
     pub file: LedgerFile,
     pub node: NodeId,
     pub config: Arc<Config>,
@@ -63,7 +63,7 @@ pub(super) struct Setup {
 }
 
 /// The Raft core, and what is needed to restart it.
-pub(super) struct RaftSupervisor {
+pub(crate) struct RaftSupervisor {
     setup: Setup,
     raft: Raft<TokioTypeConfig>,
     starts: u64,
@@ -158,10 +158,10 @@ impl RaftSupervisor {
                 Err(error @ (ProposeError::Disk(_) | ProposeError::Core { .. })) => {
                     // Update the role before responding, because the proposers check it next.
                     self.mark_broken().await;
-                    answer(waiting, Err(error.clone()));
+                    reply_to_proposers(waiting, Err(error.clone()));
                     return End::Failed(error);
                 }
-                committed => answer(waiting, committed),
+                committed => reply_to_proposers(waiting, committed),
             }
         }
     }
@@ -170,7 +170,9 @@ impl RaftSupervisor {
         if initialize && !self.raft.is_initialized().await.map_err(|e| self.reason(&e))? {
             let alone = BTreeMap::from([(self.setup.node, EmptyNode {})]);
             match self.raft.initialize(alone).await {
-                Ok(()) => caught_up(&self.raft, self.setup.node).await.map_err(|e| self.reason(&e))?,
+                Ok(()) => {
+                    wait_until_caught_up(&self.raft, self.setup.node).await.map_err(|e| self.reason(&e))?
+                }
                 Err(RaftError::APIError(e)) => return Err(ProposeError::core(e)),
                 Err(RaftError::Fatal(e)) => return Err(self.reason(&e)),
             }
@@ -312,7 +314,7 @@ async fn start_core(setup: &Setup) -> Result<Raft<TokioTypeConfig>, ProposeError
     let transport = RaftTransport(generation::marked(setup.send.clone(), generation));
     let raft = Raft::new(*node, config.clone(), transport, machine.log(), machine).await;
     let raft = raft.map_err(|e| reason(file, &e))?;
-    caught_up(&raft, *node).await.map_err(|e| reason(file, &e))?;
+    wait_until_caught_up(&raft, *node).await.map_err(|e| reason(file, &e))?;
     if raft.config().snapshot_policy != openraft::SnapshotPolicy::Never {
         tokio::spawn(limit_log(raft.clone(), view.log_bytes.clone()));
     }
@@ -323,7 +325,7 @@ async fn start_core(setup: &Setup) -> Result<Raft<TokioTypeConfig>, ProposeError
 
 /// If this node is the sole voter, waits until it is the leader and has applied its log. That needs no other
 /// node.
-async fn caught_up(raft: &Raft<TokioTypeConfig>, node: NodeId) -> Result<(), Fatal<NodeId>> {
+async fn wait_until_caught_up(raft: &Raft<TokioTypeConfig>, node: NodeId) -> Result<(), Fatal<NodeId>> {
     // The core itself handles this call, which proves that it is running and that the metrics are current.
     call_core(raft, raft.is_initialized()).await??;
     let mut metrics = raft.metrics();
@@ -349,7 +351,7 @@ async fn stopped(stop: &mut watch::Receiver<bool>) {
 type Waiting = Vec<(usize, oneshot::Sender<Result<Vec<Answer>, ProposeError>>)>;
 
 /// Sends each proposer its share of the responses, or the same error to all.
-fn answer(waiting: Waiting, committed: Result<Vec<Answer>, ProposeError>) {
+fn reply_to_proposers(waiting: Waiting, committed: Result<Vec<Answer>, ProposeError>) {
     let mut answers = committed.map(Vec::into_iter);
     for (count, reply) in waiting {
         let part = answers.as_mut().map(|answers| answers.by_ref().take(count).collect());

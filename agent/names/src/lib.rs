@@ -14,7 +14,7 @@
 mod answer;
 mod meaning;
 mod process;
-mod resolv_conf;
+pub mod resolv_conf;
 mod responder;
 mod zone;
 mod zone_file;

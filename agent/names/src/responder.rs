@@ -193,7 +193,7 @@ impl Server {
                 continue;
             };
             let from = Asker { client, asked: *asked.ip(), connection: Some(self.random.number()) };
-            if !may_ask(&self.zone.current().header, from) {
+            if !is_allowed_client(&self.zone.current().header, from) {
                 continue;
             }
             let Ok(stream) = Stream::new(socket, MAX_QUESTION_BYTES) else { continue };
@@ -254,7 +254,7 @@ impl Server {
     fn answer(&mut self, question: Vec<u8>, from: Asker, now: Instant) {
         let zone = self.zone.current();
         let header = &zone.header;
-        if !may_ask(header, from) {
+        if !is_allowed_client(header, from) {
             return;
         }
         let known =
@@ -325,7 +325,7 @@ impl Server {
 
 /// Returns whether a client is allowed. The socket listens on all addresses, but serves only local tasks and
 /// programs, because an open resolver can be abused for amplification attacks.
-fn may_ask(header: &Header, Asker { asked, client, .. }: Asker) -> bool {
+fn is_allowed_client(header: &Header, Asker { asked, client, .. }: Asker) -> bool {
     // Check the source too: with `route_localnet`, packets to a loopback address can come from other hosts.
     (asked.is_loopback() && client.ip().is_loopback()) || header.clients.contains_key(client.ip())
 }

@@ -29,7 +29,7 @@ pub(crate) struct Rows {
 impl Rows {
     /// Decodes a page. `file` is merged into the row ids to make them unique across nodes. Pass `None` if
     /// they already are.
-    pub(crate) fn of_page(page: Page, kinds: &[Kind], file: Option<u16>) -> Option<Rows> {
+    pub(crate) fn from_page(page: Page, kinds: &[Kind], file: Option<u16>) -> Option<Rows> {
         let mut cells = page::cells(&page, kinds)?;
         if let Some(file) = file {
             let ids = cells.iter_mut().step_by(kinds.len());

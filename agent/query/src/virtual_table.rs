@@ -167,7 +167,7 @@ struct Pages {
 impl Pages {
     fn next(&self) -> Result<Option<Rows>> {
         let Some((file, page)) = self.agent.next_page(self.number) else { return Ok(None) };
-        let rows = Rows::of_page(page, &self.kinds, (!self.has_unique_ids).then_some(file));
+        let rows = Rows::from_page(page, &self.kinds, (!self.has_unique_ids).then_some(file));
         rows.map(Some).ok_or_else(|| failure("a node has sent rows that are not valid"))
     }
 }

@@ -60,11 +60,11 @@ pub(crate) struct Cell {
 impl Cell {
     /// Nodes 1 to `size`, all of them voters.
     pub(crate) async fn new(size: u64) -> Cell {
-        Cell::of(size, size).await
+        Cell::with_voters(size, size).await
     }
 
     /// Nodes 1 to `size`, of which the first `voters` are voters.
-    pub(crate) async fn of(size: u64, voters: u64) -> Cell {
+    pub(crate) async fn with_voters(size: u64, voters: u64) -> Cell {
         let config = Config {
             snapshot_policy: SnapshotPolicy::LogsSinceLast(10),
             max_in_snapshot_log_to_keep: 3,

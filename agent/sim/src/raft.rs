@@ -34,7 +34,7 @@ fn seconds(count: u64) -> Duration {
     Duration::from_secs(count)
 }
 
-pub(super) fn admit(number: u64) -> Entry {
+pub(crate) fn admit(number: u64) -> Entry {
     Entry::new(
         Some(RequestStamp {
             principal: Principal(format!("client{}", number % 4)),
@@ -47,7 +47,7 @@ pub(super) fn admit(number: u64) -> Entry {
 }
 
 /// Proposes the entry through the current leader until it is acknowledged.
-pub(super) async fn propose_until_acknowledged(cell: &mut Cell, entry: &Entry) -> Answer {
+pub(crate) async fn propose_until_acknowledged(cell: &mut Cell, entry: &Entry) -> Answer {
     let limit = now() + 20_000_000_000;
     loop {
         if let Some(raft) = cell.leader().and_then(|id| cell.raft(id))
@@ -65,14 +65,14 @@ pub(super) async fn propose_until_acknowledged(cell: &mut Cell, entry: &Entry) -
 
 /// State that the clients share.
 #[derive(Default)]
-pub(super) struct Clients {
+pub(crate) struct Clients {
     pub(super) acknowledged: Mutex<Vec<u64>>,
     pub(super) active: AtomicUsize,
 }
 
 /// Starts a client. It sends the same request to one node after another, until it is acknowledged or the client
 /// gives up.
-pub(super) fn spawn_client(cell: &Cell, number: u64, clients: &Arc<Clients>) {
+pub(crate) fn spawn_client(cell: &Cell, number: u64, clients: &Arc<Clients>) {
     let rafts: Vec<_> = cell.ids().into_iter().filter_map(|id| cell.raft(id)).collect();
     let clients = clients.clone();
     clients.active.fetch_add(1, Ordering::Relaxed);

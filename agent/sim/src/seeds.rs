@@ -4,7 +4,7 @@ use std::{ops::Range, sync::Mutex};
 
 /// Returns the seeds to run: only seed N with `SEED=N`, the first N with `SEEDS=N`, and otherwise the first
 /// `usual`.
-pub(super) fn seeds(usual: u64) -> Range<u64> {
+pub(crate) fn seeds(usual: u64) -> Range<u64> {
     let number = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
     match (number("SEED"), number("SEEDS")) {
         (Some(seed), _) => seed..seed + 1,
@@ -14,7 +14,7 @@ pub(super) fn seeds(usual: u64) -> Range<u64> {
 }
 
 /// Runs the seeds on all CPUs until one fails. Returns the failing seed and its error.
-pub(super) fn run_seeds(
+pub(crate) fn run_seeds(
     seeds: Range<u64>,
     run: impl Fn(u64) -> Result<(), String> + Sync,
 ) -> Option<(u64, String)> {

@@ -92,7 +92,7 @@ impl Running {
         let is_shutting_down = timeout(USAGE_WRITE_TIMEOUT, node.read(|core| core.is_shutting_down())).await;
         end.record(journal, is_shutting_down == Ok(Some(true)));
         // Estimates are saved periodically, so a timeout loses only the latest changes.
-        let _ = timeout(USAGE_WRITE_TIMEOUT, measure::learned::keep_now(node, store)).await;
+        let _ = timeout(USAGE_WRITE_TIMEOUT, measure::learned::save_now(node, store)).await;
         // The usage history is saved periodically, so a timeout loses only the latest samples.
         let _ = timeout(USAGE_WRITE_TIMEOUT, history_file::write(node, store)).await;
         // Any of these components may be the one that failed, so each gets a timeout and the shutdown

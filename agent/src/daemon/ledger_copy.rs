@@ -54,7 +54,7 @@ enum PullError {
 ///
 /// Also keeps a connection to each voter, so that the next placer needs no handshakes (PROTOCOL 135), and in
 /// a large cell leaves a standby report with the voters (PROTOCOL 310).
-pub(super) async fn keep(cell: Cell, copy: LedgerCopy, node: NodeHandle) {
+pub(super) async fn sync_copy(cell: Cell, copy: LedgerCopy, node: NodeHandle) {
     let sources = watch::Sender::new(CopySources::default());
     let voters = || sources.borrow().voters() | &cell.ledger.voters();
     let leave_report = |mut voters: BTreeSet<NodeId>| {
@@ -75,7 +75,7 @@ async fn pull_all(cell: &Cell, copy: LedgerCopy, sources: &watch::Sender<CopySou
     let mut failed = false;
     let mut role = cell.ledger.role();
     while role.wait_for(|role| !role.is_leader()).await.is_ok() {
-        let Some((from, wait)) = whom(cell, sources) else {
+        let Some((from, wait)) = choose_source(cell, sources) else {
             sleep(VOTER_PULL_INTERVAL / 10).await;
             continue;
         };
@@ -120,7 +120,7 @@ async fn while_raft_delivers(cell: &Cell) {
 ///
 /// A voter's pull does not wait, because Raft sends it all entries unless it was demoted while it was
 /// offline.
-fn whom(cell: &Cell, sources: &watch::Sender<CopySources>) -> Option<(NodeId, Duration)> {
+fn choose_source(cell: &Cell, sources: &watch::Sender<CopySources>) -> Option<(NodeId, Duration)> {
     let me = cell.me();
     let role = *cell.ledger.role().borrow();
     if role.is_leader() {
@@ -187,7 +187,7 @@ async fn await_entry(cell: &Cell, generation: CellGeneration, after: u64, wait_m
     if wait > Duration::ZERO && is_same() && *applied.borrow() <= after {
         let newer = applied.wait_for(|applied| *applied > after);
         if timeout(wait, async { drop(newer.await) }).await.is_ok() {
-            let delay = answer_delay(cell.state().roster.len(), session::fresh());
+            let delay = answer_delay(cell.state().roster.len(), session::random_nonce());
             if !delay.is_zero() {
                 sleep(delay).await;
             }
@@ -195,7 +195,8 @@ async fn await_entry(cell: &Cell, generation: CellGeneration, after: u64, wait_m
     }
     if wait > Duration::ZERO && is_large(&cell.state()) {
         let members = cell.state().roster.len();
-        let delay = fail_over_delay(members, cell.activation_age(), wait, begun.elapsed(), session::fresh());
+        let delay =
+            fail_over_delay(members, cell.activation_age(), wait, begun.elapsed(), session::random_nonce());
         if !delay.is_zero() {
             sleep(delay).await;
         }
@@ -220,7 +221,7 @@ pub(super) async fn answer_part(
     let sent = if ledger.cell_generation() != generation {
         stream.write(&other_generation()).await
     } else if ledger.applied > after {
-        whole(&mut stream, &ledger.part_for(from)).await
+        send_ledger(&mut stream, &ledger.part_for(from)).await
     } else {
         stream
             .write(&PeerResponse::Entries { first: 0, entries: Vec::new(), voters: present_voters(cell) })
@@ -248,8 +249,8 @@ pub async fn answer(
                 .write(&PeerResponse::Entries { first: after + 1, entries, voters: present_voters(cell) })
                 .await
         }
-        LedgerUpdate::Entries(_) => whole(&mut stream, &cell.state()).await,
-        LedgerUpdate::Full(ledger) => whole(&mut stream, &ledger).await,
+        LedgerUpdate::Entries(_) => send_ledger(&mut stream, &cell.state()).await,
+        LedgerUpdate::Full(ledger) => send_ledger(&mut stream, &ledger).await,
     };
     match sent {
         Ok(()) => stream.finish().await,
@@ -273,7 +274,7 @@ fn present_voters(cell: &Cell) -> BTreeSet<NodeId> {
 pub(super) async fn answer_whole(mut stream: Stream, cell: &Cell, from: NodeId) {
     let ledger = cell.state();
     let part = cell.peers.is_worker(from).then(|| ledger.part_for(from));
-    if whole(&mut stream, part.as_ref().unwrap_or(&ledger)).await.is_ok() {
+    if send_ledger(&mut stream, part.as_ref().unwrap_or(&ledger)).await.is_ok() {
         stream.finish().await;
     }
 }
@@ -282,7 +283,7 @@ fn entry_level(entry: &serde_json::Value) -> u32 {
     EntryLevel::deserialize(entry).map_or(1, |entry| entry.level)
 }
 
-async fn whole(stream: &mut Stream, ledger: &Ledger) -> Result<(), gossip::frame::FrameError> {
+async fn send_ledger(stream: &mut Stream, ledger: &Ledger) -> Result<(), gossip::frame::FrameError> {
     let text = serde_json::to_string(ledger).map_err(gossip::frame::FrameError::Malformed)?;
     let mut rest = text.as_str();
     loop {

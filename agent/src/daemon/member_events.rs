@@ -44,13 +44,13 @@ pub(super) fn path(dir: &DataDir) -> PathBuf {
 
 /// The addresses of the other nodes when this node last ran. An unreadable file is ignored: the ledger's
 /// roster also has addresses, and the other nodes contact this one.
-pub(super) fn kept(dir: &DataDir) -> Vec<SocketAddr> {
+pub(super) fn read_addresses(dir: &DataDir) -> Vec<SocketAddr> {
     dir::read_json(&path(dir), "a list of members").ok().flatten().unwrap_or_default()
 }
 
 /// Records membership events. If an agent with this node's key started earlier, sends its address to `ends`,
 /// which makes this agent exit.
-pub(super) async fn note(
+pub(super) async fn record_events(
     mut events: mpsc::Receiver<MembershipEvent>,
     cell: Cell,
     journal: Journal,
@@ -149,7 +149,7 @@ fn proven(ledger: &Ledger, held: &IdentityHandle) -> BTreeMap<NodeId, Option<Str
 }
 
 /// Writes the addresses of the other nodes to disk whenever they have changed.
-pub(super) async fn keep(cell: Cell, path: PathBuf) {
+pub(super) async fn persist_addresses(cell: Cell, path: PathBuf) {
     let mut members = cell.peers.watch();
     let mut written: BTreeSet<SocketAddr> = BTreeSet::new();
     while members.changed().await.is_ok() {

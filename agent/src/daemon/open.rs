@@ -156,7 +156,7 @@ async fn open_ledger(dir: &DataDir, identity: &Identity, peers: &Peers) -> Resul
     match open().await {
         Err(ProposeError::Disk(damage))
             if is_ledger_damage(&damage)
-                && (identity.admitted.is_some() || !member_events::kept(dir).is_empty()) =>
+                && (identity.admitted.is_some() || !member_events::read_addresses(dir).is_empty()) =>
         {
             quarantine::put(dir.path(), &path, &damage.to_string())?;
             Ok(open().await?)
@@ -247,7 +247,7 @@ pub(super) async fn enter(config: &Config, dir: &DataDir) -> Result<Identity, Ag
 /// Returns the last known addresses of other nodes. Loopback addresses come last, because they were reported
 /// by a node without a network.
 fn seeds(config: &Config, dir: &DataDir, identity: &Identity) -> Vec<SocketAddr> {
-    let mut seeds = member_events::kept(dir);
+    let mut seeds = member_events::read_addresses(dir);
     seeds.extend(identity.members.iter().copied());
     seeds.extend(addresses(&config.join));
     seeds.sort_by_key(|seed| seed.ip().is_loopback());
@@ -267,7 +267,7 @@ fn driver(
         listen: config.listen,
         advertise: (advertise.port() != 0).then_some(advertise),
         epoch,
-        seed: session::fresh(),
+        seed: session::random_nonce(),
         seeds: greet,
     };
     let driver = driver::start(settings).map_err(|source| AgentError::Listen { source })?;
@@ -345,7 +345,7 @@ async fn create_cell(
     if ledger.state().cell.is_some() {
         return Ok(());
     }
-    if identity.admitted.is_some() || !member_events::kept(dir).is_empty() {
+    if identity.admitted.is_some() || !member_events::read_addresses(dir).is_empty() {
         // The cell has other nodes. A copy of its ledger arrives later: from a voter, or after `covey recover`.
         return Ok(());
     }

@@ -144,7 +144,7 @@ impl PlacerLoop {
         loop {
             self.update_lease().await;
             if let Some(activation) = self.lease.activation() {
-                self.reach(activation);
+                self.open_missing_sessions(activation);
             }
             let now = Instant::now();
             let interval =
@@ -274,7 +274,7 @@ impl PlacerLoop {
         match step {
             LeaseStep::Propose => self.activate(),
             LeaseStep::Activate(activation) => {
-                self.cell.heard(Acting { node: self.cell.me(), activation });
+                self.cell.record_placer(Acting { node: self.cell.me(), activation });
                 self.journal.node("placer", "acts as the placer from now on".to_string());
                 let ledger = self.cell.state();
                 self.unreached.extend(ledger.roster.keys());
@@ -359,7 +359,7 @@ impl PlacerLoop {
     }
 
     /// Opens a stream to each member that has none.
-    fn reach(&mut self, activation: Activation) {
+    fn open_missing_sessions(&mut self, activation: Activation) {
         let state = self.cell.state();
         let mut missing = std::mem::take(&mut self.unreached);
         missing.retain(|node| state.roster.contains_key(node) && !self.sessions.contains_key(node));

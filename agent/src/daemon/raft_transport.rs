@@ -16,11 +16,11 @@ const PRIORITY: i32 = 10;
 pub fn ask(peers: Peers) -> SendRpc {
     Arc::new(move |node, call| {
         let peers = peers.clone();
-        Box::pin(async move { carry(&peers, node, &call).await })
+        Box::pin(async move { send_rpc(&peers, node, &call).await })
     })
 }
 
-async fn carry(peers: &Peers, node: NodeId, call: &[u8]) -> Result<Vec<u8>, VoterUnreachable> {
+async fn send_rpc(peers: &Peers, node: NodeId, call: &[u8]) -> Result<Vec<u8>, VoterUnreachable> {
     let unreached = |why: String| VoterUnreachable { node, why };
     let mut stream = peers.open(node, StreamKind::Raft).await.map_err(|e| unreached(e.to_string()))?;
     // This fails only on a closed stream, which the next write reports.

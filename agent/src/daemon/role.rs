@@ -86,6 +86,6 @@ async fn renew(cell: &Cell, held: &IdentityHandle, was_worker: bool) -> Result<b
     }
     // Drop the authority's key, or the restarted agent could issue itself a full node's certificate.
     held.drop_authority()?;
-    held.renewed(certificate)?;
+    held.store_certificate(certificate)?;
     Ok(true)
 }

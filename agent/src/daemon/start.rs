@@ -55,10 +55,13 @@ impl Agent {
         supervisor.spawn("placer", placer.run());
 
         let (news, arrived) = driver.take_receivers();
+        supervisor.spawn(
+            "membership",
+            member_events::record_events(news, cell.clone(), journal.clone(), ends.clone()),
+        );
         supervisor
-            .spawn("membership", member_events::note(news, cell.clone(), journal.clone(), ends.clone()));
-        supervisor.spawn("members file", member_events::keep(cell.clone(), member_events::path(&dir)));
-        supervisor.spawn("ledger copy", ledger_copy::keep(cell.clone(), copy, node.clone()));
+            .spawn("members file", member_events::persist_addresses(cell.clone(), member_events::path(&dir)));
+        supervisor.spawn("ledger copy", ledger_copy::sync_copy(cell.clone(), copy, node.clone()));
         start_cell(supervisor, &services, ends);
         start_upgrades_and_recovery(supervisor, &services, dir.path());
         start_domains(supervisor, &services);
@@ -67,17 +70,23 @@ impl Agent {
         start_evictors(supervisor, &services, tasks, config);
 
         let store = &containers.store;
-        supervisor.spawn("estimates", measure::learned::keep(node.clone(), store.clone(), journal.clone()));
+        supervisor.spawn(
+            "estimates",
+            measure::learned::save_periodically(node.clone(), store.clone(), journal.clone()),
+        );
         supervisor.spawn("history", history_file::run(node.clone(), store.clone(), journal.clone()));
         supervisor.spawn("measurements", measure::run(containers.clone(), node.clone(), journal.clone()));
         supervisor.spawn("devices", devices::watch(devices::Sources::of(config), node.clone()));
         supervisor.spawn("containers", containers.clone().maintain());
         supervisor.spawn("self-check", server::self_check::run(services.clone()));
-        supervisor.spawn("own memory", memory::keep());
+        supervisor.spawn("own memory", memory::trim_periodically());
         if !config.dev {
-            supervisor.spawn("disk reserve", reserve::keep(dir.path().to_path_buf()));
+            supervisor.spawn("disk reserve", reserve::refill_periodically(dir.path().to_path_buf()));
             let own = dir.path().to_path_buf();
-            supervisor.spawn("orphans", orphans::keep(containers.tree.clone(), own, journal.clone()));
+            supervisor.spawn(
+                "orphans",
+                orphans::clean_up_periodically(containers.tree.clone(), own, journal.clone()),
+            );
         }
         supervisor.spawn("streams", streams::serve(arrived, services.clone()));
         if let Some(port) = https_port {
@@ -115,7 +124,7 @@ fn start_domains(supervisor: &Supervisor, services: &Services) {
 fn start_recording(supervisor: &Supervisor, services: &Arc<Services>, tasks: Snapshots) {
     let Services { node, cell, journal, .. } = &**services;
     supervisor.spawn("usage samples", recording::sample(node.clone(), journal.clone(), cell.clone()));
-    supervisor.spawn("daily sums", crate::daily_sums::keep(journal.history().clone(), cell.clone()));
+    supervisor.spawn("daily sums", crate::daily_sums::maintain_sums(journal.history().clone(), cell.clone()));
     supervisor.spawn("history copies", recording::replicate(journal.clone(), cell.clone()));
     supervisor.spawn("backups", server::backups::schedule::run(services.clone()));
     let address_of = services.containers.addresses();
@@ -145,9 +154,9 @@ fn start_cell(supervisor: &Supervisor, services: &Services, ends: UnboundedSende
     if !services.cell.peers.is_worker_here() {
         supervisor.spawn("audit copies", audit::replicate(services.audit.clone(), cell()));
     }
-    supervisor.spawn("elections", voters::stand(cell()));
+    supervisor.spawn("elections", voters::manage_candidacy(cell()));
     supervisor.spawn("early elections", super::early_election::run(cell()));
-    supervisor.spawn("authority", voters::let_go(cell(), identity()));
+    supervisor.spawn("authority", voters::drop_authority_when_demoted(cell(), identity()));
     supervisor.spawn("rotation", rotation::follow(cell(), identity(), journal.clone()));
     supervisor.spawn("rotation steps", rotation::lead::run(cell(), identity(), journal.clone()));
     supervisor.spawn("missed rotation", rotation::warn_if_missed(cell()));
@@ -156,7 +165,7 @@ fn start_cell(supervisor: &Supervisor, services: &Services, ends: UnboundedSende
     let node = node.clone();
     let log = journal.clone();
     let learn = move |proof: &str| removed::learn(&held, &node, &log, proof);
-    supervisor.spawn("certificates", certificates::keep(cell(), identity(), learn));
+    supervisor.spawn("certificates", certificates::renew_certificates(cell(), identity(), learn));
     supervisor.spawn("role", role::follow(cell(), identity(), journal.clone(), ends));
 }
 

@@ -91,8 +91,8 @@ async fn answer(from: NodeId, kind: StreamKind, stream: Stream, services: Arc<Se
     }
     match kind {
         StreamKind::Raft => raft_transport::answer(stream, &cell.ledger).await,
-        StreamKind::Session => placed(from, stream, &services).await,
-        StreamKind::PeerRequest => asked(from, stream, &services).await,
+        StreamKind::Session => serve_session(from, stream, &services).await,
+        StreamKind::PeerRequest => serve_peer_request(from, stream, &services).await,
         StreamKind::Request => {
             if let Err(error) = server::answer_forwarded(stream, from, &services).await {
                 // The node that forwarded the request has disconnected, or its client has.
@@ -105,7 +105,7 @@ async fn answer(from: NodeId, kind: StreamKind, stream: Stream, services: Arc<Se
 }
 
 /// Serves the session that another node opens as the placer.
-async fn placed(from: NodeId, stream: Stream, services: &Services) {
+async fn serve_session(from: NodeId, stream: Stream, services: &Services) {
     let tell = |end| match end {
         AgentEnd::Hello { hello, .. } if hello.placer != from => {
             tracing::warn!("node {from} calls itself the placer {}: its session is refused", hello.placer);
@@ -113,7 +113,7 @@ async fn placed(from: NodeId, stream: Stream, services: &Services) {
         AgentEnd::Hello { hello, fresh, out } => {
             // Record the placer before the promise is written, so that a node with a hung disk can still
             // forward requests.
-            services.cell.heard(Acting { node: hello.placer, activation: hello.activation });
+            services.cell.record_placer(Acting { node: hello.placer, activation: hello.activation });
             services.node.session(AgentEnd::Hello { hello, fresh, out });
         }
         AgentEnd::Order(message) if message.needs_entry > 0 => {
@@ -129,7 +129,7 @@ async fn placed(from: NodeId, stream: Stream, services: &Services) {
     }
 }
 
-async fn asked(from: NodeId, mut stream: Stream, services: &Services) {
+async fn serve_peer_request(from: NodeId, mut stream: Stream, services: &Services) {
     let request = match stream.read::<PeerRequest>().await {
         Ok(Some(request)) => request,
         Ok(None) => return,

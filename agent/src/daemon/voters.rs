@@ -83,7 +83,7 @@ pub(super) async fn run(
             entrusted = Some((node, Instant::now() + ENTRUST_INTERVAL));
         }
         match change {
-            Some(VoterChange::Step(step)) => take(&cell, &who, &journal, step).await,
+            Some(VoterChange::Step(step)) => apply_step(&cell, &who, &journal, step).await,
             Some(VoterChange::RaiseLevel(level)) if survey.all_settled(&cell, level).await => {
                 raise_level(&cell, &journal, level).await
             }
@@ -102,7 +102,7 @@ pub(super) async fn run(
 /// but not receive would depose every leader.
 ///
 /// Right after startup, the node sees no other nodes yet, and there is no leader.
-pub(super) async fn stand(cell: Cell) {
+pub(super) async fn manage_candidacy(cell: Cell) {
     let mut members = cell.peers.watch();
     let mut applied = cell.ledger.applied_index();
     loop {
@@ -128,7 +128,7 @@ pub(super) async fn stand(cell: Cell) {
 const DEMOTION_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Deletes the certificate authority's key from a node that is no longer a voter.
-pub(super) async fn let_go(cell: Cell, who: IdentityHandle) {
+pub(super) async fn drop_authority_when_demoted(cell: Cell, who: IdentityHandle) {
     loop {
         // A node that has just got the key is about to become a learner.
         let had_key = !who.authorities().keys.is_empty();
@@ -182,7 +182,7 @@ async fn raise_level(cell: &Cell, journal: &Journal, level: u32) {
     }
 }
 
-async fn take(cell: &Cell, who: &IdentityHandle, journal: &Journal, step: VoterStep) {
+async fn apply_step(cell: &Cell, who: &IdentityHandle, journal: &Journal, step: VoterStep) {
     // A node gets the authority's key before it becomes a voter: any voter may become the leader, which admits nodes.
     // The key is sent again before the promotion, because a former voter may have deleted it just before it became a learner.
     if let VoterStep::AddLearner(node) | VoterStep::Promote(node) = step

@@ -45,7 +45,7 @@ pub(crate) fn release(dir: &Path) -> Option<String> {
 }
 
 /// Refills the reserve whenever the disk has enough space. Runs for the lifetime of the agent.
-pub(crate) async fn keep(dir: PathBuf) {
+pub(crate) async fn refill_periodically(dir: PathBuf) {
     loop {
         let here = dir.clone();
         match spawn_blocking(move || refill(&here)).await {

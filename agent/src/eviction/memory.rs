@@ -22,7 +22,7 @@ use oci::cgroup::{
 };
 use placement::resources::{MEMORY, Resources};
 
-use super::{Snapshots, by_memory};
+use super::{Snapshots, memory_candidates};
 use crate::{
     journal::Journal,
     machine::{capacity, cgroup_band},
@@ -167,7 +167,7 @@ impl MemoryEvictor {
         }
         if let Some(shortage) = &step.shortage {
             let tasks = self.parts.tasks.borrow().clone();
-            let candidates = by_memory(&self.parts.tree, tasks.preemptible.iter());
+            let candidates = memory_candidates(&self.parts.tree, tasks.preemptible.iter());
             for eviction in self.victims.select(now, shortage, &candidates) {
                 self.parts.node.tell(Event::Evict(eviction));
             }

@@ -22,7 +22,7 @@ use placement::{
 };
 use tokio::task::spawn_blocking;
 
-use super::{Snapshots, by_memory};
+use super::{Snapshots, memory_candidates};
 use crate::{
     journal::Journal,
     machine::cgroup_band,
@@ -107,7 +107,7 @@ impl Signals {
         let mut high = None;
         for source in sources {
             let reading = readings.entry(source.run).or_default();
-            let figure = self.figure(source, reading).await;
+            let figure = self.read_value(source, reading).await;
             let above = source.signal.above;
             let now = clock::now().mono_ms;
             match figure {
@@ -133,7 +133,7 @@ impl Signals {
         high
     }
 
-    async fn figure(&self, source: &SignalSource, reading: &mut Reading) -> Result<f64, String> {
+    async fn read_value(&self, source: &SignalSource, reading: &mut Reading) -> Result<f64, String> {
         match &source.signal.source {
             signal::SignalSource::Pressure { pressure } => {
                 let cgroup = self.tree.placement(cgroup_band(source.band), &source.run.to_string());
@@ -157,7 +157,7 @@ impl Signals {
     }
 
     fn evict(&self, victims: &mut VictimSelector, running: &[Preemptible], why: &str) {
-        let candidates = by_memory(&self.tree, running.iter());
+        let candidates = memory_candidates(&self.tree, running.iter());
         let shortage = Shortage { resource: MEMORY, needed_bytes: 1, urgent: false, reason: why.to_string() };
         for eviction in victims.select(clock::now().mono_ms, &shortage, &candidates) {
             self.node.tell(Event::Evict(eviction));

@@ -161,7 +161,7 @@ impl IdentityHandle {
     }
 
     /// Stores a proof that this node was removed from its cell. Returns false if it is invalid or not needed.
-    pub fn keep_removal(&self, proof: &str) -> Result<bool, IdentityError> {
+    pub fn store_removal_proof(&self, proof: &str) -> Result<bool, IdentityError> {
         let mut state = self.state();
         let credentials = state.identity.credentials()?;
         if state.leaving || state.identity.removed.is_some() || !credentials.is_removal(proof) {
@@ -174,7 +174,7 @@ impl IdentityHandle {
 
     /// Stores a new certificate for this node. Rejects a certificate for another key or from another
     /// authority.
-    pub fn renewed(&self, certificate: String) -> Result<Credentials, IdentityError> {
+    pub fn store_certificate(&self, certificate: String) -> Result<Credentials, IdentityError> {
         let mut state = self.state();
         let new = Identity { certificate, ..state.identity.clone() };
         new.credentials()?.validity()?;

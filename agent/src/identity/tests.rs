@@ -115,10 +115,10 @@ fn a_renewed_certificate_is_kept_and_a_foreign_one_is_not() {
     let authority = held.authority().unwrap();
     let mine = Key::from_pem(&node.key).unwrap();
     let renewed = authority.issue(mine.public(), "n1", SystemTime::now()).unwrap();
-    held.renewed(renewed.clone()).unwrap();
+    held.store_certificate(renewed.clone()).unwrap();
     assert_eq!(held.identity().certificate, renewed);
     let foreign = authority.issue(Key::generate().unwrap().public(), "n1", SystemTime::now()).unwrap();
-    assert!(held.renewed(foreign).is_err() && held.renewed("nonsense".into()).is_err());
+    assert!(held.store_certificate(foreign).is_err() && held.store_certificate("nonsense".into()).is_err());
     assert_eq!(held.identity().certificate, renewed);
     assert_eq!(Identity::read(&dir).unwrap(), Some(held.identity()));
 }

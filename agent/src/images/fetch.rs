@@ -23,7 +23,7 @@ pub enum FetchError {
     #[error(
         "image {image} is on no node that answers: {what} {digest} was requested{}; \
          load it on any node: covey image load FILE --name {image}",
-        asked(answered, unanswered)
+        describe_queried_nodes(answered, unanswered)
     )]
     NotFound {
         image: String,
@@ -42,7 +42,7 @@ pub enum FetchError {
     Aborted { image: String },
 }
 
-fn asked(answered: &[String], unanswered: &[String]) -> String {
+fn describe_queried_nodes(answered: &[String], unanswered: &[String]) -> String {
     match (answered, unanswered) {
         ([], []) => ", but this node sees no others".into(),
         ([], unanswered) => format!("; {} did not answer", join_names(unanswered)),

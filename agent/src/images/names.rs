@@ -29,7 +29,7 @@ pub(super) const RUN_NAME_MS: u64 = 1;
 
 /// Returns the name under which a user's pulled image is stored, such as `ann.user.invalid/nginx:1`. No
 /// registry can have such a name (RFC 6761).
-pub(super) fn name_of_user(reference: &Reference, user: &str) -> Result<Reference, Refusal> {
+pub(super) fn user_image_name(reference: &Reference, user: &str) -> Result<Reference, Refusal> {
     let name = reference.name().to_ascii_lowercase().replace(':', "__");
     format!("{user}.user.invalid/{name}:{}", reference.tag().unwrap_or_default()).parse().map_err(invalid)
 }
@@ -124,7 +124,7 @@ impl Images {
     pub async fn resolve_for(&self, text: &str, user: Option<&str>) -> Result<String, Refusal> {
         if let (Some(user), Some(shared)) = (user, self.0.registries.reference(text))
             && shared.digest().is_none()
-            && let Ok(own) = name_of_user(&shared, user)
+            && let Ok(own) = user_image_name(&shared, user)
             && let Ok((pulled_ms, image)) = self.look_up(&own).await
             && !self.look_up(&shared).await.is_ok_and(|(set_ms, _)| set_ms >= pulled_ms)
         {
@@ -140,11 +140,11 @@ impl Images {
         let reference = Reference::from_str(text).map_err(invalid)?;
         match user {
             None => Ok(reference),
-            Some(_) if self.0.registries.are_listed() => {
+            Some(_) if self.0.registries.has_allow_list() => {
                 let message = format!("only admins may send the image {text}: `registry.allow` is set");
                 Err(Refusal::denied(message, "push it to one of those registries, or ask an admin"))
             }
-            Some(user) => name_of_user(&reference, user),
+            Some(user) => user_image_name(&reference, user),
         }
     }
 

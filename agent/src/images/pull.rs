@@ -14,7 +14,7 @@ use wire::image::ImageName;
 
 use super::{
     FetchPhase, Fetched, Images, agent_ending, invalid,
-    names::{RUN_NAME_MS, name_of_user},
+    names::{RUN_NAME_MS, user_image_name},
     registry::Resolved,
     variants::{own_manifest, pin_index},
 };
@@ -49,7 +49,7 @@ impl Images {
             return Err(Refusal::new(ErrorCode::Invalid, message, Some(hint)));
         };
         let stored = match user.filter(|_| wanted.digest().is_none()) {
-            Some(user) => name_of_user(&wanted, user)?,
+            Some(user) => user_image_name(&wanted, user)?,
             None => wanted.clone(),
         };
         let begun = Instant::now();

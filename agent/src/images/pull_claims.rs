@@ -138,7 +138,7 @@ impl Images {
         if wanted.size.is_none_or(|size| size < MIN_SHARED_BYTES) {
             return Origin::Registry;
         }
-        let mut answers = self.ask_about(&wanted.digest, nodes).await;
+        let mut answers = self.query_claims(&wanted.digest, nodes).await;
         let until = Instant::now() + self.0.timing.request_timeout * 2;
         loop {
             match answers.origin(self.0.cell.me()) {
@@ -147,11 +147,11 @@ impl Images {
                 None => sleep(self.0.timing.retry_interval / 10).await,
             }
             // Query only the claimants again. Any other node will see this node's claim.
-            answers = self.ask_about(&wanted.digest, answers.claimed).await;
+            answers = self.query_claims(&wanted.digest, answers.claimed).await;
         }
     }
 
-    async fn ask_about(&self, digest: &Digest, nodes: Vec<NodeId>) -> Answers {
+    async fn query_claims(&self, digest: &Digest, nodes: Vec<NodeId>) -> Answers {
         let request = ImageRequest::Have { digests: vec![digest.to_string()] };
         let mut answers = Answers::default();
         for (node, answer) in self.request_each(nodes, request).await {

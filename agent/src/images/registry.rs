@@ -101,7 +101,7 @@ impl Registries {
     }
 
     /// Whether the configuration lists the registries from which users may pull.
-    pub(super) fn are_listed(&self) -> bool {
+    pub(super) fn has_allow_list(&self) -> bool {
         self.0.settings.allow.is_some()
     }
 
@@ -170,7 +170,8 @@ impl Registries {
     pub(super) async fn try_login(&self, registry: &str, login: &Login) -> Result<(), RegistryError> {
         let endpoint = self.0.settings.endpoint(registry);
         let context = endpoint.context(String::new(), Some(login));
-        let tried = async { self.in_time(self.client(&endpoint, Some(login.clone()))?.try_login()).await };
+        let tried =
+            async { self.with_timeout(self.client(&endpoint, Some(login.clone()))?.try_login()).await };
         match tried.await.map_err(|why| why.with_context(&context)) {
             // The login was accepted; the address just has no content.
             Err(RegistryError::NotFound { .. }) => Ok(()),
@@ -231,7 +232,7 @@ impl Registries {
             let client =
                 login.map_err(RequestFailure::Credentials).and_then(|login| self.client(&endpoint, login));
             let answer = match client {
-                Ok(client) => self.in_time(ask(endpoint, client)).await,
+                Ok(client) => self.with_timeout(ask(endpoint, client)).await,
                 Err(why) => Err(why),
             };
             match answer {
@@ -245,7 +246,7 @@ impl Registries {
         Err(last)
     }
 
-    async fn in_time<T, F: Future<Output = Result<T, RequestFailure>>>(&self, request: F) -> F::Output {
+    async fn with_timeout<T, F: Future<Output = Result<T, RequestFailure>>>(&self, request: F) -> F::Output {
         let limit = self.0.settings.response_timeout;
         timeout(limit, request).await.unwrap_or(Err(RequestFailure::Timeout(limit)))
     }

@@ -49,10 +49,10 @@ pub async fn decide(cell: &Cell, held: &IdentityHandle, wanted: CertificateReque
             Ok(PeerResponse::Joined(joined)) => return *joined,
             Ok(_) => why = format!("unexpected response from node {}", cell.name(node)),
             Err(AskError::Refused { refusal, .. }) => return JoinResponse::Refused(refusal),
-            Err(error) => why = format!("{}: {}", cell.name(node), error.of_it()),
+            Err(error) => why = format!("{}: {}", cell.name(node), error.without_node_name()),
         }
     }
-    JoinResponse::Refused(later(why))
+    JoinResponse::Refused(temporary_refusal(why))
 }
 
 /// Admits a node or user. Only the placer can do this, but any voter can renew a returning member's
@@ -66,8 +66,11 @@ pub async fn admit(
 ) -> Result<JoinResponse, Refusal> {
     let key = &wanted.public_key;
     // Check this first, so that a use of the token is not wasted.
-    let authority = authority.ok_or_else(|| later("its placer does not hold the authority yet"))?;
-    let Some(cell) = ledger.state().cell.clone() else { return Err(later("it has not been created yet")) };
+    let authority =
+        authority.ok_or_else(|| temporary_refusal("its placer does not hold the authority yet"))?;
+    let Some(cell) = ledger.state().cell.clone() else {
+        return Err(temporary_refusal("it has not been created yet"));
+    };
     let new_node = |certificate, promise| {
         let authority = authority.certificate().into();
         let cell = cell.name.clone();
@@ -94,7 +97,9 @@ pub async fn admit(
                 ledger.state().roster.get(&key.node()).map(|member| member.name.clone()).unwrap_or_default();
             let command =
                 Command::Join { node: key.node(), name, token_hash: Token::hash(secret), addr: None };
-            let Access::Node { promise, .. } = propose(ledger, command).await? else { return Err(unlike()) };
+            let Access::Node { promise, .. } = propose(ledger, command).await? else {
+                return Err(unexpected_response());
+            };
             Ok(new_node(certificate, promise))
         }
         JoinCredentials::Node { secret, name, cell: insists } => {
@@ -107,14 +112,16 @@ pub async fn admit(
             check_key(&ledger.state(), key)?;
             let token_hash = Token::hash(secret);
             let command = Command::Join { node: key.node(), name: name.clone(), token_hash, addr: None };
-            let Access::Node { promise, .. } = propose(ledger, command).await? else { return Err(unlike()) };
+            let Access::Node { promise, .. } = propose(ledger, command).await? else {
+                return Err(unexpected_response());
+            };
             // The certificate gets the role that the roster lists for the node.
             Ok(new_node(renew(&ledger.state(), authority, key, now)?, promise))
         }
         JoinCredentials::Principal { secret } => {
             let command = Command::Login { key_hash: key.hash(), token_hash: Token::hash(secret) };
             let Access::Principal { principal, role } = propose(ledger, command).await? else {
-                return Err(unlike());
+                return Err(unexpected_response());
             };
             Ok(JoinResponse::Principal(Box::new(NewPrincipal {
                 certificate: authority.issue_principal(key, &principal, now).map_err(not_issued)?,
@@ -185,14 +192,14 @@ async fn propose(ledger: &LedgerHandle, command: Command) -> Result<Access, Refu
     }
     let entry = Entry::new(None, clock::now().wall_ms, command);
     match timeout(COMMIT_TIMEOUT, ledger.propose(&entry)).await {
-        Err(_) => Err(later("no majority of its voters answers")),
+        Err(_) => Err(temporary_refusal("no majority of its voters answers")),
         Ok(Err(error @ (ProposeError::TooLarge { .. } | ProposeError::Encode(_)))) => {
             Err(Refusal::new(ErrorCode::Invalid, error, None))
         }
-        Ok(Err(error)) => Err(later(error)),
+        Ok(Err(error)) => Err(temporary_refusal(error)),
         Ok(Ok(Answer::Refused(rejection))) => Err(rejection.refusal()),
         Ok(Ok(Answer::Done { access: Some(access), .. })) => Ok(access),
-        Ok(Ok(Answer::Done { access: None, .. })) => Err(unlike()),
+        Ok(Ok(Answer::Done { access: None, .. })) => Err(unexpected_response()),
     }
 }
 
@@ -207,11 +214,11 @@ pub(super) fn members(cell: &Cell) -> Vec<SocketAddr> {
         .collect()
 }
 
-pub(super) fn later(why: impl std::fmt::Display) -> Refusal {
+pub(super) fn temporary_refusal(why: impl std::fmt::Display) -> Refusal {
     let message = format_args!("the cell cannot take a decision now: {why}");
     Refusal::new(ErrorCode::NoQuorum, message, Some("nothing is lost: try again in a moment"))
 }
 
-fn unlike() -> Refusal {
+fn unexpected_response() -> Refusal {
     Refusal::new(ErrorCode::Internal, "unexpected response from the ledger", None)
 }

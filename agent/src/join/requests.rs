@@ -2,8 +2,12 @@
 
 use std::time::SystemTime;
 
-use gossip::tls::Verify;
-use gossip::{frame::FrameError, join::answer, tls::Binding, transport::Stream};
+use gossip::{
+    frame::FrameError,
+    join::answer,
+    tls::{Binding, Verify},
+    transport::Stream,
+};
 use placement::{error::ErrorCode, ids::NodeId, ledger::Refusal};
 use wire::{
     AuthorityKey,
@@ -12,7 +16,7 @@ use wire::{
 };
 
 use super::{
-    admit::{admit, later, members, renew},
+    admit::{admit, members, renew, temporary_refusal},
     decide, logins,
 };
 use crate::{
@@ -59,7 +63,7 @@ pub async fn asked(
         }
         PeerRequest::Renew { public_key, authority: wanted } => {
             match wanted.as_ref().map_or(authority, |it| held.authority_of(it)) {
-                None => Err(later(format_args!("{} does not vote", cell.name(cell.me())))),
+                None => Err(temporary_refusal(format_args!("{} does not vote", cell.name(cell.me())))),
                 Some(authority) => renew(&cell.state(), &authority, public_key, now).map(renewed),
             }
         }

@@ -33,7 +33,7 @@ pub(crate) fn read(
 }
 
 /// Stores the state repeatedly, until the node's loop ends.
-pub(crate) async fn keep(node: NodeHandle, store: Store, journal: Journal) {
+pub(crate) async fn save_periodically(node: NodeHandle, store: Store, journal: Journal) {
     let mut trouble = None;
     loop {
         sleep(WRITE_INTERVAL).await;
@@ -49,7 +49,7 @@ pub(crate) async fn keep(node: NodeHandle, store: Store, journal: Journal) {
 }
 
 /// Stores the state when the agent ends.
-pub(crate) async fn keep_now(node: &NodeHandle, store: &Store) {
+pub(crate) async fn save_now(node: &NodeHandle, store: &Store) {
     if let Some(Some(learned)) = node.read(NodeCore::estimator_state).await {
         // If this fails, the next agent starts from the last periodic save.
         let _ = store.save_learned(learned).await;

@@ -62,11 +62,11 @@ pub(crate) async fn run(cell: Cell, who: IdentityHandle, journal: Journal) {
         let stage = (rotation.stage, rotation.new.clone());
         let now = clock::now().mono_ms;
         last.take_if(|(known, _)| *known != stage);
-        let seen = look(&cell, &who, &ledger, now - last.get_or_insert((stage, now)).1).await;
+        let seen = poll_nodes(&cell, &who, &ledger, now - last.get_or_insert((stage, now)).1).await;
         // A new leader may lack entries until it is activated.
         let acts = cell.acting().borrow().is_some_and(|acting| acting.node == cell.me());
         match next_step(&ledger, &seen).filter(|_| acts) {
-            Some(step) => match take(&cell, &who, &rotation, step).await {
+            Some(step) => match apply_step(&cell, &who, &rotation, step).await {
                 Ok(true) => record(&journal, &rotation, &cell.state()),
                 Ok(false) => sleep(POLL_INTERVAL).await,
                 Err(why) => {
@@ -93,7 +93,7 @@ pub(crate) fn holders(cell: &Cell, ledger: &Ledger, alive: &BTreeSet<NodeId>) ->
 }
 
 /// Queries the nodes that the rotation is waiting for, and sends the keys to those that need them.
-async fn look(cell: &Cell, who: &IdentityHandle, ledger: &Ledger, stage_age_ms: u64) -> Seen {
+async fn poll_nodes(cell: &Cell, who: &IdentityHandle, ledger: &Ledger, stage_age_ms: u64) -> Seen {
     let me = cell.me();
     let alive = cell.peers.alive();
     let holders = holders(cell, ledger, &alive);
@@ -120,7 +120,7 @@ async fn look(cell: &Cell, who: &IdentityHandle, ledger: &Ledger, stage_age_ms: 
 }
 
 /// Performs a rotation step. Returns whether the ledger has changed.
-async fn take(
+async fn apply_step(
     cell: &Cell,
     who: &IdentityHandle,
     rotation: &Arc<Rotation>,

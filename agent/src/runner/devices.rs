@@ -36,7 +36,7 @@ pub(super) struct Surroundings {
 
 /// Collects the mounts, devices and capabilities of a container. `data` lists the volumes that the image
 /// declares.
-pub(super) fn of(
+pub(super) fn collect_surroundings(
     containers: &Containers,
     start: &StartRun,
     data: &[String],

@@ -70,19 +70,19 @@ impl Watched {
         };
         if fetched.bytes > 0 {
             let text = format!("fetched {name}: {fetched}");
-            self.over("fetched", text, begun);
+            self.report_phase_done("fetched", text, begun);
         }
         self.tell(RunEvent::Phase(format!("unpacking {name}")));
         let begun = Instant::now();
         let store = images.store().clone();
         let unpacked = spawn_blocking(move || store.ensure_unpacked(&digest)).await;
         unpacked.map_err(transient)?.map_err(lasting)?;
-        self.over("unpacked", format!("unpacked {name}"), begun);
+        self.report_phase_done("unpacked", format!("unpacked {name}"), begun);
         images.name_pulled_image(name, pinned, &fetched).await;
         Ok(Hold { _image: lease, _fetch: Some(phase) })
     }
 
-    fn over(&self, kind: &'static str, text: String, begun: Instant) {
+    fn report_phase_done(&self, kind: &'static str, text: String, begun: Instant) {
         let ms = u64::try_from(begun.elapsed().as_millis()).unwrap_or(u64::MAX);
         self.tell(RunEvent::PhaseDone { kind, text: format!("{text} in {ms} ms"), duration_ms: ms });
     }

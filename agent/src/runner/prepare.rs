@@ -102,7 +102,7 @@ pub(super) async fn spawn(
         let _ = std::fs::remove_dir_all(&dir);
         let bundle = Bundle::create(dir, &config, &spec).map_err(transient)?;
         if let (Some(quotas), Some(project)) = (&containers.quotas, config.project)
-            && let Some(bytes) = layer(&start.spec)
+            && let Some(bytes) = layer_quota(&start.spec)
             && let Err(error) = quotas.limit_bundle(&bundle, project, bytes)
         {
             tracing::warn!(
@@ -159,7 +159,7 @@ fn bundle(
     let identity = containers.identity_binds(start, &mut env)?;
     let args = arguments::command_line(start, &image, &env)?;
     let container = &start.spec.container;
-    let mut surroundings = devices::of(containers, start, &image.volumes)?;
+    let mut surroundings = devices::collect_surroundings(containers, start, &image.volumes)?;
     surroundings.binds.extend(identity);
     let args = match container.processes.is_empty() && !container.init {
         true => args,
@@ -214,7 +214,7 @@ fn bundle(
         log_cap_bytes: container.log_bytes.unwrap_or(DEFAULT_MAX_LOG_BYTES),
         network: wired.attachment.clone(),
         binds: surroundings.binds,
-        project: layer(&start.spec).and(containers.quotas.as_ref()).map(Quotas::new_project),
+        project: layer_quota(&start.spec).and(containers.quotas.as_ref()).map(Quotas::new_project),
         init_processes: has_init_processes(container),
     };
     Ok((config, spec))
@@ -263,7 +263,7 @@ pub(super) fn signal_number(name: &str) -> Option<i32> {
 /// The quota of a task's writable layer in bytes, for file systems with quotas: the task's disk limit minus
 /// the maximum size of its logs, but at least half of the limit. The logs are subtracted because a quota
 /// cannot stop them.
-pub(super) fn layer(TaskSpec { limit, container, .. }: &TaskSpec) -> Option<u64> {
+pub(super) fn layer_quota(TaskSpec { limit, container, .. }: &TaskSpec) -> Option<u64> {
     let all = limit.get(DISK);
     let logs = 2 * container.log_bytes.unwrap_or(DEFAULT_MAX_LOG_BYTES);
     (all > 0).then(|| all.saturating_sub(logs).max(all / 2))

@@ -45,7 +45,7 @@ impl Runner {
                 // As at the start, a quota error is not fatal: the disk usage is measured instead, and the
                 // other limits have changed.
                 if let (Some(quotas), Some(project)) = (&containers.quotas, config.project)
-                    && let Err(error) = quotas.set_limit(project, prepare::layer(&to))
+                    && let Err(error) = quotas.set_limit(project, prepare::layer_quota(&to))
                 {
                     tracing::warn!("{run}: its quota cannot be changed: {error}");
                 }

@@ -96,7 +96,7 @@ impl Watched {
             self.containers.limited_starts.notify_one();
         }
         match shim {
-            Ok(Some(shim)) => gone(shim).await,
+            Ok(Some(shim)) => wait_for_exit(shim).await,
             Ok(None) => {}
             Err(error) => {
                 tracing::warn!("falling back to polling the shim of {}: {error}", self.run);
@@ -166,11 +166,11 @@ impl Watched {
     pub(super) async fn adopted(self, bundle: Bundle, shim: OwnedFd, started: bool) {
         if started {
             self.report_image_volumes();
-            gone(shim).await;
+            wait_for_exit(shim).await;
             return self.exited(&bundle);
         }
         // The shim was about to start the container: either the state file appears, or the shim ends.
-        let mut end = std::pin::pin!(gone(shim));
+        let mut end = std::pin::pin!(wait_for_exit(shim));
         loop {
             if let Ok(Some(state)) = bundle.state() {
                 self.containers.storage.volumes.request_report();
@@ -215,7 +215,7 @@ async fn announcement(pipe: OwnedFd) -> Vec<u8> {
 
 /// Returns when the process of `pidfd` has ended. It must not return earlier, because a running container
 /// would be reported as lost.
-async fn gone(pidfd: OwnedFd) {
+async fn wait_for_exit(pidfd: OwnedFd) {
     // SAFETY: the descriptor outlives the registration, which borrows it.
     let registered = unsafe { AsyncFd::register_with_interest(pidfd.as_fd(), Interest::READABLE) };
     while !has_ended(&pidfd) {
@@ -246,7 +246,7 @@ pub(super) fn ended(bundle: &Bundle) -> ContainerExit {
             shim_lost: false,
             before_boot: has_no_cgroup(bundle),
             lease_ended: record.signal == Some(libc::SIGKILL) && bundle.has_lost_lease(),
-            reason: (record.code != Some(0)).then(|| said(bundle)).flatten(),
+            reason: (record.code != Some(0)).then(|| supervisor_message(bundle)).flatten(),
             at_ms: record.finished_at_ms,
         },
         _ if has_no_cgroup(bundle) => ContainerExit::power_off(clock::now().wall_ms),
@@ -273,7 +273,7 @@ pub(crate) fn oom_cause(whose: Option<OutOfMemory>) -> Cause {
 }
 
 /// The last message of the supervisor in a task with several processes: the reason why it ended.
-fn said(bundle: &Bundle) -> Option<String> {
+fn supervisor_message(bundle: &Bundle) -> Option<String> {
     let supervised = bundle.config().ok()?.binds.iter().any(|b| b.target == Path::new(supervisor::PATH));
     let last = supervised
         .then(|| logs::read(&bundle.log(), Stream::Stderr, logs::Position::Tail(1), MAX_MESSAGE_BYTES))?

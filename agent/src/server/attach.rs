@@ -114,7 +114,7 @@ pub(super) async fn client(
 ///
 /// # Errors
 /// The stream was not started.
-pub(super) async fn passed_on(
+pub(super) async fn serve_forwarded(
     cx: &Context<'_>,
     call: impl AttachHandler,
     read: Incoming<'_>,

@@ -14,7 +14,7 @@ use wire::{
     peer_request::{PeerRequest, PeerResponse},
 };
 
-use super::{Answered, Caller, Services, Stopped, quota::short, sink::Sink};
+use super::{Answered, Caller, Services, Stopped, quota::short_hash, sink::Sink};
 use crate::{
     api,
     audit::{Audit, Report, keepers, newest},
@@ -38,7 +38,7 @@ impl<'a> PendingEntry<'a> {
             login: client
                 .login
                 .as_deref()
-                .map(|key| if client.user.is_task() { key.into() } else { short(key) }),
+                .map(|key| if client.user.is_task() { key.into() } else { short_hash(key) }),
             verb: action.verb.name(),
             arguments: action.arguments.clone(),
             outcome: Outcome::Unknown,
@@ -102,7 +102,7 @@ pub(crate) fn record_join(
     };
     let (user, login, outcome, detail) = match answer {
         JoinResponse::Principal(new) => {
-            (new.principal.0.as_str(), Some(short(&wanted.public_key.hash())), Outcome::Done, "")
+            (new.principal.0.as_str(), Some(short_hash(&wanted.public_key.hash())), Outcome::Done, "")
         }
         JoinResponse::Node(_) => (name, None, Outcome::Done, ""),
         // No certificate was issued, so the outcome is never unknown.
@@ -112,7 +112,7 @@ pub(crate) fn record_join(
         JoinResponse::Refused(refusal) => ("", None, Outcome::Refused, refusal.message.as_str()),
         JoinResponse::Renewed { .. } | JoinResponse::Removed { .. } => return,
     };
-    let arguments = format!("from {} with the token {}", from.ip(), short(&Token::hash(secret)));
+    let arguments = format!("from {} with the token {}", from.ip(), short_hash(&Token::hash(secret)));
     audit.record(Report { user: user.into(), login, verb, arguments, outcome, detail: detail.into() });
 }
 

@@ -172,7 +172,8 @@ async fn ask(services: &Services, node: NodeId, request: BackupRequest) -> Resul
     let explained = |error| match error {
         AskError::Refused { refusal, .. } => refusal,
         error => {
-            let message = format!("{} cannot be asked: {}", services.cell.name(node), error.of_it());
+            let message =
+                format!("{} cannot be asked: {}", services.cell.name(node), error.without_node_name());
             Refusal::new(
                 ErrorCode::Unreachable,
                 message,

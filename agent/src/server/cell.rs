@@ -44,7 +44,7 @@ pub(super) fn principals(ledger: &Ledger) -> Vec<User> {
 
 fn rights(record: &PrincipalRecord) -> Rights {
     let created = clock::rfc3339(record.created_ms);
-    let logins = record.logins.iter().map(|login| quota::short(&login.key)).collect();
+    let logins = record.logins.iter().map(|login| quota::short_hash(&login.key)).collect();
     Rights { role: record.role.into(), grants: record.grants.clone(), created, logins }
 }
 

@@ -79,7 +79,7 @@ pub(super) fn decide<'a>(
     call: &'a impl ChangeHandler,
 ) -> BoxFuture<'a, Decided<Encoded>> {
     Box::pin(async move {
-        leads(cx.services).await?;
+        check_is_leader(cx.services).await?;
         let action = cx.forwarded.request.call.action(cx.stamp.principal.owner());
         access::check_rights(&cx.ledger(), &cx.stamp.principal, &action)?;
         let document = call.decide(cx).await?;
@@ -116,7 +116,7 @@ const PLACER_START_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Checks that this node is the leader. Another node's ledger can be outdated, so it must not decide which
 /// jobs exist or which principals may change them.
-async fn leads(services: &Services) -> Result<(), ForwardError> {
+async fn check_is_leader(services: &Services) -> Result<(), ForwardError> {
     let me = services.cell.me();
     if let Role::Follower { leader } = *services.cell.ledger.role().borrow() {
         return Err(ForwardError::NotPlacer(leader.filter(|node| *node != me)));
@@ -291,7 +291,7 @@ pub(super) async fn update(cx: &Context<'_>, job: JobKey, verb: UpdateVerb) -> D
     change(cx, Command::ControlUpdate { job: job.clone(), verb }, job, kind, &text).await
 }
 
-pub(super) fn which(done: &str, index: Option<u32>) -> String {
+pub(super) fn describe_action(done: &str, index: Option<u32>) -> String {
     match index {
         Some(index) => format!("{done} index {index}"),
         None => format!("{done} it"),

@@ -98,7 +98,7 @@ pub(super) async fn doctor(services: &Services) -> Doctor {
             Ok((node, Ok(_))) => {
                 drop(facts.unresponsive.insert(node, "it sent an unexpected response".to_owned()))
             }
-            Ok((node, Err(error))) => drop(facts.unresponsive.insert(node, error.of_it())),
+            Ok((node, Err(error))) => drop(facts.unresponsive.insert(node, error.without_node_name())),
             Err(error) => tracing::warn!("a part of the examination was interrupted: {error}"),
         }
     }
@@ -139,7 +139,8 @@ pub(super) async fn examine_with(
     let cell = &services.cell;
     let me = cell.me();
     let ledger = cell.state();
-    let mut reaching: JoinSet<_> = peers.into_iter().map(|node| reach(cell.peers.clone(), node)).collect();
+    let mut reaching: JoinSet<_> =
+        peers.into_iter().map(|node| measure_reachability(cell.peers.clone(), node)).collect();
     let alive = cell.peers.alive();
     let silent = services.placer.read(move |core| {
         let quiet = |(id, node): (&NodeId, &placement::view::NodeView)| {
@@ -198,7 +199,7 @@ pub(super) async fn examine_with(
 }
 
 /// Measures the round-trip time and the clock offset of another node.
-async fn reach(peers: Peers, node: NodeId) -> Reachability {
+async fn measure_reachability(peers: Peers, node: NodeId) -> Reachability {
     let patience = if peers.is_alive(node) { PING_TIMEOUT } else { DEAD_NODE_PING_TIMEOUT };
     let sent = clock::now().wall_ms;
     let before = Instant::now();
@@ -218,7 +219,7 @@ async fn reach(peers: Peers, node: NodeId) -> Reachability {
             }
         }
         Ok(_) => unreached("it sent an unexpected response".to_owned()),
-        Err(error) => unreached(error.of_it()),
+        Err(error) => unreached(error.without_node_name()),
     }
 }
 

@@ -68,7 +68,7 @@ pub(super) async fn logs(cx: &Context<'_>, about: Index<'_>, mut wanted: Wanted,
                 }
             }
             None if wanted.previous => {
-                return Err(nothing_before(&about, &found.but()).into());
+                return Err(nothing_before(&about, &found.missing_nodes_suffix()).into());
             }
             None if !follow => {
                 let record = cx.ledger().jobs.get(about.job).cloned();
@@ -88,10 +88,11 @@ pub(super) async fn logs(cx: &Context<'_>, about: Index<'_>, mut wanted: Wanted,
             return match (read, broke_off) {
                 (_, Some(why)) => Err(broken(&about, &why).into()),
                 (Some(_), None) => Ok(()),
-                (None, None) => {
-                    Err(nothing(&about, &format!("has not run, or its log has expired{}", found.but()))
-                        .into())
-                }
+                (None, None) => Err(no_log(
+                    &about,
+                    &format!("has not run, or its log has expired{}", found.missing_nodes_suffix()),
+                )
+                .into()),
             };
         }
         sleep(POLL_INTERVAL).await;
@@ -147,7 +148,7 @@ fn advance(place: &mut Option<LogPosition>, reply: &Reply) {
     *place.get_or_insert_default().offset_in(run, *stream) = offset + length as u64;
 }
 
-fn nothing(about: &Index<'_>, why: &str) -> Refusal {
+fn no_log(about: &Index<'_>, why: &str) -> Refusal {
     let task = format!("{}/{}", about.job.name, about.index);
     let message = format!("no log of {task}: the task {why}");
     let hint = format!("covey why {task} says whether it runs, covey logs --previous {task} what ran before");
@@ -160,12 +161,15 @@ fn no_run(about: &Index<'_>, found: &found::Found, count: u32) -> Refusal {
         let hint = Some("a log stays on its node; `covey why` says what is wrong there".into());
         Refusal {
             hint,
-            ..nothing(about, &format!("is on {}, which does not answer", found.missing.join(" or ")))
+            ..no_log(about, &format!("is on {}, which does not answer", found.missing.join(" or ")))
         }
     } else if about.index >= count {
-        nothing(about, &format!("does not exist: the job has {}{}", task_count(count), found.but()))
+        no_log(
+            about,
+            &format!("does not exist: the job has {}{}", task_count(count), found.missing_nodes_suffix()),
+        )
     } else {
-        nothing(about, &format!("has not run, or its log has expired{}", found.but()))
+        no_log(about, &format!("has not run, or its log has expired{}", found.missing_nodes_suffix()))
     }
 }
 
@@ -173,7 +177,7 @@ fn no_run(about: &Index<'_>, found: &found::Found, count: u32) -> Refusal {
 fn nothing_before(about: &Index<'_>, but: &str) -> Refusal {
     let why = format!("has no earlier run, or its log has expired{but}");
     let hint = format!("covey logs {}/{} shows its current output", about.job.name, about.index);
-    Refusal { hint: Some(hint), ..nothing(about, &why) }
+    Refusal { hint: Some(hint), ..no_log(about, &why) }
 }
 
 fn broken(about: &Index<'_>, why: &str) -> Refusal {

@@ -44,8 +44,11 @@ pub(super) async fn pass(
     forwarded: &ForwardedRequest,
 ) -> Result<ForwardedResponse, ForwardError> {
     let broken = |why: String| ForwardError::Broken(why);
-    let mut stream =
-        cell.peers.open(node, StreamKind::Request).await.map_err(|error| broken(error.of_it()))?;
+    let mut stream = cell
+        .peers
+        .open(node, StreamKind::Request)
+        .await
+        .map_err(|error| broken(error.without_node_name()))?;
     stream.write(forwarded).await.map_err(|error| broken(error.to_string()))?;
     Ok(ForwardedResponse { stream })
 }
@@ -123,7 +126,7 @@ async fn forward_with_retry_for<F: Future<Output = Result<Encoded, ForwardError>
             },
             // The previous placer can be dead; without this, the request would wait until its connection
             // fails.
-            () = another(cell, known, node) => ForwardError::Broken("another placer has taken over".into()),
+            () = wait_for_new_placer(cell, known, node) => ForwardError::Broken("another placer has taken over".into()),
             () = sleep_until(deadline) => ForwardError::Broken("does not answer".into()),
         };
         if let Some(node) = node {
@@ -162,12 +165,12 @@ pub(super) async fn redirect(
     if named.is_some() && asked == known {
         return named;
     }
-    let is_replaced = timeout(RETRY_INTERVAL, another(cell, known, asked)).await.is_ok();
+    let is_replaced = timeout(RETRY_INTERVAL, wait_for_new_placer(cell, known, asked)).await.is_ok();
     named.filter(|_| !is_replaced)
 }
 
 /// Returns when a placer is found that is neither `known` nor `asked`, the node that handles the request now.
-pub(super) async fn another(cell: &Cell, known: Option<NodeId>, asked: Option<NodeId>) {
+pub(super) async fn wait_for_new_placer(cell: &Cell, known: Option<NodeId>, asked: Option<NodeId>) {
     let mut acting = cell.acting();
     let mut role = cell.ledger.role();
     let mut members = cell.peers.watch();

@@ -13,7 +13,7 @@ use wire::{
 };
 
 use super::{
-    Context, Out, PeerAnswer, Services, admit, advise, doctor, end_of_way, failed, finish, follow, gather,
+    Context, Out, PeerAnswer, Services, admit, advise, doctor, failed, finish, finish_stream, follow, gather,
     invalid, log, orphans, past, route::Dispatch, tolerance, volume,
 };
 
@@ -44,7 +44,7 @@ pub(crate) async fn answer_forwarded(
     let dispatch = Dispatch { cx, client: None, read: &mut incoming, out: &mut out };
     let result = dispatch.run().instrument(span).await;
     match call.route {
-        Kind::Attach => end_of_way(&mut out, result).await,
+        Kind::Attach => finish_stream(&mut out, result).await,
         _ => finish(&mut out, result).await,
     }
 }
@@ -69,7 +69,7 @@ pub(crate) async fn answer_peer_request(request: &PeerRequest, services: &Servic
             log::last_line(services, *task).await.map(|text| PeerResponse::LastLine { text })
         }
         PeerRequest::Volumes { of, remove } => {
-            volume::here(services, of, *remove).await.map(PeerResponse::Volumes)
+            volume::find_or_remove_local(services, of, *remove).await.map(PeerResponse::Volumes)
         }
         PeerRequest::History { job } => advise::answer_history(services, job.clone()).await,
         PeerRequest::StoreAudit { entries } => {

@@ -28,7 +28,7 @@ use super::{
     Context, Services,
     compute::COMPUTE_TIMEOUT,
     encoded::Encoded,
-    forward::{ForwardError, another, pass, redirect},
+    forward::{ForwardError, pass, redirect, wait_for_new_placer},
     invalid,
     read::{Query, Read, ReadHandler, Rows, Seen},
     request_limits::Turn,
@@ -60,7 +60,7 @@ async fn gather(cx: &Context<'_>, read: &Read) -> Result<Encoded, Refusal> {
     let mut fresh = pin!(of_placer(cx, read));
     tokio::select! {
         answer = &mut fresh => return answer,
-        () = patience(cx, read) => {}
+        () = wait_until_overdue(cx, read) => {}
     }
     // Keep waiting for the placer too: if it is merely slow, it may still respond before all nodes have.
     tokio::select! {
@@ -72,7 +72,7 @@ async fn gather(cx: &Context<'_>, read: &Read) -> Result<Encoded, Refusal> {
 
 /// Completes when the placer's response is overdue. A computation gets its full time if the placer responds
 /// promptly to a simple read.
-async fn patience(cx: &Context<'_>, read: &Read) {
+async fn wait_until_overdue(cx: &Context<'_>, read: &Read) {
     match read.query {
         Query::Computed(_) => {}
         // Most surveys finish within this time, and need no probe.
@@ -124,7 +124,7 @@ async fn of_placer(cx: &Context<'_>, read: &Read) -> Result<Encoded, Refusal> {
         };
         let answer = tokio::select! {
             answer = attempt => answer,
-            () = another(cell, known, node) => continue,
+            () = wait_for_new_placer(cell, known, node) => continue,
         };
         match answer {
             Ok(document) => return Ok(document),
@@ -293,7 +293,7 @@ pub(super) async fn newest(
     let pulled = async {
         let mut answers = services.cell.peers.begin(newest.node.id, &question).await.ok()?;
         match answers.next_joined(within).await.ok()? {
-            PeerResponse::Entries { first, entries, .. } => grown(&ledger, first, &entries),
+            PeerResponse::Entries { first, entries, .. } => with_entries(&ledger, first, &entries),
             PeerResponse::LedgerPart { text, .. } => serde_json::from_str(&text).ok().map(Arc::new),
             _ => None,
         }
@@ -303,7 +303,7 @@ pub(super) async fn newest(
 }
 
 /// Applies more entries to a copy of the ledger. `first` is the index of the first entry.
-fn grown(ledger: &Arc<Ledger>, first: u64, entries: &[Value]) -> Option<Arc<Ledger>> {
+fn with_entries(ledger: &Arc<Ledger>, first: u64, entries: &[Value]) -> Option<Arc<Ledger>> {
     let mut grown = Ledger::clone(ledger);
     for (index, text) in (first..).zip(entries) {
         if index == grown.applied + 1 {
@@ -327,12 +327,12 @@ mod tests {
         let admit = |id: u64| entry(Command::Admit { node: NodeId(id), name: format!("n{id}") });
         let found =
             entry(Command::CreateCell { cell: CellId("ab".repeat(32)), name: "home".into(), generation: 1 });
-        let one = grown(&Arc::default(), 1, &[found.clone(), admit(1)]).unwrap();
+        let one = with_entries(&Arc::default(), 1, &[found.clone(), admit(1)]).unwrap();
         // Starts at the first entry, which the ledger already has.
-        let two = grown(&one, 1, &[found, admit(1), admit(2)]).unwrap();
+        let two = with_entries(&one, 1, &[found, admit(1), admit(2)]).unwrap();
         assert_eq!((two.applied, two.roster.len()), (3, 2));
         // An entry that does not follow the last applied one is ignored.
-        assert_eq!(grown(&one, 4, &[admit(4)]).unwrap().applied, 2);
-        assert!(grown(&one, 3, &[Value::Null]).is_none());
+        assert_eq!(with_entries(&one, 4, &[admit(4)]).unwrap().applied, 2);
+        assert!(with_entries(&one, 3, &[Value::Null]).is_none());
     }
 }

@@ -41,29 +41,29 @@ pub(super) async fn leave(
     }
     if cx.services.identity.identity().removed.is_some() {
         // The cell has already removed this node: only its tasks have to end.
-        let left = emptied(cx.services, patience, "tasks have ended", out.frames).await?;
+        let left = wait_until_empty(cx.services, patience, "tasks have ended", out.frames).await?;
         out.respond(Left { id: me, name, ended: left }).await?;
         cx.services.left.notify_one();
         return Ok(());
     }
     check_leave(&cx.ledger(), me, &cx.cell.peers.alive())?;
     let drain = |leaves| calls::Drain { node: me.to_string(), on: true, leaves, deadline_ms: None };
-    insist(cx, "drain", drain(false)).await?;
-    let left = emptied(cx.services, patience, "tasks have moved to other nodes", out.frames).await?;
+    submit_part(cx, "drain", drain(false)).await?;
+    let left = wait_until_empty(cx.services, patience, "tasks have moved to other nodes", out.frames).await?;
     // The vote is given up only after the drain: while tasks cannot move, the node stays in the cell and
     // votes.
-    insist(cx, "vote", drain(true)).await?;
+    submit_part(cx, "vote", drain(true)).await?;
     if cx.cell.ledger.voters().contains(&me) {
         out.frames.progress("votes handed over", 0, 1).await?;
     }
     if let Err(refusal) = hand_over(cx.services, me).await {
-        insist(cx, "vote-kept", drain(false)).await?;
+        submit_part(cx, "vote-kept", drain(false)).await?;
         return Err(refusal.into());
     }
     recording::copy_now(cx.services.journal.history(), cx.cell).await;
     cx.services.identity.set_leaving(true);
     let removed =
-        insist(cx, "remove", calls::RemoveNode { node: me.to_string(), leaves: true, force: false });
+        submit_part(cx, "remove", calls::RemoveNode { node: me.to_string(), leaves: true, force: false });
     if let Err(refusal) = removed.await {
         cx.services.identity.set_leaving(false);
         return Err(refusal.into());
@@ -75,7 +75,11 @@ pub(super) async fn leave(
 
 /// Executes one part of the request on the placer. The id of each part is derived from the request's id, so a
 /// retry applies it once.
-async fn insist(cx: &Context<'_>, part: &str, change: impl change::ChangeHandler) -> Result<(), Refusal> {
+async fn submit_part(
+    cx: &Context<'_>,
+    part: &str,
+    change: impl change::ChangeHandler,
+) -> Result<(), Refusal> {
     let call: Call = change.clone().into();
     if cx.cell.peers.is_worker_here() {
         let request =
@@ -98,7 +102,7 @@ pub(super) fn part_id(request: &RequestId, part: &str) -> RequestId {
 
 /// Waits until no task runs on this node, or until the timeout. Returns the number of remaining tasks. `gone`
 /// is the progress text for the tasks that have ended or moved.
-async fn emptied(
+async fn wait_until_empty(
     services: &Services,
     patience: Option<Duration>,
     gone: &str,

@@ -60,7 +60,7 @@ pub(super) async fn here(
     let follow = wanted.follow || wanted.from.is_some();
     let mut reader = loop {
         // Checked before the runs are listed, so that every run that started before the end is found.
-        let over = !follow || over(services, task).await;
+        let over = !follow || has_ended(services, task).await;
         let runs = runs(services, task, wanted).await?;
         match Reader::begin(&runs, wanted) {
             // The log was moved while its end was searched.
@@ -77,7 +77,7 @@ pub(super) async fn here(
     }
     loop {
         // Checked before the log is read, so that all output that was written before the end is read.
-        let over = !follow || over(services, task).await;
+        let over = !follow || has_ended(services, task).await;
         let mut newer = None;
         if follow {
             let runs = runs(services, task, wanted).await?;
@@ -185,7 +185,7 @@ async fn reading<T: Send + 'static>(
 }
 
 /// Whether the copy on this node has ended permanently, so that no more output is written.
-async fn over(services: &Services, task: TaskKey) -> bool {
+async fn has_ended(services: &Services, task: TaskKey) -> bool {
     let report = services.node.read(move |core| core.report(task)).await.flatten();
     report.is_none_or(|report| report.state.is_final())
 }

@@ -56,7 +56,7 @@ pub(super) async fn of_task(
     let why = match cx.cell.peers.ask(node, &request).await {
         Ok(PeerResponse::Monitoring(MonitoringResponse::Metrics(metrics))) => return Ok(*metrics),
         Ok(_) => "it sent an unexpected response".into(),
-        Err(error) => error.of_it(),
+        Err(error) => error.without_node_name(),
     };
     let message = format!("the task is on {}, and {why}", cx.cell.name(node));
     Err(Refusal::new(ErrorCode::Unreachable, message, Some("`covey nodes` shows its state and its version")))

@@ -27,7 +27,7 @@ pub(super) async fn prune(services: &Services, node: Option<&str>) -> Result<Pru
             Ok(PeerResponse::Orphans(ended)) => ended,
             Ok(_) => return Err(unreachable(&cell.name(id), "it sent an unexpected response")),
             Err(AskError::Refused { refusal, .. }) => return Err(refusal),
-            Err(error) => return Err(unreachable(&cell.name(id), &error.of_it())),
+            Err(error) => return Err(unreachable(&cell.name(id), &error.without_node_name())),
         }
     };
     Ok(Pruned { id, name: cell.name(id), changed: !items.is_empty(), items })

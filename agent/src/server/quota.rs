@@ -98,7 +98,7 @@ fn token_hashes(ledger: &Ledger) -> BTreeSet<&String> {
 pub(super) fn tokens(ledger: &Ledger) -> Vec<KnownToken> {
     let known = |hash: &String| {
         let members = ledger.nodes_of_token(hash).into_iter().filter_map(|node| ledger.roster.get(&node));
-        let id = short(hash);
+        let id = short_hash(hash);
         let mut nodes = members.map(|member| member.name.clone()).collect::<Vec<_>>();
         nodes.sort();
         let Some(token) = ledger.tokens.get(hash) else {
@@ -124,7 +124,7 @@ pub(super) fn tokens(ledger: &Ledger) -> Vec<KnownToken> {
 }
 
 /// Shortens a hash to a prefix that is long enough to identify a token or login.
-pub(super) fn short(hash: &str) -> String {
+pub(super) fn short_hash(hash: &str) -> String {
     hash.chars().take(12).collect()
 }
 
@@ -184,7 +184,7 @@ pub(super) async fn remove_token(cx: &Context<'_>, id: &str) -> Decided<Removed>
         (None, _) => id.to_string(),
     };
     let (_, changed) = cx.propose(Command::RemoveToken { hash: hash.clone() }).await?;
-    let name = short(&hash);
+    let name = short_hash(&hash);
     cx.record(of_cell("token_removed", format!("{} removed the token {name}", cx.by())));
     // Also consult the ledger from before the removal. It knows the nodes that joined before member records
     // included their token.

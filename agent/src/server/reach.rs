@@ -39,7 +39,7 @@ pub(super) async fn problems(
     let well_job = service_job.filter(|_| tasks.iter().all(|task| task.obstacles.is_empty()));
     let name = if job.owner == asker { job.name.clone() } else { job.to_string() };
     let mut problems = match &listed {
-        Some(service) => of_service(service, &name),
+        Some(service) => service_problems(service, &name),
         None if well_job.is_some() => vec![without_ports(&name)],
         None => Vec::new(),
     };
@@ -47,7 +47,7 @@ pub(super) async fn problems(
         if service.endpoints.is_empty() && well_job.is_some_and(|job| job.task.container.network.is_host()) {
             problems.extend(service.ports.keys().next().map(|port| not_listening(&name, port)));
         }
-        problems.extend(of_nodes(&examine_nodes(services, &service).await));
+        problems.extend(node_problems(&examine_nodes(services, &service).await));
     }
     Some(problems)
 }
@@ -67,7 +67,7 @@ fn not_listening(name: &str, port: &str) -> NameProblem {
 }
 
 /// Returns the problems that are evident from the job's entry in the service list.
-fn of_service(service: &Service, name: &str) -> Vec<NameProblem> {
+fn service_problems(service: &Service, name: &str) -> Vec<NameProblem> {
     let mut problems = Vec::new();
     if service.address.is_none() {
         problems.push(problem(
@@ -96,7 +96,7 @@ fn of_service(service: &Service, name: &str) -> Vec<NameProblem> {
 }
 
 /// Returns the problems that prevent nodes from resolving or serving names.
-fn of_nodes(nodes: &[NodeDiagnosis]) -> Vec<NameProblem> {
+fn node_problems(nodes: &[NodeDiagnosis]) -> Vec<NameProblem> {
     let findings = nodes.iter().flat_map(doctor::name_findings);
     let problems = findings.filter(|finding| finding.severity == Severity::Problem);
     let item = |doctor::Finding { text, means, nodes, hint, .. }| NameProblem {
@@ -161,7 +161,7 @@ mod tests {
             closed: true,
             reached: Vec::new(),
         };
-        assert_eq!(of_service(&well, "db"), []);
+        assert_eq!(service_problems(&well, "db"), []);
         let ill = Service {
             address: None,
             ports: BTreeMap::from([("pg".to_string(), None)]),
@@ -169,7 +169,8 @@ mod tests {
             unready_since_ms: Some(1_777_896_000_000),
             ..well
         };
-        let said: Vec<String> = of_service(&ill, "db").into_iter().map(|problem| problem.text).collect();
+        let said: Vec<String> =
+            service_problems(&ill, "db").into_iter().map(|problem| problem.text).collect();
         assert_eq!(
             said,
             [

@@ -170,7 +170,8 @@ pub(super) fn whole_job(core: &PlacerCore, job: JobKey) -> Show<JobDetails> {
         // Only the placer knows the rollout status, because a merged response may lack tasks that run on
         // other nodes.
         let state = (settled.as_ref().filter(|_| !seen.stale), update.as_ref());
-        let details = api::whole_job(&row.ok_or_else(|| behind(&job))?, record, &tasks, state, coverage);
+        let details =
+            api::whole_job(&row.ok_or_else(|| status_unavailable(&job))?, record, &tasks, state, coverage);
         Ok(JobDetails { schedule, ..details })
     })
 }
@@ -203,7 +204,7 @@ pub(super) fn task_count(count: u32) -> String {
 }
 
 /// Returns the error for a job that is in the ledger but has not reached the core yet.
-pub(super) fn behind(job: &JobKey) -> Refusal {
+pub(super) fn status_unavailable(job: &JobKey) -> Refusal {
     let message = format!("the job {job} is known, but there is no active placer to report its status");
     Refusal::new(
         ErrorCode::NoQuorum,

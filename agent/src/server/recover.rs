@@ -11,7 +11,7 @@
 mod authority;
 pub(crate) mod automatic;
 pub(crate) mod give_way;
-mod resolve;
+pub(super) mod resolve;
 mod strangers;
 mod survey;
 

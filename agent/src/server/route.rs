@@ -17,10 +17,11 @@ use super::{
     Answered, Caller, Context, Incoming, Out, Stopped,
     attach::{self, AttachHandler},
     change::{self, ChangeHandler},
-    gather, gone,
+    gather,
     handler::{Client, DirectHandler, StreamHandler, UploadHandler, wrong_node},
     read::{Read, ReadHandler},
     sink::Sink,
+    wait_for_disconnect,
 };
 use crate::api;
 
@@ -205,7 +206,7 @@ impl<C: AttachHandler> Serve<C> for route::Attach {
     }
 
     fn forwarded<'a>(call: C, cx: Context<'a>, read: Incoming<'a>, out: &'a mut Out) -> Serving<'a> {
-        Box::pin(async move { attach::passed_on(&cx, call, read, out).await })
+        Box::pin(async move { attach::serve_forwarded(&cx, call, read, out).await })
     }
 }
 
@@ -221,7 +222,7 @@ fn while_connected<'a>(read: Incoming<'a>, work: Serving<'a>) -> Serving<'a> {
     Box::pin(async move {
         tokio::select! {
             result = work => result,
-            () = gone(read) => Err(Stopped::Frame(FrameError::Broken(ErrorKind::ConnectionAborted.into()))),
+            () = wait_for_disconnect(read) => Err(Stopped::Frame(FrameError::Broken(ErrorKind::ConnectionAborted.into()))),
         }
     })
 }

@@ -32,7 +32,7 @@ pub(super) async fn set(
     // placer.
     let command = secrets::change(cx.cell, &cx.services.identity, key.clone(), &value, by_run)?;
     let (_, changed) = cx.propose(command).await?;
-    Ok(done(cx, key, changed))
+    Ok(record_secret_change(cx, key, changed))
 }
 
 /// Rejects a new value that cannot be passed to a job as an environment variable. The job's tasks would be
@@ -64,11 +64,11 @@ fn check_variables(ledger: &Ledger, key: &SecretKey, value: &[u8]) -> Result<(),
 
 pub(super) async fn remove(cx: &Context<'_>, key: SecretKey) -> Decided<SecretChanged> {
     let (_, changed) = cx.propose(Command::RemoveSecret { secret: key.clone() }).await?;
-    Ok(done(cx, key, changed))
+    Ok(record_secret_change(cx, key, changed))
 }
 
 /// Records the event and builds the response.
-fn done(cx: &Context<'_>, key: SecretKey, changed: bool) -> SecretChanged {
+fn record_secret_change(cx: &Context<'_>, key: SecretKey, changed: bool) -> SecretChanged {
     let version = cx.ledger().secrets.get(&key).map(|record| record.version);
     if changed {
         let by = cx.stamp.principal.name();

@@ -83,22 +83,22 @@ pub(super) async fn take(
         let snapshot = CellSnapshot { covey_snapshot, taken_ms, ledger, reports, secrets, omitted_secrets };
         let mut text = serde_json::to_string(&snapshot).map_err(invalid)?;
         text.pop();
-        text += &last_field(text.as_bytes());
+        text += &checksum_field(text.as_bytes());
         Ok((text, turn))
     });
     written.await.map_err(invalid)?
 }
 
 /// Returns the closing checksum field for a snapshot that starts with `before`.
-fn last_field(before: &[u8]) -> String {
+fn checksum_field(before: &[u8]) -> String {
     format!(r#","sha256":"{}"}}"#, wire::hex(digest(&SHA256, before).as_ref()))
 }
 
 /// Returns whether a snapshot file matches its checksum.
 pub fn is_unchanged_snapshot(file: &[u8]) -> bool {
     let file = file.trim_ascii_end();
-    let (before, last) = file.split_at(file.len().saturating_sub(last_field(b"").len()));
-    last == last_field(before).as_bytes()
+    let (before, last) = file.split_at(file.len().saturating_sub(checksum_field(b"").len()));
+    last == checksum_field(before).as_bytes()
 }
 
 /// Sends a file in parts.

@@ -23,7 +23,7 @@ pub(super) async fn stop(
     out: &mut Out,
 ) -> Result<StoppedHere, Stopped> {
     let node = cx.services.name();
-    let copies = open(cx.services, &job, index).await?;
+    let copies = unfinished_copies(cx.services, &job, index).await?;
     if copies.is_empty() {
         let index = index.map(|index| format!("/{index}")).unwrap_or_default();
         let hint = format!("`covey tasks {job}` shows where its tasks run");
@@ -34,8 +34,11 @@ pub(super) async fn stop(
     let total = copies.len() as u64;
     let mut shown = Instant::now();
     loop {
-        let left =
-            open(cx.services, &job, index).await?.iter().filter(|copy| copies.contains(copy)).count() as u64;
+        let left = unfinished_copies(cx.services, &job, index)
+            .await?
+            .iter()
+            .filter(|copy| copies.contains(copy))
+            .count() as u64;
         if left == 0 {
             break;
         }
@@ -50,7 +53,11 @@ pub(super) async fn stop(
     Ok(StoppedHere { name: job.name, owner: job.owner, node, indexes })
 }
 
-async fn open(services: &Services, job: &JobKey, index: Option<u32>) -> Result<Vec<CopyId>, Refusal> {
+async fn unfinished_copies(
+    services: &Services,
+    job: &JobKey,
+    index: Option<u32>,
+) -> Result<Vec<CopyId>, Refusal> {
     let job = job.clone();
     let copies = services.node.read(move |core| core.open_copies(&job, index)).await;
     copies.ok_or_else(|| Refusal::new(ErrorCode::Failed, "the agent is ending", Some("repeat the command")))

@@ -56,7 +56,7 @@ pub(super) async fn fresh(services: &Services) -> Option<Arc<Survey>> {
         let timed = move |core: &PlacerCore| {
             let begun = Instant::now();
             let mut survey = Survey::new(core, seen)?;
-            survey.took(begun.elapsed());
+            survey.set_scan_duration(begun.elapsed());
             Some(survey)
         };
         let mut survey = services.placer.read(timed).await??;

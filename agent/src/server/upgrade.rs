@@ -102,7 +102,7 @@ pub(super) fn status(ledger: &Ledger) -> Upgrade {
         by: upgrade.by.as_ref().map(|by| by.0.clone()),
         started: Some(clock::rfc3339(upgrade.started_ms)),
         reason: upgrade.reason.as_ref().map(ToString::to_string),
-        ..of_release(ledger, &upgrade.release, state, nodes)
+        ..upgrade_document(ledger, &upgrade.release, state, nodes)
     }
 }
 
@@ -124,11 +124,16 @@ fn planned(ledger: &Ledger, nodes: &[Node], release: &Release, turns: &[Turn]) -
     nodes.sort_by_cached_key(|node| (node.turn.unwrap_or(u32::MAX), node.name.clone()));
     Upgrade {
         warnings: Vec::from_iter(short_leases(ledger)),
-        ..of_release(ledger, release, UpgradeState::Planned, nodes)
+        ..upgrade_document(ledger, release, UpgradeState::Planned, nodes)
     }
 }
 
-fn of_release(ledger: &Ledger, release: &Release, state: UpgradeState, nodes: Vec<UpgradedNode>) -> Upgrade {
+fn upgrade_document(
+    ledger: &Ledger,
+    release: &Release,
+    state: UpgradeState,
+    nodes: Vec<UpgradedNode>,
+) -> Upgrade {
     Upgrade {
         state: state.into(),
         version: Some(release.version.clone()),

@@ -1,7 +1,7 @@
 //! Requests about volumes. This file has `covey volume rm`: it asks all nodes that have volumes of an index whether they can be
 //! removed, and then removes them.
 
-mod list;
+pub(super) mod list;
 mod records;
 
 use std::{collections::BTreeSet, time::Duration};
@@ -98,8 +98,10 @@ impl<'a> Removal<'a> {
         if let Some(record) = ledger.volumes.get(&key).filter(|record| is_selected(&record.copy.node)) {
             let node = &record.node_name;
             if let Some((_, why)) = answers.missing.iter().find(|(silent, _)| silent == node) {
-                let message =
-                    format!("cannot reach {node}, which has {} ({why}); nothing was deleted", shown(&of));
+                let message = format!(
+                    "cannot reach {node}, which has {} ({why}); nothing was deleted",
+                    describe_selector(&of)
+                );
                 let hint = format!(
                     "repeat the command when {node} is back. To run the task without its data: covey volume start-empty {key}"
                 );
@@ -114,7 +116,7 @@ impl<'a> Removal<'a> {
             // No node reported the volumes as in use, so the task is waiting for them. Without their record,
             // it would start with empty volumes.
             if let Some(user) = user.filter(|_| !names.is_disjoint(&ledger.mounted_volumes(&key))) {
-                let message = format_args!("{user} still needs {}", shown(&of));
+                let message = format_args!("{user} still needs {}", describe_selector(&of));
                 let hint = format!(
                     "stop it first with `covey stop {user}`, or run it without its data: covey volume start-empty {key}"
                 );
@@ -123,7 +125,7 @@ impl<'a> Removal<'a> {
             recorded = (!names.is_empty()).then_some((record.copy.node, names));
         }
         if answers.found.is_empty() && recorded.is_none() {
-            return Err(nothing(&of, on, &answers.missing));
+            return Err(no_volumes_error(&of, on, &answers.missing));
         }
         let outside_cell =
             ledger.volumes.get(&key).filter(|record| !ledger.roster.contains_key(&record.copy.node));
@@ -147,7 +149,8 @@ impl<'a> Removal<'a> {
             cx.record(of_job("volume_removed", &self.of.job, text));
         }
         if let Some((node, why)) = done.missing.first() {
-            let message = format!("it is not known whether {} was removed: {node}: {why}", shown(&self.of));
+            let message =
+                format!("it is not known whether {} was removed: {node}: {why}", describe_selector(&self.of));
             let hint = Some("covey volume ls shows what is left; repeat the command to delete it");
             return Err(Refusal::new(ErrorCode::Unreachable, message, hint));
         }
@@ -232,14 +235,14 @@ async fn ask(
     let patience = if remove { DELETE_TIMEOUT } else { SEARCH_TIMEOUT };
     let mut asked = cell.peers.ask_each(alive, &PeerRequest::Volumes { of: of.clone(), remove }, patience);
     if nodes.contains(&me) {
-        answers.found.push((me, here(services, of, remove).await?));
+        answers.found.push((me, find_or_remove_local(services, of, remove).await?));
     }
     while let Some((node, answer)) = asked.next().await {
         match answer {
             Ok(PeerResponse::Volumes(found)) => answers.found.push((node, found)),
             Ok(_) => answers.missing.push((cell.name(node), "unexpected response".into())),
             Err(crate::peers::AskError::Refused { refusal, .. }) => return Err(refusal),
-            Err(error) => answers.missing.push((cell.name(node), error.of_it())),
+            Err(error) => answers.missing.push((cell.name(node), error.without_node_name())),
         }
     }
     answers.found.sort_by_key(|(node, _)| *node);
@@ -247,7 +250,7 @@ async fn ask(
 }
 
 /// Finds the volumes on this node. With `remove`, removes them and returns the removed ones.
-pub(super) async fn here(
+pub(super) async fn find_or_remove_local(
     services: &Services,
     of: &VolumeSelector,
     remove: bool,
@@ -302,14 +305,14 @@ pub(super) fn for_client(refusal: Refusal) -> Refusal {
     }
 }
 
-fn shown(of: &VolumeSelector) -> String {
+fn describe_selector(of: &VolumeSelector) -> String {
     match &of.name {
         Some(name) => format!("volume {name} of {}/{}", of.job, of.index),
         None => format!("the volumes of {}/{}", of.job, of.index),
     }
 }
 
-fn nothing(of: &VolumeSelector, on: Option<&str>, missing: &[(String, String)]) -> Refusal {
+fn no_volumes_error(of: &VolumeSelector, on: Option<&str>, missing: &[(String, String)]) -> Refusal {
     let VolumeSelector { job, index, .. } = of;
     let what = of.name.as_ref().map_or_else(|| "no volumes".to_string(), |name| format!("no volume {name}"));
     let place = on.map_or_else(|| "any node".to_string(), str::to_owned);

@@ -17,7 +17,7 @@ use wire::{
 use super::{
     Answered, Context, Services,
     encoded::Encoded,
-    forward::{CHANGE_TIMEOUT, ForwardError, ForwardedResponse, Tried, another, pass, redirect},
+    forward::{CHANGE_TIMEOUT, ForwardError, ForwardedResponse, Tried, pass, redirect, wait_for_new_placer},
     gather::as_placer,
     invalid,
     read::Read,
@@ -136,7 +136,7 @@ pub(super) async fn watch(cx: &Context<'_>, job: &JobKey, out: &mut Sink<'_, Job
                     Err(ForwardError::Refused(refusal)) => return Err(refusal.into()),
                     Err(failed) => break failed,
                 },
-                () = another(cell, known, node) => break ForwardError::Broken("another node is now the placer".into()),
+                () = wait_for_new_placer(cell, known, node) => break ForwardError::Broken("another node is now the placer".into()),
                 () = sleep_until(give_up), if node.is_none() => return Err(tried.no_quorum(cx.cell).into()),
             };
             without = None;

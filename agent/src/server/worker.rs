@@ -154,17 +154,17 @@ async fn demotion(cx: &Context<'_>, node: NodeId) -> Result<WorkerStep, ForwardE
         return Ok(WorkerStep::GiveUpVote);
     }
     // Check for obstacles before the node loses its vote.
-    with_tasks(cx.services, node).await?;
+    demotion_step(cx.services, node).await?;
     if cell.full_nodes_alive().iter().all(|other| *other == node) {
         let message = format_args!("{} is the only full node that is alive", cell.name(node));
         return Err(Refusal::conflict(message, "first add a node, or run `covey node promote NODE`").into());
     }
     // This also prevents the node from being chosen as a voter again.
     give_up_vote(cx, node, Command::Worker(node, WorkerStep::GiveUpVote)).await?;
-    with_tasks(cx.services, node).await
+    demotion_step(cx.services, node).await
 }
 
-async fn with_tasks(services: &Services, node: NodeId) -> Result<WorkerStep, ForwardError> {
+async fn demotion_step(services: &Services, node: NodeId) -> Result<WorkerStep, ForwardError> {
     gather::catch_up(services).await;
     let name = services.cell.name(node);
     match services.placer.read(move |core| core.demotion(node)).await.flatten() {

@@ -49,7 +49,8 @@ pub(super) async fn fetch(
 
 async fn fetch_from(cell: &Cell, binaries: &Binaries, node: NodeId, binary: &Binary) -> Result<(), String> {
     let asked = async {
-        let mut stream = cell.peers.open(node, StreamKind::PeerRequest).await.map_err(|why| why.of_it())?;
+        let mut stream =
+            cell.peers.open(node, StreamKind::PeerRequest).await.map_err(|why| why.without_node_name())?;
         let request = PeerRequest::Upgrade(UpgradeRequest::Binary { digest: binary.digest.clone() });
         stream.write(&request).await.map_err(|why| why.to_string())?;
         match stream.read().await.map_err(|why| why.to_string())? {

@@ -114,7 +114,7 @@ async fn two(age: Duration) -> (Node, Node) {
     let two = Node::start(temp, &dir, second).await;
     one.sees(&two);
     two.sees(&one);
-    two.cell.heard(Acting { node: one.peer.id, activation: Activation { cell: 1, index: 4 } });
+    two.cell.record_placer(Acting { node: one.peer.id, activation: Activation { cell: 1, index: 4 } });
     (one, two)
 }
 
@@ -139,7 +139,7 @@ async fn an_old_certificate_is_renewed_by_a_voter() {
         "n1",
         SystemTime::now() - NODE_CERTIFICATE_LIFETIME * 2,
     );
-    one.held.renewed(old.unwrap()).unwrap();
+    one.held.store_certificate(old.unwrap()).unwrap();
     one.seen.send_replace(BTreeMap::new());
     certificates::renew_if_due(&one.cell, &one.held).await.unwrap();
     assert!(one.until() > SystemTime::now() + NODE_CERTIFICATE_LIFETIME / 2);

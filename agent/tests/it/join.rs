@@ -181,7 +181,7 @@ async fn a_node_whose_clock_is_before_the_certificates_of_the_cell_is_told_to_se
     let key = Key::from_pem(&founder.held.identity().key).unwrap();
     let tomorrow = SystemTime::now() + Duration::from_secs(86_400);
     let certificate = founder.authority().issue(key.public(), "n1", tomorrow).unwrap();
-    let credentials = founder.held.renewed(certificate).unwrap();
+    let credentials = founder.held.store_certificate(certificate).unwrap();
     let (member, _events) = Transport::bind("127.0.0.1:0".parse().unwrap(), &credentials).unwrap();
     let (_temp, dir) = dir();
     let error = enter(&dir, &[member.local_addr().unwrap().to_string()], &token, "n2").await.unwrap_err();
@@ -224,10 +224,10 @@ async fn a_member_whose_certificate_expired_comes_back() {
     let long_ago = SystemTime::now() - NODE_CERTIFICATE_LIFETIME * 3;
     let old = founder.authority().issue(key.public(), "n2", long_ago).unwrap();
     let held = IdentityHandle::new(&dir, node.clone()).unwrap();
-    let credentials = held.renewed(old).unwrap();
+    let credentials = held.store_certificate(old).unwrap();
     assert!(credentials.validity().unwrap().1 < SystemTime::now());
     let (renewed, _) = join::come_back(&held.identity(), &founder.at()).await.unwrap();
-    let (from, until) = held.renewed(renewed).unwrap().validity().unwrap();
+    let (from, until) = held.store_certificate(renewed).unwrap().validity().unwrap();
     assert!(from < SystemTime::now() && until > SystemTime::now() + NODE_CERTIFICATE_LIFETIME / 2);
     // Also by a token, as anybody else, under its own name and id; this one may be used up by others.
     let again = founder.token(Role::Node, None, 1).await;
@@ -238,8 +238,8 @@ async fn a_member_whose_certificate_expired_comes_back() {
     founder.propose(Command::Remove { node: node.node, proof: None }).await;
     let error = join::come_back(&held.identity(), &founder.at()).await.unwrap_err();
     let JoinError::Removed { proof } = error else { panic!("{error}") };
-    assert!(!held.keep_removal("00").unwrap() && held.keep_removal(&proof).unwrap());
-    assert!(!held.keep_removal(&proof).unwrap(), "it is known");
+    assert!(!held.store_removal_proof("00").unwrap() && held.store_removal_proof(&proof).unwrap());
+    assert!(!held.store_removal_proof(&proof).unwrap(), "it is known");
     assert_eq!(Identity::read(&dir).unwrap().unwrap().removed, Some(proof));
 }
 

@@ -72,7 +72,7 @@ impl<'a> Project<'a> {
     }
 
     /// Adds a note for each key of a map that is not in `known`.
-    fn name_others(&mut self, what: &str, node: &Node, known: &[&str]) -> Result {
+    fn note_unknown_keys(&mut self, what: &str, node: &Node, known: &[&str]) -> Result {
         for (key, node) in node.keys()?.filter(|(key, _)| !known.contains(key)) {
             self.note(&node.at, format!("`{what}.{key}` has no effect here"));
         }
@@ -167,7 +167,7 @@ impl<'a> Service<'a> {
             }
             "volumes" => node.items()?.iter().try_for_each(|item| self.mount(item, project))?,
             "tmpfs" => node.items()?.iter().try_for_each(|item| self.tmpfs(item, project))?,
-            "shm_size" => self.in_memory("/dev/shm", Some(units::size(node)?), at),
+            "shm_size" => self.mount_tmpfs("/dev/shm", Some(units::size(node)?), at),
             "secrets" | "configs" => {
                 node.items()?.iter().try_for_each(|item| self.file(key, item, project))?
             }
@@ -183,7 +183,7 @@ impl<'a> Service<'a> {
             "cpus" | "mem_limit" | "pids_limit" => self.limit(key, node)?,
             "gpus" => node.items()?.iter().try_for_each(|item| self.gpu(item))?,
             "platform" => self.platform(node)?,
-            _ => project.notes.extend(unsupported::judge(key, node)?),
+            _ => project.notes.extend(unsupported::check_unsupported_key(key, node)?),
         }
         Ok(())
     }
@@ -246,7 +246,11 @@ impl<'a> Service<'a> {
                     }
                 },
                 Data::Map(_) => self.override_keys(path, node)?,
-                _ => self.set(path, plain(node, path.contains(&"env") || path.contains(&"labels")), &node.at),
+                _ => self.set(
+                    path,
+                    to_json_value(node, path.contains(&"env") || path.contains(&"labels")),
+                    &node.at,
+                ),
             }
             path.pop();
         }
@@ -303,7 +307,7 @@ impl<'a> Service<'a> {
                 return node.at.refuse(format!("covey cannot build with `{key}`"), hint);
             }
         }
-        project.name_others("build", node, &["context", "dockerfile", "target", "args"])?;
+        project.note_unknown_keys("build", node, &["context", "dockerfile", "target", "args"])?;
         let context = node.text_of("context")?.unwrap_or(".");
         let is_url = context.contains("://") || context.starts_with("git@");
         let at = &node.get("context").unwrap_or(node).at;
@@ -330,7 +334,7 @@ impl<'a> Service<'a> {
 
     fn depends_on(&mut self, node: &'a Node, project: &mut Project<'_>) -> Result {
         for (service, need) in node.entries()? {
-            project.name_others("depends_on", need, &["condition", "required"])?;
+            project.note_unknown_keys("depends_on", need, &["condition", "required"])?;
             let condition = match need.text_of("condition")? {
                 None | Some("service_started") => "started",
                 Some("service_healthy") => "ready",
@@ -349,16 +353,16 @@ impl<'a> Service<'a> {
 
 /// Converts an `x-covey` value to JSON. Scalars and list items that look like numbers or booleans get those
 /// types, unless `as_text` is set.
-fn plain(node: &Node, as_text: bool) -> Value {
+fn to_json_value(node: &Node, as_text: bool) -> Value {
     match &node.data {
         Data::Null => Value::Null,
         Data::Text(text) => match text.parse() {
             Ok(typed @ (Value::Number(_) | Value::Bool(_))) if !as_text => typed,
             _ => text.as_str().into(),
         },
-        Data::List(items) => items.iter().map(|item| plain(item, as_text)).collect(),
+        Data::List(items) => items.iter().map(|item| to_json_value(item, as_text)).collect(),
         Data::Map(entries) => {
-            entries.iter().map(|(key, node)| (key.clone(), plain(node, key == "mode"))).collect()
+            entries.iter().map(|(key, node)| (key.clone(), to_json_value(node, key == "mode"))).collect()
         }
     }
 }

@@ -213,7 +213,7 @@ fn order(services: &mut [Service<'_>], _: &mut Project<'_>) -> Result {
     for first in 0..services.len() {
         let is_free = |service: &Service<'_>| service.needs.iter().all(|need| done.contains(need.service));
         let Some(next) = services[first..].iter().position(is_free) else {
-            return Err(circle(&services[first..]));
+            return Err(cycle_error(&services[first..]));
         };
         services[first..=first + next].rotate_right(1);
         done.insert(services[first].name);
@@ -222,7 +222,7 @@ fn order(services: &mut [Service<'_>], _: &mut Project<'_>) -> Result {
 }
 
 /// Builds the error for a dependency cycle. Each of `services` must depend on a service in the slice.
-fn circle(services: &[Service<'_>]) -> Message {
+fn cycle_error(services: &[Service<'_>]) -> Message {
     let mut path = Vec::new();
     let mut service = &services[0];
     let mut at = &services[0].node.at;

@@ -87,7 +87,7 @@ pub fn render(
     let _ = child.kill();
     let status = child.wait().map_err(Failed::Start)?;
     let rendered = result.unwrap_or_else(|error| {
-        let (file, start, text) = last_words(&mut errors);
+        let (file, start, text) = read_crash_report(&mut errors);
         let place = sources.files.get(file).map(|file| Place { file: file.name.clone(), start, end: start });
         let message = match error.kind() {
             ErrorKind::QuotaExceeded => format!("this prints more than {} MiB", MAX_OUTPUT_BYTES >> 20),
@@ -149,7 +149,7 @@ fn serve(
 }
 
 /// Returns the child's last position (file number and offset) and its stderr output.
-fn last_words(errors: &mut File) -> (usize, usize, String) {
+fn read_crash_report(errors: &mut File) -> (usize, usize, String) {
     let mut position = [0; Position::BYTES];
     let mut text = String::new();
     // If this fails, the error message merely lacks an exact location.

@@ -1,7 +1,7 @@
 //! Code shared by the verbs that open a stream to a task: exec, cp and port-forward.
 
-mod cp;
-mod exec;
+pub(super) mod cp;
+pub(super) mod exec;
 mod forward;
 pub(super) mod terminal;
 

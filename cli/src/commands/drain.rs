@@ -43,11 +43,11 @@ pub(super) async fn drain(args: cell::Drain, session: &Session) -> Result<(), Fa
         move_volumes_off(&node, &mut tried, session).await?;
     }
     if !wait {
-        return session.out.print(&answer, |done| begun(done, false));
+        return session.out.print(&answer, |done| drain_started_text(done, false));
     }
     let done: Drained = document::read(&answer)?;
     if !session.out.is_json() {
-        say!("{}", begun(&done, true).trim_end());
+        say!("{}", drain_started_text(&done, true).trim_end());
     }
     let name = printable(&done.name);
     let display = Display::new();
@@ -107,7 +107,7 @@ pub(super) async fn undrain(node: String, session: &Session) -> Result<(), Failu
     })
 }
 
-fn begun(done: &Drained, waits: bool) -> String {
+fn drain_started_text(done: &Drained, waits: bool) -> String {
     let name = printable(&done.name);
     let mut text = match done.changed {
         true => {

@@ -144,9 +144,10 @@ async fn set_up(
     let config = agent::configure(options, None)?;
     let found = offline::node_in(&config.data).map_err(Box::new)?;
     let session = Session::new(Endpoint::Socket(SOCKET.into()), false)?;
-    let waits = async || service::answers() && is_not_started(&session.ask(calls::ShowCell {}).await);
+    let waits =
+        async || service::agent_is_listening() && is_not_started(&session.ask(calls::ShowCell {}).await);
     let is_marked = config.data.join(MARK).exists();
-    let runs = service::answers() && !(is_marked && waits().await);
+    let runs = service::agent_is_listening() && !(is_marked && waits().await);
     if runs && (!is_marked || found.is_none()) {
         let message = format_args!("`covey dev`, or an agent that was set up by hand, answers on {SOCKET}");
         return Err(conflict(message, service::TAKE_OVER));
@@ -238,7 +239,7 @@ async fn wait_until_ready(
     let begun = Instant::now();
     let mut is_told = false;
     let why = loop {
-        if service::answers() {
+        if service::agent_is_listening() {
             // Errors are expected while the agent starts.
             let list = session.ask(calls::ListNodes {}).await;
             if is_not_started(&list) {

@@ -56,7 +56,7 @@ async fn print_logs(target: Target, options: LogOptions<'_>, session: &Session) 
             .await
             .map(|()| Coverage::default());
     }
-    let (job, indexes, coverage) = with_tasks(job, session).await?;
+    let (job, indexes, coverage) = resolve_job_tasks(job, session).await?;
     freeze::note(session);
     let count = indexes.len() as u32;
     if options.follow && count > MAX_FOLLOWED {
@@ -71,7 +71,10 @@ async fn print_logs(target: Target, options: LogOptions<'_>, session: &Session) 
 }
 
 /// Returns the job (or its newest scheduled run), its task indexes, and the coverage of the response.
-async fn with_tasks(mut job: JobName, session: &Session) -> Result<(JobName, Vec<u32>, Coverage), Failure> {
+async fn resolve_job_tasks(
+    mut job: JobName,
+    session: &Session,
+) -> Result<(JobName, Vec<u32>, Coverage), Failure> {
     let mut details: JobDetails = session.read(calls::ShowJob { job: job.clone() }).await?;
     if let Some(mut schedule) = details.schedule {
         let none = || {

@@ -73,7 +73,7 @@ pub(super) async fn once(args: args::Run, session: &Session) -> Result<(), Failu
     };
     session.ask(call).await?;
     let log = Collected::default();
-    let ended = match attend(&task, &log, &mut signals, session).await {
+    let ended = match follow_until_exit(&task, &log, &mut signals, session).await {
         Ok(()) => result(&task, log, session).await,
         // After a signal the task may not have ended. The document has its output so far.
         Err(signal @ Failure::CommandExited(_)) if session.out.is_json() => {
@@ -111,7 +111,7 @@ fn one_task(name: &str, image: &str, command: &[String]) -> Value {
 
 /// Prints the output until the task has ended; with `--json`, collects it in `log`. The first signal stops the task, the second one
 /// ends the command at once.
-async fn attend(
+async fn follow_until_exit(
     task: &TaskName,
     log: &Collected,
     signals: &mut Signals,

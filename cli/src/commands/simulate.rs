@@ -1,6 +1,6 @@
 //! `covey simulate`: offline simulations.
 
-mod overcommit;
-mod placement;
+pub(super) mod overcommit;
+pub(super) mod placement;
 
 pub(super) use self::{overcommit::overcommit, placement::placement};

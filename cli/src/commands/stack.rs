@@ -50,7 +50,7 @@ pub(super) async fn prepare(
     let owner = request.owner.cloned();
     let places = std::mem::take(&mut converted.places);
     if !dry_run {
-        make_way(&converted, owner.as_ref(), prune, session).await?;
+        stop_predecessors(&converted, owner.as_ref(), prune, session).await?;
     }
     let jobs = configuration::of_stack(converted);
     if !dry_run && !secrets.is_empty() {
@@ -68,7 +68,7 @@ pub(super) async fn prepare(
 
 /// Stops the jobs whose data a renamed service takes over. They must stop first, because they may also hold
 /// its ports.
-async fn make_way(
+async fn stop_predecessors(
     converted: &Converted,
     owner: Option<&String>,
     prune: bool,

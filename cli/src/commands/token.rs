@@ -32,7 +32,7 @@ pub(super) async fn token(args: cell::Token, session: &Session) -> Result<(), Fa
     let call = |hash| calls::CreateToken { hash, role, name: args.name, uses, ttl_ms };
     let (token, made) = create(call, session).await?;
     if !session.out.is_json() && stderr().is_terminal() {
-        say!("{}", how(role, &made, &token));
+        say!("{}", usage_instructions(role, &made, &token));
     }
     if let Some(name) = made.name.as_deref().filter(|_| made.is_team).map(printable) {
         say!("covey: warning: `{name}` is a team: whoever logs in with this token owns its jobs and volumes");
@@ -52,7 +52,7 @@ pub(super) async fn create<C: calls::Declaration<Response = documents::cell::Tok
 }
 
 /// Returns instructions for using the token.
-fn how(role: Role, made: &documents::cell::Token, token: &str) -> String {
+fn usage_instructions(role: Role, made: &documents::cell::Token, token: &str) -> String {
     let uses = made.uses;
     let expires = printable(&made.expires);
     let whom = match (role, uses) {

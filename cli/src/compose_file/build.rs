@@ -8,7 +8,7 @@ use std::{
 
 use compose::{Build, Job, Stack};
 
-use super::{at, send_image};
+use super::{error_at, send_image};
 use crate::{failure::Failure, output::printable, session::Session};
 
 /// The supported builders, each with the arguments of a command that tests whether it is usable.
@@ -16,7 +16,7 @@ const BUILDERS: [(&str, &[&str]); 3] =
     [("docker", &["info"]), ("podman", &["info"]), ("buildctl", &["debug", "workers"])];
 
 /// Builds and loads the images of all services with `build`.
-pub(super) async fn all(stack: &Stack, session: &Session) -> Result<(), Failure> {
+pub(super) async fn build_images(stack: &Stack, session: &Session) -> Result<(), Failure> {
     let mut builds: Vec<(&Job, &Build)> =
         stack.jobs.iter().filter_map(|job| Some((job, job.build.as_ref()?))).collect();
     builds.sort_by_key(|(job, _)| &job.image);
@@ -24,7 +24,7 @@ pub(super) async fn all(stack: &Stack, session: &Session) -> Result<(), Failure>
     let Some((first, _)) = builds.first() else { return Ok(()) };
     let failed = |job: &Job, why: String, hint: &str| {
         let message = format!("cannot build the image {}: {why}", job.image);
-        Failure::from(at(job.place_of_image(), message, Some(hint.to_owned())))
+        Failure::from(error_at(job.place_of_image(), message, Some(hint.to_owned())))
     };
     let way = "or push the image to a registry, and replace `build` by `image`";
     let works = |(program, args): &(&str, &[&str])| {

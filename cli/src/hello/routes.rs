@@ -103,8 +103,8 @@ pub(super) async fn answer(state: Arc<State>, request: Request<Incoming>) -> Res
         "/alloc" => alloc(state.clone(), query).await,
         "/log" => log(state.clone(), query).await,
         "/sleep" => sleep(query).await,
-        "/fail" => Ok(fall_ill(&state, FAILING, "health fails from now on\n")),
-        "/hang" => Ok(fall_ill(&state, HANGING, "health hangs from now on\n")),
+        "/fail" => Ok(set_health(&state, FAILING, "health fails from now on\n")),
+        "/hang" => Ok(set_health(&state, HANGING, "health hangs from now on\n")),
         "/exit" => exit(&state, query),
         path => Ok(with_status(StatusCode::NOT_FOUND, format!("hello knows no {path}\n"))),
     };
@@ -146,7 +146,7 @@ async fn until_end(state: &State, said: &str) -> Answer {
     with_status(StatusCode::SERVICE_UNAVAILABLE, said.to_owned())
 }
 
-fn fall_ill(state: &State, health: u8, said: &str) -> Answer {
+fn set_health(state: &State, health: u8, said: &str) -> Answer {
     state.health.store(health, Ordering::Relaxed);
     text(said.to_owned())
 }
@@ -282,7 +282,7 @@ fn work(query: Query) -> Result<Answer, String> {
 async fn alloc(state: Arc<State>, query: Query<'_>) -> Result<Answer, String> {
     let mib: usize = query.number("mib", None)?;
     // Writing to the memory can take long under memory pressure, and health checks must be answered meanwhile.
-    aside(move || {
+    respond_blocking(move || {
         // Copying whole pages is fast in an unoptimised build too, unlike filling byte by byte.
         let page = [1u8; 4096];
         for _ in 0..mib {
@@ -317,7 +317,7 @@ fn write(query: Query) -> Result<Answer, String> {
 async fn hide(state: Arc<State>, query: Query<'_>) -> Result<Answer, String> {
     let mib = query.number("mib", None)?;
     let at = query.given("at").unwrap_or("/dev/shm").to_owned();
-    aside(move || {
+    respond_blocking(move || {
         let file =
             antagonist::hide(mib, &at).map_err(|why| format!("cannot write {mib} MiB in {at}: {why}"))?;
         state.hidden.lock().unwrap_or_else(PoisonError::into_inner).push(file);
@@ -328,7 +328,7 @@ async fn hide(state: Arc<State>, query: Query<'_>) -> Result<Answer, String> {
 
 /// Closes all files of `/hide`, which frees their memory.
 async fn reveal(state: Arc<State>) -> Result<Answer, String> {
-    aside(move || {
+    respond_blocking(move || {
         let files = std::mem::take(&mut *state.hidden.lock().unwrap_or_else(PoisonError::into_inner));
         Ok(format!("{} files given back\n", files.len()))
     })
@@ -338,7 +338,7 @@ async fn reveal(state: Arc<State>) -> Result<Answer, String> {
 /// Writes exactly `bytes` bytes to stdout, as numbered lines. The numbers continue over requests.
 async fn log(state: Arc<State>, query: Query<'_>) -> Result<Answer, String> {
     let bytes: usize = query.number("bytes", None)?;
-    aside(move || {
+    respond_blocking(move || {
         let mut rest = bytes;
         while rest > 0 {
             let number = state.log_lines.fetch_add(1, Ordering::Relaxed) + 1;
@@ -368,7 +368,9 @@ fn exit(state: &State, query: Query) -> Result<Answer, String> {
 }
 
 /// Runs blocking work on another thread.
-async fn aside(work: impl FnOnce() -> Result<String, String> + Send + 'static) -> Result<Answer, String> {
+async fn respond_blocking(
+    work: impl FnOnce() -> Result<String, String> + Send + 'static,
+) -> Result<Answer, String> {
     tokio::task::spawn_blocking(work).await.map_err(|why| why.to_string())?.map(text)
 }
 

@@ -26,17 +26,17 @@ pub(crate) fn nodes(list: &List<Node>, wide: bool) -> String {
         })
         .column("ROLE", |node| role(node.placer, node.voter, node.worker))
         .column_if(wide, "ADDRESS", |node| optional(node.addr.as_ref()))
-        .column(">TASKS", figure(|node| text(node.tasks)));
+        .column(">TASKS", unless_gone(|node| text(node.tasks)));
     for (name, resource, unit) in RESOURCES {
         let amount = |of: &Resources| amount(of, resource, unit);
         let capacity = |node: &Node| node.capacity.as_ref().map_or(0, |capacity| capacity.get(resource));
         let used = |node: &Node| format!("{} of {}", amount(&node.usage), unit(capacity(node)));
         table = table
-            .column(&format!(">{name} USED"), figure(used))
-            .column_if(wide, ">RESERVED", figure(|node| amount(&node.reserved)))
-            .column_if(wide, ">PEAK", figure(|node| optional(node.predicted.as_ref().map(amount))))
-            .column_if(wide, ">LIMITS", figure(|node| unit(node.limits.get(resource))))
-            .column(">AVAILABLE", figure(|node| amount(&node.available.non_prod)));
+            .column(&format!(">{name} USED"), unless_gone(used))
+            .column_if(wide, ">RESERVED", unless_gone(|node| amount(&node.reserved)))
+            .column_if(wide, ">PEAK", unless_gone(|node| optional(node.predicted.as_ref().map(amount))))
+            .column_if(wide, ">LIMITS", unless_gone(|node| unit(node.limits.get(resource))))
+            .column(">AVAILABLE", unless_gone(|node| amount(&node.available.non_prod)));
     }
     let table = table.column("VERSION", |node| optional(node.version.as_ref())).column("LABELS", labels);
     let kept = if wide { kept_free(&list.items) } else { String::new() };
@@ -87,7 +87,7 @@ fn kept_free(nodes: &[Node]) -> String {
 }
 
 /// Wraps a cell so that it shows `-` for a node that is gone, whose last reported values are stale.
-fn figure(cell: impl Fn(&Node) -> String) -> impl Fn(&Node) -> String {
+fn unless_gone(cell: impl Fn(&Node) -> String) -> impl Fn(&Node) -> String {
     move |node| if node.state.is(NodeState::Gone) { "-".to_owned() } else { cell(node) }
 }
 

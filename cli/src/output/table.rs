@@ -110,7 +110,7 @@ fn lay_out(mut columns: Vec<Column>, styles: &[RowStyle], narrow: bool) -> Strin
     if narrow && let Some((last, others)) = columns.split_last_mut() {
         let taken = others.iter().map(|column| column.width() + usize::from(GAP)).sum();
         let most = WIDTH.saturating_sub(taken).max(MIN_LAST);
-        last.cells.iter_mut().for_each(|cell| *cell = clause(cell, most));
+        last.cells.iter_mut().for_each(|cell| *cell = truncate_at_clause(cell, most));
     }
     let mut inner = comfy_table::Table::new();
     inner.load_style(TableStyle::new()).set_content_arrangement(ContentArrangement::Disabled);
@@ -127,7 +127,7 @@ fn lay_out(mut columns: Vec<Column>, styles: &[RowStyle], narrow: bool) -> Strin
 }
 
 /// Cuts a text to `most` characters, if possible at the end of a clause or word. `…` marks that there is more.
-fn clause(text: &str, most: usize) -> String {
+fn truncate_at_clause(text: &str, most: usize) -> String {
     if text.chars().count() <= most {
         return text.to_owned();
     }
@@ -162,10 +162,13 @@ mod tests {
 
     #[test]
     fn a_long_text_is_cut_with_a_sign() {
-        assert_eq!(clause("short", 5), "short");
-        assert_eq!(clause("memory: needs 64 GiB; disk: needs 1 TiB", 30), "memory: needs 64 GiB…");
-        assert_eq!(clause("memory: needs 64 GiB, 3 free on n1", 24), "memory: needs 64 GiB…");
-        assert_eq!(clause("ääääääääää", 4), "äää…");
-        assert_eq!(clause("ab", 0), "…");
+        assert_eq!(truncate_at_clause("short", 5), "short");
+        assert_eq!(
+            truncate_at_clause("memory: needs 64 GiB; disk: needs 1 TiB", 30),
+            "memory: needs 64 GiB…"
+        );
+        assert_eq!(truncate_at_clause("memory: needs 64 GiB, 3 free on n1", 24), "memory: needs 64 GiB…");
+        assert_eq!(truncate_at_clause("ääääääääää", 4), "äää…");
+        assert_eq!(truncate_at_clause("ab", 0), "…");
     }
 }

@@ -35,7 +35,7 @@ pub(super) fn task_table<'a>(
     now: SystemTime,
     none: &str,
 ) -> String {
-    let tasks: Vec<_> = tasks.into_iter().map(without_old_figures).collect();
+    let tasks: Vec<_> = tasks.into_iter().map(without_stale_values).collect();
     Table::fitting(tasks.iter().map(Cow::as_ref), wide)
         .style(|task| match (RowStyle::of_task(&task.state), task.healthy) {
             _ if task.stopped => RowStyle::Done,
@@ -57,7 +57,7 @@ pub(super) fn task_table<'a>(
 
 /// All details of one task.
 pub(crate) fn task(task: &Task, now: SystemTime) -> String {
-    let task = &without_old_figures(task);
+    let task = &without_stale_values(task);
     let age = task.since.as_ref().map(|_| format!(", {}", since(task, now))).unwrap_or_default();
     let mut rows = vec![
         ("state", state(task) + &age),
@@ -89,7 +89,7 @@ pub(crate) fn task(task: &Task, now: SystemTime) -> String {
 
 /// Clears the stale values of a task that is lost or on no node. They come from its copy's last report, and
 /// do not describe its current state.
-fn without_old_figures(task: &Task) -> Cow<'_, Task> {
+fn without_stale_values(task: &Task) -> Cow<'_, Task> {
     let is_silent = task.state.is(State::Lost) || task.state.is(State::Unknown);
     if !is_silent && !task.state.is(State::Pending) {
         return Cow::Borrowed(task);

@@ -32,7 +32,7 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const STRANGER_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// Accepts connections until the endpoint is closed. Dropping `_events` at that point notifies the receiver.
-pub(super) async fn all(transport: Transport, _events: mpsc::Sender<Event>) {
+pub(super) async fn accept_connections(transport: Transport, _events: mpsc::Sender<Event>) {
     let begun = Instant::now();
     let handshakes = Arc::new(Mutex::new(Handshakes::default()));
     let limit = Arc::new(Mutex::new(AttemptLimit::default()));
@@ -74,15 +74,15 @@ pub(super) async fn all(transport: Transport, _events: mpsc::Sender<Event>) {
                         transport.send_event(Event::Refused { from, why: Refused::DuplicateNode }).await;
                     } else {
                         transport.shared.links.add(node, connection.clone(), false);
-                        member(transport, node, issuer, connection).await;
+                        serve_member(transport, node, issuer, connection).await;
                     }
                 }
                 Ok((connection, Some((issuer, CertificateIdentity::Principal(who))))) => {
-                    principal(transport, who, issuer, connection).await
+                    serve_principal(transport, who, issuer, connection).await
                 }
                 Ok((connection, None)) => {
                     let permit = handshakes.lock().admit_stranger(from.ip().to_canonical(), begun.elapsed());
-                    stranger(&transport, connection, permit).await
+                    serve_stranger(&transport, connection, permit).await
                 }
                 Err(why) => transport.send_event(Event::Refused { from, why }).await,
             }
@@ -147,7 +147,7 @@ pub(super) fn certificate(connection: &Connection) -> Option<CertificateDer<'sta
 
 /// Serves an incoming or outgoing connection with a member until it ends or the member is removed. `issuer`
 /// is the authority that signed the member's certificate.
-pub(super) async fn member(transport: Transport, node: NodeId, issuer: CellId, connection: Connection) {
+pub(super) async fn serve_member(transport: Transport, node: NodeId, issuer: CellId, connection: Connection) {
     connection.set_receive_window(VarInt::from_u32(MEMBER_WINDOW_BYTES));
     tokio::select! {
         biased;
@@ -179,7 +179,7 @@ async fn serve(transport: &Transport, node: NodeId, connection: &Connection) {
                     let transport = transport.clone();
                     let from = connection.remote_address();
                     tokio::spawn(async move {
-                        let event = match first_byte(send, recv, |kind| kind != StreamKind::Join).await {
+                        let event = match read_stream_kind(send, recv, |kind| kind != StreamKind::Join).await {
                             Ok((kind, stream)) => Event::Stream { from: node, kind, stream },
                             Err(why) => Event::Refused { from, why },
                         };
@@ -193,7 +193,7 @@ async fn serve(transport: &Transport, node: NodeId, connection: &Connection) {
 }
 
 /// Serves a principal's connection until its certificate expires. Only requests are allowed.
-async fn principal(transport: Transport, who: Principal, issuer: CellId, connection: Connection) {
+async fn serve_principal(transport: Transport, who: Principal, issuer: CellId, connection: Connection) {
     let from = connection.remote_address();
     let Some(_one) = transport.shared.open.acquire(&who) else {
         let why = format!("too many connections: a user may have {}", connection_limit::MAX_PER_PRINCIPAL);
@@ -235,7 +235,7 @@ async fn requests(transport: &Transport, (who, key): (Principal, String), connec
         let who = who.clone();
         let key = key.clone();
         tokio::spawn(async move {
-            let event = match first_byte(send, recv, |kind| kind == StreamKind::Request).await {
+            let event = match read_stream_kind(send, recv, |kind| kind == StreamKind::Request).await {
                 Ok((_, stream)) => Event::Request { from: who, key, stream },
                 Err(why) => Event::Refused { from, why },
             };
@@ -252,7 +252,7 @@ async fn drop_datagrams(connection: &Connection) {
 
 /// Serves a client without a certificate until it has received its response, or until another client needs
 /// its slot.
-async fn stranger(transport: &Transport, connection: Connection, permit: Option<Permit>) {
+async fn serve_stranger(transport: &Transport, connection: Connection, permit: Option<Permit>) {
     let give_way =
         || CloseCode::RateLimited.close(&connection, "too many clients are joining at once: try again");
     let Some(permit) = permit else { return give_way() };
@@ -274,7 +274,7 @@ async fn join_request(transport: &Transport, connection: &Connection) {
     connection.set_max_concurrent_bi_streams(VarInt::from_u32(1));
     let from = connection.remote_address();
     let opened = match timeout(HANDSHAKE_TIMEOUT, connection.accept_bi()).await {
-        Ok(Ok((send, recv))) => first_byte(send, recv, |_| true).await,
+        Ok(Ok((send, recv))) => read_stream_kind(send, recv, |_| true).await,
         Ok(Err(_)) => return,
         Err(_) => Err(Refused::Silent),
     };
@@ -296,7 +296,7 @@ async fn join_request(transport: &Transport, connection: &Connection) {
     transport.send_event(event).await;
 }
 
-async fn first_byte(
+async fn read_stream_kind(
     send: SendStream,
     recv: RecvStream,
     is_allowed: fn(StreamKind) -> bool,

@@ -85,7 +85,7 @@ impl Places {
 
     fn take(&mut self, from: IpAddr, most: usize, now: Duration) -> Option<Permit> {
         if self.taken().len() >= most {
-            self.0.remove(self.giving_way(from, now)?);
+            self.0.remove(self.slot_to_evict(from, now)?);
         }
         let (holder, permit) = oneshot::channel();
         self.0.push(Place { from, since: now, holder });
@@ -95,7 +95,7 @@ impl Places {
     /// Picks the slot to free for a new client: the oldest slot of the network that holds the most. It is
     /// only freed if its client is slow, or if that network would still hold at least as many slots as the
     /// new client's network.
-    fn giving_way(&self, from: IpAddr, now: Duration) -> Option<usize> {
+    fn slot_to_evict(&self, from: IpAddr, now: Duration) -> Option<usize> {
         let mut networks = BTreeMap::<IpAddr, (usize, Reverse<usize>)>::new();
         for (at, place) in self.0.iter().enumerate() {
             networks.entry(network(place.from)).or_insert((0, Reverse(at))).0 += 1;

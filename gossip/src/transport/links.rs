@@ -64,8 +64,9 @@ impl Links {
     /// epoch.
     pub(super) fn get(&self, to: &Peer) -> Option<Connection> {
         let table = self.table.lock();
-        let open =
-            |link: &&Link| is_open(&link.connection) && same(link.connection.remote_address(), to.addr);
+        let open = |link: &&Link| {
+            is_open(&link.connection) && is_same_address(link.connection.remote_address(), to.addr)
+        };
         let link = match to.known_id() {
             Some(node) => table.links.get(&node).filter(open),
             None => table.links.values().find(open),
@@ -81,7 +82,7 @@ impl Links {
     /// Uses `connection` from now on. If both sides have just connected to each other, both keep the connection that
     /// the smaller id opened. The other one ends by its idle timeout or by `forget`, since it may be in use.
     pub(super) fn add(&self, node: NodeId, connection: Connection, dialled: bool) {
-        let is_worker = super::workers::leads_to_worker(&connection);
+        let is_worker = super::workers::peer_is_worker(&connection);
         let mut table = self.table.lock();
         match is_worker {
             true => table.workers.insert(node),
@@ -103,7 +104,7 @@ impl Links {
         if is_open(&link.connection)
             && link.since.elapsed() < SIMULTANEOUS_DIAL_WINDOW
             && link.dialled != dialled
-            && same(link.connection.remote_address(), connection.remote_address())
+            && is_same_address(link.connection.remote_address(), connection.remote_address())
             && link.dialled == (self.me < node)
         {
             return link.add_other(connection);
@@ -147,6 +148,6 @@ fn is_open(connection: &Connection) -> bool {
 }
 
 /// Compares addresses in canonical form, because a dual-stack socket reports IPv4 addresses as IPv6.
-fn same(a: SocketAddr, b: SocketAddr) -> bool {
+fn is_same_address(a: SocketAddr, b: SocketAddr) -> bool {
     a.ip().to_canonical() == b.ip().to_canonical() && a.port() == b.port()
 }

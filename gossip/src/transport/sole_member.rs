@@ -19,7 +19,8 @@ const DUPLICATE_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 /// to `cell`.
 pub async fn join(to: SocketAddr, cell: &CellId) -> Result<(Stream, Binding), JoinError> {
     let pinned = Arc::new(Servers::pinned(cell.clone()));
-    let connection = full_node(to, tls::client_config(pinned.clone(), None)?, cell, StreamKind::Join).await;
+    let connection =
+        connect_to_full_node(to, tls::client_config(pinned.clone(), None)?, cell, StreamKind::Join).await;
     let connection = connection.map_err(|error| match (error, pinned.other()) {
         (JoinError::Connect(ConnectError::Lost { to, .. }), Some(other)) => {
             ConnectError::Subject { to, source: other.clone() }.into()
@@ -38,25 +39,25 @@ pub async fn request(
     me: &ClientCredentials,
     take: Option<OnRenewal>,
 ) -> Result<(Stream, Option<Renewals>), JoinError> {
-    let connection = full_node(to, me.client_config()?, &me.cell, StreamKind::Request).await?;
+    let connection = connect_to_full_node(to, me.client_config()?, &me.cell, StreamKind::Request).await?;
     let stream = Stream::open(&connection, to, StreamKind::Request).await?;
     Ok((stream, take.map(|take| Renewals::listen(connection, take))))
 }
 
 /// Connects to `to`. If that node is a worker, follows its redirect to a full node.
-async fn full_node(
+async fn connect_to_full_node(
     to: SocketAddr,
     tls: rustls::ClientConfig,
     cell: &CellId,
     kind: StreamKind,
 ) -> Result<Connection, JoinError> {
-    let connection = alone(to, tls.clone(), cell).await?;
-    if !workers::leads_to_worker(&connection) {
+    let connection = connect_standalone(to, tls.clone(), cell).await?;
+    if !workers::peer_is_worker(&connection) {
         return Ok(connection);
     }
     for other in workers::named_nodes(Stream::open(&connection, to, kind).await?).await {
-        match alone(other, tls.clone(), cell).await {
-            Ok(connection) if !workers::leads_to_worker(&connection) => return Ok(connection),
+        match connect_standalone(other, tls.clone(), cell).await {
+            Ok(connection) if !workers::peer_is_worker(&connection) => return Ok(connection),
             Ok(_) | Err(_) => {}
         }
     }
@@ -64,7 +65,11 @@ async fn full_node(
 }
 
 /// Opens a connection, which ends with the last of its streams.
-async fn alone(to: SocketAddr, tls: rustls::ClientConfig, cell: &CellId) -> Result<Connection, JoinError> {
+async fn connect_standalone(
+    to: SocketAddr,
+    tls: rustls::ClientConfig,
+    cell: &CellId,
+) -> Result<Connection, JoinError> {
     let endpoint = endpoint_for(to)?;
     let mut config = client(tls)?;
     let mut settings = settings();

@@ -70,7 +70,7 @@ impl Stream {
 }
 
 /// Whether the other side has the certificate of a worker.
-pub(super) fn leads_to_worker(connection: &Connection) -> bool {
+pub(super) fn peer_is_worker(connection: &Connection) -> bool {
     accept::certificate(connection).is_some_and(|certificate| is_of_worker(&certificate))
 }
 

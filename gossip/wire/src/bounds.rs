@@ -137,7 +137,7 @@ impl Bounded<usize> for Secret {
 
 impl Bounded<Base64> for Secret {
     fn check(&self, field: &str, limit: Base64) -> Checked {
-        over(field, self.0.trim_end_matches('=').len() * 3 / 4, "bytes", limit.bytes)
+        check_limit(field, self.0.trim_end_matches('=').len() * 3 / 4, "bytes", limit.bytes)
     }
 }
 
@@ -196,7 +196,7 @@ impl Bounded for JobDocument {
 /// Checks the size of a job document and of each string in it. List limits depend on the key, so
 /// `placement::job` checks those during validation.
 pub(crate) fn job_document(document: &Value) -> Checked {
-    over("document", document::text_bytes(document), "bytes", MAX_DOCUMENT_BYTES)?;
+    check_limit("document", document::text_bytes(document), "bytes", MAX_DOCUMENT_BYTES)?;
     texts(&mut vec!["document"], document)
 }
 
@@ -221,7 +221,7 @@ fn texts<'a>(path: &mut Vec<&'a str>, value: &'a Value) -> Checked {
 }
 
 fn text(field: &str, text: &str, most: usize) -> Checked {
-    over(field, text.len(), "bytes", most)
+    check_limit(field, text.len(), "bytes", most)
 }
 
 /// Checks that a list has at most `count` strings of at most `bytes` each.
@@ -236,10 +236,10 @@ fn list<'a>(
 }
 
 pub(crate) fn items(field: &str, length: usize, most: usize) -> Checked {
-    over(field, length, "items", most)
+    check_limit(field, length, "items", most)
 }
 
-pub(crate) fn over(field: &str, length: usize, unit: &'static str, most: usize) -> Checked {
+pub(crate) fn check_limit(field: &str, length: usize, unit: &'static str, most: usize) -> Checked {
     match length > most {
         true => Err(TooLong { field: field.to_string(), length, unit, most }),
         false => Ok(()),

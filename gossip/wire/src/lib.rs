@@ -26,7 +26,7 @@ pub mod http;
 pub mod image;
 mod job_document;
 mod job_name;
-mod job_schema;
+pub mod job_schema;
 pub mod join;
 mod keys;
 pub mod monitoring;

@@ -52,7 +52,7 @@ pub fn image_from_file(store: &Store, path: &Path) -> Result<LoadedImage, Error>
         return Err(Error::NotAFile { path: path.to_owned(), found });
     }
     let exe = File::open(path).map_err(failed)?;
-    check(&exe, path)?;
+    check_static_elf(&exe, path)?;
     let name = path.file_name().and_then(|name| name.to_str()).filter(|name| name.len() <= MAX_NAME_BYTES);
     let name =
         name.ok_or_else(|| Error::NotAFile { path: path.to_owned(), found: "a file with an unusable name" })?;
@@ -90,7 +90,7 @@ const MAX_SEGMENTS: u16 = 256;
 const MAX_PATH_BYTES: u64 = 4096;
 
 /// Check the ELF header (System V ABI, chapter 4) and the program headers.
-fn check(exe: &File, path: &Path) -> Result<(), Error> {
+fn check_static_elf(exe: &File, path: &Path) -> Result<(), Error> {
     let io = |source| Error::Io { path: path.to_owned(), source };
     let path = path.to_owned();
     let mut header = Vec::new();

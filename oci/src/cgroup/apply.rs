@@ -123,8 +123,8 @@ fn set_memory_limit(hierarchy: &Hierarchy, bytes: Option<u64>) -> Result<(), Err
                 write(&with_swap, &text)?;
                 return write(&limit, &text);
             }
-            too_small(first, bytes)?;
-            if swap_counts { too_small(write(&with_swap, &text), bytes) } else { Ok(()) }
+            map_memory_too_small(first, bytes)?;
+            if swap_counts { map_memory_too_small(write(&with_swap, &text), bytes) } else { Ok(()) }
         }
         Hierarchy::V2(dir) => {
             // Kill the whole container, not one of its processes. Since Linux 4.19.
@@ -161,7 +161,7 @@ fn reclaim_to(dir: &Path, limit: u64) -> Result<(), Error> {
     Ok(())
 }
 
-fn too_small(result: Result<(), Error>, limit: Option<u64>) -> Result<(), Error> {
+fn map_memory_too_small(result: Result<(), Error>, limit: Option<u64>) -> Result<(), Error> {
     match (result, limit) {
         (Err(Error::Io { path, source, .. }), Some(limit)) if source.raw_os_error() == Some(libc::EBUSY) => {
             Err(Error::MemoryTooSmall { limit, path, source })

@@ -19,7 +19,7 @@ const LEAF: &str = "main";
 pub(super) fn enter(roots: &mut BTreeMap<String, HierarchyMount>, parent: &Path) -> Option<Warning> {
     let mut exists = false;
     for (key, root) in roots {
-        let Some(dir) = below(&root.mount, parent) else { continue };
+        let Some(dir) = existing_cgroup_dir(&root.mount, parent) else { continue };
         if key == UNIFIED {
             // Move the processes to a leaf, because a cgroup with processes cannot enable controllers for its
             // children.
@@ -41,7 +41,7 @@ pub(super) fn enter(roots: &mut BTreeMap<String, HierarchyMount>, parent: &Path)
 }
 
 /// The directory of a cgroup, if it exists and is not the root.
-fn below(mount: &Path, cgroup: &Path) -> Option<PathBuf> {
+fn existing_cgroup_dir(mount: &Path, cgroup: &Path) -> Option<PathBuf> {
     Some(mount.join(cgroup.strip_prefix("/").unwrap_or(cgroup))).filter(|dir| dir != mount && dir.is_dir())
 }
 

@@ -80,7 +80,7 @@ impl Tree {
             if root.own.ends_with("agent") && root.own.parent().is_some_and(|p| p.ends_with(&name)) {
                 root.own = root.own.ancestors().nth(2).unwrap_or(&root.mount).to_path_buf();
             } else if let Some(above) =
-                root.own.parent().filter(|above| delegated(above)).map(Path::to_path_buf)
+                root.own.parent().filter(|above| is_delegated(above)).map(Path::to_path_buf)
             {
                 // systemd starts the agent in a leaf (`DelegateSubgroup=`), since a cgroup whose children have
                 // controllers cannot have processes. The delegated cgroup is the parent.
@@ -277,7 +277,7 @@ impl Tree {
 }
 
 /// Whether the service manager has delegated a cgroup: systemd marks it by an extended attribute.
-fn delegated(dir: &Path) -> bool {
+fn is_delegated(dir: &Path) -> bool {
     let Ok(path) = CString::new(dir.as_os_str().as_encoded_bytes()) else { return false };
     [c"user.delegate", c"trusted.delegate"].into_iter().any(|name| {
         let mut value = [0_u8; 2];

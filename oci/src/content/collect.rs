@@ -159,7 +159,7 @@ impl Store {
         {
             // Loads and unpackings pin their content under this lock, so nothing that is being created is deleted.
             let state = self.state.lock();
-            let needed = self.needed(in_use, &state)?;
+            let needed = self.referenced_digests(in_use, &state)?;
             let garbage = |digest: &Digest| candidate(digest) && !needed.contains(digest);
             for (digest, path) in entries(&self.blobs())? {
                 if garbage(&digest) {
@@ -179,12 +179,12 @@ impl Store {
             }
         }
         // Deleting a large tree is slow, so it happens without the lock. After a crash, `open` finishes it.
-        collected.layer_bytes = trash.iter().map(|temp| taken(temp.path())).sum();
+        collected.layer_bytes = trash.iter().map(|temp| disk_usage(temp.path())).sum();
         drop(trash);
         Ok(collected)
     }
 
-    fn needed(&self, in_use: &[Digest], state: &State) -> Result<BTreeSet<Digest>, Error> {
+    fn referenced_digests(&self, in_use: &[Digest], state: &State) -> Result<BTreeSet<Digest>, Error> {
         let listing = self.list()?;
         if let Some(error) = listing.unreadable.into_iter().next() {
             return Err(error);
@@ -211,13 +211,14 @@ impl Store {
 }
 
 /// Disk usage of a tree in bytes, without following links.
-fn taken(path: &Path) -> u64 {
+fn disk_usage(path: &Path) -> u64 {
     let Ok(meta) = fs::symlink_metadata(path) else { return 0 };
     let own = meta.blocks() * 512;
     if !meta.is_dir() {
         return own;
     }
-    let below = fs::read_dir(path).map(|entries| entries.flatten().map(|entry| taken(&entry.path())).sum());
+    let below =
+        fs::read_dir(path).map(|entries| entries.flatten().map(|entry| disk_usage(&entry.path())).sum());
     own + below.unwrap_or(0_u64)
 }
 

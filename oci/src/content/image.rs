@@ -79,7 +79,11 @@ impl Store {
 }
 
 /// Checks that the image can run on this machine. Its documents are untrusted input.
-pub(super) fn runs_here(image: &Digest, manifest: &Manifest, config: &ImageConfig) -> Result<(), Error> {
+pub(super) fn check_runs_here(
+    image: &Digest,
+    manifest: &Manifest,
+    config: &ImageConfig,
+) -> Result<(), Error> {
     let image = *image;
     let built_for =
         Platform { architecture: config.architecture.clone(), os: config.os.clone(), variant: None };

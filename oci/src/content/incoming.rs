@@ -3,16 +3,22 @@
 //! The beginning of a large blob stays in `DIR/partial/HEX` after an interruption. The next attempt continues from
 //! there, also after a crash, and from any source.
 
-use std::collections::BTreeSet;
-use std::fs::{File, OpenOptions, TryLockError};
-use std::io::{self, Seek, SeekFrom, Write};
-use std::os::unix::fs::MetadataExt as _;
+use std::{
+    collections::BTreeSet,
+    fs::{File, OpenOptions, TryLockError},
+    io::{self, Seek, SeekFrom, Write},
+    os::unix::fs::MetadataExt as _,
+};
 
-use super::documents::{MAX_DOCUMENT_BYTES, Manifest};
-use super::unpacked::too_little;
-use super::{Error, Flush, Lease, Store, TempPath};
-use crate::digest::{Digest, Hasher};
-use crate::disk;
+use super::{
+    Error, Flush, Lease, Store, TempPath,
+    documents::{MAX_DOCUMENT_BYTES, Manifest},
+    unpacked::out_of_space,
+};
+use crate::{
+    digest::{Digest, Hasher},
+    disk,
+};
 
 /// A blob of an image.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -81,7 +87,7 @@ impl IncomingBlob {
             return Err(self.mismatch(self.blob.digest, received));
         }
         if let Some(room) = disk::room(self.temp.path()).filter(|room| *room < self.size - self.received) {
-            return Err(Error::io("write the blob", self.temp.path())(too_little(room)));
+            return Err(Error::io("write the blob", self.temp.path())(out_of_space(room)));
         }
         let written = self.file.write_all(bytes).and_then(|()| self.hasher.write_all(bytes));
         written.map_err(Error::io("write the blob", self.temp.path()))?;

@@ -4,18 +4,25 @@
 //! directories that exist below it, and these directories then have the attributes of the layers below. So the same
 //! layer on two bases is unpacked twice, which is rare.
 
-use std::fs::{self, File};
-use std::io;
-use std::os::fd::AsRawFd;
-use std::path::{Path, PathBuf};
+use std::{
+    fs::{self, File},
+    io,
+    os::fd::AsRawFd,
+    path::{Path, PathBuf},
+};
 
 use nix::unistd::syncfs;
 
-use super::image::{self, Layer};
-use super::{Error, Lease, Store, sync_dir};
-use crate::digest::Digest;
-use crate::disk;
-use crate::layers::{self, LayerSize, Limits};
+use super::{
+    Error, Lease, Store,
+    image::{self, Layer},
+    sync_dir,
+};
+use crate::{
+    digest::Digest,
+    disk,
+    layers::{self, LayerSize, Limits},
+};
 
 /// How to treat a layer that is unpacked already.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -50,7 +57,7 @@ impl Store {
     ) -> Result<Vec<PathBuf>, Error> {
         lease.pin(digest);
         let (manifest, config, _) = self.documents(digest)?;
-        image::runs_here(digest, &manifest, &config)?;
+        image::check_runs_here(digest, &manifest, &config)?;
         let layers = image::layers(manifest, &config);
         for layer in &layers {
             lease.pin(&layer.expected.blob);
@@ -125,7 +132,7 @@ impl Store {
         let unpacked = layers::unpack(blob, &layer.expected, temp.path(), below, &limits, progress);
         let is_full = || room < left.bytes || disk::room(&self.layers()) == Some(0);
         let size = unpacked.map_err(|error| match error.fault.is_over_limit() && is_full() {
-            true => Error::io("unpack a layer in", self.layers())(too_little(room)),
+            true => Error::io("unpack a layer in", self.layers())(out_of_space(room)),
             false => error.into(),
         })?;
         // One flush of the file system for all files of the layer, before it gets its final name.
@@ -152,7 +159,7 @@ impl Drop for Claim<'_> {
 }
 
 /// Builds the error for content that does not fit into `room`, as returned by `disk::room`.
-pub(super) fn too_little(room: u64) -> io::Error {
+pub(super) fn out_of_space(room: u64) -> io::Error {
     let text = format!("it needs more than the {} MiB of the disk that images may still use", room >> 20);
     io::Error::new(io::ErrorKind::StorageFull, text)
 }

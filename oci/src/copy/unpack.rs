@@ -76,7 +76,7 @@ impl Unpacking<'_> {
                 self.place = Some(self.choose(parts.first(), is_directory || parts.len() > 1)?);
             }
             let path = self.path(&name, &parts)?;
-            self.one(&mut entry, &path, &name)?;
+            self.extract_entry(&mut entry, &path, &name)?;
         }
         if self.place.is_none() { Err(Error::Empty) } else { Ok(()) }
     }
@@ -99,7 +99,7 @@ impl Unpacking<'_> {
             _ => {}
         }
         if !is_directory && fs::metadata(&wanted).is_ok_and(|there| !there.is_file()) {
-            return Ok(place(aside(&std::env::temp_dir()), Some(wanted)));
+            return Ok(place(temp_path_in(&std::env::temp_dir()), Some(wanted)));
         }
         // Like cp, follow a link that the user named. Do not follow one inside a local directory, where the
         // untrusted archive chose the name.
@@ -112,7 +112,7 @@ impl Unpacking<'_> {
             let missing = io::Error::from_raw_os_error(libc::ENOENT);
             return Err(Error::io("write to the directory", parent)(missing));
         }
-        Ok(place(aside(parent), Some(wanted)))
+        Ok(place(temp_path_in(parent), Some(wanted)))
     }
 
     /// Returns the destination path of an entry. Fails if a parent component is a symbolic link.
@@ -134,7 +134,12 @@ impl Unpacking<'_> {
         Ok(path)
     }
 
-    fn one(&mut self, entry: &mut Entry<'_, impl Read>, path: &Path, name: &Path) -> Result<(), Error> {
+    fn extract_entry(
+        &mut self,
+        entry: &mut Entry<'_, impl Read>,
+        path: &Path,
+        name: &Path,
+    ) -> Result<(), Error> {
         let header = entry.header();
         let mode = header.mode().unwrap_or(0o644);
         let mtime = header.mtime().unwrap_or(0);
@@ -181,7 +186,7 @@ impl Unpacking<'_> {
         if fs::symlink_metadata(path).is_ok_and(|there| there.is_dir()) {
             return Err(Error::IsDirectory(path.into()));
         }
-        let aside = aside(path.parent().unwrap_or(Path::new(".")));
+        let aside = temp_path_in(path.parent().unwrap_or(Path::new(".")));
         let written = self.write(entry, &aside, mode, mtime);
         let named = written.and_then(|()| fs::rename(&aside, path).map_err(Error::io("write", path)));
         named.inspect_err(|_| drop(fs::remove_file(&aside)))?;
@@ -220,7 +225,7 @@ impl Unpacking<'_> {
             }
         }
         if let Some(Place { at, finally: Some(finally), .. }) = &self.place {
-            put(at, finally).map_err(Error::io("write", finally))?;
+            move_into_place(at, finally).map_err(Error::io("write", finally))?;
         }
         Ok(())
     }
@@ -244,7 +249,7 @@ fn set_time(file: &File, mtime: u64) {
 
 /// Moves a new file or directory to its final path. Targets that cannot be replaced are written to instead:
 /// devices, pipes, and mounted files such as /etc/hosts in a container.
-fn put(at: &Path, finally: &Path) -> io::Result<()> {
+fn move_into_place(at: &Path, finally: &Path) -> io::Result<()> {
     let special = fs::metadata(finally).is_ok_and(|there| !there.is_file() && !there.is_dir());
     if !special {
         match fs::rename(at, finally) {
@@ -267,7 +272,7 @@ fn clear(path: &Path) -> Result<(), Error> {
 }
 
 /// A unique temporary name in the directory.
-fn aside(directory: &Path) -> PathBuf {
+fn temp_path_in(directory: &Path) -> PathBuf {
     use std::sync::atomic::{AtomicU32, Ordering};
     static NEXT: AtomicU32 = AtomicU32::new(0);
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_nanos();

@@ -64,7 +64,7 @@ impl Tree {
         for depth in 1..=names.len() {
             match open_directory(dir.as_raw_fd(), names[depth - 1]) {
                 Ok(next) => dir = Rc::new(next),
-                Err(Errno::ENOTDIR) => return Some(in_the_way(&dir, &names[..depth])),
+                Err(Errno::ENOTDIR) => return Some(not_a_directory_fault(&dir, &names[..depth])),
                 Err(_) => return None,
             }
         }
@@ -98,15 +98,15 @@ impl Tree {
             let name = names[depth - 1];
             let next = match open_directory(dir.as_raw_fd(), name) {
                 Ok(fd) => fd,
-                Err(Errno::ENOENT) => self.imply(&dir, &names[..depth])?,
+                Err(Errno::ENOENT) => self.create_implied_directory(&dir, &names[..depth])?,
                 // The layer deletes the lower directory, and creates a new one in its place.
                 Err(Errno::ENOTDIR) if is_whiteout(&dir, name) => {
                     self.remove(&dir, name)?;
-                    let fd = self.imply(&dir, &names[..depth])?;
+                    let fd = self.create_implied_directory(&dir, &names[..depth])?;
                     set_opaque(&fd)?;
                     fd
                 }
-                Err(Errno::ENOTDIR) => return Err(in_the_way(&dir, &names[..depth])),
+                Err(Errno::ENOTDIR) => return Err(not_a_directory_fault(&dir, &names[..depth])),
                 Err(error) => return Err(Fault::io("open the directory of the entry")(error)),
             };
             dir = Rc::new(next);
@@ -116,7 +116,7 @@ impl Tree {
 
     /// Creates a directory that has no entry in the archive yet, with the attributes that it has in the lower
     /// layers.
-    fn imply(&self, parent: &OwnedFd, names: &[&OsStr]) -> Result<OwnedFd, Fault> {
+    fn create_implied_directory(&self, parent: &OwnedFd, names: &[&OsStr]) -> Result<OwnedFd, Fault> {
         let like = self.directory_below(names)?;
         let fd = make_directory(parent.as_raw_fd(), names[names.len() - 1])?;
         if let Some(like) = like {
@@ -163,7 +163,7 @@ impl Tree {
 }
 
 /// The error for a component of `names` that is not a directory.
-fn in_the_way(parent: &OwnedFd, names: &[&OsStr]) -> Fault {
+fn not_a_directory_fault(parent: &OwnedFd, names: &[&OsStr]) -> Fault {
     let path = shown(&path::join(names));
     let found = names.last().and_then(|name| stat(parent.as_raw_fd(), name).ok());
     match found.is_some_and(|stat| kind(&stat) == SFlag::S_IFLNK) {

@@ -201,7 +201,7 @@ fn members(path: &Path, file: &File) -> Result<BTreeMap<String, Member>, Error> 
             None => Error::Archive { path: path.into(), fault },
         })?;
         let Some(entry) = entry else { return Ok(members) };
-        let name = normal(&String::from_utf8_lossy(&entry.path));
+        let name = normalize_path(&String::from_utf8_lossy(&entry.path));
         let member = match &entry.kind {
             Kind::File => {
                 let offset = len - archive.reader.limit();
@@ -211,10 +211,10 @@ fn members(path: &Path, file: &File) -> Result<BTreeMap<String, Member>, Error> 
                 }
                 Member::File { offset, size }
             }
-            Kind::HardLink(target) => Member::Link(normal(&String::from_utf8_lossy(target))),
+            Kind::HardLink(target) => Member::Link(normalize_path(&String::from_utf8_lossy(target))),
             Kind::Symlink(target) => {
                 let parent = name.rsplit_once('/').map_or("", |(parent, _)| parent);
-                Member::Link(normal(&format!("{parent}/{}", String::from_utf8_lossy(target))))
+                Member::Link(normalize_path(&format!("{parent}/{}", String::from_utf8_lossy(target))))
             }
             _ => continue,
         };
@@ -223,7 +223,7 @@ fn members(path: &Path, file: &File) -> Result<BTreeMap<String, Member>, Error> 
 }
 
 /// Normalise a path: `./a/../b` becomes `b`. These names are only compared with those in the archive, never opened.
-fn normal(path: &str) -> String {
+fn normalize_path(path: &str) -> String {
     let mut names = Vec::new();
     for name in path.split('/') {
         match name {

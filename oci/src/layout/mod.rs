@@ -5,7 +5,7 @@ mod docker;
 mod error;
 mod files;
 mod oci;
-mod pack;
+pub mod pack;
 mod upload;
 
 use std::io::Read;

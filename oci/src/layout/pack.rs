@@ -35,7 +35,7 @@ pub fn pack(source: &Path, target: &str, mut archive: &File) -> io::Result<Diges
     archive.seek(SeekFrom::Start(HEADER_BYTES))?;
     let mut layer = Builder::new(Hashed(BufWriter::new(archive), Hasher::default()));
     for entry in &entries {
-        append(&mut layer, entry).map_err(about(&entry.0))?;
+        append(&mut layer, entry).map_err(with_path_context(&entry.0))?;
     }
     let Hashed(mut written, hasher) = layer.into_inner()?;
     written.flush()?;
@@ -67,9 +67,9 @@ pub fn pack(source: &Path, target: &str, mut archive: &File) -> io::Result<Diges
 
 /// Lists the files to pack in a deterministic order, skipping sockets, pipes and devices.
 fn list(source: &Path, target: &str) -> io::Result<Vec<Entry>> {
-    let top = fs::metadata(source).map_err(about(source))?;
+    let top = fs::metadata(source).map_err(with_path_context(source))?;
     if !top.is_dir() && !top.is_file() {
-        return Err(about(source)(io::Error::other("it is neither a file nor a directory")));
+        return Err(with_path_context(source)(io::Error::other("it is neither a file nor a directory")));
     }
     let mut all = vec![(source.to_owned(), PathBuf::from(target.trim_start_matches('/')), top)];
     let mut done = 0;
@@ -78,15 +78,15 @@ fn list(source: &Path, target: &str) -> io::Result<Vec<Entry>> {
         done += 1;
         if meta.mode() & 0o004 == 0 {
             let why = "only its owner or group may read it, and all users of the cell can read an image";
-            return Err(about(&path)(io::Error::other(why)));
+            return Err(with_path_context(&path)(io::Error::other(why)));
         }
         bytes += if meta.is_file() { meta.len() } else { 0 };
         if meta.is_dir() {
             let inside = fs::read_dir(&path).and_then(|inside| inside.take(MAX_FILES).collect());
-            let mut inside: Vec<fs::DirEntry> = inside.map_err(about(&path))?;
+            let mut inside: Vec<fs::DirEntry> = inside.map_err(with_path_context(&path))?;
             inside.sort_by_key(fs::DirEntry::file_name);
             for entry in inside {
-                let meta = entry.metadata().map_err(about(&entry.path()))?;
+                let meta = entry.metadata().map_err(with_path_context(&entry.path()))?;
                 if meta.is_dir() || meta.is_file() || meta.is_symlink() {
                     all.push((entry.path(), name.join(entry.file_name()), meta));
                 }
@@ -130,7 +130,7 @@ fn header(kind: EntryType, size: u64) -> Header {
     header
 }
 
-fn about(path: &Path) -> impl FnOnce(io::Error) -> io::Error + '_ {
+fn with_path_context(path: &Path) -> impl FnOnce(io::Error) -> io::Error + '_ {
     move |error| io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }
 

@@ -74,10 +74,10 @@ pub(super) fn forget_untranslated(is_meant: impl Fn(SocketAddrV4) -> bool) -> io
     let untranslated = |record: &[u8]| {
         let asked = attribute(record, &[ASKED])?;
         let is_udp = attribute(asked, &[2, 1])?.first() == Some(&(libc::IPPROTO_UDP as u8));
-        let client = end(asked, 1)?;
-        let server = end(asked, 2)?;
+        let client = tuple_address(asked, 1)?;
+        let server = tuple_address(asked, 2)?;
         let connection = Connection { client, server, is_open: false, is_established: false };
-        (is_udp && end(attribute(record, &[ANSWERED])?, 1)? == connection.server)
+        (is_udp && tuple_address(attribute(record, &[ANSWERED])?, 1)? == connection.server)
             .then(|| (asked.to_vec(), connection))
     };
     delete(vec![message(GET)], |record| untranslated(record).filter(|(_, it)| is_meant(it.server)))
@@ -145,7 +145,7 @@ fn answered_by(host: Ipv4Addr) -> Raw {
 /// Parses a conntrack entry if it is a live connection to one of `endpoints`.
 fn parse(record: &[u8], endpoints: &BTreeSet<SocketAddrV4>) -> Option<Record> {
     let asked = attribute(record, &[ASKED])?;
-    let endpoint = end(attribute(record, &[ANSWERED])?, 1)?;
+    let endpoint = tuple_address(attribute(record, &[ANSWERED])?, 1)?;
     let state = attribute(record, &[4, 1, 1]).and_then(|state| state.first());
     // States 7 and 8 are TIME_WAIT and CLOSE.
     let has_ended = matches!(state, Some(7 | 8));
@@ -154,14 +154,14 @@ fn parse(record: &[u8], endpoints: &BTreeSet<SocketAddrV4>) -> Option<Record> {
     if has_ended || !endpoints.contains(&endpoint) {
         return None;
     }
-    let client = end(asked, 1)?;
-    let server = end(asked, 2)?;
+    let client = tuple_address(asked, 1)?;
+    let server = tuple_address(asked, 2)?;
     let is_established = state == Some(&3);
     Some((asked.to_vec(), Connection { client, server, is_open, is_established }))
 }
 
 /// Extracts the source (`which` = 1) or destination (2) from a tuple.
-fn end(tuple: &[u8], which: u16) -> Option<SocketAddrV4> {
+fn tuple_address(tuple: &[u8], which: u16) -> Option<SocketAddrV4> {
     let address: [u8; 4] = *attribute(tuple, &[1, which])?.first_chunk()?;
     let port = *attribute(tuple, &[2, which + 1])?.first_chunk()?;
     Some(SocketAddrV4::new(address.into(), u16::from_be_bytes(port)))

@@ -182,7 +182,7 @@ pub(super) fn invalid() -> Rule {
 }
 
 /// Matches connections whose original destination is in this subnet.
-pub(super) fn asked_for(subnet: &Subnet) -> Rule {
+pub(super) fn original_destination_in(subnet: &Subnet) -> Rule {
     const ORIGINAL_DESTINATION: u32 = 20;
     let word = |kind, value: u32| DefaultNla::new(kind, value.to_be_bytes().to_vec());
     let attributes = vec![word(1, 1), word(2, ORIGINAL_DESTINATION), DefaultNla::new(3, vec![0])];
@@ -273,7 +273,7 @@ pub(super) fn change_port(port: u16) -> Rule {
 }
 
 /// Replace the source by this address of the node.
-pub(super) fn come_from(address: std::net::Ipv4Addr) -> Rule {
+pub(super) fn source_nat(address: std::net::Ipv4Addr) -> Rule {
     vec![value(Register::Reg1, address.octets()), other("nat", &[(1, 0), (2, 2), (3, 1)])]
 }
 

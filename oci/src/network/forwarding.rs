@@ -22,9 +22,9 @@ pub(super) fn plan(table: &mut Table, own: &str, change: &mut Change) -> Result<
         names.into_iter().partition(|name| is_to_container(name));
     containers.retain(|name| name.starts_with(own));
     let disabled: BTreeSet<Key> =
-        uplinks.iter().filter(|name| !is(&setting(name), "1")).map(|name| element(name)).collect();
+        uplinks.iter().filter(|name| !sysctl_equals(&setting(name), "1")).map(|name| element(name)).collect();
     // A link that forwards, and is in no agent's set, was enabled by somebody else.
-    let shared = of_other_agents(table)?;
+    let shared = uplinks_of_other_agents(table)?;
     uplinks.retain(|name| {
         let key = element(name);
         disabled.contains(&key) || shared.contains(&key) || table.elements().contains(Set::Uplinks, &key)
@@ -36,7 +36,7 @@ pub(super) fn plan(table: &mut Table, own: &str, change: &mut Change) -> Result<
 
 /// Forward packets that arrive on this link.
 pub(super) fn enable(link: &str) -> Result<(), Error> {
-    switch(link, "1")
+    set_forwarding(link, "1")
 }
 
 /// Disables forwarding on the uplinks, unless others need it. Call this before removing the rules.
@@ -44,9 +44,9 @@ pub(super) fn disable(table: &mut Table) -> Result<(), Error> {
     if !has_uplinks(table) || is_set_by_others() {
         return Ok(());
     }
-    let shared = of_other_agents(table)?;
+    let shared = uplinks_of_other_agents(table)?;
     let is_own = |key: Key| table.elements().contains(Set::Uplinks, &key) && !shared.contains(&key);
-    links()?.iter().filter(|name| is_own(element(name))).try_for_each(|name| switch(name, "0"))
+    links()?.iter().filter(|name| is_own(element(name))).try_for_each(|name| set_forwarding(name, "0"))
 }
 
 /// Whether this agent, or the one before it, has enabled forwarding on an uplink.
@@ -68,10 +68,10 @@ pub(super) fn configure(link: &str) -> Result<(), Error> {
 }
 
 fn is_set_by_others() -> bool {
-    is("net/ipv4/ip_forward", "1")
+    sysctl_equals("net/ipv4/ip_forward", "1")
 }
 
-fn of_other_agents(table: &mut Table) -> Result<BTreeSet<Key>, Error> {
+fn uplinks_of_other_agents(table: &mut Table) -> Result<BTreeSet<Key>, Error> {
     let found =
         table.neighbours(Set::Uplinks).map_err(Error::step("read the packet rules of other agents"))?;
     Ok(found.all().map(|(_, key, _)| key).collect())
@@ -97,20 +97,20 @@ fn setting(link: &str) -> String {
 }
 
 /// Sets forwarding on a link. A link that has disappeared in the meantime is ignored.
-fn switch(link: &str, value: &str) -> Result<(), Error> {
+fn set_forwarding(link: &str, value: &str) -> Result<(), Error> {
     set(&setting(link), value)
         .or_else(|error| if Path::new(LINKS).join(link).exists() { Err(error) } else { Ok(()) })
 }
 
 /// Write a sysctl of the host, unless it has the value already.
 pub(super) fn set(setting: &str, value: &str) -> Result<(), Error> {
-    if is(setting, value) {
+    if sysctl_equals(setting, value) {
         return Ok(());
     }
     let path = format!("/proc/sys/{setting}");
     fs::write(&path, value).map_err(Error::step(format!("set {path} to {value}")))
 }
 
-fn is(setting: &str, value: &str) -> bool {
+fn sysctl_equals(setting: &str, value: &str) -> bool {
     fs::read_to_string(format!("/proc/sys/{setting}")).is_ok_and(|now| now.trim() == value)
 }

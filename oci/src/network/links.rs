@@ -132,7 +132,7 @@ pub(super) fn remove(host: &mut Socket, name: &str) -> Result<(), Error> {
 
 /// The names of all links.
 pub(super) fn names(host: &mut Socket) -> Result<Vec<String>, Error> {
-    Ok(all(host)?.into_iter().filter_map(|link| name(&link)).collect())
+    Ok(list_links(host)?.into_iter().filter_map(|link| name(&link)).collect())
 }
 
 /// Routes the service address range to this node. The packet rules then forward each packet, so the route
@@ -237,7 +237,7 @@ fn destination(route: &RouteMessage) -> Option<Subnet> {
 
 /// Returns a link's MTU in bytes.
 fn mtu(host: &mut Socket, index: u32) -> Result<u32, Error> {
-    let link = all(host)?.into_iter().find(|link| link.header.index == index);
+    let link = list_links(host)?.into_iter().find(|link| link.header.index == index);
     let mtu = link.iter().flat_map(|link| &link.attributes).find_map(|attribute| match attribute {
         LinkAttribute::Mtu(mtu) => Some(*mtu),
         _ => None,
@@ -245,7 +245,7 @@ fn mtu(host: &mut Socket, index: u32) -> Result<u32, Error> {
     Ok(mtu.unwrap_or(MTU))
 }
 
-fn all(host: &mut Socket) -> Result<Vec<LinkMessage>, Error> {
+fn list_links(host: &mut Socket) -> Result<Vec<LinkMessage>, Error> {
     let asked = Message::GetLink(LinkMessage::default());
     let links = host.dump(asked).map_err(Error::step("list this machine's links"))?;
     let link = |message| if let Message::NewLink(link) = message { Some(link) } else { None };
@@ -254,7 +254,7 @@ fn all(host: &mut Socket) -> Result<Vec<LinkMessage>, Error> {
 
 /// The index of the link with this name in the socket's namespace.
 fn find(socket: &mut Socket, wanted: &str) -> Result<u32, Error> {
-    let found = all(socket)?.into_iter().find(|link| name(link).as_deref() == Some(wanted));
+    let found = list_links(socket)?.into_iter().find(|link| name(link).as_deref() == Some(wanted));
     let gone = || Error::step(format!("find the link {wanted}"))(io::ErrorKind::NotFound.into());
     found.map(|link| link.header.index).ok_or_else(gone)
 }

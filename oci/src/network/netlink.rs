@@ -72,7 +72,7 @@ impl Socket {
                 *wait = false;
                 // Returning early is safe, because later calls skip the remaining responses by their sequence
                 // numbers.
-                acknowledged(said).map_err(|source| Refused { at, source })?;
+                parse_ack(said).map_err(|source| Refused { at, source })?;
             }
         }
         Ok(())
@@ -106,7 +106,7 @@ impl Socket {
                 }
                 match i32::from(header.message_type) {
                     libc::NLMSG_DONE => return Ok(()),
-                    libc::NLMSG_ERROR => return acknowledged(said),
+                    libc::NLMSG_ERROR => return parse_ack(said),
                     _ => M::deserialize(&header, said).into_iter().for_each(&mut read),
                 }
             }
@@ -134,7 +134,7 @@ impl Socket {
 }
 
 /// Reads a message of the type `NLMSG_ERROR`, which also reports success.
-fn acknowledged(content: &[u8]) -> io::Result<()> {
+fn parse_ack(content: &[u8]) -> io::Result<()> {
     match content.first_chunk().map_or(0, |code| i32::from_ne_bytes(*code)) {
         0 => Ok(()),
         code => Err(io::Error::from_raw_os_error(-code)),

@@ -23,7 +23,7 @@ pub struct PublicPort {
 }
 
 /// Returns the targets of the public ports left by an earlier agent, or `None` if it had no public ports.
-pub(super) fn left_targets(left: &Elements) -> Option<BTreeSet<SocketAddrV4>> {
+pub(super) fn adopted_targets(left: &Elements) -> Option<BTreeSet<SocketAddrV4>> {
     left.of(Set::Published, &[]).chain(left.of(Set::PublishedAt, &[])).next()?;
     Some(left.of(Set::Targets, &[]).filter_map(|(_, to)| target(to)).collect())
 }

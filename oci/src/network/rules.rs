@@ -34,20 +34,25 @@
 
 use std::net::Ipv4Addr;
 
-use netlink_packet_netfilter::NetfilterProtoFamily;
-use netlink_packet_netfilter::nftables::{InetHookNumber, MetaKey, Operator, SetFlags};
-
-use super::access::NodeAccess;
-use super::elements::Set;
-use super::error::Feature;
-use super::expressions::{
-    DESTINATION, DESTINATION_PORT, Rule, SOURCE, SOURCE_PORT, accept, arrived_on, asked_for, change_port,
-    choose, choose_by_port, come_from, discard, forged, forward_port, invalid, joined, jump, linked, local,
-    masquerade, masquerade_with_client_port, outside, overwrite, ping, port_in, protocol, redirect, reset,
-    to_one_of, to_port, to_ports, translated, unanswered, unreachable, within,
+use netlink_packet_netfilter::{
+    NetfilterProtoFamily,
+    nftables::{InetHookNumber, MetaKey, Operator, SetFlags},
 };
-use super::services::{MANY_SLOTS, MAX_EXACT_SLOTS, ServiceNetwork};
-use super::subnet::Subnet;
+
+use super::{
+    access::NodeAccess,
+    elements::Set,
+    error::Feature,
+    expressions::{
+        DESTINATION, DESTINATION_PORT, Rule, SOURCE, SOURCE_PORT, accept, arrived_on, change_port, choose,
+        choose_by_port, discard, forged, forward_port, invalid, joined, jump, linked, local, masquerade,
+        masquerade_with_client_port, original_destination_in, outside, overwrite, ping, port_in, protocol,
+        redirect, reset, source_nat, to_one_of, to_port, to_ports, translated, unanswered, unreachable,
+        within,
+    },
+    services::{MANY_SLOTS, MAX_EXACT_SLOTS, ServiceNetwork},
+    subnet::Subnet,
+};
 
 /// The name prefix of all container links on this machine, including those of other agents.
 pub(super) const ALL_LINKS: &str = "cv";
@@ -336,13 +341,16 @@ fn services_rules(
         // client's real address.
         let from_container = linked(MetaKey::Iifname, links, Operator::Equal);
         let to_program = joined([outside(DESTINATION, &gateway), translated(true)]);
-        rules.push((INPUT, joined([from_container, to_program, come_from(services.node)])));
+        rules.push((INPUT, joined([from_container, to_program, source_nat(services.node)])));
     }
     // Masquerade connections that are forwarded from another host to a remote endpoint, so that replies
     // return through this node.
     let elsewhere = || linked(MetaKey::Oifname, ALL_LINKS, Operator::NotEqual);
     let foreign = || local(SOURCE, Operator::NotEqual);
-    rules.push((POSTROUTING, joined([elsewhere(), asked_for(&services.range), foreign(), masquerade()])));
+    rules.push((
+        POSTROUTING,
+        joined([elsewhere(), original_destination_in(&services.range), foreign(), masquerade()]),
+    ));
     for protocol in TCP_AND_UDP.map(protocol) {
         let late = [elsewhere(), translated(true), protocol, to_one_of("siblings"), foreign()];
         rules.push((POSTROUTING, joined([joined(late), masquerade_with_client_port()])));

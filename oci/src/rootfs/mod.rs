@@ -85,8 +85,11 @@ pub fn mount(
     prepare(top, upper, work, target, idmap)?;
     let clones = idmap.map(|map| idmapped_clones(lowers, map)).transpose()?.unwrap_or_default();
     let open = |path| syscalls::open_path(syscalls::CWD, path).map_err(Error::io("open", path));
-    let overlay =
-        Overlay { lowers: opened(lowers, &clones)?, writable: Some((open(upper)?, open(work)?)), target };
+    let overlay = Overlay {
+        lowers: open_layers(lowers, &clones)?,
+        writable: Some((open(upper)?, open(work)?)),
+        target,
+    };
     overlay.mount_through(&clones, Some(work))
 }
 
@@ -101,7 +104,7 @@ pub(crate) fn mount_exited(
     fs::create_dir_all(target).map_err(Error::io("make the directory", target))?;
     // The writable layer already has the host's ids.
     let mut layers = vec![syscalls::open_path(syscalls::CWD, upper).map_err(Error::io("open", upper))?];
-    layers.extend(opened(lowers, &clones)?);
+    layers.extend(open_layers(lowers, &clones)?);
     Overlay { lowers: layers, writable: None, target }.mount_through(&clones, None)
 }
 
@@ -114,7 +117,7 @@ fn namespace_for(map: &IdMap) -> Result<OwnedFd, Error> {
     })
 }
 
-fn opened(lowers: &[PathBuf], clones: &BTreeMap<&Path, OwnedFd>) -> Result<Vec<OwnedFd>, Error> {
+fn open_layers(lowers: &[PathBuf], clones: &BTreeMap<&Path, OwnedFd>) -> Result<Vec<OwnedFd>, Error> {
     let open = |lower: &PathBuf| {
         // Open the layer through the idmapped clone, so that its owners are mapped.
         let mapped = parent_and_name(lower).and_then(|(dir, name)| Some((clones.get(dir)?.as_fd(), name)));

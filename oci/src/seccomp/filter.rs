@@ -43,7 +43,7 @@ impl Filter {
     ///
     /// # Safety
     /// The process must be single-threaded.
-    pub(crate) unsafe fn compile_aside(profile: &LinuxSeccomp) -> Result<Filter, Error> {
+    pub(crate) unsafe fn compile_in_child(profile: &LinuxSeccomp) -> Result<Filter, Error> {
         let (mut reading, mut writing) = io::pipe().map_err(Error::Export)?;
         // SAFETY: guaranteed by the caller; the child writes and exits.
         let ForkResult::Parent { child } = unsafe { fork() }.map_err(|e| Error::Export(e.into()))? else {

@@ -81,16 +81,16 @@ impl Binds<'_> {
                         fs::create_dir(&target)?;
                         Ok(part.attach(&target)?)
                     };
-                    open().step(what(bind))?;
+                    open().step(describe_step(bind))?;
                 }
                 BindSource::Host { part, directory } => {
                     let made =
                         if *directory { fs::create_dir(&target) } else { File::create(&target).map(drop) };
-                    made.and_then(|()| part.attach(&target)).step(what(bind))?;
-                    hide_cgroups(&target).step(what(bind))?;
+                    made.and_then(|()| part.attach(&target)).step(describe_step(bind))?;
+                    hide_cgroups(&target).step(describe_step(bind))?;
                 }
                 BindSource::Device { kind, mode, number } => {
-                    make_device(&target, *kind, *mode, *number, owner).step(what(bind))?;
+                    make_device(&target, *kind, *mode, *number, owner).step(describe_step(bind))?;
                 }
             }
         }
@@ -98,7 +98,7 @@ impl Binds<'_> {
     }
 }
 
-fn what(bind: &Bind) -> String {
+fn describe_step(bind: &Bind) -> String {
     match bind.kind {
         BindKind::Volume | BindKind::VolumeReadOnly | BindKind::Shared => {
             format!("mount the volume {}", bind.target.display())
@@ -115,11 +115,11 @@ fn find(bind: &Bind, idmap: Option<IdMap>) -> Result<BindSource, Failure> {
     }
     let missing = |e: io::Error| match e.kind() {
         io::ErrorKind::NotFound => failed(
-            what(bind),
+            describe_step(bind),
             "it does not exist on this node",
             "create it on every node that may run the task, or `require` a label of those nodes",
         ),
-        _ => failed(what(bind), e, ""),
+        _ => failed(describe_step(bind), e, ""),
     };
     let meta = fs::metadata(&bind.source).map_err(missing)?;
     let part = match bind.kind {
@@ -135,7 +135,9 @@ fn device(bind: &Bind, meta: &fs::Metadata) -> Result<BindSource, Failure> {
     let kind = match meta.file_type() {
         kind if kind.is_char_device() => SFlag::S_IFCHR,
         kind if kind.is_block_device() => SFlag::S_IFBLK,
-        _ => return Err(failed(what(bind), "it is not a device", "name a character or block device")),
+        _ => {
+            return Err(failed(describe_step(bind), "it is not a device", "name a character or block device"));
+        }
     };
     Ok(BindSource::Device { kind, mode: meta.mode() & 0o777, number: meta.rdev() })
 }

@@ -291,7 +291,7 @@ fn adapt(start: &Start<'_>, spec: &mut Spec, container_root: &ContainerRoot) -> 
         // libcontainer would ask the C library for the home directory, which would load code from the image.
         process.set_env(Some(user.with_home(process.env().clone().unwrap_or_default())));
         let mut as_user = process.user().clone();
-        let reached = process.rlimits().iter().flatten().map(|limit| reach(*limit)).collect();
+        let reached = process.rlimits().iter().flatten().map(|limit| raise_nofile_limit(*limit)).collect();
         process.set_rlimits(Some(reached));
         as_user.set_uid(user.uid).set_gid(user.gid).set_additional_gids(Some(user.groups)).set_username(None);
         process.set_user(as_user);
@@ -302,7 +302,7 @@ fn adapt(start: &Start<'_>, spec: &mut Spec, container_root: &ContainerRoot) -> 
 /// Raises this process's hard limit on open files so that the container inherits it, because hard limits
 /// cannot be raised inside a user namespace. If this process may not raise it either, returns `limit` capped
 /// to the current hard limit.
-fn reach(limit: PosixRlimit) -> PosixRlimit {
+fn raise_nofile_limit(limit: PosixRlimit) -> PosixRlimit {
     let Ok((soft, hard)) = getrlimit(Resource::RLIMIT_NOFILE) else { return limit };
     let ours = limit.typ() == PosixRlimitType::RlimitNofile && limit.hard() > hard;
     if !ours || setrlimit(Resource::RLIMIT_NOFILE, soft, limit.hard()).is_ok() {

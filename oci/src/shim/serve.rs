@@ -38,7 +38,7 @@ impl Prewarmed {
         crate::processor::detect_features();
         let profile = seccomp::profile(&[]).ok();
         // SAFETY: there is one thread.
-        let compile = |profile: &LinuxSeccomp| unsafe { Filter::compile_aside(profile) }.ok();
+        let compile = |profile: &LinuxSeccomp| unsafe { Filter::compile_in_child(profile) }.ok();
         let filter = profile.and_then(|profile| compile(&profile).map(|filter| (profile, filter)));
         let mounts = mounts::PreparedMounts::make()?;
         // Shrink the heap, because each container start copies its page tables three times.
@@ -79,7 +79,7 @@ pub(super) fn main(cgroups: &[PathBuf]) -> ExitCode {
     let Ok(stack) = Stack::new() else { return ExitCode::FAILURE };
     loop {
         // While there are no requests, keep the prepared mounts up to date.
-        while !asked_within(IDLE_TIMEOUT_MS) {
+        while !has_request_within(IDLE_TIMEOUT_MS) {
             renew(&mut prewarmed);
             match &mut prewarmed {
                 Ok(prewarmed) => prewarmed.mounts.wait(io::stdin().as_fd()),
@@ -132,7 +132,7 @@ fn renew(prewarmed: &mut Result<Prewarmed, Failure>) {
 /// After this many milliseconds without a request, the server updates what it has prepared.
 const IDLE_TIMEOUT_MS: u16 = 1000;
 
-fn asked_within(ms: u16) -> bool {
+fn has_request_within(ms: u16) -> bool {
     poll(&mut [PollFd::new(io::stdin().as_fd(), PollFlags::POLLIN)], ms) != Ok(0)
 }
 

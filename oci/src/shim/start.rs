@@ -52,7 +52,7 @@ pub(super) fn main(dir: &Path, channel: OwnedFd, prewarmed: &Prewarmed) -> c_int
     // This only fails for a process group leader, which a new child is not.
     let _ = nix::unistd::setsid();
     let bundle = Bundle::at(dir);
-    let begun = share(&bundle).and_then(|shared| {
+    let begun = create_shared(&bundle).and_then(|shared| {
         let config = bundle.config().step(format_args!("read the bundle {}", dir.display()))?;
         Ok((shared, config))
     });
@@ -95,7 +95,7 @@ fn fork_builder(config: &BundleConfig) -> io::Result<(Option<Pid>, bool)> {
     }
 }
 
-fn share(bundle: &Bundle) -> Result<Shared, Failure> {
+fn create_shared(bundle: &Bundle) -> Result<Shared, Failure> {
     let lock = lock(bundle)?;
     let pipe = |room| pipe(room).step("make pipes");
     Ok(Shared { lock, start_pipe: pipe(0)?, output: [pipe(OUTPUT_PIPE_BYTES)?, pipe(OUTPUT_PIPE_BYTES)?] })
@@ -144,7 +144,7 @@ fn become_waiter(dir: &Path, builder: Pid, shared: Shared) -> c_int {
     } = shared;
     drop((start_write, stdout_end, stderr_end));
     let inherited = [start_read.as_raw_fd(), stdout.as_raw_fd(), stderr.as_raw_fd()];
-    inherited.into_iter().chain([lock.as_raw_fd()]).for_each(keep);
+    inherited.into_iter().chain([lock.as_raw_fd()]).for_each(keep_across_exec);
 
     // Build the arguments on the stack, because a heap allocation would leak in the server.
     let mut texts = [0u8; MAX_ARGS_BYTES];
@@ -172,7 +172,7 @@ fn become_waiter(dir: &Path, builder: Pid, shared: Shared) -> c_int {
 const MAX_ARGS_BYTES: usize = super::serve::MAX_PATH_BYTES + 64;
 
 /// Keep a descriptor open across `execve`.
-fn keep(fd: RawFd) {
+fn keep_across_exec(fd: RawFd) {
     // This cannot fail for an open descriptor.
     let _ = fcntl(fd, FcntlArg::F_SETFD(FdFlag::empty()));
 }

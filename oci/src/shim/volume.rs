@@ -93,7 +93,7 @@ impl Copying {
             let name = entry?.file_name();
             self.entry(&from.join(&name), &to.join(&name))?;
         }
-        self.settle(&fs::metadata(from)?, to)
+        self.copy_attributes(&fs::metadata(from)?, to)
     }
 
     fn entry(&mut self, from: &Path, to: &Path) -> io::Result<()> {
@@ -117,7 +117,7 @@ impl Copying {
             self.set_owner(&meta, to)?;
         } else if kind.is_file() {
             fs::copy(fd_path(&found), to)?;
-            self.settle(&meta, to)?;
+            self.copy_attributes(&meta, to)?;
         } else if kind.is_fifo() {
             nix::unistd::mkfifo(to, Mode::from_bits_truncate(0o600))?;
             self.set_owner(&meta, to)?;
@@ -135,7 +135,7 @@ impl Copying {
 
     /// Copies the owner, mode and modification time. The owner comes first, because changing it clears setuid
     /// bits.
-    fn settle(&self, meta: &Metadata, to: &Path) -> io::Result<()> {
+    fn copy_attributes(&self, meta: &Metadata, to: &Path) -> io::Result<()> {
         self.set_owner(meta, to)?;
         let writable = if self.to_user { 0o200 } else { 0 };
         fs::set_permissions(to, Permissions::from_mode(meta.mode() & 0o7777 | writable))?;

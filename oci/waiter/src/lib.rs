@@ -88,7 +88,7 @@ impl Waiter<'_> {
 /// All arguments must be NUL-terminated strings.
 pub unsafe fn run_if_waiter(arguments: &[*const c_char]) {
     let arg = |index: usize| arguments.get(index).copied();
-    let is = |index, text: &CStr| arg(index).is_some_and(|found| same(found, text));
+    let is = |index, text: &CStr| arg(index).is_some_and(|found| c_str_equals(found, text));
     if !is(1, SUBCOMMAND) || !is(2, WAIT_FLAG) {
         return;
     }
@@ -110,7 +110,7 @@ pub unsafe fn run_if_waiter(arguments: &[*const c_char]) {
     system::exit(Waiter { bundle, builder, start_pipe: word, output: [stdout, stderr] }.run())
 }
 
-fn same(found: *const c_char, text: &CStr) -> bool {
+fn c_str_equals(found: *const c_char, text: &CStr) -> bool {
     let mut at = found;
     for &byte in text.to_bytes_with_nul() {
         // SAFETY: reading stops at the first difference, so it never goes past the NUL.

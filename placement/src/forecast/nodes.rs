@@ -119,7 +119,7 @@ pub(super) fn finish_orders(view: &mut View, intent: &Intent) {
         node.sent_cancels.clear();
         node.sent_restarts.clear();
         node.sent_updates.clear();
-        for copy in node.tasks.values_mut().filter(|copy| is_well(copy)) {
+        for copy in node.tasks.values_mut().filter(|copy| will_become_ready(copy)) {
             let template = intent.by_uid(copy.key.uid).and_then(|wanted| wanted.template(copy.key.index));
             copy.healthy = copy.healthy.or(template.is_some_and(Template::is_checked).then_some(true));
             copy.state = State::Running;
@@ -141,7 +141,7 @@ pub(super) fn set_ready(view: &mut View, id: NodeId, key: TaskKey, is_ready: boo
 }
 
 /// Whether the copy can be expected to become ready.
-fn is_well(copy: &Report) -> bool {
+fn will_become_ready(copy: &Report) -> bool {
     match copy.state {
         State::Running => copy.healthy != Some(false),
         State::Starting => copy.failures == 0 && copy.exit.is_none(),

@@ -9,7 +9,7 @@ mod backup;
 mod consistency;
 mod container;
 mod cost;
-mod difference;
+pub mod difference;
 mod files;
 mod health;
 mod hidden;
@@ -31,14 +31,10 @@ use alloc::{
     vec::Vec,
 };
 use core::{cell::OnceCell, ops::RangeInclusive};
+
 use serde_json::{Map, Value};
 
-pub use self::files::MAX_FILES;
-pub use self::hidden::CONTENT_KEYS;
-pub use self::identity::{CREDENTIAL_VARIABLE, SOCKET_VARIABLE, identity_in};
-pub use self::monitoring::{has_metrics, rules_in};
 use self::task::template;
-pub use self::{arguments::MAX_ARGUMENT_BYTES, cost::memory_bytes, difference::difference, hidden::hide_env};
 use super::{
     Band, DEFAULT_BATCH_RETRIES, Job, Kind, Template,
     field::{DocumentError, Field},
@@ -46,6 +42,12 @@ use super::{
     name, quantity,
     stack::STACK_LABEL,
 };
+
+pub use self::files::MAX_FILES;
+pub use self::hidden::CONTENT_KEYS;
+pub use self::identity::{CREDENTIAL_VARIABLE, SOCKET_VARIABLE, identity_in};
+pub use self::monitoring::{has_metrics, rules_in};
+pub use self::{arguments::MAX_ARGUMENT_BYTES, cost::memory_bytes, difference::difference, hidden::hide_env};
 
 /// Maximum number of tasks that a user may request in one job. All of them must fit into a single response.
 pub const MAX_JOB_TASKS: u32 = 10_000;
@@ -128,7 +130,7 @@ impl Job {
         table.read("after", &mut job.after, |f| after(f, &job.name))?;
         let task = table.required("task", "say what to run: [task] with image = \"hello:1\"")?;
         job.task = template(&task.table(&TASK)?, allocs::base(kind).as_ref())?;
-        stack::of_job(&table, &job.name, &mut job.task.container)?;
+        stack::read_job_keys(&table, &job.name, &mut job.task.container)?;
         job.task.container.identity = identity::read(&table)?;
         table.read("override", &mut job.overrides, |f| overrides(f, &job.task))?;
         let in_override = job.overrides.values().any(|task| task.container.signal.is_some());

@@ -329,15 +329,15 @@ pub(super) static HEALTH: Keys = Keys {
     elsewhere: (&TASK, "it belongs to the task, not to its health check"),
 };
 
-const fn of_task(known: &'static [Key]) -> Keys {
+const fn task_subtable(known: &'static [Key]) -> Keys {
     Keys { known, elsewhere: (&TASK, "it belongs below [task] itself") }
 }
 
-pub(super) static IO: Keys = of_task(&[
+pub(super) static IO: Keys = task_subtable(&[
     key("iops", Form::Whole, "Operations per second, for reads and writes separately."),
     key("bandwidth", Form::Amount, "Bytes per second, for reads and writes separately: `\"20MiB\"`."),
 ]);
-pub(super) static VOLUME: Keys = of_task(&[
+pub(super) static VOLUME: Keys = task_subtable(&[
     required("path", Form::Text, "The mount point in the container."),
     key(
         "name",
@@ -383,7 +383,7 @@ pub(super) static VOLUME: Keys = of_task(&[
     ),
     key("read_only", Form::Flag, "With `name`: mounts the volume read-only."),
 ]);
-pub(super) static PROCESS: Keys = of_task(&[
+pub(super) static PROCESS: Keys = task_subtable(&[
     required("name", Form::Text, "A DNS label, not `main`."),
     required(
         "kind",
@@ -392,12 +392,12 @@ pub(super) static PROCESS: Keys = of_task(&[
     ),
     required("command", TEXTS, "The program and its arguments."),
 ]);
-pub(super) static PRIVILEGES: Keys = of_task(&[
+pub(super) static PRIVILEGES: Keys = task_subtable(&[
     key("capabilities", TEXTS, "Linux capabilities: `[\"NET_ADMIN\"]`."),
     key("devices", TEXTS, "Devices of the node: `[\"/dev/kvm\"]`."),
     key("host_users", Form::Flag, "Root in the container is root on the node. Default `false`."),
 ]);
-pub(super) static SIGNAL: Keys = of_task(&[
+pub(super) static SIGNAL: Keys = task_subtable(&[
     key(
         "pressure",
         Form::Choice(&["cpu", "memory", "io"]),
@@ -416,8 +416,9 @@ mod tests {
 
     use super::*;
 
-    static INNER: Keys = of_task(&[key("old", Form::Flag, ""), key("new", Form::Flag, "").since_level(3)]);
-    static OUTER: Keys = of_task(&[
+    static INNER: Keys =
+        task_subtable(&[key("old", Form::Flag, ""), key("new", Form::Flag, "").since_level(3)]);
+    static OUTER: Keys = task_subtable(&[
         key("table", Form::Table(&INNER), ""),
         key("list", Form::List(&Form::Named(&INNER)), "").since_level(2),
     ]);

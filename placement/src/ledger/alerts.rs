@@ -214,7 +214,11 @@ pub struct DeliveryFailure {
 }
 
 impl Ledger {
-    pub(super) fn monitor(&mut self, at: &Context<'_>, command: &Monitoring) -> Result<Answer, Rejection> {
+    pub(super) fn apply_monitoring(
+        &mut self,
+        at: &Context<'_>,
+        command: &Monitoring,
+    ) -> Result<Answer, Rejection> {
         let mut new = AlertSettings::clone(&self.settings.alerts);
         match command {
             Monitoring::Token { hash, ttl_ms } => return self.metrics_token(at, hash, *ttl_ms),

@@ -90,7 +90,7 @@ impl Ledger {
             }
             .into());
         }
-        let needed = needed(&jobs);
+        let needed = required_resources(&jobs);
         let Some((resource, needed, held)) = set.task.limit.first_shortage(&needed) else { return Ok(()) };
         // Deduplicate, because scheduled runs share their schedule's name.
         let names: BTreeSet<&str> = jobs.iter().map(|job| job.name.as_str()).collect();
@@ -107,7 +107,7 @@ impl Ledger {
 
 /// Returns the resources that an alloc needs: the largest task of each service, plus the single largest batch
 /// task, since batch tasks can run in turn.
-fn needed(jobs: &[Job]) -> Resources {
+fn required_resources(jobs: &[Job]) -> Resources {
     let mut sum = Resources::default();
     let mut batch = Resources::default();
     for job in jobs {

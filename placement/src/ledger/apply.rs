@@ -69,7 +69,7 @@ impl Ledger {
         let by = entry.request.as_ref().map(|stamp| Principal(stamp.principal.name().into()));
         let by = by.as_ref();
         if let Command::CreateCell { cell, name, generation } = &entry.command {
-            return self.found(cell, name, *generation);
+            return self.create_cell(cell, name, *generation);
         }
         let Some(cell) = &self.cell else {
             return Err(CellReason::NotCreated.into());
@@ -98,7 +98,7 @@ impl Ledger {
         answer
     }
 
-    fn found(&mut self, id: &CellId, name: &str, generation: u64) -> Result<Answer, Rejection> {
+    fn create_cell(&mut self, id: &CellId, name: &str, generation: u64) -> Result<Answer, Rejection> {
         let new = Cell { id: id.clone(), name: name.into(), generation };
         match &self.cell {
             Some(cell) if *cell == new => Ok(UNCHANGED),

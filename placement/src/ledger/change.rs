@@ -7,13 +7,14 @@ use alloc::{
     sync::Arc,
     vec::Vec,
 };
+
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{
     Answer, Expect, JobRecord, Ledger, Refusal, Rejection, StoredDocument, UnknownFields, VersionRecord,
     apply::Context,
-    refusal::{excerpt, shown},
+    refusal::{excerpt, format_version},
     several::first_state,
     update::{Update, UpdateState},
 };
@@ -73,7 +74,7 @@ impl Ledger {
                     }
                     // Resubmitting the old version is a rollback, so the rest of the group rolls back too.
                     if let Some(Update { state: UpdateState::Back, group, .. }) = record.update {
-                        self.go_back_together(group, at.ms, &key.name);
+                        self.roll_back_group(group, at.ms, &key.name);
                     }
                 }
                 Ok(answer)
@@ -82,7 +83,7 @@ impl Ledger {
     }
 
     /// Restores the record that a job had before a rejected change.
-    pub(super) fn put_back(&mut self, key: &JobKey, before: Option<Arc<JobRecord>>) {
+    pub(super) fn restore_record(&mut self, key: &JobKey, before: Option<Arc<JobRecord>>) {
         match before {
             Some(record) => self.jobs.insert(key.clone(), record),
             None => self.jobs.remove(key),
@@ -420,14 +421,14 @@ impl JobReason {
             Self::RecreatedSinceRead { key, read, now } => {
                 let message = format_args!(
                     "job {key} was read at version {}; since then it was created again and is at version {}",
-                    shown(*read, *now),
-                    shown(*now, *read)
+                    format_version(*read, *now),
+                    format_version(*now, *read)
                 );
                 Refusal::conflict(message, CHANGED_MEANWHILE_HINT)
             }
             Self::OtherVersion { key, expected, found } => {
-                let read = shown(*expected, *found);
-                let now = shown(*found, *expected);
+                let read = format_version(*expected, *found);
+                let now = format_version(*found, *expected);
                 let message = format_args!("job {key} was read at version {read}, but is at version {now}");
                 Refusal::conflict(message, CHANGED_MEANWHILE_HINT)
             }

@@ -395,7 +395,7 @@ impl Ledger {
                 let before = self.jobs.get(job).cloned();
                 let answer = self.submit(at, job, document, images, expect, *again)?;
                 if matches!(answer, Answer::Done { changed: true, .. }) {
-                    self.check_order([job]).inspect_err(|_| self.put_back(job, before))?;
+                    self.check_order([job]).inspect_err(|_| self.restore_record(job, before))?;
                 }
                 Ok(answer)
             }
@@ -419,7 +419,7 @@ impl Ledger {
                 self.set_secret(at, secret, sealed, *bytes, *by_run)
             }
             Command::RemoveSecret { secret } => self.remove_secret(secret),
-            Command::Monitoring(command) => self.monitor(at, command),
+            Command::Monitoring(command) => self.apply_monitoring(at, command),
             Command::Recovery(step) => self.step_recovery(at, step),
             Command::Backup(step) => self.step_backup(at, step),
             Command::Leases(changes) => Ok(self.change_leases(at, changes)),

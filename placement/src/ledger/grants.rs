@@ -95,7 +95,7 @@ pub(super) fn is_right(text: &str) -> bool {
 /// The rights that a job's tasks need.
 pub fn required_rights(job: &Job) -> BTreeSet<String> {
     let mut needed: BTreeSet<String> =
-        job.templates().flat_map(|task| of_container(&task.container)).collect();
+        job.templates().flat_map(|task| container_rights(&task.container)).collect();
     if job.templates().any(|task| !task.estimate) {
         needed.insert(NO_ESTIMATE.to_string());
     }
@@ -108,7 +108,7 @@ pub fn required_rights(job: &Job) -> BTreeSet<String> {
     needed
 }
 
-pub(super) fn of_container(container: &Container) -> Vec<String> {
+pub(super) fn container_rights(container: &Container) -> Vec<String> {
     let privileges = &container.privileges;
     let capabilities =
         privileges.capabilities.iter().map(|c| format!("{CAPABILITY}{}", c.to_ascii_lowercase()));

@@ -7,12 +7,13 @@ use alloc::{
     string::{String, ToString},
     vec::Vec,
 };
+
 use serde_json::Value;
 
 use super::{
     Command, JobRecord, Ledger, ROOT, Refusal, Role,
     command::Right,
-    grants::{covered, is_right, known_rights, of_container},
+    grants::{container_rights, covered, is_right, known_rights},
 };
 use crate::{
     error::ErrorCode,
@@ -167,7 +168,7 @@ impl Ledger {
         let what = format!("the job {job}");
         self.require(principal, &what, container.identity.clone().unwrap_or_default())?;
         if principal.is_task() {
-            self.require(principal, &what, of_container(container))?;
+            self.require(principal, &what, container_rights(container))?;
             check_no_links(&what, container)?;
         }
         Ok(())
@@ -193,7 +194,7 @@ impl Ledger {
         let mut even_if_ended = BTreeSet::new();
         for (key, new) in jobs {
             if principal.is_task() {
-                check_not_own(key)?;
+                check_not_reserved(key)?;
             }
             // A submission replaces an ended job, but a restart revives it, so its rights still matter.
             even_if_ended.extend(new.is_none().then_some(key));
@@ -216,7 +217,7 @@ impl Ledger {
             return Ok(());
         }
         if principal.is_task() {
-            check_not_own(secret)?;
+            check_not_reserved(secret)?;
         }
         let mut users =
             self.jobs_of(&secret.owner).filter(|(_, job)| job.needed_secrets().contains(&secret.name));
@@ -282,7 +283,7 @@ fn links<'a>(key: &'a JobKey, document: &'a Value) -> impl Iterator<Item = &'a s
 
 /// Rejects covey's own jobs and secrets, so that a task owned by root cannot reach the proxy or the
 /// certificate keys.
-fn check_not_own(key: &JobKey) -> Result<(), Refusal> {
+fn check_not_reserved(key: &JobKey) -> Result<(), Refusal> {
     if key.owner != ROOT || !key.name.starts_with(OWN_PREFIX) {
         return Ok(());
     }
@@ -294,7 +295,7 @@ fn check_not_own(key: &JobKey) -> Result<(), Refusal> {
 pub(super) fn check_job_of_task(key: &JobKey, job: &Job) -> Result<(), Refusal> {
     for Template { container, .. } in job.templates() {
         for name in container.files.secret_names() {
-            check_not_own(&JobKey { owner: key.owner.clone(), name: name.to_string() })?;
+            check_not_reserved(&JobKey { owner: key.owner.clone(), name: name.to_string() })?;
         }
         check_no_links(&format!("the job {key}"), container)?;
     }

@@ -98,7 +98,7 @@ fn token(cell: u64, index: u64) -> Option<u64> {
 }
 
 /// Computes a fencing token and adds `offset`. Returns `None` if the result is out of range.
-fn raised(cell: u64, index: u64, offset: u64) -> Option<u64> {
+fn token_with_offset(cell: u64, index: u64, offset: u64) -> Option<u64> {
     token(cell, index)?.checked_add(offset).filter(|token| *token < TOKEN_LIMIT)
 }
 
@@ -106,7 +106,7 @@ impl Ledger {
     /// Returns an upper bound for the fencing tokens that this ledger has issued.
     pub(crate) fn last_fencing_token(&self) -> u64 {
         let generation = self.cell.as_ref().map_or(0, |cell| cell.generation);
-        raised(generation, self.applied, self.fencing_offset).unwrap_or(TOKEN_LIMIT)
+        token_with_offset(generation, self.applied, self.fencing_offset).unwrap_or(TOKEN_LIMIT)
     }
 
     /// Makes future tokens exceed those of the cell whose snapshot had `last`, even if that cell kept
@@ -114,7 +114,8 @@ impl Ledger {
     /// same snapshot.
     pub(super) fn continue_tokens_above(&mut self, at: &Context<'_>, last: u64) -> Result<(), Rejection> {
         let generation = last / TOKENS_PER_CELL_GENERATION + SKIPPED_GENERATIONS;
-        let (Some(first), Some(next)) = (raised(generation, 0, at.ms), token(at.cell, at.index)) else {
+        let (Some(first), Some(next)) = (token_with_offset(generation, 0, at.ms), token(at.cell, at.index))
+        else {
             return Err(LeaseReason::TokensUsedUp.into());
         };
         self.fencing_offset = self.fencing_offset.max(first.saturating_sub(next));
@@ -131,7 +132,7 @@ impl Ledger {
             let index = lease.holder.index();
             changed |= leases.get(&index) == Some(lease) && leases.remove(&index).is_some();
         }
-        if let Some(token) = raised(at.cell, at.index, self.fencing_offset) {
+        if let Some(token) = token_with_offset(at.cell, at.index, self.fencing_offset) {
             for holder in &changes.granted {
                 leases.entry(holder.index()).or_insert_with(|| {
                     changed = true;

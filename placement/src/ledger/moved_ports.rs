@@ -15,7 +15,7 @@ impl JobRecord {
         if self.versions.len() < 2 || job.publish.is_empty() && job.domain.is_empty() {
             return Vec::new();
         }
-        let old = self.settled_record().or_else(|| self.version_record(self.version));
+        let old = self.rollback_target().or_else(|| self.version_record(self.version));
         let Some(old) = old.and_then(VersionRecord::job) else { return Vec::new() };
         let published = job.publish.iter().map(|new| {
             let same = old.publish.iter().find(|old| (old.key(), old.address) == (new.key(), new.address));

@@ -62,7 +62,7 @@ pub struct EarlierQuotas {
 
 impl Quota {
     /// Summarises this quota together with those that it replaced.
-    fn so_far(&self) -> EarlierQuotas {
+    fn with_history(&self) -> EarlierQuotas {
         let mut highest = self.limits.clone();
         let Some(earlier) = &self.earlier else { return EarlierQuotas { since_ms: self.set_ms, highest } };
         highest.0.iter_mut().for_each(|(name, limit)| *limit = earlier.highest.get(name).max(*limit));
@@ -196,7 +196,7 @@ impl Ledger {
                 .and_then(|()| self.check_allocs(&records))
                 .and_then(|()| self.check_quota(owner, &asked, &asks, None));
             if let Err(refusal) = checked {
-                records.into_iter().for_each(|(job, record)| self.put_back(job, record));
+                records.into_iter().for_each(|(job, record)| self.restore_record(job, record));
                 return Err(refusal);
             }
         }
@@ -265,7 +265,7 @@ impl Ledger {
             let before = before.get(band).unwrap_or(&none);
             let after = after.get(band).unwrap_or(&none);
             let expired = quota.has_expired(self.clock_ms);
-            let so_far = quota.so_far();
+            let so_far = quota.with_history();
             for (name, limit) in &quota.limits.0 {
                 let was = before.get(name);
                 let wants = after.get(name);
@@ -351,7 +351,7 @@ impl Ledger {
         if same {
             return Ok(UNCHANGED);
         }
-        quota.earlier = bands.get(&band).map(Quota::so_far);
+        quota.earlier = bands.get(&band).map(Quota::with_history);
         bands.insert(band, quota);
         Ok(CHANGED)
     }

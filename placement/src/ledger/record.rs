@@ -149,7 +149,7 @@ impl JobRecord {
 
     /// Returns the open update's rollback target and the current version, skipping any that cannot be parsed.
     pub(super) fn versions_in_use(&self) -> impl Iterator<Item = Job> {
-        self.settled_record().and_then(VersionRecord::job).into_iter().chain(self.job().ok())
+        self.rollback_target().and_then(VersionRecord::job).into_iter().chain(self.job().ok())
     }
 
     /// Returns the number of task indexes.

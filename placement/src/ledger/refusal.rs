@@ -113,7 +113,7 @@ pub(crate) fn excerpt(input: &str) -> String {
 }
 
 /// Shows a version in a message: its number, and its cell generation if that differs from the other version's.
-pub(super) fn shown(version: Version, beside: Version) -> String {
+pub(super) fn format_version(version: Version, beside: Version) -> String {
     if version.cell == beside.cell {
         version.number.to_string()
     } else {

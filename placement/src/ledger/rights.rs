@@ -35,7 +35,7 @@ impl Ledger {
     /// Returns `denied`, with a hint about who may issue it.
     pub fn authorize(&self, principal: &Principal, command: &Command) -> Result<(), Refusal> {
         let role = self.role(principal).ok_or_else(|| self.unknown_principal(principal))?;
-        self.may(principal, role, command)?;
+        self.check_role(principal, role, command)?;
         for (key, document) in command.documents().into_iter().filter(|_| role != Role::Admin) {
             self.check_may_change(principal, key)?;
             // An unreadable document is refused later, with a better message.
@@ -129,7 +129,7 @@ impl Ledger {
 
     /// A user may change jobs that [`Ledger::may_change`] allows. An admin may change everything. A node may change nothing: agents
     /// propose their own entries without a principal.
-    fn may(&self, principal: &Principal, role: Role, command: &Command) -> Result<(), Refusal> {
+    fn check_role(&self, principal: &Principal, role: Role, command: &Command) -> Result<(), Refusal> {
         let who = principal.name();
         match command.right() {
             _ if role == Role::Admin => Ok(()),

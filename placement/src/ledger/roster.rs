@@ -68,7 +68,7 @@ impl Ledger {
             return Err(RosterReason::BadName { name: excerpt(name) }.into());
         }
         if let Some(addr) = addr {
-            is_address(addr)?;
+            check_address(addr)?;
         }
         if self.removed.contains(&node) {
             return Err(RosterReason::Removed { node }.into());
@@ -94,7 +94,7 @@ impl Ledger {
         addr: &str,
         key_hash: Option<&str>,
     ) -> Result<Answer, Rejection> {
-        is_address(addr)?;
+        check_address(addr)?;
         let member = self.roster.get_mut(&node).ok_or_else(|| no_node(node))?;
         let key_hash = member.key_hash.as_deref().or(key_hash).map(Into::into);
         let seen = Member { addr: Some(addr.into()), key_hash, ..member.clone() };
@@ -175,7 +175,7 @@ impl Ledger {
     }
 }
 
-fn is_address(addr: &str) -> Result<(), Rejection> {
+fn check_address(addr: &str) -> Result<(), Rejection> {
     match addr.parse::<core::net::SocketAddr>() {
         Ok(_) => Ok(()),
         Err(_) => Err(RosterReason::BadAddress { addr: excerpt(addr) }.into()),

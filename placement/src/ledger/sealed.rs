@@ -28,8 +28,8 @@ impl Ledger {
     pub fn sealed_to<'a>(&'a self, authority: &'a CellId) -> impl Iterator<Item = &'a Sealed> {
         let secrets = self.secrets.iter().flat_map(|(_, record)| record.all_sealed());
         let keys = self.domains.values().filter_map(key_of);
-        let held = self.recoveries.held.values().flat_map(|held| of_held(held));
-        let all = secrets.chain(keys).chain(of_settings(&self.settings)).chain(held);
+        let held = self.recoveries.held.values().flat_map(|held| sealed_in_held(held));
+        let all = secrets.chain(keys).chain(sealed_in_settings(&self.settings)).chain(held);
         all.filter(move |sealed| sealed.authority == *authority)
     }
 
@@ -84,21 +84,21 @@ fn key_of(record: &DomainRecord) -> Option<&Sealed> {
     record.certificate.as_ref().map(|certificate| &certificate.key)
 }
 
-fn of_settings(settings: &Settings) -> impl Iterator<Item = &Sealed> {
+fn sealed_in_settings(settings: &Settings) -> impl Iterator<Item = &Sealed> {
     let store = settings.backups.store.iter().map(|store| &store.sealed);
     store.chain(settings.alerts.receivers.values().map(|receiver| &receiver.url))
 }
 
-fn of_held(held: &Held) -> Vec<&Sealed> {
+fn sealed_in_held(held: &Held) -> Vec<&Sealed> {
     match &held.item {
         Item::Secret(_, record) => record.all_sealed().collect(),
-        Item::Settings(settings) => of_settings(settings).collect(),
+        Item::Settings(settings) => sealed_in_settings(settings).collect(),
         Item::Job(..) | Item::Node(..) | Item::User(..) | Item::Quota(..) | Item::Token(..) => Vec::new(),
     }
 }
 
 fn replace_in_settings(settings: &mut Settings, replace: Replace<'_>) {
-    if of_settings(settings).all(|sealed| replace(sealed).is_none()) {
+    if sealed_in_settings(settings).all(|sealed| replace(sealed).is_none()) {
         return;
     }
     let urls = Arc::make_mut(&mut settings.alerts).receivers.values_mut().map(|receiver| &mut receiver.url);
@@ -111,7 +111,7 @@ fn replace_in_settings(settings: &mut Settings, replace: Replace<'_>) {
 
 /// Returns a copy of `held` with its sealed values replaced, or `None` if there is nothing to replace.
 fn replaced(held: &Held, replace: Replace<'_>) -> Option<Arc<Held>> {
-    of_held(held).into_iter().find_map(replace)?;
+    sealed_in_held(held).into_iter().find_map(replace)?;
     let mut held = held.clone();
     match &mut held.item {
         Item::Secret(_, record) => replace_in_secret(record, replace),

@@ -147,7 +147,7 @@ impl JobRecord {
         if self.is_ended() {
             return Vec::new();
         }
-        let old = self.settled_record().into_iter();
+        let old = self.rollback_target().into_iter();
         old.flat_map(|old| secrets_in(&old.document.value())).chain(secrets_in(&self.document)).collect()
     }
 

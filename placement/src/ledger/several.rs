@@ -164,7 +164,7 @@ impl Ledger {
 
     /// After `job` has rolled back, rolls back the other updates in its group. Does nothing if `group` is 0,
     /// as it is once all of them have completed.
-    pub(super) fn go_back_together(&mut self, group: u64, now_ms: u64, job: &str) {
+    pub(super) fn roll_back_group(&mut self, group: u64, now_ms: u64, job: &str) {
         if group == 0 {
             return;
         }
@@ -173,7 +173,7 @@ impl Ledger {
         for (key, record) in &self.jobs.clone() {
             if record.update.as_ref().is_some_and(|update| update.group == group) && !record.is_ended() {
                 let mut next = JobRecord::clone(record);
-                next.go_back(now_ms, &reason);
+                next.roll_back_update(now_ms, &reason);
                 match record.open_update() {
                     Some(_) => drop(self.jobs.insert(key.clone(), Arc::new(next))),
                     None => complete.push((key.clone(), next)),

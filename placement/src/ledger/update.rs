@@ -227,8 +227,8 @@ impl Ledger {
             UpdateStep::GoBack { reason, index } => {
                 update.failed = *index;
                 let group = update.group;
-                record.go_back(at.ms, reason);
-                self.go_back_together(group, at.ms, &key.name);
+                record.roll_back_update(at.ms, reason);
+                self.roll_back_group(group, at.ms, &key.name);
             }
             UpdateStep::Halt { reason, index } => {
                 update.failed = *index;
@@ -275,7 +275,7 @@ impl JobRecord {
     }
 
     /// Returns the version to which the open update can roll back.
-    pub(crate) fn settled_record(&self) -> Option<&VersionRecord> {
+    pub(crate) fn rollback_target(&self) -> Option<&VersionRecord> {
         self.version_record(self.open_update()?.from)
     }
 
@@ -315,7 +315,7 @@ impl JobRecord {
 
     /// Rolls all tasks back to the old version, even if the update has completed. Job-level settings keep
     /// their current values.
-    pub(super) fn go_back(&mut self, now_ms: u64, reason: &UpdateCause) {
+    pub(super) fn roll_back_update(&mut self, now_ms: u64, reason: &UpdateCause) {
         let Some(update) = self.update.as_mut().filter(|update| update.state != UpdateState::Back) else {
             return;
         };
@@ -371,7 +371,7 @@ impl JobRecord {
         if let Some((from, ..)) = open
             && self.version_record(from).is_some_and(|old| same(&old.document.value(), &old.images))
         {
-            self.go_back(at.ms, &UpdateCause::Resubmitted { by: by.into() });
+            self.roll_back_update(at.ms, &UpdateCause::Resubmitted { by: by.into() });
             self.document = with_job_settings(&self.document, &settings);
             self.changed(at.ms);
             return Ok(self.answer(true));

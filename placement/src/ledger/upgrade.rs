@@ -161,7 +161,7 @@ impl Ledger {
             .into());
         }
         match self.running_upgrade() {
-            Some(other) if other.release != *release => Err(other.in_the_way()),
+            Some(other) if other.release != *release => Err(other.still_running_refusal()),
             _ => Ok(()),
         }
     }
@@ -169,7 +169,7 @@ impl Ledger {
     /// Raises the ledger level. This is refused while an upgrade is running, because it might be a downgrade.
     pub(super) fn finish_upgrade(&mut self, level: u32) -> Result<Answer, Rejection> {
         match self.running_upgrade() {
-            Some(upgrade) => Err(upgrade.in_the_way()),
+            Some(upgrade) => Err(upgrade.still_running_refusal()),
             None => Ok(self.raise_level(level)),
         }
     }
@@ -218,7 +218,7 @@ impl Ledger {
 }
 
 impl Upgrade {
-    fn in_the_way(&self) -> Rejection {
+    fn still_running_refusal(&self) -> Rejection {
         UpgradeReason::Running { version: excerpt(&self.release.version) }.into()
     }
 }

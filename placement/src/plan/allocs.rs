@@ -101,7 +101,7 @@ pub(super) fn growth_on_node(copy: &Copy<'_>, limit: &Resources) -> Result<Resou
     fits(alloc, &free_in(copy.node, alloc, Some(copy.report)), limit).map(|()| Resources::default())
 }
 
-fn because(text: String) -> Obstacle {
+fn alloc_obstacle(text: String) -> Obstacle {
     Obstacle::everywhere(Infeasible::Alloc(text))
 }
 
@@ -110,7 +110,7 @@ fn set_of<'a>(cell: Cell<'a>, owner: &str, job: &Job, index: u32) -> Result<&'a 
     let key = JobKey { owner: owner.into(), name: job.alloc.clone().unwrap_or_default() };
     let name = &key.name;
     let set = cell.intent.jobs.get(&key).and_then(|set| Some((&**set, set.job.as_ref().ok()?)));
-    Err(because(match set.filter(|(_, allocs)| allocs.kind == Kind::Alloc) {
+    Err(alloc_obstacle(match set.filter(|(_, allocs)| allocs.kind == Kind::Alloc) {
         None => format!("there is no alloc set {name}"),
         Some((set, _)) if set.record.stopped => format!("its alloc set {name} was stopped"),
         Some((_, allocs)) if allocs.band != job.band => {
@@ -139,7 +139,7 @@ fn without_alloc(
     let is_moving =
         |why: &Obstacle| matches!(why.reason, Infeasible::Offered | Infeasible::StoppingCopy { .. });
     (!pending.obstacles.iter().any(is_moving)).then(|| {
-        let own = |why| because(format!("its alloc of {} has no place: {why}", set.key.name));
+        let own = |why| alloc_obstacle(format!("its alloc of {} has no place: {why}", set.key.name));
         (end.min(indexes.end), pending.obstacles.iter().map(own).collect())
     })
 }
@@ -149,16 +149,16 @@ fn ready_alloc<'a>(now: &JobProgress<'a>, job: &Job, index: u32) -> Result<Copy<
     let set = set_of(now.cell, &now.wanted.key.owner, job, index)?;
     let name = || format!("{}/{index}", set.key.name);
     if set.verdict(index) != Verdict::Wanted {
-        return Err(because(format!("its alloc {} was stopped", name())));
+        return Err(alloc_obstacle(format!("its alloc {} was stopped", name())));
     }
     let is_ready = |alloc: &Copy<'_>| {
         (alloc.report.state, alloc.report.band) == (State::Running, job.band)
             && !alloc.is_stopping()
-            && !alloc.node.is_named(alloc.report)
+            && !alloc.node.is_named_as_victim(alloc.report)
     };
     match now.cell.newest(now.cell.directory.locations(&set.key), set.task(index)).filter(is_ready) {
         Some(alloc) if alloc.node.label(ROLE) == Some(WORKER) && !job.allows_workers() => {
-            Err(because(format!("it needs a full node, and its alloc {} is on a worker", name())))
+            Err(alloc_obstacle(format!("it needs a full node, and its alloc {} is on a worker", name())))
         }
         Some(alloc) if alloc.is_connected() => match now.wanted.unsupported_on(index, alloc.node) {
             Some(reason) => Err(Obstacle::on(reason, &alloc.node.name)),
@@ -180,7 +180,11 @@ fn free_in(node: &NodeView, alloc: &Report, without: Option<&Report>) -> Resourc
 
 fn fits(alloc: &Report, free: &Resources, limit: &Resources) -> Result<(), Obstacle> {
     let Some((resource, wanted, free)) = free.first_shortage(limit) else { return Ok(()) };
-    Err(because(format!("{} in its alloc of {}", shortage_text(resource, wanted, free), alloc.job.name)))
+    Err(alloc_obstacle(format!(
+        "{} in its alloc of {}",
+        shortage_text(resource, wanted, free),
+        alloc.job.name
+    )))
 }
 
 fn offer(now: &JobProgress<'_>, job: &Job, index: u32, rooms: &mut Rooms) -> Result<PlannedOffer, Obstacle> {

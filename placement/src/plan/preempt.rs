@@ -23,10 +23,10 @@ pub(super) fn end_victims(budgets: &mut Budgets<'_, '_>, plan: &mut Plan) {
             node.unready.get(&report.key).map_or(0, |(_, since)| cell.view.now_ms.saturating_sub(*since));
         for &Victim { key, generation, .. } in &report.waits_for {
             let victim = node.tasks.get(&key).filter(|copy| copy.generation == generation);
-            if victim
-                .is_some_and(|copy| !copy.state.is_final() && !node.is_leaving(copy) && !node.is_named(copy))
-                && !plan.stops.iter().any(|stop| (stop.node, stop.key) == (id, key))
-                && spend(budgets, node, key, Some(waited_ms), &mut wake_in_ms)
+            if victim.is_some_and(|copy| {
+                !copy.state.is_final() && !node.is_leaving(copy) && !node.is_named_as_victim(copy)
+            }) && !plan.stops.iter().any(|stop| (stop.node, stop.key) == (id, key))
+                && try_charge_victim(budgets, node, key, Some(waited_ms), &mut wake_in_ms)
             {
                 let reason = format!("preempted by {}/{}", report.job, report.key.index);
                 let if_down = victim.is_some_and(|copy| !copy.ready);
@@ -37,7 +37,7 @@ pub(super) fn end_victims(budgets: &mut Budgets<'_, '_>, plan: &mut Plan) {
     for offer in plan.offers.iter_mut().filter(|offer| !offer.victims.is_empty()) {
         let Some(node) = cell.view.nodes.get(&offer.node) else { continue };
         for victim in &mut offer.victims {
-            victim.deferred = !spend(budgets, node, victim.key, None, &mut wake_in_ms);
+            victim.deferred = !try_charge_victim(budgets, node, victim.key, None, &mut wake_in_ms);
         }
     }
     if let Some(in_ms) = wake_in_ms {
@@ -48,7 +48,7 @@ pub(super) fn end_victims(budgets: &mut Budgets<'_, '_>, plan: &mut Plan) {
 /// Charges a victim to its job's disruption budget, and returns false if the budget does not allow that. For
 /// an alloc, the jobs of its tasks are charged too. `waited_ms` is how long the preemptor has waited, or
 /// `None` if it is being offered now.
-fn spend(
+fn try_charge_victim(
     budgets: &mut Budgets<'_, '_>,
     node: &NodeView,
     key: TaskKey,

@@ -80,7 +80,7 @@ pub fn preview(next: &Intent, view: &View, job: &JobKey) -> Vec<TaskDiff> {
                 if let Some(offer) = offers.get(&key) {
                     task.goes_to(offer.node, &offer.victims, view);
                 } else if let Some(pending) = planned.pending.get(&key) {
-                    task.text = first(&pending.obstacles);
+                    task.text = first_obstacle_text(&pending.obstacles);
                 }
                 TaskChange::Create
             }
@@ -97,7 +97,7 @@ pub fn preview(next: &Intent, view: &View, job: &JobKey) -> Vec<TaskDiff> {
     effects
 }
 
-fn first(obstacles: &[Obstacle]) -> String {
+fn first_obstacle_text(obstacles: &[Obstacle]) -> String {
     truncate(obstacles.first().map(ToString::to_string).unwrap_or_default(), crate::obstacle::MAX_SHOWN_BYTES)
 }
 
@@ -131,7 +131,7 @@ impl TaskDiff {
             _ => {
                 match reserve_for_successor(now, copy, Target::HereFirst, nodes) {
                     Ok(place) => self.goes_to(nodes.table.rows[place.row].id, &place.victims, now.cell.view),
-                    Err(obstacles) => (self.to, self.text) = (None, first(&obstacles)),
+                    Err(obstacles) => (self.to, self.text) = (None, first_obstacle_text(&obstacles)),
                 }
                 if self.to == self.node { TaskChange::Restart } else { TaskChange::Move }
             }

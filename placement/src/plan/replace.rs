@@ -216,7 +216,7 @@ pub(super) fn reserve_for_successor(
     let released = nodes.table.release(here, copy.report);
     let Some(place) = request.on_row(here, None, nodes).or_else(|| request.best(now, nodes)) else {
         let obstacles = request.into_obstacles(nodes);
-        nodes.table.take_back(here, &released);
+        nodes.table.undo_release(here, &released);
         return Err(obstacles);
     };
     request.take(&place, now, nodes);

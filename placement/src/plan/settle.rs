@@ -317,7 +317,7 @@ fn settle_copy<'a>(
         }
         return Some(Obstacle::on(Infeasible::StoppingCopy { generation: newest }, &copy.node.name));
     }
-    if copy.node.is_named(copy.report) {
+    if copy.node.is_named_as_victim(copy.report) {
         // Reserve a place for this victim, so that no drain counts on the same place.
         now.stopping.push(*copy);
         now.down.add(key.index, DownCause::Ordered);
@@ -361,7 +361,7 @@ fn settle_staying<'a>(
     let only = here.copies.iter().filter(|c| !c.has_ended()).count() + here.offers.len() == 1;
     // A service restarts without a `Keep`, unless its node's data directory was restored from a backup
     // (PROTOCOL 22). A version that was rolled back gets no `Keep` if it may have brought the machine down.
-    let is_barred = copy.report.machine_lost && now.wanted.was_taken_back(copy.report.version);
+    let is_barred = copy.report.machine_lost && now.wanted.was_rolled_back(copy.report.version);
     let waits_for_keep = batch || copy.report.state == State::Starting && !is_barred;
     if waits_for_keep
         && only

@@ -272,7 +272,7 @@ fn next_step(input: &StepInput<'_>) -> Next {
     }
     let open = seen.iter().find(|task| task.is_released && !task.is_watched);
     let open = open.or_else(|| seen.iter().find(|task| task.copy.is_none()));
-    let task = open.map(|task| what_keeps(wanted, task, plan));
+    let task = open.map(|task| waiting_reason(wanted, task, plan));
     let cause = UpdateCause::NoProgress { deadline_ms: job.update.deadline_ms, task };
     give_up(open.map(|task| task.index), cause)
 }
@@ -410,7 +410,7 @@ fn failed_tasks(
 }
 
 /// Describes what a task of the new version is waiting for.
-fn what_keeps(wanted: &DesiredJob, task: &Seen<'_>, plan: &Plan) -> StuckTask {
+fn waiting_reason(wanted: &DesiredJob, task: &Seen<'_>, plan: &Plan) -> StuckTask {
     let reason = plan.obstacles_of(wanted.task(task.index)).first().map(Obstacle::text);
     let report = task.copy.map(|copy| copy.report);
     let reason = reason.or_else(|| start_first::on_trial(task.copy.as_ref()?)?.reason.clone());

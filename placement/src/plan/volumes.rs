@@ -16,9 +16,9 @@ use crate::{
 /// Where an index may start.
 pub(super) fn affinity(cell: Cell<'_>, wanted: &DesiredJob, index: u32) -> Affinity {
     if !is_alloc_set(wanted) {
-        return of_task(cell, wanted, index);
+        return task_affinity(cell, wanted, index);
     }
-    let mut tasks = tasks_in_allocs(cell, wanted).map(|job| of_task(cell, job, index));
+    let mut tasks = jobs_in_alloc_set(cell, wanted).map(|job| task_affinity(cell, job, index));
     let follows = |affinity: &Affinity| match affinity {
         Affinity::Node(..) => true,
         Affinity::Wait(obstacle) => matches!(obstacle.reason, Infeasible::VolumeUnavailable(_)),
@@ -27,7 +27,7 @@ pub(super) fn affinity(cell: Cell<'_>, wanted: &DesiredJob, index: u32) -> Affin
     tasks.find(follows).unwrap_or(Affinity::Anywhere)
 }
 
-fn of_task(cell: Cell<'_>, wanted: &DesiredJob, index: u32) -> Affinity {
+fn task_affinity(cell: Cell<'_>, wanted: &DesiredJob, index: u32) -> Affinity {
     let container = wanted.template(index).map(|task| &task.container);
     let Some(container) = container.filter(|container| container.kept_volumes().next().is_some()) else {
         return Affinity::Anywhere;
@@ -67,7 +67,7 @@ pub(super) fn being_renamed(cell: Cell<'_>, wanted: &DesiredJob, index: u32) -> 
 /// Returns the indexes that have volumes somewhere, and so must be placed individually.
 pub(super) fn indexes_with_data(cell: Cell<'_>, wanted: &DesiredJob, indexes: &Range<u32>) -> BTreeSet<u32> {
     let mut found = BTreeSet::new();
-    let tenants = is_alloc_set(wanted).then(|| tasks_in_allocs(cell, wanted));
+    let tenants = is_alloc_set(wanted).then(|| jobs_in_alloc_set(cell, wanted));
     for job in tenants.into_iter().flatten().chain([wanted]) {
         let holder = job.key.base();
         let name = holder.to_string();
@@ -83,7 +83,7 @@ fn is_alloc_set(wanted: &DesiredJob) -> bool {
 }
 
 /// The jobs that run in an alloc set.
-fn tasks_in_allocs<'a>(cell: Cell<'a>, set: &'a DesiredJob) -> impl Iterator<Item = &'a DesiredJob> {
+fn jobs_in_alloc_set<'a>(cell: Cell<'a>, set: &'a DesiredJob) -> impl Iterator<Item = &'a DesiredJob> {
     let first = JobKey { owner: set.key.owner.clone(), name: Default::default() };
     let of_owner = cell.intent.jobs.range(first..).take_while(|(key, _)| key.owner == set.key.owner);
     of_owner.map(|(_, job)| &**job).filter(|wanted| {

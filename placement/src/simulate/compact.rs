@@ -42,7 +42,7 @@ pub fn compact(
     // The clones are removed before the cell itself.
     let kept = |count: usize| order.iter().cycle().take(count).copied();
 
-    let volume = volume(tasks, may_wait);
+    let volume = total_demand(tasks, may_wait);
     let mut capacity = Resources::default();
     let lower_bound = 1 + kept(MAX_NODES).position(|at| {
         capacity.add(&nodes[at].capacity);
@@ -67,7 +67,7 @@ pub fn compact(
 }
 
 /// Returns the total demand for each resource, leaving out its `may_wait` largest requests.
-fn volume(tasks: &[Task], may_wait: usize) -> Resources {
+fn total_demand(tasks: &[Task], may_wait: usize) -> Resources {
     let mut volume: Resources = tasks.iter().map(|task| &task.limit).sum();
     for (name, all) in &mut volume.0 {
         let mut amounts: Vec<u64> = tasks.iter().map(|task| task.limit.get(name)).collect();

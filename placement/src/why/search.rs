@@ -77,7 +77,7 @@ pub(super) fn search<'a>(question: &'a Question<'a>, index: u32) -> Vec<Fix> {
             remedies.sort();
             remedies.dedup();
         } else if !failed.contains(&remedies)
-            && let Some(evicted) = search.works(&remedies)
+            && let Some(evicted) = search.verify_in_forecast(&remedies)
         {
             found.push((remedies.clone(), question.describe(search.job, &remedies, evicted)));
             continue;
@@ -256,7 +256,7 @@ impl<'a> Search<'a> {
 
     /// Forecasts whether these changes let all waiting tasks run without making another task of the job wait.
     /// If so, returns the number of preempted tasks.
-    fn works(&self, remedies: &[Remedy]) -> Option<usize> {
+    fn verify_in_forecast(&self, remedies: &[Remedy]) -> Option<usize> {
         let Question { wanted, rest, .. } = self.question;
         remedies.first()?;
         let commands = self.question.commands(self.job, remedies).into_iter().map(|(command, _)| command);

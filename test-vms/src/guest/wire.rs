@@ -78,7 +78,7 @@ pub(super) enum FrameKind {
 }
 
 impl FrameKind {
-    fn of(byte: u8) -> io::Result<Self> {
+    fn from_byte(byte: u8) -> io::Result<Self> {
         [Self::Message, Self::Data, Self::Error, Self::End, Self::Size]
             .into_iter()
             .find(|kind| *kind as u8 == byte)
@@ -102,7 +102,7 @@ pub(super) fn read_frame(from: &mut impl Read) -> io::Result<(FrameKind, Vec<u8>
     let mut header = [0; 5];
     from.read_exact(&mut header)?;
     let [kind, length @ ..] = header;
-    let kind = FrameKind::of(kind)?;
+    let kind = FrameKind::from_byte(kind)?;
     let length = u32::from_be_bytes(length);
     if length > MAX_FRAME_BYTES {
         return Err(io::Error::other(format!("frame too long: {length} bytes")));

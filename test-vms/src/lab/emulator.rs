@@ -1,28 +1,40 @@
 //! A host that is a virtual machine. The emulator and virtiofsd, which shares this machine's files with the guest, run
 //! in the host's cgroup and network namespace. So power off, limits and network faults work as for other hosts.
 
-use std::ffi::OsString;
-use std::fs;
-use std::os::fd::{AsRawFd, OwnedFd};
-use std::os::unix::net::UnixListener;
-use std::os::unix::process::CommandExt;
-use std::path::{Path, PathBuf};
-use std::process::Command;
-use std::time::Duration;
+use std::{
+    ffi::OsString,
+    fs,
+    os::{
+        fd::{AsRawFd, OwnedFd},
+        unix::{net::UnixListener, process::CommandExt},
+    },
+    path::{Path, PathBuf},
+    process::Command,
+    time::Duration,
+};
 
-use nix::fcntl::{FcntlArg, FdFlag, fcntl};
-use nix::sys::resource::{Resource, getrlimit};
+use nix::{
+    fcntl::{FcntlArg, FdFlag, fcntl},
+    sys::resource::{Resource, getrlimit},
+};
 
-use super::host::RunningHost;
-use super::namespaces::spawn_detached;
-use super::state::{Files, Host, Limits};
-use super::{Error, Result, network};
-use crate::error::{output_of, tail};
-use crate::guest::{self, Request, Response};
-use crate::process::log_to;
-use crate::vm::assets::{VIRTIOFSD, VmAssets, drive};
-use crate::vm::disk;
-use crate::wait;
+use super::{
+    Error, Result,
+    host::RunningHost,
+    namespaces::spawn_detached,
+    network,
+    state::{Files, Host, Limits},
+};
+use crate::{
+    error::{output_of, tail},
+    guest::{self, Request, Response},
+    process::log_to,
+    vm::{
+        assets::{VIRTIOFSD, VmAssets, drive},
+        disk,
+    },
+    wait,
+};
 
 /// The guest's kernel is told that its time stamp counter runs at 10 GHz. The counter really runs at this
 /// machine's rate, so the guest's clocks are three to five times too slow (time dilation; Gupta et al., NSDI
@@ -194,7 +206,7 @@ impl RunningHost {
     fn start_emulator(&self, assets: &VmAssets, files: &Files, limits: Limits, socket: &Path) -> Result<()> {
         let cpus = limits.cpu_milli.div_ceil(1000).max(1);
         let memory = limits.memory_bytes >> 20;
-        let [.., a, b] = super::state::number(&self.name).unwrap_or_default().to_be_bytes();
+        let [.., a, b] = super::state::host_number(&self.name).unwrap_or_default().to_be_bytes();
         let card = |id: &str, tap: &str, mac: String| {
             // Without a boot ROM, because the machine never boots from the network.
             let card = format!("virtio-net-pci,netdev={id},mac={mac},romfile=");

@@ -1,17 +1,22 @@
 //! The lab's network: a bridge in its own network namespace, the *hub*, with one port for each host, named after the
 //! host. All labs use the addresses 10.77.0.0/16, because no lab can reach another one or this machine.
 
-use std::io::Write;
-use std::net::Ipv4Addr;
-use std::process::{Command, Stdio};
+use std::{
+    io::Write,
+    net::Ipv4Addr,
+    process::{Command, Stdio},
+};
 
-use super::faults;
-use super::namespaces::{Kind, Namespaces};
-use super::state::{State, number};
-use super::{Error, Result};
-use crate::cgroups::Cgroups;
-use crate::error::{INSTALL_HINT, output_of};
-use crate::guest::{GUEST_ADDR, LAB_IP};
+use super::{
+    Error, Result, faults,
+    namespaces::{Kind, Namespaces},
+    state::{State, host_number},
+};
+use crate::{
+    cgroups::Cgroups,
+    error::{INSTALL_HINT, output_of},
+    guest::{GUEST_ADDR, LAB_IP},
+};
 
 /// The cgroup of the hub's processes, a child of the lab's.
 const HUB_CGROUP: &str = "hub";
@@ -48,7 +53,7 @@ impl Network {
     pub(super) fn connect(&self, name: &str, addr: Ipv4Addr, host: &Namespaces, is_vm: bool) -> Result<()> {
         let pid = host.holder().unwrap_or_default();
         // A host keeps its hardware address across power losses, because others have it in their neighbour tables.
-        let [.., a, b] = number(name)?.to_be_bytes();
+        let [.., a, b] = host_number(name)?.to_be_bytes();
         let mac = if is_vm { format!("02:c0:7e:01:{a:02x}:{b:02x}") } else { mac(a, b) };
         let port = format!(
             "link add {name} type veth peer name eth0 address {mac} netns {pid}\n\

@@ -1,16 +1,14 @@
 //! Adding hosts, and powering hosts and agents on and off.
 
-use std::net::Ipv4Addr;
-use std::process::Stdio;
-use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::{
+    net::Ipv4Addr,
+    process::Stdio,
+    thread::sleep,
+    time::{Duration, Instant},
+};
 
-use super::host::RunningHost;
-use super::network::Network;
-use super::{Error, Host, Lab, Result, State, emulator, state};
-use crate::cgroups::Cgroups;
-use crate::error::output_of;
-use crate::threads::in_parallel;
+use super::{Error, Host, Lab, Result, State, emulator, host::RunningHost, network::Network, state};
+use crate::{cgroups::Cgroups, error::output_of, threads::in_parallel};
 
 impl Lab {
     /// Kills a host's agent with SIGKILL; its containers keep running.
@@ -126,11 +124,11 @@ impl Lab {
         addr: Option<Ipv4Addr>,
         vm: bool,
     ) -> Result<()> {
-        let number = state::number(name)?;
+        let number = state::host_number(name)?;
         let before = state.hosts.get(name);
         let addr = addr.or(before.map(|host| host.addr)).unwrap_or_else(|| state::default_addr(number));
         let taken = state.hosts.iter().any(|(other, host)| other != name && host.addr == addr);
-        if taken || !state::in_network(addr) {
+        if taken || !state::is_valid_host_address(addr) {
             return Err(Error::BadAddress(addr.to_string()));
         }
         let rack = format!("r{}", (number as usize - 1) % state.racks + 1);

@@ -187,7 +187,7 @@ impl Lock {
 }
 
 /// The number in a host name such as `h12`.
-pub(super) fn number(host: &str) -> Result<u32> {
+pub(super) fn host_number(host: &str) -> Result<u32> {
     let digits = host
         .strip_prefix('h')
         .filter(|rest| rest.bytes().all(|b| b.is_ascii_digit()) && !rest.starts_with('0'));
@@ -201,7 +201,7 @@ pub(super) fn default_addr(number: u32) -> Ipv4Addr {
 }
 
 /// Whether a host may have this address: it is in the lab's network, and neither the first nor the last one.
-pub(super) fn in_network(addr: Ipv4Addr) -> bool {
+pub(super) fn is_valid_host_address(addr: Ipv4Addr) -> bool {
     let [a, b, ..] = addr.octets();
     (a, b) == (10, 77) && ![0, 0xffff].contains(&(u32::from(addr) & 0xffff))
 }
@@ -219,9 +219,9 @@ mod tests {
 
     #[test]
     fn host_names_have_numbers() {
-        assert_eq!(number("h12").unwrap(), 12);
+        assert_eq!(host_number("h12").unwrap(), 12);
         for bad in ["h0", "h", "h012", "12", "x1", "h65001", "h1/..", "h+1"] {
-            assert!(number(bad).is_err(), "{bad}");
+            assert!(host_number(bad).is_err(), "{bad}");
         }
         assert_eq!(default_addr(300), Ipv4Addr::new(10, 77, 1, 44));
     }

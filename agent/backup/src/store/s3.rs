@@ -56,7 +56,7 @@ impl S3 {
             .redirect(Policy::none())
             .connect_timeout(CONNECT_TIMEOUT)
             .build()
-            .map_err(broken)?;
+            .map_err(transport_error)?;
         Ok(S3 {
             bucket: Bucket::new(url, UrlStyle::Path, name, store.region.clone()).map_err(|_| wrong())?,
             credentials: Credentials::new(&store.key_id, &store.secret_key),
@@ -72,7 +72,7 @@ impl S3 {
         let timeout = REQUEST_TIMEOUT + Duration::from_secs(bytes / MIN_BYTES_PER_SECOND);
         let mut pauses = RETRY_INTERVALS.iter();
         loop {
-            let why = match self.runtime.block_on(answer(request().timeout(timeout))) {
+            let why = match self.runtime.block_on(fetch_response(request().timeout(timeout))) {
                 Ok((status, body)) if status.is_success() => return Ok(body),
                 Ok((status, body)) if status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS => {
                     refused(status, &body)
@@ -89,10 +89,10 @@ impl S3 {
     }
 }
 
-async fn answer(request: RequestBuilder) -> io::Result<(StatusCode, Vec<u8>)> {
-    let mut response = request.send().await.map_err(broken)?;
+async fn fetch_response(request: RequestBuilder) -> io::Result<(StatusCode, Vec<u8>)> {
+    let mut response = request.send().await.map_err(transport_error)?;
     let mut body = Vec::new();
-    while let Some(chunk) = response.chunk().await.map_err(broken)? {
+    while let Some(chunk) = response.chunk().await.map_err(transport_error)? {
         body.extend_from_slice(&chunk);
         if body.len() as u64 > MAX_READ_BYTES {
             return Err(too_much());
@@ -102,7 +102,7 @@ async fn answer(request: RequestBuilder) -> io::Result<(StatusCode, Vec<u8>)> {
 }
 
 /// Reduces an HTTP client error to its root cause. The URL is omitted because it contains a signature.
-fn broken(error: reqwest::Error) -> io::Error {
+fn transport_error(error: reqwest::Error) -> io::Error {
     let error = error.without_url();
     let cause = std::iter::successors(error.source(), |&cause| cause.source()).last();
     io::Error::other(cause.map_or_else(|| error.to_string(), ToString::to_string))

@@ -10,7 +10,7 @@ use wire::{
     monitoring::{AlertItem, AlertStatus, Alerts, ReceiverItem, RuleItem},
 };
 
-use super::is_untold;
+use super::needs_notification;
 use crate::text::rfc3339;
 
 /// Alertmanager resolves an alert unless it is sent again within this many milliseconds.
@@ -114,8 +114,12 @@ pub fn receiver(ledger: &Ledger, name: &str, receiver: &Receiver) -> ReceiverIte
         kind: receiver.kind.into(),
         origin: None,
         owners: receiver.owners.clone(),
-        waiting: ledger.alerts.alerts.values().filter(|alert| is_untold(alert, &key, receiver)).count()
-            as u32,
+        waiting: ledger
+            .alerts
+            .alerts
+            .values()
+            .filter(|alert| needs_notification(alert, &key, receiver))
+            .count() as u32,
         error: failure.map(|failure| failure.text.clone()),
         failing_since: failure.map(|failure| rfc3339(failure.since_ms)),
     }

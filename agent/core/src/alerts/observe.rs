@@ -84,7 +84,7 @@ pub fn observe(
     let mut seen = Vec::new();
     for rule in rules {
         let Condition::Problem(kinds) = &rule.rule.condition else {
-            seen.extend(of_metric(ledger, rule, figures));
+            seen.extend(observe_metric(ledger, rule, figures));
             continue;
         };
         for one in kinds.iter().filter_map(|kind| by_kind.get(kind)).flatten() {
@@ -126,7 +126,7 @@ fn subjects(rule: &ActiveRule, one: &Affected) -> Vec<Subject> {
     }
 }
 
-fn of_metric(ledger: &Ledger, rule: &ActiveRule, figures: &Figures) -> Option<Observation> {
+fn observe_metric(ledger: &Ledger, rule: &ActiveRule, figures: &Figures) -> Option<Observation> {
     let job = rule.job()?;
     let record = ledger.jobs.get(&job).filter(|record| !record.is_ended())?;
     let said = figures.by_rule.get(&(job.clone(), rule.rule.name.clone()));

@@ -24,8 +24,8 @@ pub(crate) fn failing_domains(ledger: &Ledger, now_ms: u64) -> Vec<Finding> {
 
 pub(super) fn domains(domains: &Domains, now_ms: u64) -> Vec<Finding> {
     let names = domains.names();
-    let mut found = if names.is_empty() { Vec::new() } else { Vec::from_iter(of_proxy(domains)) };
-    found.extend(names.values().filter_map(|route| of_name(domains, route, now_ms)));
+    let mut found = if names.is_empty() { Vec::new() } else { Vec::from_iter(proxy_finding(domains)) };
+    found.extend(names.values().filter_map(|route| certificate_finding(domains, route, now_ms)));
     for JobRoute { route, job, .. } in domains.routes.iter().filter(|it| !it.is_stopped && it.port.is_none())
     {
         let text = format!("{route} routes to a port that the current version of {job} does not have");
@@ -35,7 +35,7 @@ pub(super) fn domains(domains: &Domains, now_ms: u64) -> Vec<Finding> {
     found
 }
 
-fn of_proxy(domains: &Domains) -> Option<Finding> {
+fn proxy_finding(domains: &Domains) -> Option<Finding> {
     let job = proxy::key();
     let ready = domains.ready_proxies;
     let image = domains.settings.proxy_image();
@@ -66,7 +66,7 @@ fn of_proxy(domains: &Domains) -> Option<Finding> {
     Some(finding("proxy", Vec::new(), text, means, &hint))
 }
 
-fn of_name(domains: &Domains, route: &JobRoute, now_ms: u64) -> Option<Finding> {
+fn certificate_finding(domains: &Domains, route: &JobRoute, now_ms: u64) -> Option<Finding> {
     let name = &route.route.name;
     let job = &route.job;
     let left_ms = domains.certificate(name).and_then(|it| it.until_ms.checked_sub(now_ms));

@@ -72,7 +72,7 @@ impl SelfCheck {
         });
         let conflicts =
             clock_conflicts.iter().map(|(id, name)| (network::clock_conflict(name, ""), Some(*id)));
-        let mut all: Vec<_> = about_itself(&facts, &own).map(|found| (found, None)).collect();
+        let mut all: Vec<_> = own_findings(&facts, &own).map(|found| (found, None)).collect();
         all.extend(unreached.chain(conflicts));
         all.sort_by_key(|(finding, _)| finding.severity);
         let report = |(Finding { severity, kind, text, hint, .. }, peer)| {
@@ -87,7 +87,7 @@ impl SelfCheck {
     }
 }
 
-fn about_itself(facts: &CellFacts, own: &NodeDiagnosis) -> impl Iterator<Item = Finding> {
+fn own_findings(facts: &CellFacts, own: &NodeDiagnosis) -> impl Iterator<Item = Finding> {
     let mut found = Vec::new();
     if !network::own_clock(facts, &mut found) {
         network::clocks(facts, &mut found);

@@ -79,7 +79,7 @@ impl NodeCore {
     ///
     /// # Errors
     /// Returns a user-facing reason if devices have disappeared since the task was accepted.
-    pub(super) fn allot_devices(&mut self, copy: CopyId) -> Result<(), String> {
+    pub(super) fn allocate_devices(&mut self, copy: CopyId) -> Result<(), String> {
         let Some(task) = self.tasks.get(&copy).filter(|task| task.record.devices.is_empty()) else {
             return Ok(());
         };

@@ -81,7 +81,7 @@ pub(crate) struct TaskNeed {
     now: [u64; 2],
 }
 
-fn both(of: Amounts) -> Resources {
+fn to_resources(of: Amounts) -> Resources {
     Resources::new(of[0].ceil() as u64, of[1].ceil() as u64)
 }
 
@@ -297,10 +297,10 @@ impl NodeCore {
         let confidence = |at: usize| (1000.0 * own.estimator.confidence()[at]) as u64;
         let idle_cpu = if own.settings.lends_idle_cpu { peak[estimate::CPU] - present_cpu } else { 0.0 };
         let predicted = PredictedUsage {
-            peak: both(peak),
+            peak: to_resources(peak),
             idle_cpu: idle_cpu as u64,
-            measured: both(measured),
-            untested: both(forecast.map(|need| need.untested)),
+            measured: to_resources(measured),
+            untested: to_resources(forecast.map(|need| need.untested)),
             observed_s: forecast.iter().map(|need| need.age_ms / 1000.0).fold(f64::MAX, f64::min) as u64,
             confidence_permille: Resources::new(confidence(0), confidence(1)),
             kept: [(MEMORY, memory_pressure::min_headroom(self.config.node.capacity.get(MEMORY)))]
@@ -309,7 +309,9 @@ impl NodeCore {
         };
         let late = now_ms >= own.predicted_ms + DECREASE_DELAY_MS;
         let worth = match &own.predicted {
-            Some(told) if !at_once => is_news(told, &predicted, &self.config.node.capacity, late),
+            Some(told) if !at_once => {
+                is_significant_change(told, &predicted, &self.config.node.capacity, late)
+            }
             told => told.as_ref() != Some(&predicted),
         };
         if worth {
@@ -326,7 +328,12 @@ impl NodeCore {
 }
 
 /// Whether the change must be reported.
-fn is_news(told: &PredictedUsage, now: &PredictedUsage, capacity: &Resources, late: bool) -> bool {
+fn is_significant_change(
+    told: &PredictedUsage,
+    now: &PredictedUsage,
+    capacity: &Resources,
+    late: bool,
+) -> bool {
     let moved = |name| {
         let told = told.peak.get(name);
         let now = now.peak.get(name);

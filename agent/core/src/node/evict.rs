@@ -94,7 +94,7 @@ impl NodeCore {
     /// does not count as a failure of the task.
     pub(crate) fn after_eviction(&mut self, copy: CopyId, why: &str) {
         let now = self.now;
-        if self.fail_trial(copy, false, why) || self.makes_way(copy, true) {
+        if self.fail_trial(copy, false, why) || self.yield_to_successor(copy, true) {
             return;
         }
         let Some(task) = self.tasks.get_mut(&copy) else { return };

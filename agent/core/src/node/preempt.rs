@@ -81,7 +81,7 @@ impl NodeCore {
         alternatives: Option<String>,
     ) -> Result<(PortNumbers, Option<Box<Preemption>>), OfferRefusal> {
         if spec.alloc.is_some() {
-            return Ok((self.allot_ports(spec, &[])?, None));
+            return Ok((self.allocate_ports(spec, &[])?, None));
         }
         let free = self.allocations().free_capacity(&self.config.node.capacity);
         let candidates = self.candidates(spec, named);
@@ -90,8 +90,8 @@ impl NodeCore {
         if let Some((resource, wanted, free)) = reserved.or(short) {
             return Err(OfferRefusal::Short { resource: resource.to_string(), wanted, free });
         }
-        let ports = self.allot_ports(spec, &candidates)?;
-        let victims = self.spare(spec, &ports, &free, &candidates).unwrap_or(candidates);
+        let ports = self.allocate_ports(spec, &candidates)?;
+        let victims = self.required_victims(spec, &ports, &free, &candidates).unwrap_or(candidates);
         let shortage = match free.first_shortage(spec.band, &spec.limit) {
             _ if victims.is_empty() => return Ok((ports, None)),
             Some((resource, wanted, free)) => shortage_text(resource, wanted, free),
@@ -152,7 +152,11 @@ impl NodeCore {
     }
 
     /// Allocates free ports. If there are too few, also takes the ports of the first candidates.
-    fn allot_ports(&mut self, spec: &TaskSpec, candidates: &[Victim]) -> Result<PortNumbers, OfferRefusal> {
+    fn allocate_ports(
+        &mut self,
+        spec: &TaskSpec,
+        candidates: &[Victim],
+    ) -> Result<PortNumbers, OfferRefusal> {
         if spec.ports.is_empty() {
             return Ok(PortNumbers::new());
         }
@@ -168,7 +172,7 @@ impl NodeCore {
 
     /// Returns the candidates that must be preempted, sparing as many as possible from the end of the list.
     /// Returns `None` if even all of them would not be enough.
-    fn spare(
+    fn required_victims(
         &self,
         spec: &TaskSpec,
         ports: &PortNumbers,
@@ -253,7 +257,7 @@ impl NodeCore {
         free.release(spec.band, &spec.limit, &spec.limit);
         let candidates = self.candidates(spec, &present);
         let all_allowed = present.iter().all(|v| candidates.iter().any(|c| copy_of(c) == copy_of(v)));
-        self.spare(spec, ports, &free, &candidates).filter(|_| all_allowed).unwrap_or(present)
+        self.required_victims(spec, ports, &free, &candidates).filter(|_| all_allowed).unwrap_or(present)
     }
 
     fn set_victims(&mut self, copy: CopyId, victims: Vec<Victim>) {

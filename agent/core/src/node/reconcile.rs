@@ -184,7 +184,7 @@ impl NodeCore {
         if self.waits_for_dependency(copy) {
             return;
         }
-        if let Err(reason) = self.allot_devices(copy) {
+        if let Err(reason) = self.allocate_devices(copy) {
             // An alloc that lacks a device is placed again as a whole.
             let alloc = self.tasks.get(&copy).and_then(Task::alloc);
             return self.end_for_good(alloc.unwrap_or(copy), reason);

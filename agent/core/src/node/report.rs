@@ -201,7 +201,7 @@ impl NodeCore {
 
     pub(crate) fn record(&mut self, copy: CopyId, event: wire::EventRecord) {
         let Some(task) = self.tasks.get(&copy) else { return };
-        let detail = described(&event.kind, &task.record.spec);
+        let detail = event_details(&event.kind, &task.record.spec);
         let event = about_task(&task.record.spec.job, copy, event.with_detail(detail));
         self.out.push(Action::RecordEvent(event.into()));
     }
@@ -209,7 +209,7 @@ impl NodeCore {
 
 /// Returns the task attributes to attach to an event, so that the history can be grouped by them after the
 /// job is gone.
-fn described(kind: &str, spec: &placement::task::TaskSpec) -> Vec<(&'static str, serde_json::Value)> {
+fn event_details(kind: &str, spec: &placement::task::TaskSpec) -> Vec<(&'static str, serde_json::Value)> {
     use serde_json::json;
     let usual = || vec![("band", json!(spec.band)), ("image", json!(spec.image))];
     match kind {

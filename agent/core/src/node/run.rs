@@ -244,7 +244,7 @@ impl NodeCore {
         let why = check.as_deref().unwrap_or(why);
         // An external cause of a failed start may be transient, so a successor retries instead of failing its
         // trial.
-        if (ran || counts) && self.fail_trial(copy, counts, why) || self.makes_way(copy, false) {
+        if (ran || counts) && self.fail_trial(copy, counts, why) || self.yield_to_successor(copy, false) {
             return;
         }
         let Some(task) = self.tasks.get_mut(&copy) else { return };

@@ -298,7 +298,7 @@ impl NodeCore {
             true => "accepted by this node, beside the older copy until it is ready",
             false => "accepted by this node",
         };
-        self.forget_unlike(copy);
+        self.clear_stale_successor_failures(copy);
         self.dirty.insert(copy.key);
         // Accepted even if it was stopped meanwhile: its record is on disk, and would be found after a crash. Its removal is
         // reported once the record is deleted.

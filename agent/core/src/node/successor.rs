@@ -173,7 +173,7 @@ impl NodeCore {
 
     /// Called when a run of a copy has failed or was evicted. If the copy has a successor, that one takes over instead of a
     /// restart. A successor that does not run yet takes over only from an evicted copy, because that one has lost its place.
-    pub(crate) fn makes_way(&mut self, copy: CopyId, evicted: bool) -> bool {
+    pub(crate) fn yield_to_successor(&mut self, copy: CopyId, evicted: bool) -> bool {
         let next =
             self.successor(copy.key).filter(|next| next.goal == Goal::Run && (evicted || next.is_running()));
         let Some(next) = next.map(|next| next.record.copy_id()).filter(|next| *next != copy) else {
@@ -211,7 +211,7 @@ impl NodeCore {
 
     /// Clears the failures of earlier successors, unless they had the same version and restart request as the
     /// newly accepted `copy`.
-    pub(crate) fn forget_unlike(&mut self, copy: CopyId) {
+    pub(crate) fn clear_stale_successor_failures(&mut self, copy: CopyId) {
         let Some(next) = self.tasks.get(&copy).filter(|task| task.is_on_trial()) else { return };
         if let Some(older) = self.other(copy).filter(|older| older.record.failures_of(&next.record) == 0) {
             let older = older.record.copy_id();

@@ -51,7 +51,7 @@ impl NodeCore {
     }
 
     /// Records pressure measurements. Placement does not use them, so small changes wait for the next report.
-    pub(crate) fn on_strained(&mut self, strains: BTreeMap<RunId, ResourcePressure>) {
+    pub(crate) fn on_pressure_measured(&mut self, strains: BTreeMap<RunId, ResourcePressure>) {
         for (id, strain) in strains {
             if let Some(task) = self.tasks.get_mut(&id.copy()).filter(|task| task.run_id() == Some(id)) {
                 if task.pressure.replace(strain).is_none_or(|before| pressure_changed(&before, &strain)) {

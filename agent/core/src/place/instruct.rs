@@ -120,7 +120,7 @@ impl Active {
             link.offered_ms.get_or_insert(now.mono_ms);
         }
         let profile = self.profile_for(&planned.spec.job, now).map(Box::new);
-        let moved = self.moved(planned.key, planned.node);
+        let moved = self.describe_move(planned.key, planned.node);
         let PlannedOffer { node, key, version, spec, remark, beside, victims, alternatives } = planned;
         let spec = Arc::unwrap_or_clone(spec);
         let offer =
@@ -130,7 +130,7 @@ impl Active {
 
     /// Describes which node a task is moving from, and why. Returns `None` if it was not on another node
     /// before.
-    fn moved(&mut self, key: TaskKey, to: NodeId) -> Option<TaskMove> {
+    fn describe_move(&mut self, key: TaskKey, to: NodeId) -> Option<TaskMove> {
         let planned = self.move_reasons.remove(&key);
         let (from, report) = self.last.get(key, &self.view).filter(|(from, _)| *from != to)?;
         let Some(node) = self.view.nodes.get(&from) else {

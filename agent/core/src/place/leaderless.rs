@@ -39,7 +39,7 @@ impl PlacerCore {
             node.allocations = part.allocations;
             node.usage = part.usage;
             node.tasks = part.tasks.into_iter().map(|report| (report.key, report)).collect();
-            node.info = Some(part.node.believed(now.wall_ms));
+            node.info = Some(part.node.sanitized(now.wall_ms));
         }
         active.view.now_ms = now.mono_ms;
         let planned = active.planner.plan(&active.intent, &active.view);

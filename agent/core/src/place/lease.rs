@@ -36,7 +36,7 @@ impl LeaderObservation {
     }
 
     /// Returns whether the quorum has been lost for so long that the placer must step down.
-    fn alone(&self) -> bool {
+    fn has_lost_quorum(&self) -> bool {
         self.quorum_age_ms.is_none_or(|age| age >= STEP_DOWN_TIMEOUT_MS)
     }
 }
@@ -102,7 +102,7 @@ impl PlacerLease {
             Phase::Proposing { .. } => None,
             Phase::Acting { term, activation } => {
                 let on = observation.leading_term == Some(term)
-                    && !observation.alone()
+                    && !observation.has_lost_quorum()
                     && observation.activation == activation;
                 (!on).then(|| {
                     self.phase = Phase::Idle;

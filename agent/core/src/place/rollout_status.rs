@@ -121,17 +121,19 @@ impl Active {
                 false => RolloutStatus::Complete,
             };
         };
-        if let Some(why) = self.gave_up(wanted, &open).or_else(|| failed_successor(wanted, job, &open)) {
+        if let Some(why) =
+            self.repeated_failure(wanted, &open).or_else(|| failed_successor(wanted, job, &open))
+        {
             return RolloutStatus::Failed(why);
         }
-        let about = open.iter().find_map(|row| lacks_place(row)).or_else(|| first.reason.clone());
+        let about = open.iter().find_map(|row| pending_reason(row)).or_else(|| first.reason.clone());
         let count = || format!("{} of {} are not yet running and healthy", open.len(), job.count);
         RolloutStatus::InProgress(about.or_else(|| settling(first)).unwrap_or_else(count))
     }
 
     /// The first of these tasks that failed several times in a row with the current version. It is still restarted, maybe on
     /// another node, but `run --wait` should not wait for that.
-    fn gave_up(&self, wanted: &DesiredJob, open: &[&TaskRow]) -> Option<String> {
+    fn repeated_failure(&self, wanted: &DesiredJob, open: &[&TaskRow]) -> Option<String> {
         let all = self.view.nodes.values().filter_map(|node| Some((&node.name, node.info.as_ref()?)));
         let mut all = all.flat_map(|(name, info)| info.failures.iter().map(move |bad| (name, bad)));
         let (node, bad) = all.find(|(_, bad)| {
@@ -178,7 +180,7 @@ fn settling(row: &TaskRow) -> Option<String> {
     Some(format!("index {} has not run for {} yet", row.key.index, format_duration(ms)))
 }
 
-fn lacks_place(row: &TaskRow) -> Option<String> {
+fn pending_reason(row: &TaskRow) -> Option<String> {
     let waits = matches!(row.state, State::Pending | State::Unknown | State::Lost);
     row.reason.as_ref().filter(|_| waits).map(|reason| format!("index {}: {reason}", row.key.index))
 }

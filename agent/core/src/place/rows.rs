@@ -272,7 +272,7 @@ impl Active {
     pub(super) fn row_of_index(&self, wanted: &DesiredJob, index: u32, copy: Option<Located<'_>>) -> TaskRow {
         let key = wanted.task(index);
         if let Some(done) = wanted.record.finished.get(&index) {
-            let mut row = self.row_without(wanted, index);
+            let mut row = self.row_without_copy(wanted, index);
             let exit = Some(done.exit.clone());
             row.state = if done.success { State::Succeeded } else { State::Failed };
             if done.success {
@@ -297,7 +297,7 @@ impl Active {
             let reason = gone.into_iter().chain(obstacle.map(|o| o.text())).collect::<Vec<_>>().join("; ");
             return TaskRow { reason: Some(reason), ..row };
         }
-        let mut row = self.row_without(wanted, index);
+        let mut row = self.row_without_copy(wanted, index);
         let preempted = row.reason.clone().filter(|_| row.preempted_by().is_some());
         row.exit = row.exit.filter(|_| preempted.is_some());
         row.node = None;
@@ -328,7 +328,7 @@ impl Active {
     }
 
     /// The row of an index without a copy, from its last report and from the job.
-    fn row_without(&self, wanted: &DesiredJob, index: u32) -> TaskRow {
+    fn row_without_copy(&self, wanted: &DesiredJob, index: u32) -> TaskRow {
         let key = wanted.task(index);
         let last = self.last.get(key, &self.view);
         let template = wanted.template(index);

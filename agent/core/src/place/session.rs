@@ -95,7 +95,7 @@ impl Active {
         link.heard_ms = now.mono_ms;
         link.traffic_ms = now.mono_ms;
 
-        self.believe(id, &mut from, now);
+        self.sanitize_worker_report(id, &mut from, now);
         let has_node_info = matches!(from.report, AgentReport::Full { .. })
             || delta_of(&from.report).is_some_and(|delta| delta.node.is_some());
         let effect = self.apply_report(id, from.session, from.report, now);
@@ -120,7 +120,7 @@ impl Active {
         let effect = match report {
             AgentReport::Full { node: info, allocations, usage, tasks, services } => {
                 link.service_digests = Some(services).filter(|digests| !digests.is_empty());
-                node.info = Some(info.believed(now.wall_ms));
+                node.info = Some(info.sanitized(now.wall_ms));
                 node.allocations = allocations;
                 node.usage = usage;
                 apply_full_report(node, tasks, now);
@@ -250,7 +250,7 @@ fn apply_full_report(node: &mut NodeView, tasks: Vec<Report>, now: Now) {
 fn apply_delta(node: &mut NodeView, delta: Delta, now: Now) -> Effect {
     let mut effect = Effect::Shown;
     if let Some(info) = delta.node {
-        node.info = Some(info.believed(now.wall_ms));
+        node.info = Some(info.sanitized(now.wall_ms));
         effect = Effect::Replan;
     }
     if node.allocations != delta.allocations {

@@ -87,7 +87,7 @@ impl Active {
         refusals.filter(move |(key, _)| waits(key)).map(|(_, r)| r.until_ms)
     }
 
-    pub(super) fn ask_to_wake(&mut self, now: Now) {
+    pub(super) fn schedule_timer(&mut self, now: Now) {
         self.watched.retain(|id| {
             let known = self.view.nodes.get(id).zip(self.links.get(id));
             known.is_some_and(|(node, link)| {

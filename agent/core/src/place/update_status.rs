@@ -104,7 +104,7 @@ impl Active {
             (UpdateState::Moving, _) => {
                 let waits = || {
                     failing(wanted, update, rows)
-                        .or_else(|| watches(wanted, job, update, rows))
+                        .or_else(|| watch_text(wanted, job, update, rows))
                         .or_else(|| gate_text(wanted, update, rows))
                 };
                 match self.held_up(wanted).or_else(waits) {
@@ -161,7 +161,7 @@ fn gate_text(wanted: &DesiredJob, update: &Update, rows: &[TaskRow]) -> Option<S
 }
 
 /// Which tasks of the new version are ready, but not for the whole watch yet.
-fn watches(wanted: &DesiredJob, job: &Job, update: &Update, rows: &[TaskRow]) -> Option<String> {
+fn watch_text(wanted: &DesiredJob, job: &Job, update: &Update, rows: &[TaskRow]) -> Option<String> {
     let is_new = |row: &&TaskRow| {
         let report = row.report.as_ref().filter(|_| row.state == State::Running && row.version == update.to);
         update.released.contains(&row.key.index) && report.is_some_and(|copy| !copy.watched)

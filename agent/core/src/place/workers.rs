@@ -59,7 +59,7 @@ impl Workers {
 }
 
 /// Returns the task that the ledger must entrust to the worker before this message can be sent.
-fn lacking(message: &ToAgent, entrusted: &Entrusted) -> Option<(TaskKey, EntrustedTask)> {
+fn missing_entrustment(message: &ToAgent, entrusted: &Entrusted) -> Option<(TaskKey, EntrustedTask)> {
     let (PlacerCommand::Offer(offer) | PlacerCommand::UpdateInPlace(offer)) = &message.command else {
         return None;
     };
@@ -87,8 +87,9 @@ impl Active {
             let session = self.links.get(&node).and_then(|link| link.session);
             let entrusted = self.ledger.entrusted_to(node);
             waiting.messages.retain(|message| Some(message.session) == session);
-            let is_free =
-                |message: &ToAgent| !self.ledger.is_worker(node) || lacking(message, &entrusted).is_none();
+            let is_free = |message: &ToAgent| {
+                !self.ledger.is_worker(node) || missing_entrustment(message, &entrusted).is_none()
+            };
             let free = waiting.messages.iter().take_while(|message| is_free(message)).count();
             self.out
                 .extend(waiting.messages.drain(..free).map(|message| PlacerAction::Send { node, message }));
@@ -114,7 +115,7 @@ impl Active {
             if seen.insert(offer.key) && waiting.proposed.insert((offer.key, offer.generation, offer.version))
             {
                 new.extend(
-                    lacking(message, entrusted)
+                    missing_entrustment(message, entrusted)
                         .map(|(key, task)| (key, self.with_earlier(key, task, entrusted))),
                 );
             }
@@ -142,7 +143,7 @@ impl Active {
     }
 
     /// Sanitizes a worker's report, and stops any copies that were not entrusted to the worker.
-    pub(super) fn believe(&mut self, id: NodeId, from: &mut FromAgent, now: Now) {
+    pub(super) fn sanitize_worker_report(&mut self, id: NodeId, from: &mut FromAgent, now: Now) {
         let Some(node) = self.view.nodes.get(&id).filter(|_| self.ledger.is_worker(id)) else { return };
         let belief = Belief::new(&self.ledger, id);
         // Ignore a worker's usage profiles, because they would affect reservations on other nodes.

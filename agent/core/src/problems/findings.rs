@@ -14,7 +14,7 @@ use crate::{api::Seen, doctor};
 
 /// Groups the findings by kind. Notes of one kind can have different causes, so they are merged only if their
 /// texts match.
-pub(super) fn of_nodes(view: &View, seen: &Seen) -> Vec<Found> {
+pub(super) fn reported_findings(view: &View, seen: &Seen) -> Vec<Found> {
     let is_live = |id: &NodeId| view.nodes.get(id).map(|node| node.status == NodeStatus::Live);
     let mut groups: BTreeMap<_, (&NodeFinding, BTreeSet<NodeId>)> = BTreeMap::new();
     for (id, node) in view.nodes.iter().filter(|(_, node)| node.status == NodeStatus::Live) {

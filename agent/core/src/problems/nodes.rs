@@ -34,7 +34,7 @@ struct Cell<'a> {
     missing: Vec<(&'a Census<'a>, &'a Counted<'a>)>,
 }
 
-pub(super) fn of_nodes(core: &PlacerCore, seen: &Seen, jobs: &[Census<'_>]) -> Vec<Found> {
+pub(super) fn node_problems(core: &PlacerCore, seen: &Seen, jobs: &[Census<'_>]) -> Vec<Found> {
     let Some((_, view)) = core.view() else { return Vec::new() };
     // The tasks of system jobs do not move, so they need no other node.
     let tasks = jobs
@@ -45,7 +45,7 @@ pub(super) fn of_nodes(core: &PlacerCore, seen: &Seen, jobs: &[Census<'_>]) -> V
         tasks.filter(|(_, task)| matches!(task.condition, Condition::Lost | Condition::Unknown)).collect();
     missing.sort_by_key(|(job, _)| std::cmp::Reverse(job.wanted.job.as_ref().map_or(0, |job| job.priority)));
     let cell = Cell { core, view, seen, missing };
-    let mut found = findings::of_nodes(view, seen);
+    let mut found = findings::reported_findings(view, seen);
     if seen.stale {
         found.push(cell.no_placer());
         return found;

@@ -148,7 +148,7 @@ impl Link {
         match self {
             Link::Udp(socket) => loop {
                 match socket.recv(buffer) {
-                    Ok(length) if answers(&buffer[..length], question) => {
+                    Ok(length) if is_response_to(&buffer[..length], question) => {
                         return Ok(Some(buffer[..length].to_vec()));
                     }
                     Ok(_) => {}
@@ -159,7 +159,7 @@ impl Link {
             Link::Tcp(stream) => {
                 stream.progress()?;
                 match stream.receive()? {
-                    Some(answer) if answers(&answer, question) => Ok(Some(answer)),
+                    Some(answer) if is_response_to(&answer, question) => Ok(Some(answer)),
                     Some(_) => Err(io::ErrorKind::InvalidData.into()),
                     None if stream.ended => Err(io::ErrorKind::UnexpectedEof.into()),
                     None => Ok(None),
@@ -171,7 +171,7 @@ impl Link {
 
 /// Returns whether `answer` is a response to `question`. An error response may omit a question that the
 /// server could not parse.
-fn answers(answer: &[u8], question: &[u8]) -> bool {
+fn is_response_to(answer: &[u8], question: &[u8]) -> bool {
     let (Ok(answer), Ok(question)) = (Message::from_slice(answer), Message::from_slice(question)) else {
         return false;
     };
@@ -224,7 +224,7 @@ mod tests {
             (vec![0, 7], false),
         ];
         for (index, (answer, expected)) in cases.iter().enumerate() {
-            assert_eq!(answers(answer, &question), *expected, "case {index}");
+            assert_eq!(is_response_to(answer, &question), *expected, "case {index}");
         }
     }
 }

@@ -128,7 +128,7 @@ impl World {
             return;
         }
         self.log(|_| format!("n{} {event:?}", id.0));
-        self.note_orders(id, &event);
+        self.record_commands(id, &event);
         let ended = match &event {
             Event::Run { run, event: RunEvent::Exited(_) } => Some(*run),
             _ => None,
@@ -186,7 +186,7 @@ impl World {
     }
 
     /// Records the `Keep` commands, stop commands and evictions that the checks need to know about.
-    fn note_orders(&mut self, id: NodeId, event: &Event) {
+    fn record_commands(&mut self, id: NodeId, event: &Event) {
         if let Event::Command(ToAgent { command: PlacerCommand::Keep { key, generation }, .. }) = event {
             self.checks.failed_machines.kept(id, *key, *generation);
         }
@@ -224,7 +224,7 @@ impl World {
         };
         if let Welcome::Open { .. } = welcome {
             self.checks.opens_session(id);
-            self.keep_unasked(id);
+            self.fake_keep_commands(id);
         }
         self.send(stream, Direction::ToPlacer, Frame::Welcome(welcome));
         if let Some(over) = over {

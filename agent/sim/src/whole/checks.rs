@@ -106,7 +106,7 @@ impl Checks {
         let verdict = self.lost_nodes.entry(entry, before, after);
         self.record("lost_nodes", verdict);
         self.label_stage.entry(before, after);
-        self.record("going_back", going_back::leads_to_what_worked(after));
+        self.record("going_back", going_back::check_rollback_targets(after));
     }
 
     /// Returns the ID and the next step number of the job's open update.
@@ -116,7 +116,7 @@ impl Checks {
 
     /// Checks a machine after its state has changed.
     pub(super) fn machine(&mut self, id: NodeId, machine: &Machine) {
-        let verdict = capacity::enough(id, machine);
+        let verdict = capacity::check_capacity(id, machine);
         self.record("capacity", verdict);
         let verdict = self.copies.check_machine(id, machine);
         self.record("copies", verdict);
@@ -216,7 +216,7 @@ impl Checks {
     }
 
     pub(super) fn offers(&mut self, view: &View) {
-        let verdict = offers::one_each(view);
+        let verdict = offers::check_one_offer_per_task(view);
         self.record("offers", verdict);
     }
 

@@ -122,18 +122,18 @@ fn apply(before: &Ledger, entry: &Entry, without: Option<Rule>) -> Ledger {
     }
     after.apply(before.applied + 1, &entry);
     for (job, record) in &after.jobs.clone() {
-        if let Some(was) = earlier(before, job, record)
+        if let Some(was) = previous_record(before, job, record)
             && !Arc::ptr_eq(was, record)
             && let Some(record) = after.jobs.get_mut(job)
         {
-            change(was, Arc::make_mut(record), after.applied, without);
+            break_ledger_rule(was, Arc::make_mut(record), after.applied, without);
         }
     }
     after
 }
 
 /// The record of the same job in another ledger.
-pub(super) fn earlier<'a>(
+pub(super) fn previous_record<'a>(
     before: &'a Ledger,
     job: &JobKey,
     record: &JobRecord,
@@ -142,7 +142,7 @@ pub(super) fn earlier<'a>(
 }
 
 /// Whether the job's update was rolled back between `was` and `record`.
-pub(super) fn went_back(was: &JobRecord, record: &JobRecord) -> bool {
+pub(super) fn was_rolled_back(was: &JobRecord, record: &JobRecord) -> bool {
     let back = |record: &JobRecord| {
         let update = record.update.as_ref().filter(|update| update.state == UpdateState::Back);
         update.map(|update| update.id)
@@ -152,8 +152,8 @@ pub(super) fn went_back(was: &JobRecord, record: &JobRecord) -> bool {
 
 /// Changes a record as if the ledger did not apply the rule `without`. `index` is the index of the entry that
 /// was just applied.
-fn change(was: &JobRecord, record: &mut JobRecord, index: u64, without: Option<Rule>) {
-    let back = went_back(was, record);
+fn break_ledger_rule(was: &JobRecord, record: &mut JobRecord, index: u64, without: Option<Rule>) {
+    let back = was_rolled_back(was, record);
     let Some(update) = &mut record.update else { return };
     match without {
         Some(Rule::LastPassed) if update.id == index && update.state.is_open() => update.from = was.version,

@@ -110,7 +110,7 @@ impl World {
 
     /// Called when a session opens on the node `id`. Fakes a `Keep` for each batch task, if the rule that
     /// they wait for the placer's `Keep` (PROTOCOL 23) is disabled.
-    pub(super) fn keep_unasked(&mut self, id: NodeId) {
+    pub(super) fn fake_keep_commands(&mut self, id: NodeId) {
         if self.disabled_rule != Some(Rule::Keep) {
             return;
         }

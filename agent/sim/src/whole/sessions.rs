@@ -7,7 +7,7 @@ use wire::{AgentReport, FromAgent, Hello, PROTOCOL, SessionId, Welcome, standby:
 use super::{
     placer::RETRY_INTERVAL_MS,
     stream::{Direction, Frame, StreamId},
-    updates::believe,
+    updates::distort_report,
     world::{World, now_ms},
 };
 use crate::runtime::random_in;
@@ -93,7 +93,7 @@ impl World {
             Frame::Welcome(Welcome::Promised(_)) => drop(link.disconnect()),
             Frame::Report(mut report) => {
                 link.reports += 1;
-                believe(&mut report.report, self.disabled_rule);
+                distort_report(&mut report.report, self.disabled_rule);
                 self.singletons.reported(&mut report.report);
                 self.queue_placer_event(id, PlacerEvent::Report { node: from, message: report })
             }

@@ -45,7 +45,7 @@ impl Simulation {
         remove: Option<Rule>,
         level: Option<u32>,
     ) -> Simulation {
-        let cell = Cell::of(size + late, placement::voters::target_size(size as usize) as u64).await;
+        let cell = Cell::with_voters(size + late, placement::voters::target_size(size as usize) as u64).await;
         let world = World::new(cell.net.clone(), telling, remove);
         // All simulated nodes share this process, so it must be able to read the entries of the newer ones.
         ledger::assume_level(NEWER);

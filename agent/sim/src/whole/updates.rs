@@ -139,7 +139,7 @@ pub(super) fn without_rule(ledger: &Arc<Ledger>, rule: Option<Rule>) -> Arc<Ledg
 }
 
 /// Alters a report to what a placer would see if it did not know the rule.
-pub(super) fn believe(report: &mut AgentReport, rule: Option<Rule>) {
+pub(super) fn distort_report(report: &mut AgentReport, rule: Option<Rule>) {
     let change: fn(&mut Report) = match rule {
         Some(Rule::Watch) => |task| task.watched |= task.state == State::Running,
         Some(Rule::OnTrial) => |task| {

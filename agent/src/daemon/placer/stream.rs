@@ -36,7 +36,8 @@ impl PlacerLoop {
         let own = self.own.clone();
         let tell = self.tell.clone();
         let me = cell.me();
-        let hello = Hello { protocol: PROTOCOL.to_string(), placer: me, activation, nonce: session::fresh() };
+        let hello =
+            Hello { protocol: PROTOCOL.to_string(), placer: me, activation, nonce: session::random_nonce() };
         let opening = self.opening.clone();
         async move {
             let reported = Arc::new(Notify::new());

@@ -134,18 +134,18 @@ impl RequestFailure {
             }
             RequestFailure::Http(error) => {
                 let error = error.without_url();
-                let why = short(root_cause(&error));
+                let why = sanitize(root_cause(&error));
                 match error.is_connect() || error.is_timeout() || error.is_request() {
                     true => RegistryError::Unreachable { registry, plain_http, why },
                     false => RegistryError::Failed { registry, why },
                 }
             }
             RequestFailure::Interrupted(error) => {
-                let why = format!("the connection failed: {}", short(root_cause(&error.without_url())));
+                let why = format!("the connection failed: {}", sanitize(root_cause(&error.without_url())));
                 RegistryError::Failed { registry, why }
             }
             RequestFailure::Denied => RegistryError::Denied { registry, image, user },
-            RequestFailure::InvalidResponse(why) => RegistryError::Failed { registry, why: short(why) },
+            RequestFailure::InvalidResponse(why) => RegistryError::Failed { registry, why: sanitize(why) },
             RequestFailure::Status { code, text } => {
                 let said =
                     serde_json::from_str::<ErrorBody>(&text).map(|said| said.errors).unwrap_or_default();
@@ -155,12 +155,13 @@ impl RequestFailure {
                     }
                     (429, _) | (_, Some("TOOMANYREQUESTS")) => RegistryError::RateLimited { registry },
                     (404, _) => RegistryError::NotFound { registry, image },
-                    (_, None) => {
-                        RegistryError::Failed { registry, why: short(format!("HTTP status {code} {text}")) }
-                    }
+                    (_, None) => RegistryError::Failed {
+                        registry,
+                        why: sanitize(format!("HTTP status {code} {text}")),
+                    },
                     (_, Some(_)) => {
                         let texts: Vec<&str> = said.iter().map(|error| error.message.as_str()).collect();
-                        RegistryError::Failed { registry, why: short(texts.join("; ")) }
+                        RegistryError::Failed { registry, why: sanitize(texts.join("; ")) }
                     }
                 }
             }
@@ -180,7 +181,7 @@ fn is_not_tls(error: &(dyn Error + 'static)) -> bool {
     }
 }
 
-fn short(text: String) -> String {
+fn sanitize(text: String) -> String {
     let text: String = text.chars().filter(|c| !c.is_control()).collect();
     let text = text.trim();
     match text.char_indices().nth(MAX_TEXT_CHARS) {

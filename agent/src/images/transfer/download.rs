@@ -146,7 +146,7 @@ impl Transfer<'_> {
         let failed = |error: AskError| match error {
             AskError::Refused { refusal, .. } if refusal.code == ErrorCode::Busy => TransferEnd::Busy,
             AskError::Refused { refusal, .. } => TransferEnd::Invalid(refusal.message),
-            other => TransferEnd::Interrupted(other.of_it()),
+            other => TransferEnd::Interrupted(other.without_node_name()),
         };
         let mut answers = self.images.0.cell.peers.begin(node, &request).await.map_err(failed)?;
         match answers.next().await.map_err(failed)? {

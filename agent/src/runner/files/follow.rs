@@ -25,7 +25,7 @@ use super::{
 };
 use crate::{
     own_thread::in_own_thread,
-    runner::{Containers, arguments::expanded, prepare::signal_number, tell_when_heard},
+    runner::{Containers, arguments::expanded, prepare::signal_number, signal_when_ready},
     sync::locked,
 };
 
@@ -179,7 +179,7 @@ impl Followed {
             OnChange::Nothing | OnChange::Restart => Ok(None),
             OnChange::Signal(name) => {
                 let number = signal_number(name).ok_or_else(|| format!("there is no signal {name}"))?;
-                tell_when_heard(self.run, self.init, number).await;
+                signal_when_ready(self.run, self.init, number).await;
                 Ok(Some(format!("sent {name} for the changed files")))
             }
             OnChange::Command(words) => {

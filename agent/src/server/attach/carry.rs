@@ -27,12 +27,12 @@ const MAX_BUFFERED_PARTS: usize = 4;
 /// Sends parts to the client. Several tasks can use it.
 pub(super) type Say = mpsc::Sender<Part>;
 
-pub(super) fn saying() -> (Say, mpsc::Receiver<Part>) {
+pub(super) fn output_channel() -> (Say, mpsc::Receiver<Part>) {
     mpsc::channel(MAX_BUFFERED_PARTS)
 }
 
 /// Sends the queued parts to the client, up to and including the last part.
-pub(super) async fn speak(mut said: mpsc::Receiver<Part>, out: &mut Out) {
+pub(super) async fn send_output(mut said: mpsc::Receiver<Part>, out: &mut Out) {
     while let Some(part) = said.recv().await {
         let last = matches!(part, Part::End(_) | Part::Failed(_));
         if out.part(&part).await.is_err() || last {

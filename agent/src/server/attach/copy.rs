@@ -84,7 +84,7 @@ async fn carry(
             return Ok(());
         }
     };
-    let (say, said) = carry::saying();
+    let (say, said) = carry::output_channel();
     let (inlet, input) = carry::input();
     // Dropped before the hang-up, which closes the input first: the process can clean up an incomplete copy.
     let feeding = async {
@@ -127,7 +127,7 @@ async fn carry(
     };
     tokio::select! {
         // Both futures return `()`.
-        _ = async { tokio::join!(ending, carry::speak(said, out)) } => {}
+        _ = async { tokio::join!(ending, carry::send_output(said, out)) } => {}
         () = inlet.hear(read, |_| {}) => {}
         () = feeding => {}
     }

@@ -44,7 +44,7 @@ pub(super) fn size(size: TerminalSize) -> WindowSize {
     WindowSize { rows: size.rows, columns: size.columns }
 }
 
-pub(super) fn broke_off() -> Refusal {
+pub(super) fn start_interrupted() -> Refusal {
     failed("the start of the command was interrupted")
 }
 
@@ -52,7 +52,7 @@ pub(super) fn broke_off() -> Refusal {
 /// ended.
 async fn attend(running: RunningCommand, read: Incoming<'_>, out: &mut Out) {
     let RunningCommand { io: ends, handle: end, .. } = running;
-    let (say, said) = carry::saying();
+    let (say, said) = carry::output_channel();
     let (inlet, input) = carry::input();
     // Dropping these sets cancels their tasks when this function returns.
     let mut feeding = JoinSet::new();
@@ -87,7 +87,7 @@ async fn attend(running: RunningCommand, read: Incoming<'_>, out: &mut Out) {
         let last = match status {
             Ok(Ok(status)) => Part::End(json!(ExecEnded { code: status.code, signal: status.signal })),
             Ok(Err(error)) => Part::Failed(failed(error)),
-            Err(_) => Part::Failed(broke_off()),
+            Err(_) => Part::Failed(start_interrupted()),
         };
         // This fails only if the client has disconnected.
         let _ = say.send(last).await;
@@ -99,7 +99,7 @@ async fn attend(running: RunningCommand, read: Incoming<'_>, out: &mut Out) {
     };
     tokio::select! {
         // Both futures return `()`.
-        _ = async { tokio::join!(ending, carry::speak(said, out)) } => {}
+        _ = async { tokio::join!(ending, carry::send_output(said, out)) } => {}
         () = inlet.hear(read, other) => {}
     }
 }

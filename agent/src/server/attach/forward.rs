@@ -16,14 +16,14 @@ use wire::documents::attach::PortForwarded;
 use super::{
     About, Here, Incoming,
     carry::{self, As, drain, feed},
-    exec::broke_off,
+    exec::start_interrupted,
 };
 use crate::server::{Answered, sink::Sink};
 
 /// Validates the port and responds as if a connection had been opened. It does not connect, because the
 /// program may not be listening yet.
 pub(super) async fn check(here: &Here<'_>, port: &str, out: &mut Sink<'_, PortForwarded>) -> Answered {
-    let port = number(here, port).await?;
+    let port = resolve_port(here, port).await?;
     let out = out.start(PortForwarded { node: here.node.clone(), port }).await?;
     // This fails only if the client has disconnected.
     let _ = out.part(&Part::End(json!({}))).await;
@@ -37,7 +37,7 @@ pub(super) async fn forward(
     out: &mut Sink<'_, PortForwarded>,
 ) -> Answered {
     let task = format!("{}/{}", here.about.job, here.about.index);
-    let number = number(here, port).await?;
+    let number = resolve_port(here, port).await?;
     let bundle = here.bundle.clone();
     let dialled = spawn_blocking(move || {
         let live = LiveRun::find(&bundle).ok().flatten().and_then(|live| live.state);
@@ -47,7 +47,7 @@ pub(super) async fn forward(
         stream.set_nodelay(true)?;
         Ok::<_, std::io::Error>(stream)
     });
-    let dialled = dialled.await.map_err(|_| broke_off())?.and_then(TcpStream::from_std);
+    let dialled = dialled.await.map_err(|_| start_interrupted())?.and_then(TcpStream::from_std);
     let stream = dialled.map_err(|error| {
         let message = match error.kind() {
             ErrorKind::NotFound => format!("{task} does not run any more"),
@@ -60,7 +60,7 @@ pub(super) async fn forward(
     here.note("port_forward", format!("connects to port {number}"));
     let out = out.start(PortForwarded { node: here.node.clone(), port: number }).await?;
 
-    let (say, said) = carry::saying();
+    let (say, said) = carry::output_channel();
     let (inlet, input) = carry::input();
     let (from, to) = stream.into_split();
     let carrying = async {
@@ -75,7 +75,7 @@ pub(super) async fn forward(
     };
     tokio::select! {
         // Both futures return `()`.
-        _ = async { tokio::join!(carrying, carry::speak(said, out)) } => {}
+        _ = async { tokio::join!(carrying, carry::send_output(said, out)) } => {}
         () = inlet.hear(read, |_| {}) => {}
     }
     Ok(())
@@ -87,7 +87,7 @@ fn has_own_network(here: &Here<'_>) -> bool {
 }
 
 /// The port number in the task's network. `port` is a port name or a number.
-async fn number(here: &Here<'_>, port: &str) -> Result<u16, Refusal> {
+async fn resolve_port(here: &Here<'_>, port: &str) -> Result<u16, Refusal> {
     let About { job, index } = &here.about;
     let services = here.cx.services;
     let who = &here.cx.stamp.principal;

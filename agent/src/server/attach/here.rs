@@ -11,7 +11,7 @@ use oci::{
 use placement::{error::ErrorCode, ids::TaskKey, ledger::Refusal};
 use wire::documents::task::Task;
 
-use super::{About, exec::broke_off};
+use super::{About, exec::start_interrupted};
 use crate::{own_thread::in_own_thread, server::Context};
 
 pub(in crate::server) struct Here<'a> {
@@ -103,7 +103,7 @@ impl<'a> Here<'a> {
                 format!("{} cannot {what} in {job}/{index}: {error}", self.node),
                 String::new(),
             ),
-            Err(_) => return Err(broke_off()),
+            Err(_) => return Err(start_interrupted()),
         };
         Err(Refusal { code, message, hint: Some(hint).filter(|hint| !hint.is_empty()) })
     }

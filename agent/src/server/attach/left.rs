@@ -45,11 +45,7 @@ pub(super) async fn find(
 }
 
 /// The newest run with retained files on this node. The logs record to which job an earlier run belonged.
-pub(in crate::server) async fn newest(
-    services: &Services,
-    task: TaskKey,
-    earlier: Option<JobKey>,
-) -> Option<RunId> {
+pub(crate) async fn newest(services: &Services, task: TaskKey, earlier: Option<JobKey>) -> Option<RunId> {
     let left = services.storage.retained.clone();
     let bundles = services.containers.bundles.clone();
     let logs = services.storage.logs.dir().to_path_buf();

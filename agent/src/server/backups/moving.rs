@@ -133,7 +133,7 @@ async fn move_volumes(
     let ending = match ending {
         Ok(ending) => ending,
         Err(why) => {
-            tokio::spawn(switch.conclude_patiently(services.clone(), claim));
+            tokio::spawn(switch.conclude_with_retries(services.clone(), claim));
             let message = format!("the move is not finished: {}", copied.err().unwrap_or(why));
             let hint = format!(
                 "no data is lost, and {} starts the task as soon as a placer answers",

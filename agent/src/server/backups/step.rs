@@ -125,7 +125,7 @@ pub(super) fn in_use((job, index): &Index, node: &str) -> Refusal {
 }
 
 /// The refusal of a restore that would overwrite existing volumes.
-pub(super) fn exists((job, index): &Index, node: &str) -> Refusal {
+pub(super) fn already_exists((job, index): &Index, node: &str) -> Refusal {
     let hint = "--replace discards their data; `covey volume backup` saves it first";
     Refusal::conflict(format_args!("{job}/{index} has volumes on {node}"), hint)
 }
@@ -239,7 +239,7 @@ impl Here {
             return Err(in_use(&self.index, &self.services.name()));
         }
         if !replace && self.origin().await?.is_some() {
-            Err(exists(&self.index, &self.services.name()))
+            Err(already_exists(&self.index, &self.services.name()))
         } else {
             Ok(())
         }

@@ -28,12 +28,12 @@ pub(super) const STOP_MARGIN: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Polls `look` until it returns true. Returns false if `patience` runs out first.
-pub(super) async fn until<F>(patience: Duration, look: impl Fn() -> F) -> Result<bool, Refusal>
+pub(super) async fn poll_until<F>(patience: Duration, look: impl Fn() -> F) -> Result<bool, Refusal>
 where
     F: Future<Output = Result<bool, Refusal>>,
 {
     let deadline = Instant::now() + patience;
-    while !look().await? {
+    while !query_in_use().await? {
         if Instant::now() >= deadline {
             return Ok(false);
         }
@@ -98,7 +98,7 @@ pub(super) fn volume_holder(ledger: &Ledger, (key, index): Index) -> Index {
 
 /// The node with the newest volumes.
 pub(super) async fn home(services: &Services, of: &Index) -> Result<NodeId, Refusal> {
-    until(NEW_VOLUME_TIMEOUT, || async { Ok(!holders(services, of).await?.is_empty()) }).await?;
+    poll_until(NEW_VOLUME_TIMEOUT, || async { Ok(!holders(services, of).await?.is_empty()) }).await?;
     let (job, index) = of;
     match holders(services, of).await?.last() {
         Some(holder) if services.cell.peers.is_alive(holder.node) => Ok(holder.node),
@@ -136,7 +136,12 @@ async fn copy(cx: &Context<'_>, of: &Index, node: NodeId, step: Step) -> Result<
 }
 
 /// Runs a step that copies nothing on `node`. Returns whether a task there uses the volumes.
-pub(super) async fn look(services: &Services, of: &Index, node: NodeId, step: Step) -> Result<bool, Refusal> {
+pub(super) async fn query_in_use(
+    services: &Services,
+    of: &Index,
+    node: NodeId,
+    step: Step,
+) -> Result<bool, Refusal> {
     let request = BackupRequest::Step { job: of.0.clone(), index: of.1, step, by: None };
     Ok(ask(services, node, request).await? != BackupResponse::InUse(false))
 }
@@ -150,7 +155,7 @@ async fn wait_unused(services: &Services, of: &Index, node: NodeId) -> Result<()
         Some(record) if record.desired_indexes().any(|index| index == of.1) => Duration::ZERO,
         record => record.and_then(|record| record.job().ok()).map(grace).unwrap_or_default() + STOP_MARGIN,
     };
-    match until(patience, || async { Ok(!look(services, of, node, Step::Look).await?) }).await? {
+    match poll_until(patience, || async { Ok(!query_in_use(services, of, node, Step::Look).await?) }).await? {
         true => Ok(()),
         false => Err(step::in_use(of, &services.cell.name(node))),
     }
@@ -168,7 +173,7 @@ pub(super) async fn next_generation(services: &Services, of: &Index) -> Result<G
 }
 
 /// Restores a backup on a node, and makes that node the index's home.
-async fn settle(
+async fn restore_on_node(
     cx: &Context<'_>,
     of: &Index,
     node: NodeId,
@@ -178,7 +183,7 @@ async fn settle(
     let generation = next_generation(cx.services, of).await?;
     let mut copied = copy(cx, of, node, Step::Restore { backup, generation, replace }).await?;
     let is_known = |holder: &Holder| holder.node == node && holder.generation >= generation;
-    let reported = until(REPORT_TIMEOUT, || async {
+    let reported = poll_until(REPORT_TIMEOUT, || async {
         Ok(holders(cx.services, of).await.is_ok_and(|all| all.iter().any(is_known)))
     });
     if !reported.await? {
@@ -223,8 +228,8 @@ pub(super) async fn restore(
         wait_unused(cx.services, of, *node).await?;
     }
     if let (Some(node), false) = (alive.last(), replace) {
-        return Err(step::exists(of, &cx.cell.name(*node)));
+        return Err(step::already_exists(of, &cx.cell.name(*node)));
     }
     let node = on.or(alive.last().copied()).unwrap_or(cx.cell.me());
-    settle(cx, of, node, backup, replace).await
+    restore_on_node(cx, of, node, backup, replace).await
 }

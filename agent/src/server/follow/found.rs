@@ -47,7 +47,7 @@ impl Found {
     }
 
     /// Returns a suffix for an error about a missing log, which names the nodes that did not respond.
-    pub(super) fn but(&self) -> String {
+    pub(super) fn missing_nodes_suffix(&self) -> String {
         match self.missing.is_empty() {
             true => String::new(),
             false => format!("; no answer from {}, which may have it", self.missing.join(", ")),
@@ -129,8 +129,8 @@ mod tests {
         found.add(NodeId(3), told("1.7.0-1.5.0-0", &["1.7.0-1.5.0-0", "1.7.0-1.5.3-0"]));
         assert_eq!(found.choose(key("1.7.0"), false), Some((run("1.7.0-1.5.0-0"), NodeId(3))));
         assert_eq!(found.choose(key("1.7.0"), true), Some((run("1.7.0-1.5.3-0"), NodeId(3))));
-        assert_eq!(found.but(), "");
+        assert_eq!(found.missing_nodes_suffix(), "");
         found.missing = vec!["n2".into(), "n3".into()];
-        assert_eq!(found.but(), "; no answer from n2, n3, which may have it");
+        assert_eq!(found.missing_nodes_suffix(), "; no answer from n2, n3, which may have it");
     }
 }

@@ -97,7 +97,7 @@ impl Scene {
     /// Announces `node` as the placer, with a newer activation than all before.
     fn acts(&mut self, node: NodeId) {
         self.activations += 1;
-        self.cell.heard(Acting { node, activation: Activation { cell: 1, index: self.activations } });
+        self.cell.record_placer(Acting { node, activation: Activation { cell: 1, index: self.activations } });
     }
 
     /// Forwards the request in a task. This node is never the placer.

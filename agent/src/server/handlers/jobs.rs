@@ -18,7 +18,7 @@ use crate::{
         encoded::Encoded,
         gather,
         handler::StreamHandler,
-        read::{self, Query, ReadHandler, behind, list, record},
+        read::{self, Query, ReadHandler, list, record, status_unavailable},
         registries,
         sink::Sink,
         watch,
@@ -58,7 +58,9 @@ impl ReadHandler for calls::SummarizeJob {
         let job = cx.key(&self.job);
         Query::from_survey(move |view| {
             record(&view.seen.ledger, &job)?;
-            view.survey.job(view.core, view.seen, &job, self.index, view.may_read).ok_or_else(|| behind(&job))
+            view.survey
+                .job(view.core, view.seen, &job, self.index, view.may_read)
+                .ok_or_else(|| status_unavailable(&job))
         })
     }
 }
@@ -157,7 +159,7 @@ impl ChangeHandler for calls::Stop {
     async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
         let job = cx.key(&self.job);
         let command = Command::Stop { job: job.clone(), index: self.index };
-        change::change(cx, command, job, "stopped", &change::which("stopped", self.index)).await
+        change::change(cx, command, job, "stopped", &change::describe_action("stopped", self.index)).await
     }
 }
 
@@ -165,7 +167,7 @@ impl ChangeHandler for calls::Restart {
     async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
         let job = cx.key(&self.job);
         let command = Command::Restart { job: job.clone(), index: self.index };
-        change::change(cx, command, job, "restarted", &change::which("restarted", self.index)).await
+        change::change(cx, command, job, "restarted", &change::describe_action("restarted", self.index)).await
     }
 }
 

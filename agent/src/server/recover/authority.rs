@@ -30,7 +30,7 @@ pub(super) fn check_not_replaced(cell: &Cell, is_explained: impl Fn(&NodeId) -> 
 /// trust it.
 pub(super) fn replace(services: &Services) -> Result<String, Refusal> {
     let credentials = services.identity.create_authority().map_err(failed)?;
-    present(services, &credentials)?;
+    switch_credentials(services, &credentials)?;
     Ok(trust_command(services))
 }
 
@@ -72,7 +72,7 @@ pub(crate) async fn trust(
         let authority = authority
             .ok_or_else(|| refused("that node did not send the certificate of its authority".into()))?;
         let credentials = services.identity.trust(&identity.cell, certificate, authority).map_err(failed)?;
-        present(services, &credentials)?;
+        switch_credentials(services, &credentials)?;
     }
     Ok(Trusted { name: identity.name, authority: identity.cell.0 })
 }
@@ -90,7 +90,7 @@ fn check_generation(services: &Services, theirs: u64) -> Result<(), Refusal> {
 }
 
 /// Switches to credentials from another authority and closes the connections that used the old ones.
-fn present(services: &Services, credentials: &Credentials) -> Result<(), Refusal> {
+fn switch_credentials(services: &Services, credentials: &Credentials) -> Result<(), Refusal> {
     let transport = services.cell.peers.transport();
     transport.trust(credentials, Default::default()).map_err(failed)?;
     services.cell.state().roster.keys().for_each(|node| transport.disconnect(*node));

@@ -45,7 +45,9 @@ async fn has_placer(services: &Services) -> bool {
     let cell = &services.cell;
     match cell.placer() {
         Some(node) if node == cell.me() => survey::standing(services).await.is_placer,
-        Some(node) => cell.standing(node, survey::patience(cell, node)).await.is_some_and(|it| it.is_placer),
+        Some(node) => {
+            cell.standing(node, survey::response_timeout(cell, node)).await.is_some_and(|it| it.is_placer)
+        }
         None => false,
     }
 }

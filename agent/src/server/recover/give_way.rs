@@ -103,7 +103,7 @@ async fn newer_member(cell: &Cell, asked: &mut NodeId) -> Option<NodeId> {
             .map(|(node, _)| *node)
             .find(|node| *node != cell.me() && cell.peers.is_alive(*node))?
     };
-    let standing = cell.standing(*asked, survey::patience(cell, *asked)).await?;
+    let standing = cell.standing(*asked, survey::response_timeout(cell, *asked)).await?;
     (standing.generation.number > cell.ledger.generation().number).then_some(*asked)
 }
 
@@ -116,7 +116,7 @@ async fn give_way(
 ) -> Result<bool, Refusal> {
     let cell = &services.cell;
     let me = services.cell.me();
-    let standing = cell.standing(node, survey::patience(cell, node)).await;
+    let standing = cell.standing(node, survey::response_timeout(cell, node)).await;
     let standing = standing.ok_or_else(|| no_quorum(format!("{} does not answer", cell.name(node))))?;
     if !gives_way(cell.ledger.generation(), standing.generation, is_promised) {
         return Ok(false);
@@ -141,7 +141,7 @@ async fn give_way(
             Some(copy) => own.surplus_after_loss(me, &theirs, copy.changed_ms),
             None => own.surplus(me, &theirs),
         };
-        let mut all = read(&path)?;
+        let mut all = read_surplus(&path)?;
         let count = new.held.len();
         all.held.extend(new.held);
         all.succeeded.extend(new.succeeded);
@@ -161,7 +161,7 @@ async fn give_way(
     Ok(true)
 }
 
-fn read(path: &Path) -> Result<Surplus, Refusal> {
+fn read_surplus(path: &Path) -> Result<Surplus, Refusal> {
     let read = quarantine::read_json(path.parent().unwrap_or(path), path, "changes from before a recovery");
     Ok(read.map_err(failed)?.unwrap_or_default())
 }
@@ -172,7 +172,8 @@ async fn report(services: &Services, path: &Path) -> Result<(), Refusal> {
     let placer = cell.placer().ok_or_else(|| no_quorum("no placer is known".into()))?;
     let file = path.to_owned();
     let generation = cell.ledger.generation();
-    let Surplus { mut held, succeeded } = spawn_blocking(move || read(&file)).await.map_err(failed)??;
+    let Surplus { mut held, succeeded } =
+        spawn_blocking(move || read_surplus(&file)).await.map_err(failed)??;
     held.retain(|held| cell.state().is_news(held));
     let send = |part| survey::ask(services, placer, RecoveryRequest::Report { generation, part });
     if !succeeded.is_empty() {

@@ -98,7 +98,7 @@ async fn ask_all(services: &Services) -> Result<Survey, Refusal> {
 }
 
 async fn standing_of(cell: Cell, node: NodeId) -> Result<Option<(NodeId, Standing)>, Refusal> {
-    let standing = cell.standing(node, patience(&cell, node)).await;
+    let standing = cell.standing(node, response_timeout(&cell, node)).await;
     if standing.is_none()
         && !cell.peers.is_worker(node)
         && cell.peers.is_alive(node)
@@ -112,7 +112,7 @@ async fn standing_of(cell: Cell, node: NodeId) -> Result<Option<(NodeId, Standin
     Ok(standing.map(|standing| (node, standing)))
 }
 
-pub(super) fn patience(cell: &Cell, node: NodeId) -> Duration {
+pub(super) fn response_timeout(cell: &Cell, node: NodeId) -> Duration {
     if cell.peers.is_alive(node) { ANSWER_TIMEOUT } else { DEAD_NODE_TIMEOUT }
 }
 
@@ -158,7 +158,7 @@ pub(super) async fn ask(services: &Services, node: NodeId, request: RecoveryRequ
     match cell.peers.ask(node, &PeerRequest::Recovery(request)).await {
         Ok(_) => Ok(()),
         Err(AskError::Refused { refusal, .. }) => Err(refusal),
-        Err(error) => Err(no_answer(cell, node, error.of_it())),
+        Err(error) => Err(no_answer(cell, node, error.without_node_name())),
     }
 }
 
@@ -195,7 +195,7 @@ pub(super) async fn fetch(cell: &Cell, node: NodeId) -> Result<Arc<Ledger>, Refu
             _ => Err(AskError::Closed(node)),
         }
     };
-    let text = fetched.await.map_err(|error| no_answer(cell, node, error.of_it()))?;
+    let text = fetched.await.map_err(|error| no_answer(cell, node, error.without_node_name()))?;
     let read = spawn_blocking(move || serde_json::from_str::<Ledger>(&text)).await.map_err(super::failed)?;
     let ledger =
         read.map_err(|error| no_answer(cell, node, format!("its ledger cannot be read: {error}")))?;

@@ -109,7 +109,7 @@ impl<'a> Statement<'a> {
             .map_err(|error| failed(format_args!("could not be sent a message: {error}")))?;
         line.push(b'\n');
         if self.to.write_all(&line).await.is_err() {
-            return Err(self.ended().await);
+            return Err(self.exit_error().await);
         }
         Ok(())
     }
@@ -125,12 +125,12 @@ impl<'a> Statement<'a> {
             let message = format!("a row of the result has more than {} MiB", MAX_LINE_BYTES >> 20);
             Err(Refusal::new(ErrorCode::TooLarge, message, Some("select fewer or shorter values")))
         } else {
-            Err(self.ended().await)
+            Err(self.exit_error().await)
         }
     }
 
     /// Explains why the process exited without a final message.
-    async fn ended(&mut self) -> Refusal {
+    async fn exit_error(&mut self) -> Refusal {
         match self.child.wait().await {
             // Rust aborts the process when an allocation fails.
             Ok(status) if status.signal() == Some(libc::SIGABRT) => out_of_memory(self.memory_bytes),

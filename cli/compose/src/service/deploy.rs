@@ -20,7 +20,7 @@ const MAX_LABEL_BYTES: usize = 256;
 impl Service<'_> {
     pub(super) fn deploy(&mut self, node: &Node, project: &mut Project<'_>) -> Result {
         let known = ["replicas", "mode", "labels", "resources", "placement", "update_config"];
-        project.name_others("deploy", node, &known)?;
+        project.note_unknown_keys("deploy", node, &known)?;
         for (key, node) in node.keys()? {
             match key {
                 "replicas" => self.set(&["count"], node.whole()?, &node.at),
@@ -44,13 +44,13 @@ impl Service<'_> {
     }
 
     fn resources(&mut self, node: &Node, project: &mut Project<'_>) -> Result {
-        project.name_others("resources", node, &["limits", "reservations"])?;
+        project.note_unknown_keys("resources", node, &["limits", "reservations"])?;
         if let Some(limits) = node.get("limits") {
-            project.name_others("limits", limits, &["cpus", "memory", "pids"])?;
+            project.note_unknown_keys("limits", limits, &["cpus", "memory", "pids"])?;
             limits.keys()?.try_for_each(|(key, node)| self.limit(key, node))?;
         }
         let Some(reservations) = node.get("reservations") else { return Ok(()) };
-        project.name_others("reservations", reservations, &["devices"])?;
+        project.note_unknown_keys("reservations", reservations, &["devices"])?;
         reservations.items_of("devices")?.iter().try_for_each(|device| self.gpu(device))
     }
 
@@ -112,7 +112,11 @@ impl Service<'_> {
     }
 
     fn placement(&mut self, node: &Node, project: &mut Project<'_>) -> Result {
-        project.name_others("placement", node, &["constraints", "preferences", "max_replicas_per_node"])?;
+        project.note_unknown_keys(
+            "placement",
+            node,
+            &["constraints", "preferences", "max_replicas_per_node"],
+        )?;
         for item in node.items_of("constraints")? {
             let text = item.text()?;
             let split = ["==", "!="]
@@ -137,7 +141,11 @@ impl Service<'_> {
     }
 
     fn update(&mut self, node: &Node, project: &mut Project<'_>) -> Result {
-        project.name_others("update_config", node, &["parallelism", "order", "monitor", "failure_action"])?;
+        project.note_unknown_keys(
+            "update_config",
+            node,
+            &["parallelism", "order", "monitor", "failure_action"],
+        )?;
         for (key, node) in node.keys()? {
             let at = &node.at;
             match (key, node.as_text()) {
@@ -206,7 +214,7 @@ impl Service<'_> {
             return Ok(());
         }
         options.map_or(Ok(()), |options| {
-            project.name_others("logging.options", options, &["max-size", "max-file"])
+            project.note_unknown_keys("logging.options", options, &["max-size", "max-file"])
         })
     }
 }

@@ -87,7 +87,11 @@ impl Service<'_> {
         let at = &item.at;
         let name = item.as_text().map_or_else(|| item.need("source")?.text(), Ok)?;
         let definition = project.definition(kind, name, at)?;
-        project.name_others(kind, definition, &["file", "environment", "content", "external", "name"])?;
+        project.note_unknown_keys(
+            kind,
+            definition,
+            &["file", "environment", "content", "external", "name"],
+        )?;
         let directory = Path::new(if kind == "secrets" { "/run/secrets" } else { "/" });
         let path = directory.join(item.text_of("target")?.unwrap_or(name)).display().to_string();
         let mut entry = json!({"path": path, "restart": true});

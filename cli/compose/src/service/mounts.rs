@@ -103,13 +103,13 @@ impl Service<'_> {
                 }
             }
             Some("bind" | "volume") => {
-                project.name_others("volumes", item, &["type", "source", "target", "read_only"])?
+                project.note_unknown_keys("volumes", item, &["type", "source", "target", "read_only"])?
             }
             Some("tmpfs") => {
                 let options = item.get("tmpfs");
-                options.map_or(Ok(()), |options| project.name_others("tmpfs", options, &["size"]))?;
+                options.map_or(Ok(()), |options| project.note_unknown_keys("tmpfs", options, &["size"]))?;
                 let size = options.and_then(|options| options.get("size")).map(units::size).transpose()?;
-                self.in_memory(mount.target, size, mount.at);
+                self.mount_tmpfs(mount.target, size, mount.at);
                 return Ok(());
             }
             Some(other) => {
@@ -120,7 +120,7 @@ impl Service<'_> {
         }
         match (mount.source, mount.beside()) {
             (_, Some(path)) => self.beside(&mount, &path, project),
-            (Some(path), None) if mount.is_path => self.of_node(&mount, path, project),
+            (Some(path), None) if mount.is_path => self.mount_host_path(&mount, path, project),
             (Some(name), None) => self.named(&mount, name, project),
             (None, None) => self.anonymous(&mount, mount.target),
         }
@@ -198,12 +198,12 @@ impl Service<'_> {
             }
             let is_bind = options.text_of("o")?.is_some_and(|o| o.split(',').any(|option| option == "bind"));
             return match options.text_of("device")? {
-                Some(path) if is_bind && path.starts_with('/') => self.of_node(mount, path, project),
+                Some(path) if is_bind && path.starts_with('/') => self.mount_host_path(mount, path, project),
                 Some("tmpfs") => {
                     let size = options.text_of("o")?.and_then(|o| {
                         o.split(',').find_map(|option| units::bytes(option.strip_prefix("size=")?))
                     });
-                    self.in_memory(mount.target, size, mount.at);
+                    self.mount_tmpfs(mount.target, size, mount.at);
                     Ok(())
                 }
                 _ => {
@@ -219,7 +219,7 @@ impl Service<'_> {
                 .says(format!("`external`: the volume {name} is the stack's own here, and begins empty"));
             project.notes.push(note.hint("`covey cp` fills it"));
         }
-        project.name_others("volumes", definition, &["driver", "external"])?;
+        project.note_unknown_keys("volumes", definition, &["driver", "external"])?;
         let mut keys = json!({"of_stack": true});
         for (key, value) in definition.get("x-covey").map(Node::entries).transpose()?.into_iter().flatten() {
             match (key, value.text()?) {
@@ -240,7 +240,7 @@ impl Service<'_> {
     }
 
     /// Mounts an absolute path from the node.
-    fn of_node(&mut self, mount: &Mount<'_>, path: &str, project: &mut Project<'_>) -> Result {
+    fn mount_host_path(&mut self, mount: &Mount<'_>, path: &str, project: &mut Project<'_>) -> Result {
         let home = project.variables.values.get("HOME").map_or("/root", String::as_str);
         let path = path.strip_prefix('~').map_or_else(|| path.to_owned(), |rest| format!("{home}{rest}"));
         if ["docker.sock", "podman.sock"].iter().any(|socket| path.ends_with(socket)) {
@@ -348,11 +348,11 @@ impl Service<'_> {
                 bytes => size = bytes,
             }
         }
-        self.in_memory(path, size, &item.at);
+        self.mount_tmpfs(path, size, &item.at);
         Ok(())
     }
 
-    pub(super) fn in_memory(&mut self, path: &str, bytes: Option<u64>, at: &Place) {
+    pub(super) fn mount_tmpfs(&mut self, path: &str, bytes: Option<u64>, at: &Place) {
         if bytes.is_none() {
             self.remark(
                 at,

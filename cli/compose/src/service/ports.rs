@@ -48,7 +48,7 @@ impl Service<'_> {
                 (parts.next(), outside, inside, protocol)
             }
             None => {
-                project.name_others("ports", item, &["host_ip", "published", "target", "protocol"])?;
+                project.note_unknown_keys("ports", item, &["host_ip", "published", "target", "protocol"])?;
                 (
                     item.text_of("host_ip")?,
                     item.text_of("published")?,
@@ -108,7 +108,7 @@ impl Service<'_> {
                 let hint = format!("remove it, and let the others use the name {}", self.name);
                 return fixed.at.refuse("covey cannot give a task a fixed address", hint);
             }
-            project.name_others("networks", network, &["aliases"])?;
+            project.note_unknown_keys("networks", network, &["aliases"])?;
             for alias in network.items_of("aliases")? {
                 self.aliases.insert(alias.text()?.to_lowercase(), alias.at.clone());
             }
@@ -170,7 +170,7 @@ impl Service<'_> {
             }
             return Ok(());
         }
-        self.lead_domains(project);
+        self.route_domains(project);
         let is_batch = self.job.document["kind"] == "batch";
         let more = exposed.into_iter().flatten().filter(|port| !is_batch && !self.ports.contains(port));
         let room = MAX_PORTS.saturating_sub(self.ports.len());
@@ -222,7 +222,7 @@ impl Service<'_> {
 
     /// Routes the job's domains through the proxy, which owns ports 80 and 443 on the nodes. The default
     /// target is the port that was published as 80, or else the only port that the service declares.
-    fn lead_domains(&mut self, project: &mut Project<'_>) {
+    fn route_domains(&mut self, project: &mut Project<'_>) {
         let routes = match self.job.document.get("domain") {
             None => return,
             Some(Value::Array(routes)) => routes.clone(),

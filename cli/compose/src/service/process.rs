@@ -114,7 +114,7 @@ impl Service<'_> {
         };
         let check = json!({"command": command, "interval": "30s", "timeout": "30s", "start": "0s"});
         self.set(&["task", "ready"], check, &test.at);
-        project.name_others(
+        project.note_unknown_keys(
             "healthcheck",
             node,
             &["test", "disable", "interval", "timeout", "start_period", "retries"],

@@ -49,7 +49,7 @@ const IMPOSSIBLE: [(&str, &str); 8] = [
 ///
 /// # Errors
 /// Fails if the key is unknown or requires something that covey cannot do.
-pub(super) fn judge(key: &str, node: &Node) -> Result<Option<Message>> {
+pub(super) fn check_unsupported_key(key: &str, node: &Node) -> Result<Option<Message>> {
     let find = |table: &[(&str, &'static str)]| {
         table.iter().find(|(keys, _)| keys.split_whitespace().any(|known| known == key)).map(|(_, way)| *way)
     };

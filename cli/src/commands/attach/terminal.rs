@@ -8,7 +8,7 @@ use nix::sys::termios::{SetArg, Termios, cfmakeraw, tcgetattr, tcsetattr};
 /// Used if there is no terminal, or if it reports no size.
 const DEFAULT_SIZE: TerminalSize = TerminalSize { rows: 24, columns: 80 };
 
-pub(in crate::commands) fn size() -> TerminalSize {
+pub(crate) fn size() -> TerminalSize {
     let mut size = libc::winsize { ws_row: 0, ws_col: 0, ws_xpixel: 0, ws_ypixel: 0 };
     for stream in [0, 1, 2] {
         // SAFETY: `TIOCGWINSZ` writes exactly one `winsize`, and `size` is one.
@@ -21,7 +21,7 @@ pub(in crate::commands) fn size() -> TerminalSize {
 }
 
 /// Puts the terminal into raw mode until it is dropped: keys are read one by one, and Ctrl-C is one of them.
-pub(in crate::commands) struct RawMode(Termios);
+pub(crate) struct RawMode(Termios);
 
 impl RawMode {
     /// Returns `None` if standard input is not a terminal.

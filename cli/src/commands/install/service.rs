@@ -39,7 +39,7 @@ pub(super) enum Service {
 }
 
 /// Whether an agent listens on the default socket.
-pub(super) fn answers() -> bool {
+pub(super) fn agent_is_listening() -> bool {
     UnixStream::connect(SOCKET).is_ok()
 }
 

@@ -10,7 +10,7 @@ use super::{
 use crate::{
     JobDocument, JobName, JobVerb, ReadVersion, WhatIfCall,
     access::{Audited, Need, Verb},
-    bounds::{Bounded, Checked, MAX_JOBS, MAX_NAME, MAX_ORIGIN_ARGUMENTS, items, over},
+    bounds::{Bounded, Checked, MAX_JOBS, MAX_NAME, MAX_ORIGIN_ARGUMENTS, check_limit, items},
     documents::{
         List,
         change::{Changed, Submitted, SubmittedAll},
@@ -243,7 +243,7 @@ impl Bounded for RunJob {
         let RunJob { document, read: _, origin } = self;
         document.check("document", ())?;
         let Some(origin) = origin else { return Ok(()) };
-        over("origin", origin.text_bytes(), "bytes", MAX_ORIGIN_BYTES)?;
+        check_limit("origin", origin.text_bytes(), "bytes", MAX_ORIGIN_BYTES)?;
         items("origin", origin.arguments.len().max(origin.selectors.len()), MAX_ORIGIN_ARGUMENTS)
     }
 }

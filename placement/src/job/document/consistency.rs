@@ -62,7 +62,7 @@ pub(super) fn check(table: &Table<'_>, task: &Template) -> Result<(), DocumentEr
         for variable in expand::variables(text).unwrap_or_default() {
             if let Some(port) = variable.strip_prefix("PORT_").filter(|_| !is_set(variable, task)) {
                 let message = format_args!("uses ${{{variable}}}, but `{port}` is not among `ports`");
-                return Err(f.error(message, meant_port(port, task)));
+                return Err(f.error(message, suggest_port(port, task)));
             }
             if variable.starts_with("COVEY_") && !is_set(variable, task) {
                 let message = format_args!("uses ${{{variable}}}, which covey does not set");
@@ -86,10 +86,13 @@ pub(super) fn check_port(
     let (Some(port), Some(f)) = (missing, table.get(key).or_else(|| table.get("ports"))) else {
         return Ok(());
     };
-    Err(f.error(format_args!("{verb} the port `{port}`, which is not among `ports`"), meant_port(port, task)))
+    Err(f.error(
+        format_args!("{verb} the port `{port}`, which is not among `ports`"),
+        suggest_port(port, task),
+    ))
 }
 
-pub(super) fn meant_port(port: &str, task: &Template) -> Option<String> {
+pub(super) fn suggest_port(port: &str, task: &Template) -> Option<String> {
     meant(port, &task.ports.iter().map(String::as_str).collect::<Vec<_>>())
 }
 

@@ -99,7 +99,7 @@ fn secret(item: &Field<'_>, all: &mut Files) -> Result<(), DocumentError> {
     let of_files = ["path", "mode", "uid", "gid", "signal", "command"];
     table.refuse(&of_files, "is for a file, and `env` makes a variable", "list the secret twice for both")?;
     let variable = f.text("a string")?;
-    if !name::is_variable(variable) || is_ours(variable) {
+    if !name::is_variable(variable) || is_reserved_variable(variable) {
         let hint = "a name has no `=`, and those that begin with COVEY_ or PORT_ are covey's";
         return Err(f.hinted(format_args!("cannot be `{variable}`"), hint));
     }
@@ -137,7 +137,7 @@ fn mode(f: &Field<'_>) -> Result<u32, DocumentError> {
 }
 
 fn path(f: &Field<'_>) -> Result<String, DocumentError> {
-    let path = normal(&absolute(f)?);
+    let path = normalize_path(&absolute(f)?);
     if path.is_empty() || reserved(&path) {
         return Err(f.error("is a path that every container mounts itself", None));
     }
@@ -152,7 +152,7 @@ fn path(f: &Field<'_>) -> Result<String, DocumentError> {
 }
 
 /// Removes `.` and empty components from a path.
-fn normal(path: &str) -> String {
+fn normalize_path(path: &str) -> String {
     path.split('/').filter(|part| !matches!(*part, "" | ".")).flat_map(|part| ["/", part]).collect()
 }
 
@@ -173,7 +173,7 @@ fn secret_name<'a>(name: &'a str, f: &Field<'_>) -> Result<&'a str, DocumentErro
 }
 
 /// Whether only covey may set a variable of this name.
-pub(super) fn is_ours(variable: &str) -> bool {
+pub(super) fn is_reserved_variable(variable: &str) -> bool {
     variable.starts_with("COVEY_") || variable.starts_with("PORT_")
 }
 
@@ -187,7 +187,7 @@ fn pieces(f: &Field<'_>) -> Result<Vec<Piece>, DocumentError> {
         let piece = match reference.split_once('.') {
             Some(("secret", name)) => Some(Piece::Secret(secret_name(name, f)?.into())),
             Some(("label", key)) if name::is_node_label(key) => Some(Piece::Label(key.into())),
-            _ => is_ours(reference).then(|| Piece::Variable(reference.into())),
+            _ => is_reserved_variable(reference).then(|| Piece::Variable(reference.into())),
         };
         match piece {
             None => text.extend(["${", part]),
@@ -204,7 +204,7 @@ fn pieces(f: &Field<'_>) -> Result<Vec<Piece>, DocumentError> {
 fn conflict(task: &Template) -> Option<String> {
     let all = &task.container.files;
     let volumes: BTreeSet<String> =
-        task.container.volumes.iter().map(|volume| normal(&volume.path)).collect();
+        task.container.volumes.iter().map(|volume| normalize_path(&volume.path)).collect();
     let paths: BTreeSet<&str> =
         all.entries().map(|file| &*file.path).chain(volumes.iter().map(|path| &**path)).collect();
     // Whether the last entry with this path is a directory.

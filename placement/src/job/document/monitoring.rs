@@ -23,7 +23,7 @@ use super::{
     duration,
     health::{path, port},
     label, task_tables, unique,
-    update::{MAX_GATE_FOR_MS, limit, selector},
+    update::{MAX_GATE_FOR_MS, read_threshold, selector},
 };
 
 const MAX_KEEP: usize = 16;
@@ -128,7 +128,7 @@ fn rule(f: &Field<'_>, own: Option<&str>) -> Result<Rule, DocumentError> {
             let hint = "say what to watch: metric = 'queue_length', or problem = \"failing\"";
             let metric = selector(&table.required("metric", hint)?)?;
             let of = table.get("of").map(|f| selector(&f)).transpose()?;
-            let (above, percent) = limit(&table, of.is_some())?;
+            let (above, percent) = read_threshold(&table, of.is_some())?;
             if job.is_none() {
                 table.required("job", "say whose tasks have the metric: job = \"web\"")?;
             }

@@ -25,7 +25,11 @@ const CONDITIONS: [(&str, Condition); 3] =
     [("started", Condition::Started), ("ready", Condition::Ready), ("succeeded", Condition::Succeeded)];
 
 /// Copies the job-level keys that nodes need, `stack` and `depends_on`, into `container`.
-pub(super) fn of_job(table: &Table<'_>, name: &str, container: &mut Container) -> Result<(), DocumentError> {
+pub(super) fn read_job_keys(
+    table: &Table<'_>,
+    name: &str,
+    container: &mut Container,
+) -> Result<(), DocumentError> {
     container.stack = table.get("stack").map(|f| label(&f)).transpose()?;
     let Some(f) = table.get("depends_on") else { return Ok(()) };
     for (job, item) in f.entries("a table such as { db = \"ready\" }", MAX_AFTER)? {
@@ -75,7 +79,7 @@ pub(super) fn check_published(table: &Table<'_>, job: &Job) -> Result<(), Docume
 }
 
 /// Applies the keys of `[task]` that are present.
-pub(super) fn of_task(table: &Table<'_>, container: &mut Container) -> Result<(), DocumentError> {
+pub(super) fn read_task_keys(table: &Table<'_>, container: &mut Container) -> Result<(), DocumentError> {
     table.read("args", &mut container.args, arguments)?;
     table.read("hostname", &mut container.hostname, |f| host_name(f, 64))?;
     if let Some(f) = table.get("hosts") {

@@ -64,7 +64,7 @@ pub(super) fn template(table: &Table<'_>, base: Option<&Template>) -> Result<Tem
     table.read("provides", &mut task.provides, read_contracts)?;
     table.read("needs", &mut task.needs, read_contracts)?;
     container::read(table, &mut task.container)?;
-    super::stack::of_task(table, &mut task.container)?;
+    super::stack::read_task_keys(table, &mut task.container)?;
     super::files::read(table, &mut task)?;
     super::monitoring::metrics(table, &mut task)?;
     consistency::check(table, &task)?;
@@ -113,7 +113,7 @@ pub(super) fn arguments(f: &Field<'_>) -> Result<Vec<String>, DocumentError> {
 fn env(f: &Field<'_>) -> Result<Vec<(String, String)>, DocumentError> {
     let mut out = Vec::new();
     for (key, item) in f.entries("a table of strings", MAX_ITEMS)? {
-        if super::files::is_ours(key) {
+        if super::files::is_reserved_variable(key) {
             let hint = "names that begin with COVEY_ or PORT_ are reserved";
             return Err(item.hinted("is set by covey", hint));
         }

@@ -16,7 +16,7 @@ use super::{
         update::{Gate, Share, Stage, UpdatePolicy},
     },
     DAY_MS, MAX_COUNT,
-    consistency::meant_port,
+    consistency::suggest_port,
     duration,
     health::{path, port},
 };
@@ -69,7 +69,7 @@ pub(super) fn update(f: &Field<'_>) -> Result<UpdatePolicy, DocumentError> {
 fn gate(f: &Field<'_>) -> Result<Gate, DocumentError> {
     let table = f.table(&GATE)?;
     let of = table.get("of").map(|f| selector(&f)).transpose()?;
-    let (above, percent) = limit(&table, of.is_some())?;
+    let (above, percent) = read_threshold(&table, of.is_some())?;
     Ok(Gate {
         http: path(&table.required("http", "say where the task has its metrics: http = \"/metrics\"")?)?,
         port: port(&table)?,
@@ -84,7 +84,7 @@ fn gate(f: &Field<'_>) -> Result<Gate, DocumentError> {
 }
 
 /// Reads `above`: the limit in thousandths, and whether it is a percentage.
-pub(super) fn limit(table: &Table<'_>, has_of: bool) -> Result<(u64, bool), DocumentError> {
+pub(super) fn read_threshold(table: &Table<'_>, has_of: bool) -> Result<(u64, bool), DocumentError> {
     let limit = table.required("above", "give the limit: above = \"5%\", or above = 10")?;
     let text = limit.scalar("a number or a percentage such as \"5%\"")?;
     let (number, percent) = text.strip_suffix('%').map_or((text.as_str(), false), |number| (number, true));
@@ -118,7 +118,7 @@ pub(super) fn check_gate(table: &Table<'_>, job: &Job) -> Result<(), DocumentErr
         (Some(task), Some(f)) => {
             let message =
                 format_args!("has a gate for the port `{port}`, which is not among the task's `ports`");
-            Err(f.error(message, meant_port(port, task)))
+            Err(f.error(message, suggest_port(port, task)))
         }
         _ => Ok(()),
     }

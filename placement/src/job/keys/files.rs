@@ -1,6 +1,6 @@
 //! The keys of the items in `files` and `secrets`.
 
-use super::{Form, Key, Keys, TEXTS, key, of_task, required};
+use super::{Form, Key, Keys, TEXTS, key, required, task_subtable};
 
 /// The signals that can be sent to a task when a file changes.
 pub(crate) const SIGNALS: &[&str] =
@@ -13,7 +13,7 @@ const SIGNAL: Key =
     key("signal", Form::Choice(SIGNALS), "A signal to send to the main process after a change.");
 const COMMAND: Key = key("command", TEXTS, "A program that runs in the container after a change.");
 
-pub(crate) static SECRET: Keys = of_task(&[
+pub(crate) static SECRET: Keys = task_subtable(&[
     required("name", Form::Text, "The name of the secret."),
     key("path", Form::Text, "The path in the container. Default `/run/secrets/NAME`."),
     key("env", Form::Text, "Passes the secret in this environment variable instead of a file."),
@@ -29,7 +29,7 @@ pub(crate) static SECRET: Keys = of_task(&[
     ),
 ]);
 
-pub(crate) static FILE: Keys = of_task(&[
+pub(crate) static FILE: Keys = task_subtable(&[
     required("path", Form::Text, "The path in the container."),
     key("content", Form::Text, "The text of the file."),
     key("from", Form::Text, "A file or directory beside the job file. Each `covey run` reads it."),

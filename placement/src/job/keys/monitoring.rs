@@ -1,8 +1,8 @@
 //! The keys of `metrics`, of alert rules, and of the file that `covey alert set` reads.
 
-use super::{Form, Keys, TEXTS, key, of_task, required};
+use super::{Form, Keys, TEXTS, key, required, task_subtable};
 
-pub(crate) static METRICS: Keys = of_task(&[
+pub(crate) static METRICS: Keys = task_subtable(&[
     required("http", Form::Text, "The path that serves metrics in the Prometheus text format."),
     required("port", Form::Text, "Name of one of the task's ports."),
     key("interval", Form::Time, "The scrape interval. Default `10s`."),

@@ -118,7 +118,7 @@ fn kind(document: &Value) -> (&str, bool) {
 /// Builds the submission that restores a job. If an update was open, this uses the version that had passed,
 /// because the new one may be broken.
 fn restored(saved: &Ledger, key: &JobKey, record: &JobRecord) -> RestoredJob {
-    let (document, images) = match record.settled_record() {
+    let (document, images) = match record.rollback_target() {
         Some(old) => (with_job_settings(&old.document.value(), &record.document), old.images.clone()),
         None => (record.document.clone(), record.images.clone()),
     };

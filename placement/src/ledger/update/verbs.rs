@@ -48,11 +48,11 @@ impl Ledger {
             }
             (UpdateVerb::Rollback { to }, None) => record.roll_back(at, key, to, by)?,
             (UpdateVerb::Abort | UpdateVerb::Rollback { to: None }, Some(_)) => {
-                record.go_back(at.ms, &UpdateCause::Aborted { by: by.into() });
+                record.roll_back_update(at.ms, &UpdateCause::Aborted { by: by.into() });
                 true
             }
             (UpdateVerb::Rollback { to: Some(to) }, Some(_)) => {
-                record.go_back(at.ms, &UpdateCause::Aborted { by: by.into() });
+                record.roll_back_update(at.ms, &UpdateCause::Aborted { by: by.into() });
                 record.roll_back(at, key, Some(to), by)?;
                 true
             }
@@ -69,7 +69,7 @@ impl Ledger {
         let is_open = record.open_update().is_some();
         self.jobs.insert(key.clone(), Arc::new(record));
         if changed && !is_open {
-            self.go_back_together(group, at.ms, &key.name);
+            self.roll_back_group(group, at.ms, &key.name);
         }
         Ok(answer)
     }

@@ -35,7 +35,11 @@ impl Ledger {
             placer: self.placer,
             upgrade: self.upgrade.as_deref().map(|upgrade| Arc::new(Upgrade { by: None, ..upgrade.clone() })),
             rotation: self.rotation.as_deref().map(|it| Arc::new(Rotation { by: None, ..it.clone() })),
-            roster: self.roster.iter().map(|(id, member)| (*id, public(member, *id == node))).collect(),
+            roster: self
+                .roster
+                .iter()
+                .map(|(id, member)| (*id, redacted_member(member, *id == node)))
+                .collect(),
             removed: self.removed.clone(),
             removals: self.removals.clone(),
             recoveries: Arc::new(self.last_recovery(node)),
@@ -133,7 +137,7 @@ impl Ledger {
 }
 
 /// Returns what a worker may know about a member. A worker sees only its own labels and capacity.
-fn public(member: &Member, is_own: bool) -> Member {
+fn redacted_member(member: &Member, is_own: bool) -> Member {
     Member {
         name: member.name.clone(),
         admitted: member.admitted,

@@ -4,11 +4,15 @@
 use std::path::Path;
 
 use serde_json::{Map, Value, json};
-use test_vms::image::{ImageBuilder, ImageLayout};
-use test_vms::jobs::items;
-use test_vms::packages::{base, layer};
-use test_vms::servers::{mariadb_image, postgres_image, prometheus_image, redis_image, script, write};
-use test_vms::{Error, Result, lab, scratch};
+use test_vms::{
+    Error, Result,
+    image::{ImageBuilder, ImageLayout},
+    jobs::items,
+    lab,
+    packages::{base, layer},
+    scratch,
+    servers::{mariadb_image, postgres_image, prometheus_image, redis_image, write, write_script},
+};
 
 use crate::scenarios::fixture::Cell;
 
@@ -130,8 +134,12 @@ fn load_images(cell: &Cell) -> Result<()> {
     load(&prometheus_image(), &["prom/prometheus"])?;
     let own = scratch()?;
     let serve = "#!/bin/sh\ntrap exit TERM\nfor port in $LISTEN; do busybox httpd -p $port -h /srv; done\nsleep infinity & wait\n";
-    script(own.path(), "usr/local/bin/serve", serve);
-    script(own.path(), "usr/local/bin/curl", "#!/bin/bash\nexec busybox wget -qO- \"http://${@: -1}\"\n");
+    write_script(own.path(), "usr/local/bin/serve", serve);
+    write_script(
+        own.path(),
+        "usr/local/bin/curl",
+        "#!/bin/bash\nexec busybox wget -qO- \"http://${@: -1}\"\n",
+    );
     write(own.path(), "srv/_cluster/health", "green");
     for (name, ports) in STAND_INS {
         let exposed: Map<String, Value> =

@@ -5,7 +5,7 @@ use placement::{ids::NodeId, resources::Resources};
 
 use super::{super::machine::Machine, CheckResult};
 
-pub(super) fn enough(id: NodeId, machine: &Machine) -> CheckResult {
+pub(super) fn check_capacity(id: NodeId, machine: &Machine) -> CheckResult {
     for prod in [true, false] {
         let mut used = Resources::default();
         let side = machine.living().filter(|(_, run)| run.band.is_prod() == prod);

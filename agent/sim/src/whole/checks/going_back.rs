@@ -20,7 +20,7 @@ use super::{
 };
 
 /// Checks, after the last fault, that each run of the job has the version that its index should have.
-pub(in super::super) fn has_its_versions(
+pub(crate) fn has_its_versions(
     job: &DesiredJob,
     runs: &[(NodeId, RunId)],
     agents: &BTreeMap<NodeId, Agent>,
@@ -43,7 +43,7 @@ pub(in super::super) fn has_its_versions(
 }
 
 /// Checks that every update would roll back to a version that has worked before.
-pub(super) fn leads_to_what_worked(ledger: &Ledger) -> CheckResult {
+pub(super) fn check_rollback_targets(ledger: &Ledger) -> CheckResult {
     for (job, record) in &ledger.jobs {
         let Some(update) = &record.update else { continue };
         let from = record.versions.iter().find(|known| known.version == update.from);

@@ -3,7 +3,8 @@
 
 use placement::ledger::{Command, Entry, Ledger};
 
-use super::{super::history::earlier, CheckResult};
+use super::CheckResult;
+use crate::whole::history::previous_record;
 
 const SETTINGS: [&str; 4] = ["count", "max_unavailable", "update", "after"];
 
@@ -12,7 +13,7 @@ pub(super) fn unchanged(entry: &Entry, before: &Ledger, after: &Ledger) -> Check
         return Ok(());
     }
     for (job, record) in &after.jobs {
-        let Some(was) = earlier(before, job, record) else { continue };
+        let Some(was) = previous_record(before, job, record) else { continue };
         for name in SETTINGS {
             let old = was.document.get(name);
             let new = record.document.get(name);

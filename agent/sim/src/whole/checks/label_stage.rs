@@ -11,10 +11,8 @@ use placement::{
     ledger::Ledger,
 };
 
-use super::{
-    super::{history::earlier, machine::Machine},
-    CheckResult,
-};
+use super::{super::machine::Machine, CheckResult};
+use crate::whole::history::previous_record;
 
 /// Updates whose stages a user has changed since they began.
 #[derive(Default)]
@@ -23,7 +21,7 @@ pub(in super::super) struct LabelStage(BTreeSet<(Uid, u64)>);
 impl LabelStage {
     pub(super) fn entry(&mut self, before: &Ledger, after: &Ledger) {
         for (job, record) in &after.jobs {
-            if let (Some(was), Some(update)) = (earlier(before, job, record), record.open_update())
+            if let (Some(was), Some(update)) = (previous_record(before, job, record), record.open_update())
                 && was.update.as_ref().is_some_and(|earlier| earlier.id == update.id)
                 && was.document["update"] != record.document["update"]
             {

@@ -8,7 +8,8 @@ use placement::{
     ledger::{Command, Entry, Ledger, UpdateStep, UpdateVerb},
 };
 
-use super::{super::history::earlier, CheckResult};
+use super::CheckResult;
+use crate::whole::history::previous_record;
 
 const TOO_MANY: usize = 2;
 
@@ -20,7 +21,7 @@ pub(in super::super) struct LostNodes(BTreeMap<(Uid, u64), usize>);
 impl LostNodes {
     pub(super) fn entry(&mut self, entry: &Entry, before: &Ledger, after: &Ledger) -> CheckResult {
         for (job, record) in &after.jobs {
-            let Some(update) = earlier(before, job, record).and_then(|was| was.open_update()) else {
+            let Some(update) = previous_record(before, job, record).and_then(|was| was.open_update()) else {
                 continue;
             };
             let forgiven = self.0.entry((record.uid, update.id)).or_default();

@@ -8,10 +8,8 @@ use placement::{
 };
 use serde_json::Value;
 
-use super::{
-    super::history::{earlier, went_back},
-    CheckResult,
-};
+use super::CheckResult;
+use crate::whole::history::{previous_record, was_rolled_back};
 
 #[derive(Default)]
 pub(in super::super) struct TakenBack(BTreeMap<Uid, Vec<Value>>);
@@ -23,7 +21,9 @@ impl TakenBack {
             _ => true,
         };
         for (job, record) in &after.jobs {
-            let (Some(was), Some(update)) = (earlier(before, job, record), &record.update) else { continue };
+            let (Some(was), Some(update)) = (previous_record(before, job, record), &record.update) else {
+                continue;
+            };
             let Some(tried) = record.versions.iter().find(|known| known.version == update.to) else {
                 continue;
             };
@@ -31,7 +31,7 @@ impl TakenBack {
             if !asked && update.id == after.applied && known.contains(&tried.document.value()) {
                 return Err(format!("{job} is updated again to a version that was rolled back: {update:?}"));
             }
-            if went_back(was, record) {
+            if was_rolled_back(was, record) {
                 known.push(tried.document.value());
             }
         }

@@ -6,7 +6,7 @@ use placement::{intent::DesiredJob, job::update::Stage, ledger::UpdateState};
 use super::CheckResult;
 
 /// Whether the update waits until a user does something.
-pub(in super::super) fn waits_for_user(job: &DesiredJob) -> bool {
+pub(crate) fn waits_for_user(job: &DesiredJob) -> bool {
     job.record.open_update().is_some_and(|update| match update.state {
         UpdateState::Paused | UpdateState::Halted => true,
         // The update continues when the job is scaled up.
@@ -19,7 +19,7 @@ pub(in super::super) fn waits_for_user(job: &DesiredJob) -> bool {
     })
 }
 
-pub(in super::super) fn has_ended(job: &DesiredJob) -> CheckResult {
+pub(crate) fn has_ended(job: &DesiredJob) -> CheckResult {
     match job.record.open_update() {
         Some(update) if !waits_for_user(job) => {
             Err(format!("the update of {} does not end: {update:?}", job.key))

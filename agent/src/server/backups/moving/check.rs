@@ -22,7 +22,7 @@ use wire::{
 use super::on_behalf;
 use crate::server::{
     Services,
-    backups::{Index, volumes::look},
+    backups::{Index, volumes::query_in_use},
     gather, invalid,
 };
 
@@ -184,7 +184,7 @@ impl Needs<'_> {
             let hint = format!("covey volume rm {job}/{index} --on {name} deletes them");
             return Err(Refusal::conflict(format_args!("{name} has older volumes of {job}/{index}"), &hint));
         }
-        look(self.services, self.of, node.id, Step::CheckRoom { bytes: self.bytes }).await?;
+        query_in_use(self.services, self.of, node.id, Step::CheckRoom { bytes: self.bytes }).await?;
         self.check_capacity(node).await
     }
 

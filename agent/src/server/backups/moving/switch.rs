@@ -25,7 +25,7 @@ use crate::{
         backups::{
             Claim, Index,
             step::{self, is_in_use},
-            volumes::{REPORT_TIMEOUT, STOP_MARGIN, holders, look, next_generation, until},
+            volumes::{REPORT_TIMEOUT, STOP_MARGIN, holders, next_generation, poll_until, query_in_use},
         },
         blocking, change, failed, no_quorum, volume,
     },
@@ -168,7 +168,7 @@ pub(in crate::server::backups) async fn resume_interrupted(services: &Arc<Servic
     let volumes = services.storage.volumes.clone();
     for switch in blocking(move || Ok(volumes.read_moves::<Switch>())).await.unwrap_or_default() {
         if let Ok(claim) = services.backups.claim(&step::repository(&switch.of())) {
-            tokio::spawn(switch.conclude_patiently(services.clone(), claim));
+            tokio::spawn(switch.conclude_with_retries(services.clone(), claim));
         }
     }
 }
@@ -230,7 +230,7 @@ impl Switch {
         }
         let of = self.of();
         let patience = Duration::from_millis(self.grace_ms) + STOP_MARGIN;
-        if !until(patience, || async { Ok(!is_in_use(services, &of).await?) }).await? {
+        if !poll_until(patience, || async { Ok(!is_in_use(services, &of).await?) }).await? {
             return Err(Refusal::conflict(
                 "a task still uses the volumes",
                 "repeat the command when it has ended",
@@ -306,7 +306,7 @@ impl Switch {
     }
 
     /// Repeats [`Switch::conclude`] until it succeeds. Holds the claim on the volumes until then.
-    pub(super) async fn conclude_patiently(mut self, services: Arc<Services>, _claim: Claim) {
+    pub(super) async fn conclude_with_retries(mut self, services: Arc<Services>, _claim: Claim) {
         while let Err(why) = self.conclude(&services).await {
             tracing::warn!("cannot finish the move of {}/{} yet: {why}", self.job, self.index);
             sleep(RETRY_INTERVAL).await;
@@ -319,8 +319,10 @@ impl Switch {
             let newest = holders(services, &self.of()).await?.pop();
             Ok::<_, Refusal>(newest.is_some_and(|it| it.node == self.to && it.generation >= self.generation))
         };
-        until(REPORT_TIMEOUT, || async { Ok(is_known().await? || !services.cell.peers.is_alive(self.to)) })
-            .await?;
+        poll_until(REPORT_TIMEOUT, || async {
+            Ok(is_known().await? || !services.cell.peers.is_alive(self.to))
+        })
+        .await?;
         is_known().await
     }
 
@@ -366,9 +368,9 @@ impl Switch {
             task.record(services).is_some_and(|it| it.finished.contains_key(&task.index))
         };
         let is_accepted = || async {
-            Ok(look(services, &of, self.to, Step::Look).await? || self.tasks.iter().all(is_done))
+            Ok(query_in_use(services, &of, self.to, Step::Look).await? || self.tasks.iter().all(is_done))
         };
-        Ok(until(PLACEMENT_TIMEOUT, is_accepted).await? || self.discard_target_copy(services).await?)
+        Ok(poll_until(PLACEMENT_TIMEOUT, is_accepted).await? || self.discard_target_copy(services).await?)
     }
 
     /// Tells the target to delete its copy. Returns true instead if the copy must stay, because a task has
@@ -380,7 +382,7 @@ impl Switch {
         if blocking(move || Ok(volumes.origin(&job, index, me))).await?.is_none() {
             return Ok(true);
         }
-        look(services, &self.of(), self.to, Step::Discard { generation: self.generation }).await
+        query_in_use(services, &self.of(), self.to, Step::Discard { generation: self.generation }).await
     }
 
     /// Deletes the move's record, so that a restarted agent no longer resumes the move.
@@ -403,7 +405,7 @@ impl Switch {
             return Err(failed("the placer does not report the new ones"));
         }
         let all = VolumeSelector { job: self.job.clone(), index: self.index, name: None };
-        volume::here(services, &all, true).await.map(drop).map_err(volume::for_client)
+        volume::find_or_remove_local(services, &all, true).await.map(drop).map_err(volume::for_client)
     }
 
     /// Makes the source's copy the current one again, even if the target reports its copy later.
@@ -425,7 +427,7 @@ impl Switch {
         let is_known = || async {
             Ok(holders(services, &of).await?.iter().any(|it| it.node == me && it.generation >= generation))
         };
-        match until(REPORT_TIMEOUT, is_known).await? {
+        match poll_until(REPORT_TIMEOUT, is_known).await? {
             true => Ok(()),
             false => Err(no_quorum("the placer has not received this node's report".into())),
         }

@@ -126,7 +126,7 @@ impl<'a> Transfer<'a> {
         let request = PeerRequest::Backup(BackupRequest::Receive { job: of.0.clone(), index: of.1 });
         let begun = timeout(SILENCE_TIMEOUT, services.cell.peers.begin(to, &request)).await;
         let begun = begun.map_err(|_| lost(services, to, "it does not answer"))?;
-        let mut stream = begun.map_err(|why| lost(services, to, why.of_it()))?.stream;
+        let mut stream = begun.map_err(|why| lost(services, to, why.without_node_name()))?.stream;
         if response(services, to, &mut stream.incoming).await? != BackupResponse::Ready {
             return Err(unexpected());
         }
